@@ -31,7 +31,7 @@ fn checkout_commit() -> Option<String> {
     for path in head_files().iter().filter(|path| path.exists()) {
         println!("cargo:rerun-if-changed={}", path.display());
     }
-    let commit = git(&["rev-parse", "--short=12", "HEAD"]);
+    let commit = git_output(&["rev-parse", "--short=12", "HEAD"]);
     if commit.is_none() {
         println!("cargo:warning=`git rev-parse HEAD` failed; set {COMMIT_VARIABLE} to the commit");
     }
@@ -40,9 +40,9 @@ fn checkout_commit() -> Option<String> {
 
 /// The files and directories that change when `HEAD` resolves to another commit.
 fn head_files() -> Vec<PathBuf> {
-    let git_path = |name: &str| git(&["rev-parse", "--git-path", name]).map(PathBuf::from);
+    let git_path = |name: &str| git_output(&["rev-parse", "--git-path", name]).map(PathBuf::from);
     let mut paths = vec![git_path("HEAD"), git_path("reftable")];
-    if let Some(branch) = git(&["symbolic-ref", "HEAD"]).and_then(|name| git_path(&name)) {
+    if let Some(branch) = git_output(&["symbolic-ref", "HEAD"]).and_then(|name| git_path(&name)) {
         // A packed branch has no file until its next commit creates one in the nearest directory.
         let nearest = branch.ancestors().find(|path| path.exists());
         paths.push(nearest.map(Path::to_owned));
@@ -51,7 +51,7 @@ fn head_files() -> Vec<PathBuf> {
 }
 
 /// The output of a Git command, if it succeeds.
-fn git(arguments: &[&str]) -> Option<String> {
+fn git_output(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim().to_owned())

@@ -9,14 +9,14 @@ use oast_daemon::telemetry;
 pub fn account_opener(table: &serde_json::Value) -> AccountOpener {
     let table = table.clone();
     AccountOpener::new(move |url, metrics| {
-        let opened = oast_azure_farm::account::open(url, &table, metrics);
-        opened.map_err(|err| AccountOpenError(telemetry::chain(&err).to_string()))
+        let opened = oast_azure_farm::account::open_store_backend(url, &table, metrics);
+        opened.map_err(|err| AccountOpenError(telemetry::error_chain(&err).to_string()))
     })
 }
 
 /// Checks `store` and `store_azure` at the start, and not only when a migration needs them.
 pub fn check_account_settings(url: Option<&str>, table: &serde_json::Value) -> anyhow::Result<()> {
     oast_azure_farm::account::check_settings(url, table)
-        .map_err(|err| AccountOpenError(telemetry::chain(&err).to_string()))
+        .map_err(|err| AccountOpenError(telemetry::error_chain(&err).to_string()))
         .context("cannot use `store` and `store_azure` of the configuration")
 }

@@ -9,7 +9,7 @@ use oast_daemon::exit::ProcessExit;
 use crate::connection::ClientError;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, note, plain};
+use crate::output::{OutputArgs, print_note, strip_control_sequences};
 
 /// The program that opens a URL, if this session has one.
 pub fn browser_program() -> Option<String> {
@@ -32,7 +32,7 @@ pub fn open_url(url: &str) -> bool {
         .stderr(Stdio::null())
         .spawn();
     if let Err(err) = &started {
-        note(format!("warning: cannot start `{program}`: {err}"));
+        print_note(format!("warning: cannot start `{program}`: {err}"));
     }
     started.is_ok()
 }
@@ -50,7 +50,7 @@ pub fn show_page(
     }
     // Reports an unknown context or an invalid address.
     connect.client()?;
-    let url = connect.first_url().ok_or(ClientError::NoAddress)? + &plain(path);
+    let url = connect.first_url().ok_or(ClientError::NoAddress)? + &strip_control_sequences(path);
     open_url(&url);
     writeln!(anstream::stdout().lock(), "{url}")?;
     Ok(ProcessExit::Ok)

@@ -298,13 +298,13 @@ impl FarmClient {
             let mut member = self.member().clone();
             member.bearer.deadline = (!streams).then_some(limit);
             let answer = call(member.clone());
-            let answer = oast_daemon::clock::timeout(&*self.clock, limit, answer).await;
+            let answer = oast_daemon::clock::with_timeout(&*self.clock, limit, answer).await;
             let status = match answer {
                 Ok(Ok(response)) => return Ok((response.into_inner(), member)),
                 Ok(Err(status)) => status,
                 Err(late) => Status::deadline_exceeded(late.to_string()),
             };
-            let advice = fault::advice(&status);
+            let advice = fault::retry_advice(&status);
             if advice == RetryAdvice::Never {
                 return Err(status);
             }
@@ -344,7 +344,7 @@ impl MemberFailures {
 
     /// Whether every member was tried and none responded.
     fn all_unreachable(&self, members: usize) -> bool {
-        let silent = |status: &Status| fault::reason(status).is_none();
+        let silent = |status: &Status| fault::stable_reason(status).is_none();
         self.by_place.len() == members && self.by_place.values().all(silent)
     }
 
@@ -354,7 +354,7 @@ impl MemberFailures {
         let member_status = self
             .by_place
             .values()
-            .find(|status| fault::reason(status).is_some())
+            .find(|status| fault::stable_reason(status).is_some())
             .cloned();
         let mut message = match &member_status {
             Some(member_status) => member_status.message().to_owned(),
@@ -363,7 +363,7 @@ impl MemberFailures {
         for (place, status) in &self.by_place {
             let address = addresses.get(*place).map_or("", String::as_str);
             // Writing to a String cannot fail.
-            let _ = write!(message, "\n  {address}: {}", cause(status));
+            let _ = write!(message, "\n  {address}: {}", failure_cause(status));
         }
         match member_status {
             Some(member_status) => {
@@ -380,11 +380,11 @@ impl MemberFailures {
 
 /// Why a call to a member failed. Uses the innermost error, because tonic's own message gives no
 /// cause.
-pub fn cause(status: &Status) -> String {
-    if fault::reason(status).is_some() {
+pub fn failure_cause(status: &Status) -> String {
+    if fault::stable_reason(status).is_some() {
         return status.message().to_owned();
     }
-    if let Some(refused) = oast_tls::reason(status) {
+    if let Some(refused) = oast_tls::find_tls_refusal(status) {
         return refused.problem.to_string();
     }
     let mut deepest = None;
@@ -398,7 +398,7 @@ pub fn cause(status: &Status) -> String {
 
 /// Whether the member did not respond, or indicated that another member may succeed.
 pub fn is_retryable(status: &Status) -> bool {
-    fault::advice(status) != RetryAdvice::Never
+    fault::retry_advice(status) != RetryAdvice::Never
 }
 
 #[cfg(test)]

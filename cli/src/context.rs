@@ -21,7 +21,7 @@ use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_model::names::TeamName;
 use oast_model::units::TimeSpan;
-use oast_tls::{PemBundle, certificates};
+use oast_tls::{PemBundle, encode_certificates};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{FarmClient, StaleArgs};
@@ -53,12 +53,12 @@ pub struct ConnectArgs {
     team: Option<String>,
     /// Allow stale reads from a lagging member, optionally with a maximum lag
     #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "MAX_AGE", num_args = 0..=1, require_equals = true,
-        default_missing_value = "any", value_parser = stale)]
+        default_missing_value = "any", value_parser = parse_staleness)]
     stale: Option<StaleArgs>,
 }
 
 /// Parses `any` or a duration.
-fn stale(text: &str) -> Result<StaleArgs, String> {
+fn parse_staleness(text: &str) -> Result<StaleArgs, String> {
     if text == "any" {
         return Ok(StaleArgs::Any);
     }
@@ -97,7 +97,7 @@ impl ConnectArgs {
             .clone()
             .or_else(|| process_env("OAST_CA").map(PathBuf::from));
         let ca = match ca_path {
-            Some(file) => Some(authority(&file)?),
+            Some(file) => Some(read_ca_certificates(&file)?),
             None => entry.ca,
         };
         let reach = match ca {
@@ -137,8 +137,8 @@ impl ConnectArgs {
     /// Saves a token for the farm that these flags select, and makes that context the current one.
     /// Returns the context's name.
     pub fn save_token(&self, token: &Secret<String>) -> anyhow::Result<String> {
-        let path = path()?;
-        let mut file = read(&path)?;
+        let path = contexts_file_path()?;
+        let mut file = read_contexts_file(&path)?;
         let entry = self.entry()?;
         let context_name = self.context.clone().or_else(|| process_env("OAST_CONTEXT"));
         let same = |name: &String| {
@@ -148,7 +148,7 @@ impl ConnectArgs {
         let name = context_name
             .or_else(|| file.current.clone().filter(same))
             .or_else(|| file.contexts.keys().find(|name| same(name)).cloned())
-            .unwrap_or_else(|| host(&entry.addresses));
+            .unwrap_or_else(|| default_context_name(&entry.addresses));
         let ca = self
             .ca
             .clone()
@@ -156,12 +156,16 @@ impl ConnectArgs {
         let entry = ContextEntry {
             token: Some(token.expose().clone()),
             team: self.explicit_team().or(entry.team),
-            ca: ca.as_deref().map(authority).transpose()?.or(entry.ca),
+            ca: ca
+                .as_deref()
+                .map(read_ca_certificates)
+                .transpose()?
+                .or(entry.ca),
             addresses: entry.addresses,
         };
         file.contexts.insert(name.clone(), entry);
         file.current = Some(name.clone());
-        write(&path, &file)?;
+        write_contexts_file(&path, &file)?;
         Ok(name)
     }
 
@@ -242,7 +246,7 @@ impl ConnectArgs {
     }
 
     fn selected_context(&self) -> anyhow::Result<ContextEntry> {
-        let file = read(&path()?)?;
+        let file = read_contexts_file(&contexts_file_path()?)?;
         let context_name = self.context.clone().or_else(|| process_env("OAST_CONTEXT"));
         let Some(name) = context_name.as_ref().or(file.current.as_ref()) else {
             return Ok(ContextEntry::default());
@@ -261,7 +265,7 @@ impl ConnectArgs {
 }
 
 /// The default name for a new context: its first member's host.
-fn host(addresses: &[String]) -> String {
+fn default_context_name(addresses: &[String]) -> String {
     let first = addresses.first().map_or("farm", String::as_str);
     let first = first.split_once("://").map_or(first, |(_, rest)| rest);
     let host = first.rsplit_once(':').map_or(first, |(host, _)| host);
@@ -276,8 +280,8 @@ pub fn save_context(
     team: Option<&str>,
     ca: Option<String>,
 ) -> anyhow::Result<()> {
-    let path = path()?;
-    let mut file = read(&path)?;
+    let path = contexts_file_path()?;
+    let mut file = read_contexts_file(&path)?;
     let entry = ContextEntry {
         addresses: addresses.to_vec(),
         token: Some(token.expose().clone()),
@@ -286,18 +290,18 @@ pub fn save_context(
     };
     file.contexts.insert(name.to_owned(), entry);
     file.current = Some(name.to_owned());
-    write(&path, &file)
+    write_contexts_file(&path, &file)
 }
 
 /// Fails unless the context file can be read and replaced.
 pub fn check_writable() -> anyhow::Result<()> {
-    let path = path()?;
-    write(&path, &read(&path)?)
+    let path = contexts_file_path()?;
+    write_contexts_file(&path, &read_contexts_file(&path)?)
 }
 
 /// The first of `name`, `name-2`, `name-3` and so on that holds no other token than this one.
 pub fn unused_name(name: &str, token: &Secret<String>) -> anyhow::Result<String> {
-    let file = read(&path()?)?;
+    let file = read_contexts_file(&contexts_file_path()?)?;
     let is_taken = |name: &str| {
         let entry = file.contexts.get(name);
         entry.is_some_and(|entry| entry.token.as_ref() != Some(token.expose()))
@@ -331,8 +335,8 @@ pub fn save_local_context(
     token: &Secret<String>,
     team: &str,
 ) -> anyhow::Result<LocalContext> {
-    let path = path()?;
-    let mut file = read(&path)?;
+    let path = contexts_file_path()?;
+    let mut file = read_contexts_file(&path)?;
     let here = choose_context_name(&file, addresses, is_listening);
     let entry = ContextEntry {
         addresses: addresses.to_vec(),
@@ -344,21 +348,21 @@ pub fn save_local_context(
     if here.current {
         file.current = Some(here.name.clone());
     }
-    write(&path, &file)?;
+    write_contexts_file(&path, &file)?;
     Ok(here)
 }
 
 /// Removes the contexts that use this token, and returns their names.
 pub fn remove_contexts_with_token(token: &Secret<String>) -> anyhow::Result<Vec<String>> {
-    let path = path()?;
-    let mut file = read(&path)?;
+    let path = contexts_file_path()?;
+    let mut file = read_contexts_file(&path)?;
     let of = |entry: &ContextEntry| entry.token.as_ref() == Some(token.expose());
     let names = file.contexts.iter().filter(|(_, entry)| of(entry));
     let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
     if !names.is_empty() {
         file.contexts.retain(|name, _| !names.contains(name));
         file.current = file.current.filter(|name| !names.contains(name));
-        write(&path, &file)?;
+        write_contexts_file(&path, &file)?;
     }
     Ok(names)
 }
@@ -407,7 +411,7 @@ fn is_listening(entry: &ContextEntry) -> bool {
 }
 
 /// Reads the CA certificates from a file, dropping any other content.
-pub fn authority(file: &Path) -> anyhow::Result<String> {
+pub fn read_ca_certificates(file: &Path) -> anyhow::Result<String> {
     let bundle = PemBundle::read(file)?;
     if bundle.chain.is_empty() {
         bail!(
@@ -415,7 +419,7 @@ pub fn authority(file: &Path) -> anyhow::Result<String> {
             file.display()
         );
     }
-    Ok(certificates(&bundle.chain))
+    Ok(encode_certificates(&bundle.chain))
 }
 
 /// A farm as it is kept, without its token.
@@ -437,7 +441,7 @@ pub struct SavedContext {
 
 /// All saved contexts, sorted by name.
 pub fn saved_contexts() -> anyhow::Result<Vec<SavedContext>> {
-    let file = read(&path()?)?;
+    let file = read_contexts_file(&contexts_file_path()?)?;
     let current = process_env("OAST_CONTEXT").or(file.current);
     let all = file.contexts.into_iter().map(|(name, entry)| SavedContext {
         current: current.as_ref() == Some(&name),
@@ -451,19 +455,19 @@ pub fn saved_contexts() -> anyhow::Result<Vec<SavedContext>> {
 }
 
 /// Makes a saved context the current one. Returns false if it does not exist.
-pub fn select(name: &str) -> anyhow::Result<bool> {
-    let path = path()?;
-    let mut file = read(&path)?;
+pub fn set_current_context(name: &str) -> anyhow::Result<bool> {
+    let path = contexts_file_path()?;
+    let mut file = read_contexts_file(&path)?;
     if !file.contexts.contains_key(name) {
         return Ok(false);
     }
     file.current = Some(name.to_owned());
-    write(&path, &file)?;
+    write_contexts_file(&path, &file)?;
     Ok(true)
 }
 
 /// The path of the contexts file.
-pub fn path() -> anyhow::Result<PathBuf> {
+pub fn contexts_file_path() -> anyhow::Result<PathBuf> {
     if let Some(folder) = process_env("XDG_CONFIG_HOME").filter(|folder| !folder.is_empty()) {
         return Ok(Path::new(&folder).join("oast/config.toml"));
     }
@@ -475,7 +479,7 @@ pub fn path() -> anyhow::Result<PathBuf> {
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<ContextsFile> {
+fn read_contexts_file(path: &Path) -> anyhow::Result<ContextsFile> {
     match fs::read_to_string(path) {
         Ok(text) => toml::from_str(&text)
             .with_context(|| format!("cannot read contexts from {}", path.display())),
@@ -484,7 +488,7 @@ fn read(path: &Path) -> anyhow::Result<ContextsFile> {
     }
 }
 
-fn write(path: &Path, file: &ContextsFile) -> anyhow::Result<()> {
+fn write_contexts_file(path: &Path, file: &ContextsFile) -> anyhow::Result<()> {
     write_text(path, &toml::to_string(file)?)
 }
 

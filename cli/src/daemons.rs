@@ -35,7 +35,7 @@ use tracing::info;
 use crate::accounts::{account_opener, check_account_settings};
 use crate::command::worker::DaemonArgs;
 use crate::fail;
-use crate::output::note;
+use crate::output::print_note;
 use crate::version::build_info;
 
 /// Deadline for a daemon's graceful shutdown.
@@ -44,11 +44,11 @@ const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
 const THREADS_END: Duration = Duration::from_secs(1);
 
 /// Reports how a daemon ended. Its exit code shows a service manager whether a restart can help.
-pub fn exit(result: anyhow::Result<()>) -> ProcessExit {
+pub fn report_daemon_exit(result: anyhow::Result<()>) -> ProcessExit {
     let Err(err) = result else {
         return ProcessExit::Ok;
     };
-    let exit = fail::report(&err);
+    let exit = fail::report_error(&err);
     let is_permanent = err.downcast_ref().is_some_and(ConfigError::is_permanent)
         || err.downcast_ref().is_some_and(RunError::is_permanent)
         || err.is::<AccountOpenError>()
@@ -61,7 +61,7 @@ pub fn exit(result: anyhow::Result<()>) -> ProcessExit {
 }
 
 /// Runs a member of the farm until it receives a signal.
-pub fn coordinator(config: Option<&Path>) -> anyhow::Result<()> {
+pub fn run_coordinator(config: Option<&Path>) -> anyhow::Result<()> {
     let config: oast_coordinator::config::CoordinatorConfig =
         load(config, &oast_coordinator::config::MEMBER_ENV, &process_env)?;
     telemetry::init(&config.log)?;
@@ -71,7 +71,7 @@ pub fn coordinator(config: Option<&Path>) -> anyhow::Result<()> {
     }
     let clock = SystemClock::shared();
     let vaults = config.key_vaults.iter().map(|vault| {
-        let keeper = oast_azure_farm::vault::open(&vault.url, &vault.azure, &clock);
+        let keeper = oast_azure_farm::vault::open_vault(&vault.url, &vault.azure, &clock);
         let keeper = keeper.with_context(|| format!("cannot use the key vault {}", vault.url))?;
         Ok(TeamVault::new(vault, Arc::new(KeyVault(keeper))))
     });
@@ -79,8 +79,8 @@ pub fn coordinator(config: Option<&Path>) -> anyhow::Result<()> {
     check_account_settings(config.store.as_deref(), &config.store_azure)?;
     let accounts = account_opener(&config.store_azure);
     let exports = export_destinations(&config.export, &clock)?;
-    daemon(|tasks| async move {
-        oast_coordinator::run(
+    run_daemon(|tasks| async move {
+        oast_coordinator::run_until_shutdown(
             config,
             build_info(),
             tasks,
@@ -137,7 +137,7 @@ impl SecretSource for KeyVault {
 }
 
 /// Runs a worker until it receives a signal.
-pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
+pub fn run_worker(flags: &DaemonArgs) -> anyhow::Result<()> {
     let env_setting = |variable: &str| {
         flags
             .env_override(variable)
@@ -148,12 +148,12 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
         &oast_worker::config::ENV,
         &env_setting,
     )?;
-    let join = join(flags, &config)?;
+    let join = join_options(flags, &config)?;
     // Before starting any thread, an ordinary user becomes root in its own user namespace.
-    isolate::enter()?;
+    isolate::enter_farm_namespace()?;
     telemetry::init(&config.log)?;
-    daemon(|tasks| async move {
-        let process = process(ProcessRole::Worker, &tasks);
+    run_daemon(|tasks| async move {
+        let process = process_context(ProcessRole::Worker, &tasks);
         if let Some(join) = join {
             join.run(&process.clock)
                 .await
@@ -162,13 +162,13 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
         }
         let reaching = process.clone();
         let azure = config.azure.clone().map(|table| -> OpenAzure {
-            Box::new(move |farm| Ok(oast_azure_farm::open(&table, farm, &reaching)?))
+            Box::new(move |farm| Ok(oast_azure_farm::open_services(&table, farm, &reaching)?))
         });
         let guest_daemon = GuestDaemon {
             bytes: oast_guest_binary::DAEMON,
             architecture: oast_guest_binary::ARCHITECTURE,
         };
-        oast_worker::run(config, build_info(), azure, Some(guest_daemon), &process)
+        oast_worker::run_until_shutdown(config, build_info(), azure, Some(guest_daemon), &process)
             .await
             .context("cannot run the worker")
     })
@@ -176,7 +176,7 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
 
 /// The join options from the flags. None if the worker has already joined, so that the same command
 /// line works for every start.
-fn join(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Option<JoinOptions>> {
+fn join_options(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Option<JoinOptions>> {
     let (Some(_), Some(ca_hash)) = (&flags.join, flags.ca_hash.clone()) else {
         return Ok(None);
     };
@@ -189,7 +189,7 @@ fn join(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Option<Join
     if JoinOptions::is_done(&folder, SystemClock.wall())? {
         // Only a warning: a unit file may keep its old pin after the authority was replaced.
         if let Err(err) = JoinOptions::check_owner(&folder, &ca_hash, &config.name) {
-            note(format!("warning: --join is ignored: {err}"));
+            print_note(format!("warning: --join is ignored: {err}"));
         }
         return Ok(None);
     }
@@ -210,24 +210,24 @@ fn join(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Option<Join
 pub fn local_cloud(config: Option<&Path>) -> anyhow::Result<()> {
     let config: LocalCloudConfig = load(config, &COMMON_ENV, &process_env)?;
     check_account_settings(config.store.as_deref(), &config.store_azure)?;
-    isolate::enter()?;
+    isolate::enter_farm_namespace()?;
     telemetry::init(&telemetry::LogConfig::default())?;
     let exe = Utf8PathBuf::try_from(std::env::current_exe()?)?;
-    daemon(|tasks| async move {
-        let process = process(ProcessRole::LocalCloud, &tasks);
+    run_daemon(|tasks| async move {
+        let process = process_context(ProcessRole::LocalCloud, &tasks);
         let metrics = Arc::new(process.metrics.clone());
         let accounts = account_opener(&config.store_azure).with_metrics(&metrics);
         let open = Box::new(move |url: &str| accounts.open(url).map_err(|err| err.0));
-        oast_local_cloud::run(&config, &exe, open, &process)
+        oast_local_cloud::run_local_cloud(&config, &exe, open, &process)
             .await
             .context("cannot run the local cloud")
     })
 }
 
 /// Exports farm activity to Log Analytics until the process receives a signal.
-pub fn ship(args: &crate::command::ship::Args) -> anyhow::Result<()> {
+pub fn run_log_shipper(args: &crate::command::ship::Args) -> anyhow::Result<()> {
     let config = args.config()?;
-    daemon(|tasks| async move {
+    run_daemon(|tasks| async move {
         let client = args.client()?;
         tokio::select! {
             ended = crate::command::ship::run(config, client) => ended.context("cannot ship records"),
@@ -236,7 +236,7 @@ pub fn ship(args: &crate::command::ship::Args) -> anyhow::Result<()> {
     })
 }
 
-fn process(role: ProcessRole, tasks: &TaskRegistry) -> ProcessContext {
+fn process_context(role: ProcessRole, tasks: &TaskRegistry) -> ProcessContext {
     let clock = SystemClock::shared();
     ProcessContext {
         metrics: MetricsRegistry::for_process(
@@ -252,7 +252,7 @@ fn process(role: ProcessRole, tasks: &TaskRegistry) -> ProcessContext {
 }
 
 /// Runs a daemon: sets up tasks and signals, runs the work, and shuts down gracefully.
-fn daemon<F, Fut>(work: F) -> anyhow::Result<()>
+fn run_daemon<F, Fut>(work: F) -> anyhow::Result<()>
 where
     F: FnOnce(TaskRegistry) -> Fut,
     Fut: Future<Output = anyhow::Result<()>>,

@@ -9,9 +9,9 @@ use oast_daemon::exit::ProcessExit;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-use crate::client::cause;
+use crate::client::failure_cause;
 use crate::connection::ClientError;
-use crate::sanitize::plain;
+use crate::sanitize::strip_control_sequences;
 
 /// An error with an explicit exit code and an optional hint.
 #[derive(Debug, thiserror::Error)]
@@ -59,8 +59,8 @@ struct ErrorOutput {
 }
 
 /// Prints the error to standard error and returns the exit code.
-pub fn report(err: &anyhow::Error) -> ProcessExit {
-    let Some(report) = show(err) else {
+pub fn report_error(err: &anyhow::Error) -> ProcessExit {
+    let Some(report) = error_output(err) else {
         // The reader closed the pipe (`| head`).
         return ProcessExit::Ok;
     };
@@ -81,7 +81,7 @@ pub fn report(err: &anyhow::Error) -> ProcessExit {
     report.exit
 }
 
-fn show(err: &anyhow::Error) -> Option<ErrorOutput> {
+fn error_output(err: &anyhow::Error) -> Option<ErrorOutput> {
     let broken_pipe = |err: &(dyn std::error::Error + 'static)| {
         err.downcast_ref::<io::Error>()
             .is_some_and(|err| err.kind() == io::ErrorKind::BrokenPipe)
@@ -133,11 +133,14 @@ fn of_status(status: &Status) -> ErrorOutput {
     let reason = status.get_details_error_info().map(|info| info.reason);
     let message = match (status.code(), reason.is_some()) {
         (Code::Unavailable, false) => {
-            format!("no member of the farm responded: {}", plain(&cause(status)))
+            format!(
+                "no member of the farm responded: {}",
+                strip_control_sequences(&failure_cause(status))
+            )
         }
         (Code::DeadlineExceeded, false) => "no member of the farm responded in time".to_owned(),
         _ if status.message().is_empty() => format!("the farm returned `{}`", status.code()),
-        _ => plain(status.message()),
+        _ => strip_control_sequences(status.message()),
     };
     ErrorOutput {
         exit: exit_of(status.code()),
@@ -177,7 +180,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "a farm administrator sets `[sign_in]` and `[[workloads]]` in the members' configuration"
         }
         // HTTP/2 reads a TLS alert as such a frame.
-        (Code::Unavailable, None) if cause(status).contains("frame with invalid size") => {
+        (Code::Unavailable, None) if failure_cause(status).contains("frame with invalid size") => {
             "the address may expect TLS: write it as https://HOST:PORT, and add --ca FILE if the \
              farm has its own CA"
         }
@@ -248,7 +251,7 @@ mod tests {
     use tonic_types::ErrorDetails;
 
     fn shown(err: impl Into<anyhow::Error>) -> ErrorOutput {
-        show(&err.into()).expect("something to show")
+        error_output(&err.into()).expect("something to show")
     }
 
     fn status(code: Code, reason: &str, message: &str) -> Status {
@@ -310,13 +313,13 @@ mod tests {
     #[test]
     fn a_reader_that_went_away_is_no_error() {
         let err = anyhow::Error::from(io::Error::from(io::ErrorKind::BrokenPipe)).context("print");
-        assert_eq!(show(&err), None);
+        assert_eq!(error_output(&err), None);
     }
 
     #[test]
     fn our_own_failures_keep_their_code_under_context() {
         let err = anyhow::Error::from(CliError::usage("no").hint("yes"));
-        let shown = show(&err).expect("something to show");
+        let shown = error_output(&err).expect("something to show");
         assert_eq!(
             (shown.exit, shown.hint.as_deref()),
             (ProcessExit::Usage, Some("yes"))

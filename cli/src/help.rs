@@ -79,7 +79,7 @@ fn visible_commands<'a>(parent: &'a Command, path: &str) -> Vec<(String, &'a Com
 }
 
 /// Adds the grouped command list to the help.
-pub fn grouped(command: Command) -> Command {
+pub fn with_command_groups(command: Command) -> Command {
     let head = *command.get_styles().get_header();
     let literal = *command.get_styles().get_literal();
     let names = GROUPS.iter().flat_map(|(_, names)| names.iter());
@@ -132,7 +132,7 @@ mod tests {
         listed.dedup();
         assert_eq!(listed.len(), count, "a command is listed twice");
         assert_eq!(listed, all.into_iter().collect::<Vec<_>>());
-        let help = grouped(Cli::command())
+        let help = with_command_groups(Cli::command())
             .term_width(80)
             .render_help()
             .to_string();

@@ -27,7 +27,7 @@ use oast_model::pipeline::PIPELINE_PATH;
 use crate::checkout::CheckoutPlace;
 use crate::context::ConnectArgs;
 use crate::schema::SchemaKind;
-use documents::{InitTarget, head};
+use documents::{InitTarget, pipeline_header};
 use editor::{PIPELINE_SCHEMA, RESOURCE_SCHEMA, SCHEMA_IGNORE_FILE};
 use project::ProjectKind;
 use recipe::{DebianRelease, FARM_PATH, shell_word};
@@ -112,7 +112,7 @@ fn default_team() -> anyhow::Result<TeamName> {
         .with_context(|| format!("cannot use the default team `{team}`; --team sets another"))
 }
 
-fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
+fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let name = match &args.name {
         Some(name) => name.to_string(),
         None => name_of(folder),
@@ -149,18 +149,18 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
             template.display()
         );
         return Ok(InitDraft {
-            pipeline: templated(&target, folder, template)?,
+            pipeline: packer_pipeline(&target, folder, template)?,
             farm: None,
             run_arguments: Vec::new(),
             advice: below_top.into_iter().chain([next]).collect(),
         });
     }
-    let (recipe, mut advice) = project::detect(&files, target.release, args.project)?;
+    let (recipe, mut advice) = project::detect_recipe(&files, target.release, args.project)?;
     let Some(recipe) = recipe else {
         advice.extend(below_top);
         advice.push(format!("Next: edit {PIPELINE_PATH}, then `oast validate`."));
         return Ok(InitDraft {
-            pipeline: starter(&target),
+            pipeline: starter_pipeline(&target),
             farm: None,
             run_arguments: Vec::new(),
             advice,
@@ -180,8 +180,8 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let serves = |_| format!("The service is then available at http://{}/.", args.listen);
     advice.extend(recipe.port.map(serves));
     Ok(InitDraft {
-        pipeline: documents::pipeline(&target, &recipe),
-        farm: Some(documents::farm(&target, &recipe)),
+        pipeline: documents::pipeline_yaml(&target, &recipe),
+        farm: Some(documents::farm_yaml(&target, &recipe)),
         run_arguments,
         advice,
     })
@@ -208,9 +208,11 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
         .folder
         .canonicalize()
         .with_context(|| format!("cannot open the directory {}", args.folder.display()))?;
-    let mut draft = draft(args, &folder)?;
+    let mut draft = draft_files(args, &folder)?;
     // A fleet for our pipeline would not suit the user's own.
-    if compare(&folder.join(PIPELINE_PATH), &draft.pipeline) == Some(FileOutcome::Different("")) {
+    if compare_existing_file(&folder.join(PIPELINE_PATH), &draft.pipeline)
+        == Some(FileOutcome::Different(""))
+    {
         draft.farm = None;
         draft.run_arguments.clear();
         if args.from_packer.is_none() {
@@ -237,17 +239,17 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
         ),
         (
             ".vscode/settings.json",
-            editor::settings(),
+            editor::settings_json(),
             "`yaml.schemas` in it can name .oast/schema/*.v1.json",
         ),
         (
             ".vscode/extensions.json",
-            editor::extensions(),
+            editor::extensions_json(),
             "redhat.vscode-yaml completes and checks the files",
         ),
         (
             ".vscode/tasks.json",
-            editor::tasks(&draft.run_arguments),
+            editor::tasks_json(&draft.run_arguments),
             "`oast validate -o compact` finds the problems",
         ),
     ];
@@ -257,7 +259,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
     files.push((PIPELINE_PATH, draft.pipeline, "it already exists"));
     let mut outcomes = Vec::new();
     for (file, content, hint) in files {
-        let outcome = write(&folder.join(file), &content);
+        let outcome = write_if_missing(&folder.join(file), &content);
         outcomes.push(
             match outcome.with_context(|| format!("cannot write {file}"))? {
                 FileOutcome::Different(_) => (file, FileOutcome::Different(hint)),
@@ -273,7 +275,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
 
 /// Whether an existing file has this content. A dangling link counts as existing, so that it is not
 /// written through.
-fn compare(path: &Path, content: &str) -> Option<FileOutcome> {
+fn compare_existing_file(path: &Path, content: &str) -> Option<FileOutcome> {
     path.symlink_metadata().ok()?;
     let same = std::fs::read(path).is_ok_and(|there| there == content.as_bytes());
     Some(match same {
@@ -282,8 +284,8 @@ fn compare(path: &Path, content: &str) -> Option<FileOutcome> {
     })
 }
 
-fn write(path: &Path, content: &str) -> std::io::Result<FileOutcome> {
-    if let Some(outcome) = compare(path, content) {
+fn write_if_missing(path: &Path, content: &str) -> std::io::Result<FileOutcome> {
+    if let Some(outcome) = compare_existing_file(path, content) {
         return Ok(outcome);
     }
     if let Some(parent) = path.parent() {
@@ -324,8 +326,12 @@ fn name_of(folder: &Path) -> String {
 }
 
 /// Generates a pipeline for a Packer template, which is left in place.
-fn templated(target: &InitTarget<'_>, folder: &Path, template: &Path) -> anyhow::Result<String> {
-    let (read, path) = crate::command::packer::read(template)?;
+fn packer_pipeline(
+    target: &InitTarget<'_>,
+    folder: &Path,
+    template: &Path,
+) -> anyhow::Result<String> {
+    let (read, path) = crate::command::packer::load_for_pipeline(template)?;
     // Make the path relative to the pipeline's directory, not the working directory.
     let full = template.canonicalize()?;
     let path = full
@@ -334,13 +340,13 @@ fn templated(target: &InitTarget<'_>, folder: &Path, template: &Path) -> anyhow:
         .and_then(Path::to_str)
         .unwrap_or(&path);
     let path = if path.is_empty() { "." } else { path };
-    let sections = oast_packer::pipeline::sections(&read, path, target.name);
-    Ok(format!("{}{sections}", head(target)))
+    let sections = oast_packer::pipeline::pipeline_sections(&read, path, target.name);
+    Ok(format!("{}{sections}", pipeline_header(target)))
 }
 
 /// A pipeline to edit, for a repository without a recognized service.
-fn starter(target: &InitTarget<'_>) -> String {
-    let (head, name, base) = (head(target), target.name, target.release.name());
+fn starter_pipeline(target: &InitTarget<'_>) -> String {
+    let (head, name, base) = (pipeline_header(target), target.name, target.release.name());
     format!(
         r#"{head}bake:
   from: {base}

@@ -146,9 +146,9 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(err) => return report_parse_error(&err).into(),
     };
-    match run(cli) {
+    match dispatch_command(cli) {
         Ok(exit) => exit.into(),
-        Err(err) => fail::report(&err).into(),
+        Err(err) => fail::report_error(&err).into(),
     }
 }
 
@@ -161,7 +161,7 @@ fn report_parse_error(err: &clap::Error) -> ProcessExit {
     if err.use_stderr()
         && let Some(error) = help::explain_unknown_command(&Cli::command(), &words)
     {
-        return fail::report(&error.into());
+        return fail::report_error(&error.into());
     }
     // Ignore errors: standard error may be closed.
     let _ = err.print();
@@ -172,7 +172,7 @@ fn report_parse_error(err: &clap::Error) -> ProcessExit {
 }
 
 fn parse_cli() -> Result<Cli, clap::Error> {
-    let mut command = help::grouped(help::with_details(Cli::command()));
+    let mut command = help::with_command_groups(help::with_details(Cli::command()));
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
     output::adapt_to_terminal(is_wide_output(&matches));
     Cli::from_arg_matches(&matches).map_err(|err| err.format(&mut command))
@@ -186,7 +186,7 @@ fn is_wide_output(matches: &ArgMatches) -> bool {
         || inner.is_some_and(|(_, inner)| is_wide_output(inner))
 }
 
-fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
+fn dispatch_command(cli: Cli) -> anyhow::Result<ProcessExit> {
     let Some(command) = cli.command else {
         let mut out = anstream::stdout().lock();
         out.write_all(GOLDEN_PATH.as_bytes())?;
@@ -205,8 +205,8 @@ fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
         TopCommand::Validate(args) => validate::run(&args),
         TopCommand::Run(args) => command::run::run(&args),
         TopCommand::Bake(args) => command::bake::run(&args),
-        TopCommand::Watch(args) => command::watch::watch(&args),
-        TopCommand::Cancel(args) => command::watch::cancel(&args),
+        TopCommand::Watch(args) => command::watch::run_watch(&args),
+        TopCommand::Cancel(args) => command::watch::run_cancel(&args),
         TopCommand::Retry(args) => command::retry::run(&args),
         TopCommand::Logs(args) => command::logs::run(&args),
         TopCommand::Image(args) => command::image::run(&args),
@@ -220,8 +220,8 @@ fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
         TopCommand::Resource(args) => command::resource::run(&args),
         TopCommand::Repository(args) => command::repository::run(&args),
         TopCommand::Secret(args) => command::secret::run(&args),
-        TopCommand::List(args) => command::noun::list(&args),
-        TopCommand::Show(args) => command::noun::show(&args),
+        TopCommand::List(args) => command::noun::run_list(&args),
+        TopCommand::Show(args) => command::noun::run_show(&args),
         TopCommand::Doctor(args) => command::doctor::run(&args),
         TopCommand::Login(args) => command::login::run(&args),
         TopCommand::Logout(args) => command::login::run_logout(&args),
@@ -231,17 +231,19 @@ fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
         TopCommand::Audit(args) => command::audit::run(&args),
         TopCommand::Context(args) => command::context::run(&args),
         TopCommand::Operator(args) => command::operator::run(&args),
-        TopCommand::Coordinator(args) => {
-            Ok(daemons::exit(daemons::coordinator(args.config.as_deref())))
-        }
+        TopCommand::Coordinator(args) => Ok(daemons::report_daemon_exit(daemons::run_coordinator(
+            args.config.as_deref(),
+        ))),
         TopCommand::Worker(args) => match &args.command {
-            None => Ok(daemons::exit(daemons::worker(&args.daemon))),
+            None => Ok(daemons::report_daemon_exit(daemons::run_worker(
+                &args.daemon,
+            ))),
             Some(command) => command::worker::run(command),
         },
-        TopCommand::LocalCloud(args) => {
-            Ok(daemons::exit(daemons::local_cloud(args.config.as_deref())))
-        }
-        TopCommand::Ship(args) => Ok(daemons::exit(daemons::ship(&args))),
+        TopCommand::LocalCloud(args) => Ok(daemons::report_daemon_exit(daemons::local_cloud(
+            args.config.as_deref(),
+        ))),
+        TopCommand::Ship(args) => Ok(daemons::report_daemon_exit(daemons::run_log_shipper(&args))),
         TopCommand::Schema(args) => schema::run(&args),
         TopCommand::Metrics(args) => command::metrics::run(&args),
         TopCommand::Errors(args) => command::errors::run(&args),
@@ -249,9 +251,9 @@ fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
         TopCommand::ExitCodes(args) => command::errors::exit_codes(&args),
         TopCommand::Completion(args) => command::completion::run(&args, Cli::command()),
         TopCommand::Version(args) => version::run(&args),
-        TopCommand::Internal(InternalCommand::FarmInit) => isolate::entry(),
-        TopCommand::Internal(InternalCommand::Sandbox) => oast_sandbox::entry(),
-        TopCommand::Internal(InternalCommand::Preflight { .. }) => preflight::entry(),
+        TopCommand::Internal(InternalCommand::FarmInit) => isolate::farm_init_main(),
+        TopCommand::Internal(InternalCommand::Sandbox) => oast_sandbox::monitor_main(),
+        TopCommand::Internal(InternalCommand::Preflight { .. }) => preflight::preflight_main(),
         TopCommand::Internal(InternalCommand::FarmRemove { folder }) => {
             isolate::remove_entry(&folder)
         }

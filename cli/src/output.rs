@@ -17,8 +17,10 @@ use oast_model::terminal::{self, LinePiece};
 use serde::Serialize;
 
 use crate::fail::CliError;
-pub use crate::sanitize::plain;
-pub use layout::{ColumnRules, adapt_to_terminal, facts, prefixed_line, table, table_with};
+pub use crate::sanitize::strip_control_sequences;
+pub use layout::{
+    ColumnRules, adapt_to_terminal, format_facts, format_table, prefixed_line, table_with,
+};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -57,10 +59,10 @@ impl OutputArgs {
         let mut out = anstream::stdout().lock();
         match self.format {
             OutputFormat::Text | OutputFormat::Wide => out.write_all(text().as_bytes())?,
-            OutputFormat::Json => writeln!(out, "{}", json(value, true)?)?,
-            OutputFormat::Yaml => out.write_all(yaml(value)?.as_bytes())?,
-            OutputFormat::Jsonl => writeln!(out, "{}", json(value, false)?)?,
-            OutputFormat::Name => writeln!(out, "{}", plain(name))?,
+            OutputFormat::Json => writeln!(out, "{}", to_json(value, true)?)?,
+            OutputFormat::Yaml => out.write_all(to_yaml(value)?.as_bytes())?,
+            OutputFormat::Jsonl => writeln!(out, "{}", to_json(value, false)?)?,
+            OutputFormat::Name => writeln!(out, "{}", strip_control_sequences(name))?,
         }
         out.flush()
     }
@@ -76,18 +78,18 @@ impl OutputArgs {
     ) -> io::Result<()> {
         let mut out = anstream::stdout().lock();
         match self.format {
-            OutputFormat::Text | OutputFormat::Wide if items.is_empty() => note(empty),
+            OutputFormat::Text | OutputFormat::Wide if items.is_empty() => print_note(empty),
             OutputFormat::Text | OutputFormat::Wide => out.write_all(text(items).as_bytes())?,
-            OutputFormat::Json => writeln!(out, "{}", json(&items, true)?)?,
-            OutputFormat::Yaml => out.write_all(yaml(&items)?.as_bytes())?,
+            OutputFormat::Json => writeln!(out, "{}", to_json(&items, true)?)?,
+            OutputFormat::Yaml => out.write_all(to_yaml(&items)?.as_bytes())?,
             OutputFormat::Jsonl => {
                 for item in items {
-                    writeln!(out, "{}", json(item, false)?)?;
+                    writeln!(out, "{}", to_json(item, false)?)?;
                 }
             }
             OutputFormat::Name => {
                 for item in items {
-                    writeln!(out, "{}", plain(name(item)))?;
+                    writeln!(out, "{}", strip_control_sequences(name(item)))?;
                 }
             }
         }
@@ -110,12 +112,12 @@ impl OutputArgs {
     }
 }
 
-fn yaml<T: Serialize + ?Sized>(value: &T) -> io::Result<String> {
+fn to_yaml<T: Serialize + ?Sized>(value: &T) -> io::Result<String> {
     let value = serde_json::to_value(value).map_err(io::Error::other)?;
-    Ok(oast_model::document::print::yaml(&value))
+    Ok(oast_model::document::print::to_yaml(&value))
 }
 
-fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> io::Result<String> {
+fn to_json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> io::Result<String> {
     let text = if pretty {
         serde_json::to_string_pretty(value)
     } else {
@@ -125,7 +127,7 @@ fn json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> io::Result<String> {
 }
 
 /// Prints a line to standard error.
-pub fn note(text: impl AsRef<str>) {
+pub fn print_note(text: impl AsRef<str>) {
     // Ignore errors, because the terminal may be gone.
     let _ = writeln!(anstream::stderr().lock(), "{}", text.as_ref());
 }
@@ -138,15 +140,15 @@ pub fn or_dash(text: &str) -> String {
 /// What remains visible of a program's output: of an overwritten line, only its last state.
 pub fn output_lines(text: &str) -> String {
     text.split('\n')
-        .map(terminal::plain)
+        .map(terminal::plain_text)
         .collect::<Vec<_>>()
         .join("\n")
 }
 
 /// The line's final visible content, keeping colours and stripping all other control sequences.
-pub fn coloured(text: &str) -> String {
+pub fn sanitize_keeping_colours(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for piece in terminal::pieces(text) {
+    for piece in terminal::split_pieces(text) {
         match piece {
             LinePiece::Text(text) => out.push_str(text),
             LinePiece::Look(codes) => {
@@ -170,7 +172,7 @@ fn display_time_ms() -> u64 {
 }
 
 /// Formats a duration: `850ms`, `4.2s`, `3m05s`, `2h10m`, `5d`.
-pub fn span(ms: u64) -> String {
+pub fn format_duration_ms(ms: u64) -> String {
     let seconds = ms / 1000;
     match ms {
         0..1000 => format!("{ms}ms"),
@@ -182,28 +184,28 @@ pub fn span(ms: u64) -> String {
 }
 
 /// Formats how long ago a time was; empty for an unset time.
-pub fn ago(at_ms: u64) -> String {
+pub fn format_time_ago(at_ms: u64) -> String {
     match at_ms {
         0 => String::new(),
         at => match display_time_ms().saturating_sub(at) {
             recent @ 0..60_000 => format!("{}s ago", recent / 1000),
-            longer => format!("{} ago", span(longer)),
+            longer => format!("{} ago", format_duration_ms(longer)),
         },
     }
 }
 
 /// Formats the duration between two times, or until now if the end is unset.
-pub fn took(from_ms: u64, to_ms: u64) -> String {
+pub fn format_elapsed(from_ms: u64, to_ms: u64) -> String {
     let to = if to_ms == 0 { display_time_ms() } else { to_ms };
     if from_ms == 0 {
         String::new()
     } else {
-        span(to.saturating_sub(from_ms))
+        format_duration_ms(to.saturating_sub(from_ms))
     }
 }
 
 /// Formats a byte count with a binary unit.
-pub fn bytes(count: u64) -> String {
+pub fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if count < 1024 {
         return format!("{count} B");
@@ -218,7 +220,7 @@ pub fn bytes(count: u64) -> String {
 }
 
 /// `1 file`, `2 files`.
-pub fn count(number: usize, noun: &str) -> String {
+pub fn format_count(number: usize, noun: &str) -> String {
     if number == 1 {
         format!("1 {noun}")
     } else {
@@ -227,12 +229,15 @@ pub fn count(number: usize, noun: &str) -> String {
 }
 
 /// The state of a run or rollout. Members of earlier versions send only the phase.
-pub fn state<'a>(status: Option<&'a oast_proto::v1::StatusSummary>, phase: &'a str) -> &'a str {
+pub fn state_or_phase<'a>(
+    status: Option<&'a oast_proto::v1::StatusSummary>,
+    phase: &'a str,
+) -> &'a str {
     status.map_or(phase, |status| &status.state)
 }
 
 /// Formats a phase with a symbol, so that it stands out at a glance.
-pub fn phase(word: &str) -> String {
+pub fn format_phase(word: &str) -> String {
     let (colour, sign) = match word {
         "succeeded" | "done" | "passed" | "healthy" => (32, "\u{2714}"),
         "failed" | "errored" | "rolled_back" | "unhealthy" => (31, "\u{2716}"),
@@ -241,7 +246,7 @@ pub fn phase(word: &str) -> String {
         "pending" | "waiting" | "planned" | "not run" => (2, "."),
         _ => (36, ">"),
     };
-    let sign = if crate::validate::unicode() || sign.is_ascii() {
+    let sign = if crate::validate::supports_unicode() || sign.is_ascii() {
         sign
     } else if colour == 32 {
         "+"
@@ -252,16 +257,16 @@ pub fn phase(word: &str) -> String {
 }
 
 /// Abbreviates a commit id, as Git does.
-pub fn short(commit: &str) -> &str {
+pub fn short_commit(commit: &str) -> &str {
     commit.get(..10).unwrap_or(commit)
 }
 
 /// Asks for confirmation before an irreversible action. Without a terminal, `--yes` is required.
-pub fn confirm(question: &str, yes: bool) -> anyhow::Result<bool> {
+pub fn confirm_action(question: &str, yes: bool) -> anyhow::Result<bool> {
     if yes {
         return Ok(true);
     }
-    let Some(yes) = ask(question)? else {
+    let Some(yes) = ask_yes_no(question)? else {
         return Err(CliError::usage(format!(
             "cannot ask for confirmation without a terminal: {question}"
         ))
@@ -269,13 +274,13 @@ pub fn confirm(question: &str, yes: bool) -> anyhow::Result<bool> {
         .into());
     };
     if !yes {
-        note("Nothing was changed.");
+        print_note("Nothing was changed.");
     }
     Ok(yes)
 }
 
 /// Asks a question whose default is no. None without a terminal.
-pub fn ask(question: &str) -> io::Result<Option<bool>> {
+pub fn ask_yes_no(question: &str) -> io::Result<Option<bool>> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(None);
     }
@@ -298,14 +303,23 @@ mod tests {
     #[test]
     fn only_colours_pass_from_a_log_to_the_terminal() {
         assert_eq!(
-            coloured("a\u{1b}[31mred\u{1b}[0m\tb"),
+            sanitize_keeping_colours("a\u{1b}[31mred\u{1b}[0m\tb"),
             "a\u{1b}[31mred\u{1b}[0m\tb"
         );
-        assert_eq!(coloured("\u{1b}]0;t\u{7}x\u{1b}[2Jy\r"), "xy");
-        assert_eq!(coloured("10%\r\u{1b}[32m100%\r"), "\u{1b}[32m100%");
-        assert_eq!(coloured("\u{1b}["), "");
+        assert_eq!(
+            sanitize_keeping_colours("\u{1b}]0;t\u{7}x\u{1b}[2Jy\r"),
+            "xy"
+        );
+        assert_eq!(
+            sanitize_keeping_colours("10%\r\u{1b}[32m100%\r"),
+            "\u{1b}[32m100%"
+        );
+        assert_eq!(sanitize_keeping_colours("\u{1b}["), "");
         assert_eq!(output_lines("10%\r100%\r\n\u{1b}[1mdone"), "100%\ndone");
-        assert_eq!(plain("a\u{1b}[31mred\u{1b}[0m\u{202e}"), "ared");
+        assert_eq!(
+            strip_control_sequences("a\u{1b}[31mred\u{1b}[0m\u{202e}"),
+            "ared"
+        );
     }
 
     #[test]
@@ -318,7 +332,7 @@ mod tests {
             (432_000_000, "5d"),
         ];
         for (ms, text) in spans {
-            assert_eq!(span(ms), text);
+            assert_eq!(format_duration_ms(ms), text);
         }
         for (n, text) in [
             (0, "0 B"),
@@ -326,7 +340,7 @@ mod tests {
             (1 << 30, "1.0 GiB"),
             ((1 << 20) - 1, "1.0 MiB"),
         ] {
-            assert_eq!(bytes(n), text);
+            assert_eq!(format_bytes(n), text);
         }
     }
 }

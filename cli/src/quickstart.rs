@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use oast_daemon::clock::{Clock, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::lock::DirLock;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
@@ -36,7 +36,7 @@ use oast_sandbox::preflight::{self, PreflightOutcome};
 use tokio_util::sync::CancellationToken;
 
 use self::demo::{DemoContext, follow_fleet};
-use self::layout::{CACHE, QuickstartLayout, cache, permit, tail};
+use self::layout::{CACHE, QuickstartLayout, last_log_lines, parse_cache_size, parse_permit};
 use self::load::LoadGenerator;
 use self::observer::{StepCounter, VersionObserver};
 use self::report::DemoReport;
@@ -45,7 +45,7 @@ use self::supervisor::{HeldProcesses, ProcessSupervisor};
 use self::ui::DemoUi;
 use crate::client::FarmClient;
 use crate::context;
-use crate::output::note;
+use crate::output::print_note;
 
 /// How long the farm may take to elect a leader and to connect its workers.
 const START_DEADLINE: Duration = Duration::from_secs(30);
@@ -76,10 +76,10 @@ pub struct QuickstartArgs {
     #[arg(long, value_name = "PORT", default_value_t = 7443)]
     port_base: u16,
     /// Disk limit for the workers' caches, such as 8GiB; published images are not counted.
-    #[arg(long, value_name = "SIZE", default_value_t = CACHE, value_parser = cache)]
+    #[arg(long, value_name = "SIZE", default_value_t = CACHE, value_parser = parse_cache_size)]
     cache: ByteSize,
     /// Let fleets connect to this target with `local.connect`, such as 127.0.0.1:5432 (repeatable).
-    #[arg(long, value_name = "HOST:PORT", value_parser = permit)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_permit)]
     permit: Vec<String>,
     /// Use this URL as a mirror of Docker Hub, or of the registry HOST (repeatable).
     #[arg(long, value_name = "[HOST=]URL", value_parser = mirror::RegistryMirror::parse)]
@@ -102,7 +102,7 @@ pub struct QuickstartArgs {
 pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
     let exe = std::env::current_exe().context("cannot find the path of this program")?;
     if args.clean {
-        return clean(args, &exe).map(|()| true);
+        return remove_data_directory(args, &exe).map(|()| true);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -111,7 +111,7 @@ pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
         let stop = CancellationToken::new();
         let tasks = TaskRegistry::new(SystemClock::shared(), stop.clone());
         shutdown::on_signals(&tasks)?;
-        let result = quickstart(args, exe, &tasks).await;
+        let result = run_quickstart(args, exe, &tasks).await;
         stop.cancel();
         let finish_result = tasks.finish(GRACE).await;
         let good = result?;
@@ -122,9 +122,9 @@ pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
 
 /// Removes the data, including files owned by mapped users, which only root in the farm's namespace
 /// can delete.
-fn clean(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
+fn remove_data_directory(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
     if !args.data.exists() {
-        note(format!(
+        print_note(format!(
             "There is no quickstart data at {}.",
             args.data.display()
         ));
@@ -142,17 +142,17 @@ fn clean(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
     if !status.success() {
         bail!("{} could not be removed completely", root.display());
     }
-    note(format!("Removed {}.", root.display()));
+    print_note(format!("Removed {}.", root.display()));
     // A farm that never started has no token.
     if let Ok(token) = token {
         for name in context::remove_contexts_with_token(&token)? {
-            note(format!("Removed its context, {name}."));
+            print_note(format!("Removed its context, {name}."));
         }
     }
     Ok(())
 }
 
-async fn quickstart(
+async fn run_quickstart(
     args: &QuickstartArgs,
     exe: PathBuf,
     tasks: &TaskRegistry,
@@ -190,7 +190,7 @@ async fn quickstart(
             ui.print_line(format!("  {}", fix.replace('\n', "\n  ")));
         }
     }
-    if !preflight::allows(&findings) {
+    if !preflight::can_run_farm(&findings) {
         bail!("this machine cannot run the farm: `oast doctor` shows every check");
     }
     let counter = StepCounter::start(tasks)
@@ -226,7 +226,7 @@ async fn quickstart(
                 true => create_browser_token(&client).await.ok(),
                 false => None,
             };
-            ui.print_line(tour::welcome(&layout, &context, link_token.as_ref()));
+            ui.print_line(tour::welcome_text(&layout, &context, link_token.as_ref()));
             if args.no_demo {
                 ui.print_line(tour::EMPTY_FARM);
                 return Ok(true);
@@ -290,7 +290,7 @@ async fn run_until_exit(
                         break Err(anyhow::anyhow!(
                             "{name} {how}; the last lines of {} are:\n{}",
                             log.display(),
-                            tail(&log, LOG_LINES)
+                            last_log_lines(&log, LOG_LINES)
                         ));
                     }
                     if let Some(pause) = supervisor.ended(&name, clock.monotonic()) {
@@ -305,7 +305,7 @@ async fn run_until_exit(
                 Ok(None) => break Err(anyhow::anyhow!("the farm's processes have exited")),
                 Err(err) => break Err(err.into()),
             },
-            () = until(supervisor.next()) => {
+            () = sleep_until_if_set(supervisor.next()) => {
                 let due = supervisor.take_due(clock.monotonic());
                 if let Err(err) = due.iter().try_for_each(|name| farm.restart(name)) {
                     break Err(err.into());
@@ -332,7 +332,7 @@ async fn run_until_exit(
     ui.end_push();
     let waiting = ui.wait("stopping the farm");
     farm.shutdown(GRACE)?;
-    let finish_result = timeout(&SystemClock, GRACE * 3, events.finish()).await;
+    let finish_result = with_timeout(&SystemClock, GRACE * 3, events.finish()).await;
     drop(waiting);
     let good = outcome?;
     finish_result.context("cannot stop the farm")??;
@@ -349,7 +349,7 @@ fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
 }
 
 /// Sleeps until the given time, or forever if there is none.
-async fn until(at: Option<Duration>) {
+async fn sleep_until_if_set(at: Option<Duration>) {
     match at {
         Some(at) => SystemClock.sleep_until(at).await,
         None => std::future::pending().await,
@@ -361,7 +361,7 @@ async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<Fa
     let admin = layout.token("admin")?;
     let client = FarmClient::new(&layout.members(), Some(&admin))?;
     init_farm(layout, &client).await?;
-    let mut documents = example::resources(layout.fleet(), REPOSITORY);
+    let mut documents = example::resource_documents(layout.fleet(), REPOSITORY);
     documents.retain(|document| !only_team || document.contains("\nkind: Team\n"));
     for document in documents {
         let request = ApplyResourceRequest {
@@ -400,8 +400,8 @@ async fn prepare_demo(
         .map(|member| format!("http://{member}/git/web.git"))
         .collect();
     let repository = DemoRepository::open(&layout.repository(), remotes, &you).await?;
-    let last = example::version(repository.folder());
-    example::write(repository.folder()).context("cannot write the example")?;
+    let last = example::site_version(repository.folder());
+    example::write_example(repository.folder()).context("cannot write the example")?;
     let stop_token = tasks.cancelled().child_token();
     let observer = VersionObserver::start(stop_token.clone(), tasks);
     let fleet = follow_fleet(&client, &observer, tasks);
@@ -442,7 +442,7 @@ async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Re
     loop {
         let mut operator = client.member().operator();
         let call = operator.init_farm(request.clone());
-        let error = match timeout(&clock, Duration::from_secs(2), call).await {
+        let error = match with_timeout(&clock, Duration::from_secs(2), call).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) if crate::client::is_retryable(&status) => status.to_string(),
             Ok(Err(status)) => return Err(status).context("cannot initialize the farm"),
@@ -516,7 +516,7 @@ async fn run_demo(stage: &DemoContext, started: Duration) -> anyhow::Result<Demo
     let third = stage.third(&version(3)).await?;
     narrate(tour::third_push(&third));
     let after_third = stage.load.counts();
-    let replaced = replacements(stage);
+    let replaced = replacement_counts(stage);
     let (fourth, losses) = stage.fourth(&version(4)).await?;
     narrate(tour::fourth_push(&fourth, losses.len()));
     let after_fourth = stage.load.counts();
@@ -530,7 +530,7 @@ async fn run_demo(stage: &DemoContext, started: Duration) -> anyhow::Result<Demo
                 .await
         })
         .await;
-    let replaced_again = replacements(stage);
+    let replaced_again = replacement_counts(stage);
     Ok(DemoReport {
         started,
         instances,
@@ -555,7 +555,7 @@ async fn run_demo(stage: &DemoContext, started: Duration) -> anyhow::Result<Demo
     })
 }
 
-fn replacements(stage: &DemoContext) -> std::collections::BTreeMap<String, u32> {
+fn replacement_counts(stage: &DemoContext) -> std::collections::BTreeMap<String, u32> {
     let fleet = stage.fleet.borrow();
     fleet
         .instances

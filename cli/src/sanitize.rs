@@ -1,7 +1,7 @@
 //! Removes terminal control sequences from untrusted text.
 
 /// Strips terminal control sequences from the text.
-pub fn plain(text: &str) -> String {
+pub fn strip_control_sequences(text: &str) -> String {
     let stripped = anstream::adapter::strip_str(text).to_string();
     stripped
         .chars()

@@ -34,7 +34,7 @@ impl Drop for RawTerminal {
 }
 
 /// The terminal's size, or 80 by 24 without one.
-pub fn size() -> v1::TerminalSize {
+pub fn terminal_size() -> v1::TerminalSize {
     match rustix::termios::tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_col > 0 => v1::TerminalSize {
             columns: size.ws_col.into(),

@@ -159,7 +159,7 @@ impl TerraformRunner {
             match self.run(verb, &all) {
                 Err(TerraformError::Failed { said, .. }) if said.contains(LOCKED) => {
                     waited += LOCK_TRY;
-                    let holder = holder(&said);
+                    let holder = lock_holder(&said);
                     if waited >= self.patience {
                         return Err(TerraformError::Locked { holder, waited });
                     }
@@ -188,8 +188,8 @@ impl TerraformRunner {
         // Read both pipes concurrently, or a full one would block Terraform.
         let mut errors = child.stderr.take();
         let output_text = std::thread::scope(|scope| {
-            let reading = scope.spawn(|| text(errors.as_mut()));
-            let out = text(child.stdout.as_mut());
+            let reading = scope.spawn(|| read_pipe_lossy(errors.as_mut()));
+            let out = read_pipe_lossy(child.stdout.as_mut());
             (out, reading.join().unwrap_or_default())
         });
         let (out, output_text) = output_text;
@@ -224,7 +224,7 @@ impl std::fmt::Debug for PlanActions {
 }
 
 /// Reads a pipe to its end, replacing invalid UTF-8.
-fn text(pipe: Option<&mut impl Read>) -> String {
+fn read_pipe_lossy(pipe: Option<&mut impl Read>) -> String {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         // On error, keep the output read so far.
@@ -234,7 +234,7 @@ fn text(pipe: Option<&mut impl Read>) -> String {
 }
 
 /// Extracts the lock's holder and start time from Terraform's output.
-fn holder(error_text: &str) -> String {
+fn lock_holder(error_text: &str) -> String {
     let after = |key: &str| {
         let mut lines = error_text
             .lines()
@@ -253,7 +253,7 @@ mod tests {
     fn whoever_holds_a_lock_is_named() {
         let said = "│ Error: Error acquiring the state lock\n│ Lock Info:\n│   Who:       ann@laptop\n│   Created:   2026-12-18 05:00:00 +0000 UTC\n";
         assert_eq!(
-            holder(said),
+            lock_holder(said),
             "ann@laptop, since 2026-12-18 05:00:00 +0000 UTC"
         );
     }

@@ -71,16 +71,20 @@ pub struct ValidationReport {
 
 /// Validates the files and prints the problems.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    let mut reports: Vec<ValidationReport> = args.files.iter().map(|file| check(file)).collect();
-    references::check(&mut reports);
-    sources::check(&mut reports);
-    dockerfiles::check(&mut reports);
-    templates::check(&mut reports);
-    show(&reports, args.output)
+    let mut reports: Vec<ValidationReport> =
+        args.files.iter().map(|file| validate_file(file)).collect();
+    references::check_references(&mut reports);
+    sources::check_sources(&mut reports);
+    dockerfiles::check_dockerfiles(&mut reports);
+    templates::check_templates(&mut reports);
+    print_reports(&reports, args.output)
 }
 
 /// Prints the files' problems as a command's result.
-pub fn show(reports: &[ValidationReport], output: DiagnosticFormat) -> anyhow::Result<ProcessExit> {
+pub fn print_reports(
+    reports: &[ValidationReport],
+    output: DiagnosticFormat,
+) -> anyhow::Result<ProcessExit> {
     let mut out = anstream::stdout().lock();
     let broken = reports
         .iter()
@@ -89,13 +93,13 @@ pub fn show(reports: &[ValidationReport], output: DiagnosticFormat) -> anyhow::R
     match output {
         DiagnosticFormat::Text => write_rendered(&mut out, reports)?,
         DiagnosticFormat::Compact => {
-            problems(reports).try_for_each(|problem| writeln!(out, "{problem}"))?
+            all_problems(reports).try_for_each(|problem| writeln!(out, "{problem}"))?
         }
         DiagnosticFormat::Github => {
-            problems(reports).try_for_each(|p| writeln!(out, "{}", annotation(p)))?
+            all_problems(reports).try_for_each(|p| writeln!(out, "{}", github_annotation(p)))?
         }
-        DiagnosticFormat::Json => writeln!(out, "{:#}", json(reports, !broken))?,
-        DiagnosticFormat::Sarif => writeln!(out, "{:#}", sarif::log(problems(reports)))?,
+        DiagnosticFormat::Json => writeln!(out, "{:#}", reports_json(reports, !broken))?,
+        DiagnosticFormat::Sarif => writeln!(out, "{:#}", sarif::sarif_log(all_problems(reports)))?,
     }
     out.flush()?;
     Ok(if broken {
@@ -105,19 +109,19 @@ pub fn show(reports: &[ValidationReport], output: DiagnosticFormat) -> anyhow::R
     })
 }
 
-fn problems(reports: &[ValidationReport]) -> impl Iterator<Item = &Diagnostic> {
+fn all_problems(reports: &[ValidationReport]) -> impl Iterator<Item = &Diagnostic> {
     reports.iter().flat_map(|report| &report.problems)
 }
 
-fn check(path: &Path) -> ValidationReport {
+fn validate_file(path: &Path) -> ValidationReport {
     let file = if path == Path::new("-") {
         "<stdin>".to_owned()
     } else {
         path.display().to_string()
     };
     let text = match dockerfiles::has_usual_name(&file) {
-        true => read_with(path, |bytes| oast_dockerfile::decode(&bytes)),
-        false => read(path),
+        true => read_with(path, |bytes| oast_dockerfile::decode_dockerfile(&bytes)),
+        false => read_limited_text(path),
     };
     match text {
         Ok(text) => {
@@ -165,7 +169,7 @@ fn check(path: &Path) -> ValidationReport {
 }
 
 /// Reads a text file up to a size limit. The parser rejects a larger file.
-pub fn read(path: &Path) -> std::io::Result<String> {
+pub fn read_limited_text(path: &Path) -> std::io::Result<String> {
     read_with(path, text::decode)
 }
 
@@ -211,8 +215,8 @@ fn validate_text(file: &str, text: &str) -> (&'static str, Vec<Diagnostic>) {
         Some(kind) if kind.scalar() == Some("Policy") => {
             ("policies", pipeline::parse_policies(file, text).problems)
         }
-        Some(_) => ("resources", resource::parse(file, text).problems),
-        None => ("pipeline", pipeline::parse(file, text).problems),
+        Some(_) => ("resources", resource::parse_resources(file, text).problems),
+        None => ("pipeline", pipeline::parse_pipeline(file, text).problems),
     };
     // The parser only warns of these, because the farm accepts them in a pipeline that baked before.
     for problem in &mut problems {
@@ -235,24 +239,24 @@ pub fn print_problems(file: &str, text: &str, problems: Vec<Diagnostic>) -> anyh
         problems,
     };
     let terminal = std::io::stderr().is_terminal();
-    let text = draw(&[report], theme(terminal))?;
+    let text = render_reports(&[report], diagnostic_theme(terminal))?;
     anstream::stderr().lock().write_all(text.as_bytes())?;
     Ok(())
 }
 
 /// Whether the terminal supports Unicode.
-pub fn unicode() -> bool {
-    unicode_locale(environment)
+pub fn supports_unicode() -> bool {
+    unicode_locale(env_var)
 }
 
 fn write_rendered(out: &mut impl Write, reports: &[ValidationReport]) -> anyhow::Result<()> {
-    let theme = theme(std::io::stdout().is_terminal());
-    out.write_all(draw(reports, theme)?.as_bytes())?;
+    let theme = diagnostic_theme(std::io::stdout().is_terminal());
+    out.write_all(render_reports(reports, theme)?.as_bytes())?;
     Ok(())
 }
 
-fn theme(terminal: bool) -> GraphicalTheme {
-    match (terminal, unicode()) {
+fn diagnostic_theme(terminal: bool) -> GraphicalTheme {
+    match (terminal, supports_unicode()) {
         (true, true) => GraphicalTheme::unicode(),
         (true, false) => GraphicalTheme {
             characters: miette::ThemeCharacters::ascii(),
@@ -264,7 +268,7 @@ fn theme(terminal: bool) -> GraphicalTheme {
 }
 
 /// Renders the reports as one string.
-fn draw(reports: &[ValidationReport], theme: GraphicalTheme) -> anyhow::Result<String> {
+fn render_reports(reports: &[ValidationReport], theme: GraphicalTheme) -> anyhow::Result<String> {
     let handler = GraphicalReportHandler::new_themed(theme)
         .with_width(WIDTH)
         .with_context_lines(1);
@@ -285,16 +289,20 @@ fn draw(reports: &[ValidationReport], theme: GraphicalTheme) -> anyhow::Result<S
         }
         left = left.saturating_sub(report.problems.len());
     }
-    let count = |severity| problems(reports).filter(|p| p.severity == severity).count();
+    let count = |severity| {
+        all_problems(reports)
+            .filter(|p| p.severity == severity)
+            .count()
+    };
     let (errors, warnings) = (
         count(DiagnosticSeverity::Error),
         count(DiagnosticSeverity::Warning),
     );
-    let files = plural(reports.len(), "file");
+    let files = format_count(reports.len(), "file");
     let line = if errors + warnings == 0 {
         format!("{files} checked, no problems found\n")
     } else {
-        let all = problems(reports).count();
+        let all = all_problems(reports).count();
         let more = if all > DRAWN_MAX {
             format!(" ({} not shown: -o compact)", all - DRAWN_MAX)
         } else {
@@ -302,15 +310,15 @@ fn draw(reports: &[ValidationReport], theme: GraphicalTheme) -> anyhow::Result<S
         };
         format!(
             "{files} checked: {}, {}{more}\n",
-            plural(errors, "error"),
-            plural(warnings, "warning")
+            format_count(errors, "error"),
+            format_count(warnings, "warning")
         )
     };
     text.push_str(&line);
     Ok(text)
 }
 
-fn plural(count: usize, noun: &str) -> String {
+fn format_count(count: usize, noun: &str) -> String {
     if count == 1 {
         format!("1 {noun}")
     } else {
@@ -333,7 +341,7 @@ fn unicode_locale(lookup: impl Fn(&str) -> Option<String>) -> bool {
     clippy::disallowed_methods,
     reason = "the locale is the terminal's, not configuration of ours"
 )]
-fn environment(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
@@ -421,7 +429,7 @@ impl miette::Diagnostic for RenderedDiagnostic<'_> {
 }
 
 /// `::error file=...,line=...::message`, as GitHub's runners read it from the log.
-fn annotation(problem: &Diagnostic) -> String {
+fn github_annotation(problem: &Diagnostic) -> String {
     let data = |text: &str| {
         text.replace('%', "%25")
             .replace('\r', "%0D")
@@ -444,7 +452,7 @@ fn annotation(problem: &Diagnostic) -> String {
     )
 }
 
-fn json(reports: &[ValidationReport], ok: bool) -> serde_json::Value {
+fn reports_json(reports: &[ValidationReport], ok: bool) -> serde_json::Value {
     let files: Vec<_> = reports
         .iter()
         .map(|r| {
@@ -455,7 +463,7 @@ fn json(reports: &[ValidationReport], ok: bool) -> serde_json::Value {
             serde_json::json!({ "file": r.file, "kind": r.kind, "ok": ok })
         })
         .collect();
-    let problems: Vec<&Diagnostic> = problems(reports).collect();
+    let problems: Vec<&Diagnostic> = all_problems(reports).collect();
     serde_json::json!({ "ok": ok, "files": files, "problems": problems })
 }
 
@@ -492,12 +500,12 @@ mod tests {
         assert!(problem.message.contains("`network: none` is ignored"));
         // Workers bake it, and do not report it as a value that fails a first run.
         assert_ne!(problem.code, DiagnosticCode::NoEffect);
-        assert!(pipeline::parse("oast.yaml", text).value.is_some());
+        assert!(pipeline::parse_pipeline("oast.yaml", text).value.is_some());
     }
 
     #[test]
     fn a_problem_is_drawn_at_its_place_with_its_hint() {
-        let text = draw(&[report(BAD)], GraphicalTheme::none()).expect("a drawing");
+        let text = render_reports(&[report(BAD)], GraphicalTheme::none()).expect("a drawing");
         for part in [
             "OAST-P0101",
             "oast.yaml:4:1",
@@ -519,7 +527,7 @@ mod tests {
             "name: web\n\tteam: x\n",
             "x: *y",
         ] {
-            let text = draw(&[report(bad)], GraphicalTheme::none()).expect("a drawing");
+            let text = render_reports(&[report(bad)], GraphicalTheme::none()).expect("a drawing");
             assert!(text.contains("error"), "{text}");
         }
     }
@@ -534,7 +542,7 @@ mod tests {
         report
             .problems
             .retain(|p| p.severity == DiagnosticSeverity::Error);
-        let text = draw(&[report], GraphicalTheme::none()).expect("a drawing");
+        let text = render_reports(&[report], GraphicalTheme::none()).expect("a drawing");
         assert!(text.len() < 2_000, "{} bytes", text.len());
         let column = bad.lines().nth(3).and_then(|line| line.find("--force"));
         let place = format!("oast.yaml:4:{}", column.expect("it is there") + 1);
@@ -556,7 +564,7 @@ mod tests {
         let found = report(file).problems;
         assert_eq!(found[0].severity, DiagnosticSeverity::Error, "{found:?}");
         // A run goes on.
-        assert!(pipeline::parse("oast.yaml", file).value.is_some());
+        assert!(pipeline::parse_pipeline("oast.yaml", file).value.is_some());
     }
 
     #[test]
@@ -566,7 +574,7 @@ mod tests {
             message: "100%\n::stop-commands::".to_owned(),
             ..report(BAD).problems.remove(0)
         };
-        let line = annotation(&problem);
+        let line = github_annotation(&problem);
         assert_eq!(line.lines().count(), 1);
         assert!(line.starts_with("::error file=a%2Cb%3Ac%0A%3A%3Aerror%3A%3Ax,line=4,col=1,title=OAST-P0101::100%25%0A"), "{line}");
     }

@@ -307,22 +307,22 @@ impl ApiService {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         let result = self.tasks.blocking(name, work).await;
-        result.map_err(|lost| status::internal(&lost))
+        result.map_err(|lost| status::internal_error(&lost))
     }
 }
 
 /// The gRPC routes, and a fast path for the most frequent calls.
-pub fn router(api: &ApiService) -> (Router, FastRoute) {
-    let runs = runs(api);
+pub fn grpc_router(api: &ApiService) -> (Router, FastRoute) {
+    let runs = submit_run_fast_route(api);
     let fresh = api.farm.clone().keep_fresh();
     let _handle = api.tasks.spawn("keep-fresh", TaskPolicy::BACKGROUND, fresh);
-    let router = services(api).merge(health::routes(&api.farm, &api.tasks));
+    let router = grpc_services(api).merge(health::routes(&api.farm, &api.tasks));
     (router, runs)
 }
 
 /// A fast path for run submissions, which are most of a busy farm's requests. The router's layers
 /// would account for a tenth of their cost.
-fn runs(api: &ApiService) -> FastRoute {
+fn submit_run_fast_route(api: &ApiService) -> FastRoute {
     let (api, server) = (api.clone(), RunsServer::new(api.clone()));
     FastRoute::new("/oast.v1.Runs/", move |request| {
         let (api, mut server) = (api.clone(), server.clone());
@@ -337,7 +337,7 @@ fn runs(api: &ApiService) -> FastRoute {
 }
 
 /// The gRPC services behind authentication, and reflection in both versions.
-fn services(api: &ApiService) -> Router {
+fn grpc_services(api: &ApiService) -> Router {
     let services = tonic::service::Routes::new(RunsServer::new(api.clone()))
         .add_service(ImagesServer::new(api.clone()))
         .add_service(FleetsServer::new(api.clone()))
@@ -353,7 +353,7 @@ fn services(api: &ApiService) -> Router {
         .reset_fallback()
         .layer(axum::middleware::from_fn_with_state(
             api.clone(),
-            auth::authenticate,
+            auth::authenticate_request,
         ));
     let mut router = services;
     for reflection in [reflect_v1(), reflect_v1alpha()] {

@@ -22,7 +22,7 @@ use oast_model::ids::{RolloutId, RunId, Seq};
 use oast_model::ledger::{AUDIT, AuditRecord, RolloutRecord, RunRecord};
 use oast_model::names::TeamName;
 use oast_model::time::Timestamp;
-use oast_replication::consensus::chain;
+use oast_replication::consensus::format_error_chain;
 use oast_replication::consensus::handle::ReplicaHandle;
 use oast_replication::store::disk::FileIoError;
 use oast_replication::store::state::{StateError, is_tombstone};
@@ -143,7 +143,7 @@ impl HistoryArchive {
         let records = records.map_err(ArchiveError::State)?;
         // A record that has not arrived yet will be identical, because the history is replicated.
         match records.first() {
-            Some(record) if index::hash(record) != hash => self.rebuild(),
+            Some(record) if index::record_hash(record) != hash => self.rebuild(),
             _ => {
                 *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = indexed_state;
                 Ok(())
@@ -171,7 +171,7 @@ impl HistoryArchive {
         if let Err(error @ ArchiveError::Index(_)) = &result {
             self.handle.halt(format!(
                 "{}. Check the disk and free some space, then start the member again",
-                chain(error)
+                format_error_chain(error)
             ));
         }
         result
@@ -195,7 +195,7 @@ impl HistoryArchive {
             };
             let mut step = self.index.step();
             for (number, record) in (indexed_state.number + 1..).zip(&records) {
-                add(&mut step, &mut self.branch_results(), number, record)?;
+                index_record(&mut step, &mut self.branch_results(), number, record)?;
             }
             let next = IndexedState {
                 number: indexed_state.number + records.len() as u64,
@@ -299,9 +299,11 @@ impl HistoryArchive {
                 match last_started {
                     // Nothing started before that time.
                     None => return Ok(archive_page),
-                    Some(newest) => {
-                        Some(before.unwrap_or(Seq::from_u64(u64::MAX)).min(after(newest)))
-                    }
+                    Some(newest) => Some(
+                        before
+                            .unwrap_or(Seq::from_u64(u64::MAX))
+                            .min(next_seq(newest)),
+                    ),
                 }
             }
         };
@@ -363,7 +365,7 @@ impl HistoryArchive {
     }
 }
 
-fn after(id: Seq) -> Seq {
+fn next_seq(id: Seq) -> Seq {
     Seq::from_u64(id.as_u64().saturating_add(1))
 }
 
@@ -403,7 +405,7 @@ pub fn decode_finished(record: &[u8]) -> Result<Option<FinishedRecord>, DecodeEr
     })
 }
 
-fn add(
+fn index_record(
     step: &mut index::IndexBatch<'_>,
     results: &mut BranchResults,
     number: u64,

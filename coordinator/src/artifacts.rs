@@ -16,7 +16,7 @@ use oast_artifacts::{
     pack_digests, unpack_digests,
 };
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::cleanup::CleanupRecord;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
@@ -148,7 +148,8 @@ impl ArtifactService {
         let (service, worker) = (self.clone(), worker.clone());
         let check = move || -> Result<Vec<StoreObject>, Status> {
             let clock = service.farm.clock();
-            let readable = access::readable(&view, &service.archive, &worker, clock.wall())?;
+            let readable =
+                access::readable_artifacts(&view, &service.archive, &worker, clock.wall())?;
             let outside = service
                 .contents
                 .outside(readable, objects, clock.monotonic());
@@ -170,7 +171,8 @@ impl ArtifactService {
             NoteAct::Remove(name) => (name, None),
             NoteAct::Write(name, text) => {
                 let record = serde_json::from_slice::<CleanupRecord>(text);
-                let record = record.map_err(|err| status::invalid("write", err.to_string()))?;
+                let record =
+                    record.map_err(|err| status::invalid_field("write", err.to_string()))?;
                 (name, Some(record))
             }
         };
@@ -239,35 +241,35 @@ impl ArtifactService {
 fn store_error_status(err: &LogSegmentError) -> Status {
     match err {
         LogSegmentError::Store(StoreError::NoSpace { .. }) => {
-            status::error(Code::ResourceExhausted, "NO_SPACE", err.to_string())
+            status::with_reason(Code::ResourceExhausted, "NO_SPACE", err.to_string())
         }
-        LogSegmentError::Store(err) if err.is_unreachable() => status::error(
+        LogSegmentError::Store(err) if err.is_unreachable() => status::with_reason(
             Code::Unavailable,
             "STORE_UNAVAILABLE",
-            chain(err).to_string(),
+            error_chain(err).to_string(),
         ),
         // `Missing`: a collection took a chunk while its manifest arrived.
         LogSegmentError::Store(StoreError::Corrupt { .. } | StoreError::Missing { .. }) => {
-            status::invalid("objects", err.to_string())
+            status::invalid_field("objects", err.to_string())
         }
         LogSegmentError::Name { .. } | LogSegmentError::TooLong { .. } => {
-            status::invalid("log", err.to_string())
+            status::invalid_field("log", err.to_string())
         }
-        err => status::internal(err),
+        err => status::internal_error(err),
     }
 }
 
-fn digest(bytes: &[u8]) -> Result<Digest, Status> {
+fn parse_digest(bytes: &[u8]) -> Result<Digest, Status> {
     let bytes: Result<[u8; DIGEST_BYTES], _> = bytes.try_into();
-    let bytes = bytes.map_err(|_| status::invalid("digest", "it must have 32 bytes"))?;
+    let bytes = bytes.map_err(|_| status::invalid_field("digest", "it must have 32 bytes"))?;
     Ok(Digest::from_bytes(bytes))
 }
 
-fn object(wire_object: &wire::Object) -> Result<StoreObject, Status> {
+fn parse_store_object(wire_object: &wire::Object) -> Result<StoreObject, Status> {
     match &wire_object.name {
-        Some(Named::Manifest(bytes)) => Ok(StoreObject::Manifest(digest(bytes)?)),
-        Some(Named::Chunk(bytes)) => Ok(StoreObject::Chunk(digest(bytes)?)),
-        None => Err(status::invalid("objects", "a name is missing")),
+        Some(Named::Manifest(bytes)) => Ok(StoreObject::Manifest(parse_digest(bytes)?)),
+        Some(Named::Chunk(bytes)) => Ok(StoreObject::Chunk(parse_digest(bytes)?)),
+        None => Err(status::invalid_field("objects", "a name is missing")),
     }
 }
 
@@ -278,8 +280,8 @@ impl Store for ArtifactService {
         request: Request<wire::LookRequest>,
     ) -> Result<Response<wire::LookResponse>, Status> {
         // Needs no lease: a worker probes its store with this call before it accepts tasks.
-        peer_auth::worker(&self.farm, &request)?;
-        let blob = digest(&request.into_inner().blob)?;
+        peer_auth::identify_worker(&self.farm, &request)?;
+        let blob = parse_digest(&request.into_inner().blob)?;
         let look = move |store: &ArtifactStore| Ok(store.try_status(blob)?);
         let lookup = self.with_store("look", look).await?;
         Ok(Response::new(wire::LookResponse {
@@ -293,10 +295,11 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::FindMissingRequest>,
     ) -> Result<Response<wire::FindMissingResponse>, Status> {
-        let worker = peer_auth::worker(&self.farm, &request)?;
+        let worker = peer_auth::identify_worker(&self.farm, &request)?;
         self.require_work(worker.as_ref()).await?;
         let chunks = unpack_digests(&request.into_inner().chunks);
-        let chunks = chunks.ok_or_else(|| status::invalid("chunks", "each must have 32 bytes"))?;
+        let chunks =
+            chunks.ok_or_else(|| status::invalid_field("chunks", "each must have 32 bytes"))?;
         let find = move |store: &ArtifactStore| Ok(store.try_missing(&chunks)?);
         let missing = self.with_store("find-missing", find).await?;
         Ok(Response::new(wire::FindMissingResponse {
@@ -308,15 +311,17 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<wire::FetchResponse>, Status> {
-        let worker = peer_auth::worker(&self.farm, &request)?;
+        let worker = peer_auth::identify_worker(&self.farm, &request)?;
         self.require_work(worker.as_ref()).await?;
         let mut wire_objects = request.into_inner().objects;
         if wire_objects.len() > OBJECTS_MAX {
             let message = format!("at most {OBJECTS_MAX} at once");
-            return Err(status::invalid("objects", message));
+            return Err(status::invalid_field("objects", message));
         }
-        let objects: Vec<StoreObject> =
-            wire_objects.iter().map(object).collect::<Result<_, _>>()?;
+        let objects: Vec<StoreObject> = wire_objects
+            .iter()
+            .map(parse_store_object)
+            .collect::<Result<_, _>>()?;
         let read = move |store: &ArtifactStore| Ok(store.files(&objects)?);
         let files = self.with_store("read-objects", read).await?;
         let mut files = files.into_iter();
@@ -329,7 +334,10 @@ impl Store for ArtifactService {
         });
         if let Some(worker) = worker {
             // Only found objects are checked, so that a lost one is not reported as forbidden.
-            let scope_objects = wire_objects.iter().map(object).collect::<Result<_, _>>()?;
+            let scope_objects = wire_objects
+                .iter()
+                .map(parse_store_object)
+                .collect::<Result<_, _>>()?;
             self.require_scope(&worker, scope_objects).await?;
         }
         Ok(Response::new(wire::FetchResponse {
@@ -341,7 +349,7 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::PutRequest>,
     ) -> Result<Response<wire::PutResponse>, Status> {
-        if let Some(worker) = peer_auth::worker(&self.farm, &request)? {
+        if let Some(worker) = peer_auth::identify_worker(&self.farm, &request)? {
             let allows = |view: &Ledger| Ok(access::holds_lease(view, &worker));
             self.require(&worker, "this worker holds no lease", allows)
                 .await?;
@@ -350,7 +358,7 @@ impl Store for ArtifactService {
         let objects = request.into_inner().objects;
         let objects = objects
             .into_iter()
-            .map(|named| Ok((object(&named)?, named.file)));
+            .map(|named| Ok((parse_store_object(&named)?, named.file)));
         let objects: Vec<(StoreObject, Bytes)> = objects.collect::<Result<_, Status>>()?;
         let store = move |store: &ArtifactStore| Ok(store.receive(&objects)?);
         self.with_store("store-objects", store).await?;
@@ -361,7 +369,7 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::AppendLogRequest>,
     ) -> Result<Response<wire::AppendLogResponse>, Status> {
-        let worker = peer_auth::worker(&self.farm, &request)?;
+        let worker = peer_auth::identify_worker(&self.farm, &request)?;
         let params = request.into_inner();
         if let Some(worker) = worker {
             let now = self.farm.clock().wall();
@@ -394,7 +402,7 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::NoteRequest>,
     ) -> Result<Response<wire::NoteResponse>, Status> {
-        let worker = peer_auth::worker(&self.farm, &request)?;
+        let worker = peer_auth::identify_worker(&self.farm, &request)?;
         let wire::NoteRequest { subject, name, act } = request.into_inner();
         let act = match act {
             Some(Act::Write(text)) => NoteAct::Write(name, text),
@@ -416,7 +424,7 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::LocateChunksRequest>,
     ) -> Result<Response<wire::LocateChunksResponse>, Status> {
-        let worker = peer_auth::worker(&self.farm, &request)?;
+        let worker = peer_auth::identify_worker(&self.farm, &request)?;
         let from = request.extensions().get::<PeerAddress>();
         let from = from.map(|from| from.0.ip());
         let teams = worker.as_ref().and_then(|worker| {
@@ -440,7 +448,7 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::FetchCommitRequest>,
     ) -> Result<Response<Self::FetchCommitStream>, Status> {
-        let worker = peer_auth::worker(&self.farm, &request)?;
+        let worker = peer_auth::identify_worker(&self.farm, &request)?;
         let params = request.into_inner();
         if let Some(worker) = worker {
             let allows =
@@ -471,7 +479,9 @@ impl Store for ArtifactService {
                     },
                     oid => SourcePart::LfsObject(oid),
                 };
-                let sent = git::pack::send(&repositories, &params.repository, part, say).await;
+                let sent =
+                    git::pack::stream_source_part(&repositories, &params.repository, part, say)
+                        .await;
                 if let Err(status) = sent {
                     let _ = sender.send(Err(status)).await;
                 }

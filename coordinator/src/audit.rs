@@ -43,7 +43,7 @@ const ROUND: u32 = 12;
 const TEXT_MAX: usize = 1024;
 
 /// The record of an action by a principal.
-pub fn action(
+pub fn action_record(
     principal: &Principal,
     what: &str,
     object: String,
@@ -135,7 +135,7 @@ impl AuditQueue {
 }
 
 /// Writes queued records to the ledger, and signs the log while this member is the leader.
-pub async fn run(
+pub async fn run_audit_writer(
     farm: LedgerClient,
     notes: AuditQueue,
     provenance_signer: ProvenanceSigner,
@@ -188,7 +188,7 @@ pub async fn run(
         if now >= sealed + SEAL_EVERY
             && has_key
             && farm.leading().is_some()
-            && seal(&farm, &provenance_signer).await
+            && seal_audit_log(&farm, &provenance_signer).await
         {
             sealed = now;
         }
@@ -227,7 +227,10 @@ fn withhold_from_successors(view: &Ledger, queued_after: Seq, records: &mut [Aud
 
 /// Signs the log up to its newest record, unless it is unchanged since the last signature. Returns
 /// false if another record was appended first, or if the key cannot be used.
-pub(crate) async fn seal(farm: &LedgerClient, provenance_signer: &ProvenanceSigner) -> bool {
+pub(crate) async fn seal_audit_log(
+    farm: &LedgerClient,
+    provenance_signer: &ProvenanceSigner,
+) -> bool {
     let view = farm.view();
     let Some(head) = view.farm().audit.filter(|head| head.sealed < head.number) else {
         return true;

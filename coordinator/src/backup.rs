@@ -36,7 +36,7 @@ pub use index::{BackupArea, BackupEntry, BackupGap, BackupIndex};
 pub use progress::BackupProgress;
 pub use repair::{RepairOutcome, RepairTarget, repair};
 pub use restore::{BackupRestore, RestoreChoices};
-pub(crate) use schedule::spawn;
+pub(crate) use schedule::spawn_backup_tasks;
 pub(crate) use service::BackupRecord;
 pub use service::{BACKUP_OLD_MS, BackupService};
 pub use verify::{OpenedBackup, require_key};

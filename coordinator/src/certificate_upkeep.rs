@@ -112,7 +112,7 @@ async fn hand_over_while_invalid(
 
 #[cfg(test)]
 mod tests {
-    use oast_daemon::clock::{SystemClock, timeout};
+    use oast_daemon::clock::{SystemClock, with_timeout};
     use oast_daemon::metrics::MetricsRegistry;
     use oast_tls::{
         CertificateAuthority, CertificateFiles, CertificateLifetime, CertificateRole,
@@ -161,7 +161,7 @@ mod tests {
         let handed_over = status.wait_for(|status| status.leader.is_some_and(|id| id != own));
         tokio::select! {
             () = watching => panic!("it ends only at shutdown"),
-            result = timeout(&SystemClock, PATIENCE, handed_over) => assert!(result.is_ok()),
+            result = with_timeout(&SystemClock, PATIENCE, handed_over) => assert!(result.is_ok()),
         }
     }
 }

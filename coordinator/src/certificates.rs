@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::digest::Digest;
 use oast_model::ledger::{Command, CommandRequest, JoinWorker};
 use oast_model::names::WorkerName;
@@ -23,7 +23,7 @@ use tracing::info;
 use crate::certificate_upkeep::is_too_skewed;
 use crate::ledger_client::LedgerClient;
 use crate::status;
-use crate::tokens::hash;
+use crate::tokens::hash_token;
 
 /// Maximum length of a join token or request id.
 const TEXT_MAX: usize = 512;
@@ -58,14 +58,14 @@ impl CertificateService {
         let Some(issuer) = current.issuer() else {
             let message = "this member has no issuer.pem and cannot sign certificates: try \
                            another member, or create one with `oast operator pki issue member`";
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "NO_ISSUER",
                 message,
             ));
         };
         let name = CertificateName::new(current.name().farm(), CertificateRole::Worker, worker)
-            .map_err(|err| status::invalid("worker", chain(&err).to_string()))?;
+            .map_err(|err| status::invalid_field("worker", error_chain(&err).to_string()))?;
         let order = CertificateOrder {
             name,
             hosts: Vec::new(),
@@ -74,23 +74,26 @@ impl CertificateService {
             life: self.life,
         };
         let signed = issuer.issue(&order).map_err(|err| match err {
-            IssueError::Over { .. } => status::error(
+            IssueError::Over { .. } => status::with_reason(
                 Code::FailedPrecondition,
                 "ISSUER_OVER",
-                chain(&err).to_string(),
+                error_chain(&err).to_string(),
             ),
-            err => status::internal(&err),
+            err => status::internal_error(&err),
         })?;
-        Ok([&signed, issuer.certificate()].map(der).to_vec())
+        Ok([&signed, issuer.certificate()]
+            .map(certificate_der)
+            .to_vec())
     }
 }
 
-fn der(certificate: &Certificate) -> Vec<u8> {
+fn certificate_der(certificate: &Certificate) -> Vec<u8> {
     certificate.der().to_vec()
 }
 
 fn key_of(request_der: &[u8]) -> Result<PublicKey, Status> {
-    request::check(request_der).map_err(|err| status::invalid("request", err.to_string()))
+    request::verify_signing_request(request_der)
+        .map_err(|err| status::invalid_field("request", err.to_string()))
 }
 
 #[tonic::async_trait]
@@ -103,12 +106,12 @@ impl Certificates for CertificateService {
         for (field, text) in [("token", &params.token), ("request_id", &params.request_id)] {
             if text.is_empty() || text.len() > TEXT_MAX {
                 let message = format!("{field} must have 1 to {TEXT_MAX} characters");
-                return Err(status::invalid(field, message));
+                return Err(status::invalid_field(field, message));
             }
         }
         let worker = WorkerName::new(params.worker)
-            .map_err(|err| status::invalid("worker", err.to_string()))?;
-        let token = hash(&params.token);
+            .map_err(|err| status::invalid_field("worker", err.to_string()))?;
+        let token = hash_token(&params.token);
         let key = key_of(&params.request)?;
         // Callers are unauthenticated, so a request that the ledger would reject must cost neither
         // a signature nor a log entry. Another member may have just created the token.
@@ -134,7 +137,7 @@ impl Certificates for CertificateService {
             request_id: Some(format!(
                 "join-{}-{}",
                 &token[..16],
-                hash(&params.request_id)
+                hash_token(&params.request_id)
             )),
             command: Command::JoinWorker(join),
         };
@@ -143,7 +146,7 @@ impl Certificates for CertificateService {
         let used = view.join_token(&token).and_then(|token| token.used.clone());
         let Some(used) = used.filter(|used| used.key == digest && used.worker == worker) else {
             let message = "this join token was just used by another worker";
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "TOKEN_USED",
                 message,
@@ -156,7 +159,7 @@ impl Certificates for CertificateService {
             authorities: current
                 .roots()
                 .iter()
-                .map(|root| der(root).into())
+                .map(|root| certificate_der(root).into())
                 .collect(),
             farm: current.name().farm().to_owned(),
         }))
@@ -175,7 +178,7 @@ impl Certificates for CertificateService {
             return Err(status::unauthenticated(message));
         };
         if let Some(why) = self.farm.view().why_removed(certificate_name.name()) {
-            return Err(status::error(Code::PermissionDenied, "REMOVED", why));
+            return Err(status::with_reason(Code::PermissionDenied, "REMOVED", why));
         }
         let key = key_of(&request.into_inner().request)?;
         let chain = self.sign(certificate_name.name(), key)?;

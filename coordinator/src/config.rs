@@ -41,26 +41,26 @@ const DISK_RESERVE_MIN: u64 = 4 << 20;
 /// The variables that override a member's file. They reach the members of a quickstart farm too.
 pub const MEMBER_ENV: [EnvKey; 6] = [
     COMMON_ENV[0],
-    variable("OAST_PUBLIC_URL", "public_url", EnvKind::Text),
-    variable(
+    env_key("OAST_PUBLIC_URL", "public_url", EnvKind::Text),
+    env_key(
         "OAST_NOTIFICATIONS_ALLOW",
         "notifications.allow",
         EnvKind::List,
     ),
-    variable(
+    env_key(
         "OAST_MAIL_SERVER",
         "notifications.mail.server",
         EnvKind::Text,
     ),
-    variable("OAST_MAIL_FROM", "notifications.mail.from", EnvKind::Text),
-    variable(
+    env_key("OAST_MAIL_FROM", "notifications.mail.from", EnvKind::Text),
+    env_key(
         "OAST_MAIL_SECURITY",
         "notifications.mail.security",
         EnvKind::Text,
     ),
 ];
 
-const fn variable(var: &'static str, field: &'static str, kind: EnvKind) -> EnvKey {
+const fn env_key(var: &'static str, field: &'static str, kind: EnvKind) -> EnvKey {
     EnvKey { var, field, kind }
 }
 
@@ -214,7 +214,7 @@ pub struct KeyVault {
     #[serde(default)]
     pub team_id: Option<u64>,
     /// Polling interval. Default 5m; at least 1s.
-    #[serde(default = "every")]
+    #[serde(default = "default_poll_interval")]
     pub every: TimeSpan,
     /// Azure access: `credential`, `cloud` and `authorities`, as in a worker's `[azure]` table.
     /// Default: the machine's managed identity.
@@ -222,7 +222,7 @@ pub struct KeyVault {
     pub azure: serde_json::Value,
 }
 
-fn every() -> TimeSpan {
+fn default_poll_interval() -> TimeSpan {
     TimeSpan::from_secs(300)
 }
 
@@ -529,7 +529,11 @@ impl Validate for CoordinatorConfig {
                 "must be at least 1s",
             );
         }
-        oast_identity::config::validate(self.sign_in.as_ref(), &self.workloads, problems);
+        oast_identity::config::validate_identity_config(
+            self.sign_in.as_ref(),
+            &self.workloads,
+            problems,
+        );
         problems.require(
             self.public_url.as_deref().is_none_or(is_base_url),
             "public_url",
@@ -553,15 +557,16 @@ fn is_base_url(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use oast_daemon::config::parse;
+    use oast_daemon::config::parse_config;
 
     #[test]
     fn a_member_that_joins_needs_only_one_other_and_no_id() {
         let text = "farm = 'acme'\njoin = ['10.0.0.1:7443']\nadvertise = '10.0.0.4:7443'\n";
-        let config = parse::<CoordinatorConfig>(text, "c.toml", &[], &|_| None).expect("good");
+        let config =
+            parse_config::<CoordinatorConfig>(text, "c.toml", &[], &|_| None).expect("good");
         assert_eq!(config.join, ["10.0.0.1:7443"]);
         let both = format!("{text}member = 4\n");
-        let error = parse::<CoordinatorConfig>(&both, "c.toml", &[], &|_| None)
+        let error = parse_config::<CoordinatorConfig>(&both, "c.toml", &[], &|_| None)
             .expect_err("two ways to an id")
             .to_string();
         assert!(error.contains("join:"), "{error}");
@@ -570,7 +575,7 @@ mod tests {
     #[test]
     fn secrets_in_the_workers_store_are_named_where_workers_are_not_trusted() {
         let text = "farm = 'acme'\nmember = 1\nstore_dir = '/s'\n[peers]\n1 = '10.0.0.1:7444'\n";
-        let read = |text: &str| parse::<CoordinatorConfig>(text, "c.toml", &[], &|_| None);
+        let read = |text: &str| parse_config::<CoordinatorConfig>(text, "c.toml", &[], &|_| None);
         let alone = read(text).expect("good");
         assert!(alone.advice().is_empty(), "one machine, one user");
         let tls = format!("{text}[tls]\ndir = '/t'\nlisten = '0.0.0.0:7444'\n");
@@ -595,7 +600,8 @@ mod tests {
         for key in ["api", "people"] {
             let text =
                 format!("{text}[tls]\ndir = '/t'\nlisten = '0.0.0.0:7444'\n{key} = 'plain'\n");
-            let config = parse::<CoordinatorConfig>(&text, "c.toml", &[], &|_| None).expect("good");
+            let config =
+                parse_config::<CoordinatorConfig>(&text, "c.toml", &[], &|_| None).expect("good");
             assert_eq!(config.tls.expect("a table").api, UserPortSecurity::Plain);
         }
     }
@@ -603,7 +609,7 @@ mod tests {
     #[test]
     fn every_problem_is_named_at_once() {
         let text = "farm = 'A'\nlease_ttl = '2s'\nheartbeat = '1s'\n[peers]\nx = 'here'\n";
-        let error = parse::<CoordinatorConfig>(text, "c.toml", &[], &|_| None)
+        let error = parse_config::<CoordinatorConfig>(text, "c.toml", &[], &|_| None)
             .expect_err("nothing of it is right")
             .to_string();
         for part in [

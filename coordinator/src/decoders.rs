@@ -25,14 +25,14 @@ pub type NamedDecoder = (&'static str, fn(&[u8]) -> bool);
 /// All decoders, by the names of their fuzz targets.
 pub const ALL: [NamedDecoder; 9] = [
     ("log_entry", log_entry),
-    ("command", command),
-    ("answer", answer),
-    ("backup", backup),
+    ("command", decode_command),
+    ("answer", decode_leader_response),
+    ("backup", decode_backup),
     ("snapshot_file", snapshot_file),
     ("peer_batch", peer_batch),
-    ("offer", offer),
+    ("offer", decode_snapshot_offer),
     ("log_meta", log_meta),
-    ("webhook", webhook),
+    ("webhook", decode_webhook),
 ];
 
 /// A log entry with all its commands, as a member applies it.
@@ -47,7 +47,7 @@ pub fn log_entry(bytes: &[u8]) -> bool {
 }
 
 /// The body of a command that a peer forwards to the leader. The first byte is its kind.
-pub fn command(bytes: &[u8]) -> bool {
+pub fn decode_command(bytes: &[u8]) -> bool {
     let Some((kind, body)) = bytes.split_first() else {
         return false;
     };
@@ -56,7 +56,7 @@ pub fn command(bytes: &[u8]) -> bool {
 
 /// A webhook delivery as each host's: lines of headers, an empty line and the body. True if the
 /// secret `whsec_c2VjcmV0` authenticates it. It is read even if not.
-pub fn webhook(bytes: &[u8]) -> bool {
+pub fn decode_webhook(bytes: &[u8]) -> bool {
     let end = bytes.windows(2).position(|two| two == b"\n\n");
     let (head, body) = end.map_or((&[][..], bytes), |end| (&bytes[..end], &bytes[end + 2..]));
     let mut headers = HeaderMap::new();
@@ -76,12 +76,12 @@ pub fn webhook(bytes: &[u8]) -> bool {
 }
 
 /// The leader's response to a forwarded command.
-pub fn answer(bytes: &[u8]) -> bool {
+pub fn decode_leader_response(bytes: &[u8]) -> bool {
     LedgerMachine::decode_answer(bytes).is_ok()
 }
 
 /// A backup, read to its end.
-pub fn backup(bytes: &[u8]) -> bool {
+pub fn decode_backup(bytes: &[u8]) -> bool {
     let read = || -> Result<(), BackupError> {
         let mut reader = BackupReader::new(bytes)?;
         while reader.record()?.is_some() {}
@@ -93,7 +93,7 @@ pub fn backup(bytes: &[u8]) -> bool {
 
 /// A snapshot file of a peer, read to its end.
 pub fn snapshot_file(bytes: &[u8]) -> bool {
-    snapshot::check(bytes, bytes.len() as u64).is_ok()
+    snapshot::verify_stream(bytes, bytes.len() as u64).is_ok()
 }
 
 /// A batch of raft messages from a peer.
@@ -108,7 +108,7 @@ pub fn peer_batch(bytes: &[u8]) -> bool {
 }
 
 /// The offer that a snapshot message carries instead of the file.
-pub fn offer(bytes: &[u8]) -> bool {
+pub fn decode_snapshot_offer(bytes: &[u8]) -> bool {
     SnapshotOffer::decode(bytes).is_some()
 }
 

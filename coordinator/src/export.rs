@@ -53,7 +53,7 @@ struct LeaderExporter {
 }
 
 /// Starts the exporters, and the monitor of the ledger's exports.
-pub(crate) fn spawn(
+pub(crate) fn spawn_exporters(
     api: &ApiService,
     farm: &str,
     config: &ExportConfig,

@@ -22,15 +22,19 @@ mod team_usage;
 pub(crate) mod work;
 
 /// Registers the member's gauges.
-pub fn publish(metrics: &MetricsRegistry, farm: &LedgerClient, leader: &Arc<LeaderService>) {
-    group::publish(metrics, farm);
-    commands::publish(metrics, farm.clone());
-    outbox::publish(metrics, farm.clone());
-    team_members::publish(metrics, farm.clone());
-    work::publish(metrics, farm.clone(), leader.clone());
-    figures::publish(metrics, farm.clone(), leader.clone());
-    status::publish(metrics, farm.clone(), leader.clone());
-    team_usage::publish(metrics, farm.clone(), leader.clone());
+pub fn register_gauges(
+    metrics: &MetricsRegistry,
+    farm: &LedgerClient,
+    leader: &Arc<LeaderService>,
+) {
+    group::register_gauges(metrics, farm);
+    commands::register_gauges(metrics, farm.clone());
+    outbox::register_gauges(metrics, farm.clone());
+    team_members::register_gauges(metrics, farm.clone());
+    work::register_gauges(metrics, farm.clone(), leader.clone());
+    figures::register_gauges(metrics, farm.clone(), leader.clone());
+    status::register_gauges(metrics, farm.clone(), leader.clone());
+    team_usage::register_gauges(metrics, farm.clone(), leader.clone());
     let term = metrics.gauge(Metric::RaftTerm);
     let leads = metrics.gauge(Metric::RaftIsLeader);
     let commit = metrics.gauge(Metric::RaftCommitIndex);

@@ -47,7 +47,7 @@ pub fn own_address(config: &CoordinatorConfig) -> String {
 ///
 /// # Errors
 /// [`WhoError`]. Each variant suggests a fix.
-pub async fn membership(
+pub async fn determine_membership(
     config: &CoordinatorConfig,
     options: &LinkOptions,
     clock: &SharedClock,
@@ -70,14 +70,14 @@ pub async fn membership(
             ..founder
         });
     }
-    let stamp = stamp(directory).map_err(WhoError::Disk)?;
+    let stamp = load_or_create_stamp(directory).map_err(WhoError::Disk)?;
     tracing::info!(address, farm = %config.farm, "Requesting a member ID from the cluster.");
     let request = JoinRequest {
         cluster_id: config.farm.clone(),
         address,
         stamp,
     };
-    let seat = grpc::join(&config.join, request, options, clock)
+    let seat = grpc::request_member_id(&config.join, request, options, clock)
         .await
         .map_err(WhoError::Join)?;
     tracing::info!(member = seat.member, cluster = %seat.cluster, "Joining the cluster as a learner.");
@@ -89,7 +89,7 @@ pub async fn membership(
     })
 }
 
-fn stamp(directory: &Path) -> Result<u64, FileIoError> {
+fn load_or_create_stamp(directory: &Path) -> Result<u64, FileIoError> {
     let path = directory.join(STAMP);
     let saved_stamp = disk::read_text(&path)?;
     // A torn stamp was never sent to a peer.
@@ -98,7 +98,7 @@ fn stamp(directory: &Path) -> Result<u64, FileIoError> {
         return Ok(stamp);
     }
     let stamp = random::number().max(1);
-    disk::replace(&path, format!("{stamp:016x}\n").as_bytes())?;
+    disk::replace_file(&path, format!("{stamp:016x}\n").as_bytes())?;
     Ok(stamp)
 }
 
@@ -109,11 +109,11 @@ mod tests {
     #[test]
     fn a_directory_asks_with_the_same_stamp_after_a_crash() {
         let directory = tempfile::tempdir().unwrap();
-        let first = stamp(directory.path()).unwrap();
+        let first = load_or_create_stamp(directory.path()).unwrap();
         assert_ne!(first, 0);
-        assert_eq!(stamp(directory.path()).unwrap(), first);
+        assert_eq!(load_or_create_stamp(directory.path()).unwrap(), first);
         // Torn by a crash while it was written, so nobody has seen it.
         std::fs::write(directory.path().join(STAMP), "zz").unwrap();
-        assert_ne!(stamp(directory.path()).unwrap(), 0);
+        assert_ne!(load_or_create_stamp(directory.path()).unwrap(), 0);
     }
 }

@@ -57,7 +57,7 @@ use self::live_state::{LeaderSight, WorkerSight};
 use crate::ledger_client::{AppliedWrite, LedgerClient, WriteError};
 use crate::provenance::ProvenanceSigner;
 use crate::secrets::SecretStore;
-use crate::tokens::hash;
+use crate::tokens::hash_token;
 use claims::StepClaims;
 use heartbeats::PendingHeartbeats;
 use metrics::{LeaderMetrics, ReadyTask};
@@ -385,9 +385,9 @@ impl LeaderService {
         }
         let knows_fleets = self.farm.view().has(Feature::FleetJoinTokens);
         for instance in &order.instances {
-            let token = random::token();
+            let token = random::access_token();
             let command = Command::CreateJoinToken {
-                hash: hash(token.expose()),
+                hash: hash_token(token.expose()),
                 worker: None,
                 ttl_ms: u64::try_from(INVITED.as_millis()).unwrap_or(u64::MAX),
                 fleet: knows_fleets.then(|| fleet.name.clone()),
@@ -419,7 +419,7 @@ impl LeaderService {
                     _ => None,
                 };
                 let kind = command.kind();
-                let replacements = metrics::replacements(&view, &command);
+                let replacements = metrics::replacements_in_command(&view, &command);
                 Some(PendingProposal {
                     key,
                     kind,

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::retry::{RandomJitter, RetryPolicy};
 use oast_model::ids::Seq;
 use oast_model::ledger::{
@@ -127,7 +127,7 @@ pub enum LedgerReadError {
     #[error(
         "this member has not heard from a leader for {}, and the request allows at most \
          {bound:?}: try another member or accept older data",
-        span(*age)
+        format_age(*age)
     )]
     Stale {
         /// The staleness bound of this member's state; none if there has never been one.
@@ -137,7 +137,7 @@ pub enum LedgerReadError {
     },
 }
 
-fn span(age: Option<Duration>) -> String {
+fn format_age(age: Option<Duration>) -> String {
     age.map_or_else(
         || "as long as it runs".to_owned(),
         |age| format!("{} ms", age.as_millis()),
@@ -299,7 +299,7 @@ impl LedgerClient {
     /// The state with everything that was acknowledged before the call.
     pub async fn read(&self) -> Result<FarmView, LedgerReadError> {
         let requested_at = self.clock.monotonic();
-        match timeout(&*self.clock, READ_DEADLINE, self.handle.read_barrier()).await {
+        match with_timeout(&*self.clock, READ_DEADLINE, self.handle.read_barrier()).await {
             Ok(done) => {
                 done?;
                 let requested_at = u64::try_from(requested_at.as_micros()).unwrap_or(u64::MAX - 1);
@@ -342,7 +342,7 @@ impl LedgerClient {
                 age: Some(age),
             });
         }
-        match timeout(&*self.clock, bound, self.read()).await {
+        match with_timeout(&*self.clock, bound, self.read()).await {
             Ok(Ok(view)) => Ok(LedgerRead {
                 view,
                 age: Some(Duration::ZERO),
@@ -377,7 +377,7 @@ impl LedgerClient {
                 }
             }
         };
-        timeout(&*self.clock, READ_DEADLINE, catch_up)
+        with_timeout(&*self.clock, READ_DEADLINE, catch_up)
             .await
             .unwrap_or(Err(ReplicaReadError::Unavailable.into()))
     }
@@ -429,14 +429,16 @@ impl LedgerClient {
         let status = self.status();
         let status = status.borrow();
         let members = status.members.keys();
-        members.filter_map(|id| address(&status, *id)).collect()
+        members
+            .filter_map(|id| member_address(&status, *id))
+            .collect()
     }
 
     /// The leader's address, if known.
     pub fn leader_address(&self) -> Option<String> {
         let status = self.status();
         let status = status.borrow();
-        address(&status, status.leader?)
+        member_address(&status, status.leader?)
     }
 
     /// A connection to the leader, if one is known.
@@ -448,7 +450,7 @@ impl LedgerClient {
     /// A channel to the leader that shares its connection with no other.
     pub fn new_leader_channel(&self) -> Option<Channel> {
         let leader = self.leadership().borrow().leader?;
-        let address = address(&self.status().borrow(), leader)?;
+        let address = member_address(&self.status().borrow(), leader)?;
         self.connect(&address)
     }
 
@@ -483,7 +485,7 @@ impl LedgerClient {
     /// # Errors
     /// [`TooNew`].
     pub fn check_cluster_version(&self, version: u32) -> Result<(), TooNew> {
-        version::check(&self.view(), || self.handle.supported_versions(), version)
+        version::check_members_support(&self.view(), || self.handle.supported_versions(), version)
     }
 
     fn check_command_version(&self, command: &Command) -> Result<(), WriteError> {
@@ -511,7 +513,7 @@ impl LedgerClient {
         loop {
             let left = retries.left(self.clock.monotonic());
             let outcome =
-                match timeout(&*self.clock, left, self.try_write_once(request, left)).await {
+                match with_timeout(&*self.clock, left, self.try_write_once(request, left)).await {
                     Ok(outcome) => outcome,
                     // The command is undecided and may still be applied.
                     Err(_) => Err(ProposeError::Unknown),
@@ -588,7 +590,7 @@ impl LedgerClient {
         member: u64,
         message: T,
     ) -> Option<(Channel, tonic::Request<T>)> {
-        let address = address(&self.status().borrow(), member)?;
+        let address = member_address(&self.status().borrow(), member)?;
         // Its own, because the shared one may be the silent connection that is being replaced.
         Some((self.connect(&address)?, self.with_peer_secret(message)))
     }
@@ -602,7 +604,7 @@ impl LedgerClient {
     }
 
     fn channel(&self, member: u64) -> Option<Channel> {
-        let address = address(&self.status().borrow(), member)?;
+        let address = member_address(&self.status().borrow(), member)?;
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(&address) {
             return Some(channel.clone());
@@ -630,7 +632,7 @@ fn forward_error(status: &tonic::Status) -> ProposeError {
 }
 
 /// A member's address, if the group knows it.
-fn address(status: &ReplicaStatus, member: u64) -> Option<String> {
+fn member_address(status: &ReplicaStatus, member: u64) -> Option<String> {
     let record = status.members.get(&member)?;
     Some(record.address.clone()).filter(|address| !address.is_empty())
 }

@@ -60,4 +60,4 @@ mod tokens;
 pub mod web;
 pub mod webhook;
 
-pub use run::{RunError, run};
+pub use run::{RunError, run_until_shutdown};

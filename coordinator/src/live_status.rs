@@ -4,7 +4,7 @@
 use oast_model::fleet::ObservedFleet;
 use oast_model::ledger::{FleetRecord, Ledger, Rollout, Run};
 use oast_model::names::FleetName;
-use oast_model::rollout::{RolloutWait, WaitContext, windows};
+use oast_model::rollout::{RolloutWait, WaitContext, evaluate_window_gates};
 use oast_model::status::{self, FleetStatus, StatusSummary};
 use oast_model::time::Timestamp;
 
@@ -36,7 +36,7 @@ impl StatusReader<'_> {
         let observation = self.observation(&rollout.fleet);
         let around = WaitContext {
             frozen: self.ledger.frozen(&rollout.fleet),
-            windows: &windows(&rollout.gates, self.now),
+            windows: &evaluate_window_gates(&rollout.gates, self.now),
             seen: observation.as_ref(),
             now: self.now,
         };

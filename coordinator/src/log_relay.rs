@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use oast_artifacts::SegmentKey;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_proto::peer::v1::log_growth_client::LogGrowthClient;
 use oast_proto::peer::v1::log_growth_server::LogGrowth;
 use oast_proto::peer::v1::{GrownLog, WatchLogGrowthRequest};
@@ -46,7 +46,7 @@ impl LogGrowth for LogGrowthService {
             self.farm.clock().clone(),
         );
         let appends = stream::unfold(state, |(mut appends, clock)| async move {
-            let message = match timeout(&*clock, HEARTBEAT, appends.recv()).await {
+            let message = match with_timeout(&*clock, HEARTBEAT, appends.recv()).await {
                 Ok(Ok(SegmentKey { run, task, attempt })) => GrownLog { run, task, attempt },
                 // The peer is too far behind. The end of the stream shows it the gap.
                 Ok(Err(_)) => return None,
@@ -69,7 +69,7 @@ pub async fn run(farm: LedgerClient) {
             if is_needed && member != farm.handle().member() && listening.insert(member) {
                 let farm = &farm;
                 streams.push(async move {
-                    listen(farm, member).await;
+                    listen_to_peer(farm, member).await;
                     member
                 });
             }
@@ -85,18 +85,19 @@ pub async fn run(farm: LedgerClient) {
 }
 
 /// Passes on the news of one peer until its stream fails.
-async fn listen(farm: &LedgerClient, member: u64) {
+async fn listen_to_peer(farm: &LedgerClient, member: u64) {
     let Some((channel, request)) = farm.peer_stream(member, WatchLogGrowthRequest {}) else {
         return;
     };
     let (clock, feed) = (&**farm.clock(), farm.log_feed());
     let mut client = LogGrowthClient::new(channel);
-    let Ok(Ok(opened)) = timeout(clock, SILENCE_MAX, client.watch_log_growth(request)).await else {
+    let Ok(Ok(opened)) = with_timeout(clock, SILENCE_MAX, client.watch_log_growth(request)).await
+    else {
         return;
     };
     let mut messages = opened.into_inner();
     feed.pass_on(LogNews::Gap);
-    while let Ok(Ok(Some(message))) = timeout(clock, SILENCE_MAX, messages.message()).await {
+    while let Ok(Ok(Some(message))) = with_timeout(clock, SILENCE_MAX, messages.message()).await {
         let GrownLog { run, task, attempt } = message;
         if !run.is_empty() {
             feed.pass_on(LogNews::Grown(SegmentKey { run, task, attempt }));

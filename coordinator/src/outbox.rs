@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric, MetricsRegistry};
 use oast_model::codec;
 use oast_model::delivery::{DeliveryPlanner, NoticeText, PlannedDelivery};
@@ -165,7 +165,7 @@ impl OutboxSender {
         delivery: PlannedDelivery,
     ) -> (PlannedDelivery, Result<u32, AttemptFailure>) {
         self.confirm_leadership(term).await;
-        let attempt = timeout(&**self.farm.clock(), ATTEMPT_LIMIT, self.send(&delivery)).await;
+        let attempt = with_timeout(&**self.farm.clock(), ATTEMPT_LIMIT, self.send(&delivery)).await;
         let attempt = attempt.unwrap_or_else(|_| {
             let message = format!("no response within {} s", ATTEMPT_LIMIT.as_secs());
             Err((DeliveryFailure::Unavailable, message))
@@ -196,7 +196,7 @@ impl OutboxSender {
                 let client = self.secrets.host_client(spec);
                 let client =
                     client.map_err(|error| (DeliveryFailure::Misconfigured, error.message))?;
-                git_host::post(&client, delivery, self.notifier.base_url()).await
+                git_host::post_to_git_host(&client, delivery, self.notifier.base_url()).await
             }
             (Some(DestinationSpec::Rule(team, rule)), OutboxMessage::Notice(notice)) => {
                 let outgoing = OutgoingNotice {

@@ -33,7 +33,7 @@ const WORKERS: [&str; 3] = [
 ];
 
 /// Why a caller may not call this path; none if it may.
-fn refusal(path: &str, caller: Option<&CertificateName>) -> Option<(Code, String)> {
+fn refusal_reason(path: &str, caller: Option<&CertificateName>) -> Option<(Code, String)> {
     let workers = WORKERS.iter().any(|service| path.starts_with(service));
     match caller {
         Some(name) if name.role() == CertificateRole::Member => None,
@@ -54,16 +54,16 @@ fn refusal(path: &str, caller: Option<&CertificateName>) -> Option<(Code, String
 }
 
 /// Passes a call on or rejects it.
-pub async fn check(request: Request, next: Next) -> Response {
+pub async fn authorize_peer_call(request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<CertificateName>();
-    match refusal(request.uri().path(), caller) {
+    match refusal_reason(request.uri().path(), caller) {
         None => next.run(request).await,
         Some((code, message)) => {
             let reason = match code {
                 Code::Unauthenticated => "NO_CERTIFICATE",
                 _ => "WRONG_ROLE",
             };
-            let status = status::error(code, reason, message);
+            let status = status::with_reason(code, reason, message);
             status.into_http::<axum::body::Body>().into_response()
         }
     }
@@ -74,7 +74,7 @@ pub async fn check(request: Request, next: Next) -> Response {
 ///
 /// # Errors
 /// The caller is not a worker.
-pub fn worker<T>(
+pub fn identify_worker<T>(
     farm: &LedgerClient,
     request: &tonic::Request<T>,
 ) -> Result<Option<CertificateName>, Status> {
@@ -94,7 +94,7 @@ pub fn worker<T>(
         .and_then(|value| value.strip_prefix("Bearer "))
         .ok_or_else(|| Status::unauthenticated("a worker token is required"))?;
     let view = farm.view();
-    match view.token(&tokens::hash(token)) {
+    match view.token(&tokens::hash_token(token)) {
         Some(known) if known.principal.kind == PrincipalKind::Worker => Ok(None),
         Some(_) => Err(Status::permission_denied("this is not a worker token")),
         // No tokens exist before the first command, so this one may still become valid.
@@ -129,7 +129,7 @@ pub async fn authorize_metrics(
 }
 
 fn reads_all(view: &Ledger, token: &str, now: Timestamp) -> bool {
-    may_read_metrics(view, &tokens::hash(token), now)
+    may_read_metrics(view, &tokens::hash_token(token), now)
 }
 
 /// Whether the token with this hash has farm-wide read access.
@@ -162,12 +162,12 @@ mod tests {
         };
         ask(Command::InitFarm {
             name: "acme".into(),
-            admin: tokens::hash("admin"),
-            worker: tokens::hash("worker"),
+            admin: tokens::hash_token("admin"),
+            worker: tokens::hash_token("worker"),
         });
         for (name, team) in [("prometheus", None), ("ann", Some("shop"))] {
             ask(Command::CreateToken {
-                hash: tokens::hash(name),
+                hash: tokens::hash_token(name),
                 name: name.into(),
                 role: TeamRole::Viewer,
                 team: team.map(|team| team.parse().expect("a name")),
@@ -218,7 +218,8 @@ mod tests {
                         _ => panic!("{path} has no row"),
                     };
                     let found = callers.each_ref();
-                    let found = found.map(|caller| refusal(&path, caller.as_ref()).is_none());
+                    let found =
+                        found.map(|caller| refusal_reason(&path, caller.as_ref()).is_none());
                     assert_eq!(found, wanted, "{path}");
                 }
             }
@@ -243,8 +244,8 @@ mod tests {
             ("/", [true, false, false]),
         ];
         for (path, wanted) in rows {
-            let found =
-                [Some(&member), Some(&worker), None].map(|caller| refusal(path, caller).is_none());
+            let found = [Some(&member), Some(&worker), None]
+                .map(|caller| refusal_reason(path, caller).is_none());
             assert_eq!(found, wanted, "{path}");
         }
     }

@@ -134,7 +134,7 @@ impl MemberPorts {
             return Ok(());
         };
         let own = farm.own.merge(farm.passed_on);
-        let own = own.layer(axum::middleware::from_fn(peer_auth::check));
+        let own = own.layer(axum::middleware::from_fn(peer_auth::authorize_peer_call));
         port.serve(own, with)?;
         self.people
             .serve_with_fast_route(people, Some(shortcut), with)?;

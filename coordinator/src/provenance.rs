@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use oast_artifacts::{ArtifactStore, Digest, StoreError};
 use oast_attest::dsse;
-use oast_attest::hash::sha256;
+use oast_attest::hash::sha256_hex;
 use oast_attest::key::SigningKey;
 use oast_attest::provenance::{
     BuildMetadata, BuilderIdentity, CYCLONEDX, DISK, ProvenanceStatement, ResourceDescriptor,
     RunDetails, SPDX,
 };
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_model::bake::{BakedImage, CachedLayer, ENGINE_VERSION};
 use oast_model::codec;
 use oast_model::ids::LeaseToken;
@@ -82,7 +82,7 @@ impl ProvenanceSigner {
     pub fn sign(&self, sealed: &SealPayload) -> Result<String, ProvenanceError> {
         let key = self.keys.signing_key().map_err(ProvenanceError::Key)?;
         let payload = serde_json::to_vec(sealed).expect("numbers and texts are always JSON");
-        let envelope = dsse::sign(&key, &payload);
+        let envelope = dsse::sign_statement(&key, &payload);
         Ok(String::from_utf8_lossy(&envelope.to_json()).into_owned())
     }
 
@@ -117,7 +117,7 @@ impl ProvenanceSigner {
             subject.push(ResourceDescriptor::new(
                 name,
                 "sha256",
-                sha256(&read[&blob]),
+                sha256_hex(&read[&blob]),
             ));
         }
         let mut dependencies = case.dependencies;
@@ -149,7 +149,7 @@ impl ProvenanceSigner {
             case.details,
         );
         let key = self.keys.signing_key().map_err(ProvenanceError::Key)?;
-        let envelope = dsse::sign(&key, &statement.to_json());
+        let envelope = dsse::sign_statement(&key, &statement.to_json());
         Ok(self.store.put_bytes(&envelope.to_json())?.blob)
     }
 
@@ -193,7 +193,7 @@ struct LayerSummary {
 }
 
 /// The named parts of a layer's key. Empty if its record is missing or predates them.
-pub fn parts(store: &ArtifactStore, address: Digest) -> BTreeMap<String, String> {
+pub fn layer_key_parts(store: &ArtifactStore, address: Digest) -> BTreeMap<String, String> {
     let record = store.read_blob(address, RECORD_MAX).ok();
     let record = record.and_then(|bytes| serde_json::from_slice::<LayerSummary>(&bytes).ok());
     record.map(|record| record.parts).unwrap_or_default()
@@ -241,7 +241,7 @@ pub fn bake_facts(
             commit,
             ..
         } => {
-            let url = redact(url).into_owned();
+            let url = redact_urls(url).into_owned();
             let mut source = ResourceDescriptor::new("source", "gitCommit", commit);
             let full_ref = run.origin.full_ref();
             source.uri = format!("git+{url}@{}", full_ref.as_ref().unwrap_or(commit));

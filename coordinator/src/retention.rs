@@ -14,7 +14,7 @@ use std::time::Duration;
 use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::codec::{self, DecodeError, Packed as _};
 use oast_model::ids::RunId;
 use oast_model::ledger::{AUDIT, AuditRecord, Command, ROLLOUT, RUN, RolloutRecord, RunRecord};
@@ -156,7 +156,7 @@ impl HistoryPruner {
         let first = at.next;
         let read = self
             .tasks
-            .blocking("read-history", move || read(&*history, first))
+            .blocking("read-history", move || read_history_page(&*history, first))
             .await;
         let (candidates, next) = read.map_err(|_| PieceError::Lost)??;
         if next == first {
@@ -215,7 +215,7 @@ impl HistoryPruner {
             .run(&self.tasks, "prune-evidence", pruning);
         let error = match pruned.await {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => chain(&error).to_string(),
+            Ok(Err(error)) => error_chain(&error).to_string(),
             Err(error) => error.to_string(),
         };
         warn!(
@@ -234,7 +234,7 @@ impl HistoryPruner {
         let gate = self.farm.store();
         match gate.run(&self.tasks, "remove-logs", removing).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(error = %chain(&error), "Logs were not removed."),
+            Ok(Err(error)) => warn!(error = %error_chain(&error), "Logs were not removed."),
             Err(error) => warn!(%error, "Logs were not removed."),
         }
     }
@@ -245,7 +245,7 @@ impl HistoryPruner {
         let removing = move || {
             for run in runs {
                 if let Err(error) = store.remove_logs(&run.to_string()) {
-                    warn!(%run, error = %chain(&error), "Logs were not removed.");
+                    warn!(%run, error = %error_chain(&error), "Logs were not removed.");
                 }
             }
         };
@@ -264,7 +264,10 @@ struct HistoryPage {
 }
 
 /// Reads the history from `first` on, and returns the next record number.
-fn read(history: &dyn HistoryReader, first: u64) -> Result<(HistoryPage, u64), PieceError> {
+fn read_history_page(
+    history: &dyn HistoryReader,
+    first: u64,
+) -> Result<(HistoryPage, u64), PieceError> {
     let records = history
         .read(first, PIECE_BYTES)
         .map_err(PieceError::State)?;

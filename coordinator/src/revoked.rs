@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, StoreError};
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ledger::Ledger;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -37,16 +37,16 @@ pub async fn run(
         }
         if count > marked && !farm.store().report().state.is_unfit() {
             let store = store.clone();
-            let marking = farm
-                .store()
-                .run(&tasks, "mark-revoked", move || mark(&store, &view));
+            let marking = farm.store().run(&tasks, "mark-revoked", move || {
+                write_revocation_markers(&store, &view)
+            });
             match marking.await {
                 Ok(Ok(())) => {
                     info!(count, "Marked revoked layers.");
                     marked = count;
                 }
                 Ok(Err(error)) => warn!(
-                    error = %chain(&error),
+                    error = %error_chain(&error),
                     "Revoked layers could not be marked; will retry."
                 ),
                 Err(fault) => warn!(error = %fault, "Revoked layers could not be marked."),
@@ -66,7 +66,7 @@ pub async fn run(
 ///
 /// # Errors
 /// A marker cannot be written to the store.
-pub fn mark(store: &ArtifactStore, ledger: &Ledger) -> Result<(), StoreError> {
+pub fn write_revocation_markers(store: &ArtifactStore, ledger: &Ledger) -> Result<(), StoreError> {
     for (layer, revocation) in ledger.revoked().iter() {
         store.revoke(*layer, &revocation.reason)?;
     }

@@ -9,7 +9,7 @@ use crate::{web, webhook};
 /// The user-facing routes, and a fast path for the most frequent calls. Workers, peers and health
 /// are merged by the process.
 pub fn for_users(service: &ApiService) -> (Router, FastRoute) {
-    let (router, fast_path) = api::router(service);
+    let (router, fast_path) = api::grpc_router(service);
     let router = router
         .merge(webhook::routes(service.clone()))
         .merge(web::routes(service.clone()));

@@ -131,7 +131,7 @@ pub enum RunError {
     #[error("check the free disk space")]
     Space(#[source] FileIoError),
     /// The farm has moved to a cluster version that this binary does not support.
-    #[error("{}", version::outgrown(*version, *supported))]
+    #[error("{}", version::binary_too_old_message(*version, *supported))]
     Outgrown {
         /// The farm's version.
         version: u32,
@@ -167,7 +167,7 @@ impl RunError {
 ///
 /// # Errors
 /// [`RunError`]. Each variant suggests a fix.
-pub fn run(
+pub fn run_until_shutdown(
     config: CoordinatorConfig,
     build: BuildInfo,
     tasks: TaskRegistry,
@@ -213,21 +213,23 @@ async fn run_member(
     for advice in advice {
         warn!("{advice}");
     }
-    let authorization = bearer(&config, &peer_token)?;
+    let authorization = bearer_header(&config, &peer_token)?;
     let links = LinkOptions {
         authorization: Some(authorization),
         dialer: ports.dialer(),
         ..LinkOptions::default()
     };
-    let membership = join::membership(&config, &links, &clock);
+    let membership = join::determine_membership(&config, &links, &clock);
     let membership = tokio::select! {
         biased;
         () = shutdown.cancelled() => return Ok(()),
         membership = membership => membership.map_err(RunError::Who)?,
     };
-    let setup = setup(&config, build, membership, &clock);
+    let setup = member_setup(&config, build, membership, &clock);
     let member = tasks
-        .blocking("open-member", move || driver::open::<LedgerMachine>(setup))
+        .blocking("open-member", move || {
+            driver::open_member::<LedgerMachine>(setup)
+        })
         .await
         .map_err(RunError::OpenLost)?
         .map_err(RunError::Open)?;
@@ -292,7 +294,7 @@ async fn run_member(
         local: config.local_space(),
         repositories: repositories.clone(),
     };
-    store_migration::follow(&moving, &metrics).map_err(RunError::Migration)?;
+    store_migration::start_member_task(&moving, &metrics).map_err(RunError::Migration)?;
     let (history, index) = (handle.clone(), config.data_dir.join("index"));
     let archive = tasks
         .blocking("open-index", move || {
@@ -322,7 +324,7 @@ async fn run_member(
     }
     let migration = secrets.clone().migrate(shutdown.clone());
     tasks.spawn("import-secrets", TaskPolicy::SERVICE, migration);
-    vault::spawn(&secrets, vaults, &shutdown);
+    vault::spawn_vault_tasks(&secrets, vaults, &shutdown);
     let provenance_signer = ProvenanceSigner::new(Arc::new(secrets.clone()), artifacts.clone());
     let options = leader::LeaderOptions {
         lease_ttl: config.lease_ttl.duration(),
@@ -332,7 +334,7 @@ async fn run_member(
         },
         joins: config.tls.is_some(),
     };
-    let noting = audit::run(
+    let noting = audit::run_audit_writer(
         farm.clone(),
         notes.clone(),
         provenance_signer.clone(),
@@ -370,9 +372,9 @@ async fn run_member(
     let collector = ArtifactCollector::new(farm.clone(), artifacts.clone(), tasks.clone(), unused);
     let collecting = collector.run(shutdown.clone());
     tasks.spawn("collect-artifacts", TaskPolicy::SERVICE, collecting);
-    gauges::publish(&metrics, &farm, &leader);
+    gauges::register_gauges(&metrics, &farm, &leader);
     let ended_counter =
-        gauges::ended::count(&metrics, farm.clone(), tasks.clone(), shutdown.clone());
+        gauges::ended::count_ended_work(&metrics, farm.clone(), tasks.clone(), shutdown.clone());
     tasks.spawn("ended-work", TaskPolicy::SERVICE, ended_counter);
     let keeper = version::run(farm.clone(), supported, shutdown.clone());
     tasks.spawn("cluster-version", TaskPolicy::SERVICE, keeper);
@@ -384,7 +386,7 @@ async fn run_member(
         notes.clone(),
         metrics.clone(),
     );
-    backup::spawn(&backups, config.backup.clone());
+    backup::spawn_backup_tasks(&backups, config.backup.clone());
     let marks = revoked::run(
         farm.clone(),
         artifacts.clone(),
@@ -420,7 +422,7 @@ async fn run_member(
         secrets: secrets.clone(),
         backups,
         live_state: leader.clone(),
-        migration: store_migration::drive(moving, leader.clone(), &metrics),
+        migration: store_migration::start_leader_task(moving, leader.clone(), &metrics),
         metrics: metrics.clone(),
         tasks: tasks.clone(),
         peer_token,
@@ -436,7 +438,7 @@ async fn run_member(
         notes: notes.clone(),
     });
     let (api, shortcut) = crate::routes::for_users(&service);
-    export::spawn(
+    export::spawn_exporters(
         &service,
         &config.farm,
         &config.export,
@@ -528,7 +530,7 @@ async fn run_member(
     Ok(())
 }
 
-fn setup(
+fn member_setup(
     config: &CoordinatorConfig,
     build: BuildInfo,
     membership: InitialMembership,
@@ -607,7 +609,7 @@ fn read_peer_token(config: &CoordinatorConfig) -> Result<Secret<String>, RunErro
     Ok(Secret::new(text.to_owned()))
 }
 
-fn bearer(
+fn bearer_header(
     config: &CoordinatorConfig,
     token: &Secret<String>,
 ) -> Result<AsciiMetadataValue, RunError> {

@@ -24,7 +24,7 @@ use oast_artifacts::ArtifactStore;
 use oast_attest::key::SigningKeyError;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_git_host::GitHostConnector;
 use oast_model::feature::Feature;
 use oast_model::ledger::{
@@ -284,7 +284,7 @@ impl SecretStore {
         let view = self.farm.view();
         if view.has(Feature::ReplicatedSecrets) {
             let command = Command::StoreSecret(Box::new(StoreSecret {
-                value: self.encrypt(&place(&team, &name), value).await?,
+                value: self.encrypt(&associated_data(&team, &name), value).await?,
                 scope: SecretScope::Team(team),
                 name,
                 branches,
@@ -337,7 +337,7 @@ impl SecretStore {
             && view.has(Feature::ReplicatedSecrets)
         {
             let (team, name) = (&update.team, &update.name);
-            let place = place(team, name);
+            let place = associated_data(team, name);
             let attach = SecretUpkeep::Attach {
                 id: SecretVersionId::of_team(team, name, *version),
                 value: self.encrypt(&place, update.value.expose()).await?,
@@ -369,7 +369,7 @@ impl SecretStore {
         // Nothing reads the file any more, so a directory that hangs must not delay the caller.
         let background = async move {
             if let Err(error) = removing.await {
-                warn!(error = %chain(&error), "The old file of a deleted secret remains.");
+                warn!(error = %error_chain(&error), "The old file of a deleted secret remains.");
             }
         };
         self.tasks
@@ -423,7 +423,7 @@ impl SecretStore {
         value: &Ciphertext,
     ) -> Result<Secret<Vec<u8>>, SecretError> {
         let sealed_for = value.sealed_for.as_ref().unwrap_or(team);
-        let opened = self.keys.decrypt(&place(sealed_for, name), value);
+        let opened = self.keys.decrypt(&associated_data(sealed_for, name), value);
         opened.map_err(|why| SecretError::Decrypt {
             what: format!("secret {team}/{name}"),
             why,
@@ -485,20 +485,20 @@ impl SecretStore {
 }
 
 /// What the authentication tag of a team's secret covers in the ledger.
-fn place(team: &TeamName, name: &SecretName) -> String {
+fn associated_data(team: &TeamName, name: &SecretName) -> String {
     format!("team {team} secret {name}")
 }
 
 /// The same for any secret, so that no fleet can be given the ciphertext of another.
 fn scoped_place(scope: &SecretScope, name: &SecretName) -> String {
     match scope {
-        SecretScope::Team(team) => place(team, name),
+        SecretScope::Team(team) => associated_data(team, name),
         SecretScope::Fleet(team, fleet) => format!("team {team} fleet {fleet} secret {name}"),
     }
 }
 
 /// Names a secret in messages to the farm's operators.
-fn describe(id: &SecretVersionId) -> String {
+fn secret_label(id: &SecretVersionId) -> String {
     match &id.scope {
         SecretScope::Team(team) => format!("secret {team}/{}", id.name),
         scope => format!("version {} of {}", id.version, scope.describe(&id.name)),

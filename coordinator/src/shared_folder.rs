@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use oast_artifacts::StoreBackend;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::random;
 use oast_daemon::task::TaskRegistry;
 use oast_model::ledger::StoreIdentity;
@@ -458,7 +458,7 @@ impl FolderGate {
         };
         let running = async {
             let thread = Arc::clone(&self.0.threads).acquire_owned();
-            let Ok(Ok(thread)) = timeout(&*self.0.clock, QUEUE_MAX, thread).await else {
+            let Ok(Ok(thread)) = with_timeout(&*self.0.clock, QUEUE_MAX, thread).await else {
                 return Err(failing("too many calls are waiting for it".to_owned()));
             };
             let counted = move || {

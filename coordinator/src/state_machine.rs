@@ -39,7 +39,7 @@ impl LedgerMachine {
 
     /// See [`StateView::digest`].
     pub fn digest(&self) -> [u8; 32] {
-        digest(&self.ledger)
+        ledger_digest(&self.ledger)
     }
 
     /// Starts a new epoch; see [`Ledger::begin_epoch`].
@@ -85,11 +85,11 @@ impl StateView for LedgerView {
     }
 
     fn digest(&self) -> [u8; 32] {
-        digest(&self.ledger)
+        ledger_digest(&self.ledger)
     }
 }
 
-fn digest(ledger: &Ledger) -> [u8; 32] {
+fn ledger_digest(ledger: &Ledger) -> [u8; 32] {
     let mut digest = [0; 32];
     digest[..16].copy_from_slice(&ledger.digest().to_bytes());
     digest
@@ -218,7 +218,7 @@ impl StateMachine for LedgerMachine {
         }
         let request = CommandRequest::unpack(body).map_err(|err| UndecodableCommand {
             kind,
-            problem: oast_replication::consensus::chain(&err),
+            problem: oast_replication::consensus::format_error_chain(&err),
         })?;
         if request.command.kind() != kind {
             let problem = format!("its body is of kind {}", request.command.kind());
@@ -258,7 +258,7 @@ impl StateMachine for LedgerMachine {
                 .map(|record| ArchivedRecord::from(record).pack())
                 .collect(),
             pruned: changes.pruned,
-            digest: Some(digest(&self.ledger)),
+            digest: Some(ledger_digest(&self.ledger)),
         }
     }
 
@@ -277,7 +277,7 @@ impl StateMachine for LedgerMachine {
         for record in records {
             let (key, value) = record.map_err(|problem| StateLoadError { problem })?;
             ledger.load(&key, &value).map_err(|err| StateLoadError {
-                problem: oast_replication::consensus::chain(&err),
+                problem: oast_replication::consensus::format_error_chain(&err),
             })?;
             any = true;
         }
@@ -323,7 +323,7 @@ impl ReplyCodec for LedgerMachine {
 
     fn decode_answer(bytes: &[u8]) -> Result<AppliedCommand, String> {
         let (seq, result) = <(Seq, Result<CommandReply, CommandRejection>)>::unpack(bytes)
-            .map_err(|err| oast_replication::consensus::chain(&err))?;
+            .map_err(|err| oast_replication::consensus::format_error_chain(&err))?;
         Ok(AppliedCommand {
             seq,
             result,

@@ -9,11 +9,11 @@ use std::io;
 use std::time::Duration;
 
 use oast_artifacts::{BackendError, StoreError};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::document::suggest;
 use oast_model::ledger::{CommandRejection, ForeignPosition};
 use oast_model::principal::AccessDenied;
-use oast_model::wording::reword;
+use oast_model::wording::reword_stored_text;
 use oast_replication::consensus::replica::ReplicaReadError;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
@@ -93,11 +93,11 @@ pub const REASONS: [(&str, Code); 57] = [
 ];
 
 /// A status with a reason, which must be one of [`REASONS`].
-pub fn error(code: Code, reason: &str, message: impl Into<String>) -> Status {
+pub fn with_reason(code: Code, reason: &str, message: impl Into<String>) -> Status {
     error_with_metadata(code, reason, message, [])
 }
 
-/// Like [`error`], with machine-readable metadata.
+/// Like [`with_reason`], with machine-readable metadata.
 pub fn error_with_metadata<const N: usize>(
     code: Code,
     reason: &str,
@@ -135,7 +135,7 @@ pub fn with_request_info(status: Status, request_id: &str, member: u64) -> Statu
 }
 
 /// A field of the request is invalid.
-pub fn invalid(field: &str, message: impl Into<String>) -> Status {
+pub fn invalid_field(field: &str, message: impl Into<String>) -> Status {
     let message = message.into();
     let violations = vec![FieldViolation::new(field, message.clone())];
     invalid_fields(message, violations)
@@ -151,7 +151,7 @@ pub fn invalid_fields(message: impl Into<String>, violations: Vec<FieldViolation
 /// The named object does not exist or is not visible to the caller.
 pub fn not_found(kind: &str, name: impl std::fmt::Display) -> Status {
     let message = format!("there is no {kind} `{name}`");
-    error(Code::NotFound, "NOT_FOUND", message)
+    with_reason(Code::NotFound, "NOT_FOUND", message)
 }
 
 /// Like [`not_found`], but suggests the closest name that the caller may see.
@@ -161,48 +161,48 @@ pub fn not_found_near<N: AsRef<str>>(
     known_names: impl IntoIterator<Item = N>,
 ) -> Status {
     let known_names: Vec<N> = known_names.into_iter().collect();
-    match suggest::nearest(name, known_names.iter().map(AsRef::as_ref)) {
+    match suggest::nearest_match(name, known_names.iter().map(AsRef::as_ref)) {
         Some(near) => {
             let message = format!("there is no {kind} `{name}`, did you mean `{near}`?");
-            error(Code::NotFound, "NOT_FOUND", message)
+            with_reason(Code::NotFound, "NOT_FOUND", message)
         }
         None => not_found(kind, name),
     }
 }
 
 /// A name selects several objects.
-pub fn ambiguous(message: String) -> Status {
-    error(Code::InvalidArgument, "AMBIGUOUS", message)
+pub fn ambiguous_name(message: String) -> Status {
+    with_reason(Code::InvalidArgument, "AMBIGUOUS", message)
 }
 
 /// The token is missing or unknown.
 pub fn unauthenticated(message: impl Into<String>) -> Status {
-    error(Code::Unauthenticated, "UNAUTHENTICATED", message)
+    with_reason(Code::Unauthenticated, "UNAUTHENTICATED", message)
 }
 
 /// The principal may not do this.
-pub fn denied(denied: &AccessDenied) -> Status {
-    error(Code::PermissionDenied, "DENIED", denied.to_string())
+pub fn access_denied(denied: &AccessDenied) -> Status {
+    with_reason(Code::PermissionDenied, "DENIED", denied.to_string())
 }
 
 /// No leader is known.
 pub fn no_leader() -> Status {
     let message = "there is no leader at the moment: try again";
-    error(Code::Unavailable, "NO_LEADER", message)
+    with_reason(Code::Unavailable, "NO_LEADER", message)
 }
 
 /// An internal failure. The message is meant for the operator as well as the caller. A failure
 /// that a full disk caused is `NO_SPACE`, and one of the storage account is `STORE_UNAVAILABLE`.
-pub fn internal(err: &(dyn std::error::Error + 'static)) -> Status {
-    let message = chain(err).to_string();
+pub fn internal_error(err: &(dyn std::error::Error + 'static)) -> Status {
+    let message = error_chain(err).to_string();
     tracing::error!(error = message, "A call failed.");
     if std::iter::successors(Some(err), |err| err.source()).any(is_no_space) {
-        return error(Code::ResourceExhausted, "NO_SPACE", message);
+        return with_reason(Code::ResourceExhausted, "NO_SPACE", message);
     }
     if std::iter::successors(Some(err), |err| err.source()).any(|err| err.is::<BackendError>()) {
-        return error(Code::Unavailable, "STORE_UNAVAILABLE", message);
+        return with_reason(Code::Unavailable, "STORE_UNAVAILABLE", message);
     }
-    error(Code::Internal, "INTERNAL", message)
+    with_reason(Code::Internal, "INTERNAL", message)
 }
 
 fn is_no_space(err: &(dyn std::error::Error + 'static)) -> bool {
@@ -222,7 +222,7 @@ pub fn foreign_position(err: &ForeignPosition) -> Status {
         ForeignPosition::AnotherEpoch { .. } => "ANOTHER_EPOCH",
         ForeignPosition::NotYet { .. } => "FUTURE",
     };
-    error(Code::OutOfRange, reason, err.to_string())
+    with_reason(Code::OutOfRange, reason, err.to_string())
 }
 
 /// The transport rejects oversized messages without a reason or a suitable code.
@@ -235,12 +235,12 @@ pub fn too_long(headers: &http::HeaderMap) -> Option<Status> {
             "a message to a member can have at most 4 MiB: {}",
             status.message()
         );
-        error(Code::InvalidArgument, "TOO_LARGE", message)
+        with_reason(Code::InvalidArgument, "TOO_LARGE", message)
     })
 }
 
 /// Converts a rejection by the ledger.
-pub fn rejected(rejected: &CommandRejection) -> Status {
+pub fn from_rejection(rejected: &CommandRejection) -> Status {
     let (code, reason) = match rejected {
         CommandRejection::Denied(_) => (Code::PermissionDenied, "DENIED"),
         CommandRejection::NotFound { .. } => (Code::NotFound, "NOT_FOUND"),
@@ -257,23 +257,25 @@ pub fn rejected(rejected: &CommandRejection) -> Status {
         CommandRejection::Ambiguous { choices, .. } if choices.len() == 1 => {
             (Code::NotFound, "NOT_FOUND")
         }
-        CommandRejection::Ambiguous { .. } => return ambiguous(rejected.to_string()),
+        CommandRejection::Ambiguous { .. } => return ambiguous_name(rejected.to_string()),
     };
-    error(code, reason, reword(&rejected.to_string()))
+    with_reason(code, reason, reword_stored_text(&rejected.to_string()))
 }
 
 impl From<WriteError> for Status {
     fn from(err: WriteError) -> Status {
         let message = err.to_string();
         match err {
-            WriteError::Rejected(refusal) => rejected(&refusal),
-            WriteError::NoLeader { .. } => error(Code::Unavailable, "NO_LEADER", message),
-            WriteError::Late { .. } => error(Code::DeadlineExceeded, "DEADLINE", message),
-            WriteError::Unknown => error(Code::Unknown, "OUTCOME_UNKNOWN", message),
-            WriteError::Overloaded => error(Code::ResourceExhausted, "OVERLOADED", message),
-            WriteError::NoSpace => error(Code::ResourceExhausted, "NO_SPACE", message),
-            WriteError::TooLarge(_) => error(Code::InvalidArgument, "TOO_LARGE", message),
-            WriteError::TooNew(_) => error(Code::FailedPrecondition, "CLUSTER_VERSION", message),
+            WriteError::Rejected(refusal) => from_rejection(&refusal),
+            WriteError::NoLeader { .. } => with_reason(Code::Unavailable, "NO_LEADER", message),
+            WriteError::Late { .. } => with_reason(Code::DeadlineExceeded, "DEADLINE", message),
+            WriteError::Unknown => with_reason(Code::Unknown, "OUTCOME_UNKNOWN", message),
+            WriteError::Overloaded => with_reason(Code::ResourceExhausted, "OVERLOADED", message),
+            WriteError::NoSpace => with_reason(Code::ResourceExhausted, "NO_SPACE", message),
+            WriteError::TooLarge(_) => with_reason(Code::InvalidArgument, "TOO_LARGE", message),
+            WriteError::TooNew(_) => {
+                with_reason(Code::FailedPrecondition, "CLUSTER_VERSION", message)
+            }
         }
     }
 }
@@ -284,7 +286,7 @@ fn read_status(err: ReplicaReadError) -> Status {
         ReplicaReadError::Overloaded => (Code::ResourceExhausted, "OVERLOADED"),
         ReplicaReadError::Stopped => (Code::Unavailable, "STOPPING"),
     };
-    error(code, reason, err.to_string())
+    with_reason(code, reason, err.to_string())
 }
 
 impl From<LedgerReadError> for Status {
@@ -303,9 +305,9 @@ impl From<LedgerReadError> for Status {
 impl From<FolderFault> for Status {
     fn from(fault: FolderFault) -> Status {
         match fault.state {
-            FolderState::Full => error(Code::ResourceExhausted, "NO_SPACE", fault.message),
+            FolderState::Full => with_reason(Code::ResourceExhausted, "NO_SPACE", fault.message),
             // Another member may have the folder.
-            _ => error(Code::Unavailable, "STORE_UNAVAILABLE", fault.message),
+            _ => with_reason(Code::Unavailable, "STORE_UNAVAILABLE", fault.message),
         }
     }
 }
@@ -313,31 +315,37 @@ impl From<FolderFault> for Status {
 impl From<SaveError> for Status {
     fn from(err: SaveError) -> Status {
         match err {
-            SaveError::Empty => error(Code::FailedPrecondition, "WRONG_STATE", err.to_string()),
-            SaveError::Incomplete { .. } => error(Code::Unavailable, "INCOMPLETE", err.to_string()),
-            err => internal(&err),
+            SaveError::Empty => {
+                with_reason(Code::FailedPrecondition, "WRONG_STATE", err.to_string())
+            }
+            SaveError::Incomplete { .. } => {
+                with_reason(Code::Unavailable, "INCOMPLETE", err.to_string())
+            }
+            err => internal_error(&err),
         }
     }
 }
 
 impl From<ArchiveError> for Status {
     fn from(err: ArchiveError) -> Status {
-        internal(&err)
+        internal_error(&err)
     }
 }
 
 impl From<SecretError> for Status {
     fn from(err: SecretError) -> Status {
         match err {
-            SecretError::Size(_) | SecretError::NotSetting => invalid("value", err.to_string()),
+            SecretError::Size(_) | SecretError::NotSetting => {
+                invalid_field("value", err.to_string())
+            }
             SecretError::Ledger(err) => err.into(),
             SecretError::Unavailable(fault) => fault.into(),
             SecretError::NoEncryptionKey(_)
             | SecretError::NoSigningKey
             | SecretError::Folder { .. } => {
-                error(Code::FailedPrecondition, "KEYS", err.to_string())
+                with_reason(Code::FailedPrecondition, "KEYS", err.to_string())
             }
-            err => internal(&err),
+            err => internal_error(&err),
         }
     }
 }
@@ -365,7 +373,7 @@ mod tests {
     fn a_full_disk_anywhere_in_the_causes_is_no_space() {
         let caused_by = |kind: io::ErrorKind| {
             let (action, path, err) = ("write", "a".into(), kind.into());
-            internal(&StoreError::Io { action, path, err }).code()
+            internal_error(&StoreError::Io { action, path, err }).code()
         };
         assert_eq!(
             caused_by(io::ErrorKind::StorageFull),
@@ -381,7 +389,7 @@ mod tests {
     #[test]
     fn only_what_may_be_tried_again_says_so() {
         for (reason, code) in REASONS {
-            let status = error(code, reason, "x");
+            let status = with_reason(code, reason, "x");
             let codes = [
                 Code::Unavailable,
                 Code::ResourceExhausted,
@@ -420,7 +428,7 @@ mod tests {
         use oast_artifacts::{BackendErrorKind, TreeError};
         let code = |kind| {
             let err = BackendError::new(kind, "read", "manifests/a", "a test");
-            internal(&TreeError::Store(err.into())).code()
+            internal_error(&TreeError::Store(err.into())).code()
         };
         assert_eq!(code(BackendErrorKind::Unreachable), Code::Unavailable);
         assert_eq!(code(BackendErrorKind::Denied), Code::Unavailable);

@@ -77,11 +77,11 @@ pub fn find_faults(
     depth: CheckDepth,
     progress: &CheckProgress,
 ) -> Result<BTreeMap<StoreUser, ObjectFaults>, StoreCheckError> {
-    survey(store, needs, depth, progress).map(|(faults, _)| faults)
+    survey_store(store, needs, depth, progress).map(|(faults, _)| faults)
 }
 
 /// As [`find_faults`], and also returns the needed objects that have no fault.
-pub(crate) fn survey(
+pub(crate) fn survey_store(
     store: &ArtifactStore,
     needs: &StoreNeeds,
     depth: CheckDepth,
@@ -90,7 +90,7 @@ pub(crate) fn survey(
     let check = StoreWalk {
         store,
         progress,
-        stop: task::stop(),
+        stop: task::current_stop_token(),
         found: Mutex::default(),
     };
     let mut next: BTreeSet<ArtifactRef> = needs.values().flatten().copied().collect();
@@ -222,7 +222,7 @@ impl StoreWalk<'_> {
             }
             // Without that object, the others cannot be known.
             Err(ContentsError::Store(err) | ContentsError::Tree(TreeError::Store(err))) => {
-                let ((object, fault), mut findings) = (classify(err)?, self.found());
+                let ((object, fault), mut findings) = (classify_store_error(err)?, self.found());
                 findings.note(object, fault);
                 parts.objects = vec![findings.number(object)];
             }
@@ -278,7 +278,7 @@ impl StoreWalk<'_> {
 }
 
 /// The object and its fault, unless the error is about the store as a whole.
-fn classify(err: StoreError) -> Result<(StoreObject, ObjectFault), StoreError> {
+fn classify_store_error(err: StoreError) -> Result<(StoreObject, ObjectFault), StoreError> {
     let (what, digest, fault) = match err {
         StoreError::Missing { what, digest, .. } => (what, digest, ObjectFault::Missing),
         StoreError::Corrupt { what, digest, .. } => (what, digest, ObjectFault::Damaged),

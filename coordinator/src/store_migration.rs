@@ -143,7 +143,7 @@ pub(crate) struct MigrationParts {
 }
 
 /// Starts the member's part. If a migration is open, the store follows it when this returns.
-pub(crate) fn follow(
+pub(crate) fn start_member_task(
     parts: &MigrationParts,
     metrics: &MetricsRegistry,
 ) -> Result<(), MigrationError> {
@@ -154,7 +154,7 @@ pub(crate) fn follow(
 }
 
 /// Starts the leader's part.
-pub(crate) fn drive(
+pub(crate) fn start_leader_task(
     parts: MigrationParts,
     leader: Arc<dyn LeaderSight>,
     metrics: &MetricsRegistry,
@@ -178,7 +178,7 @@ pub(crate) fn drive(
 }
 
 /// Everything that holds up a migration, each with its fix. Complete only on the leader.
-pub(crate) fn obstacles(
+pub(crate) fn migration_blockers(
     farm: &LedgerClient,
     leader: &dyn LeaderSight,
     view: &Ledger,
@@ -235,7 +235,7 @@ fn current_step(farm: &LedgerClient) -> Option<(Seq, MigrationPhase)> {
 }
 
 /// Returns once `is_met` holds.
-async fn until(farm: &LedgerClient, mut is_met: impl FnMut() -> bool) {
+async fn wait_until(farm: &LedgerClient, mut is_met: impl FnMut() -> bool) {
     while !is_met() {
         farm.clock().sleep(LOOK).await;
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_model::ledger::{Ledger, MigrationPhase, StorePlacement};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
@@ -51,7 +51,7 @@ impl SwitchGate {
                 changes.changed().await.ok()?;
             }
         };
-        let entered = timeout(&**self.farm.clock(), WAIT_MAX, entering).await;
+        let entered = with_timeout(&**self.farm.clock(), WAIT_MAX, entering).await;
         entered.ok().flatten().ok_or(StillSwitching)
     }
 

@@ -14,14 +14,14 @@ use oast_model::time::Timestamp;
 pub const KNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The hash under which the ledger stores a token.
-pub fn hash(token: &str) -> String {
+pub fn hash_token(token: &str) -> String {
     Digest::of(token.as_bytes()).to_string()
 }
 
 /// The principal of a token; None if it is unknown or expired.
-pub fn holder(view: &Ledger, token: &str, now: Timestamp) -> Option<Principal> {
+pub fn token_principal(view: &Ledger, token: &str, now: Timestamp) -> Option<Principal> {
     let token_record = view
-        .token(&hash(token))
+        .token(&hash_token(token))
         .filter(|token_record| !token_record.is_expired(now));
     view.holder(token_record?)
 }

@@ -83,33 +83,42 @@ pub fn routes(api: ApiService) -> Router {
     for timer in timing::PageTimer::for_routes(&api.metrics, api.farm.clock(), &PATHS) {
         let path = timer.route;
         let timed = from_fn_with_state(timer, timing::time_page);
-        pages = pages.route(path, get(view::show).layer(timed));
+        pages = pages.route(path, get(view::serve_view).layer(timed));
     }
     let pages = pages
-        .route("/runs/{id}/log", get(log::log))
-        .route("/rollouts/{id}/log", get(log::log))
-        .route("/commands/{id}/log", get(log::log))
+        .route("/runs/{id}/log", get(log::serve_log))
+        .route("/rollouts/{id}/log", get(log::serve_log))
+        .route("/commands/{id}/log", get(log::serve_log))
         // Also matches a version as `/images/{team}/{name}/{number}`.
-        .route("/images/{name}/{number}/{document}", get(view::show))
-        .route("/images/{team}/{name}/{number}/{document}", get(view::show))
+        .route("/images/{name}/{number}/{document}", get(view::serve_view))
+        .route(
+            "/images/{team}/{name}/{number}/{document}",
+            get(view::serve_view),
+        )
         .route("/act/run", post(pipeline::start::start_run))
-        .route("/act/{what}", post(actions::act))
+        .route("/act/{what}", post(actions::handle_action))
         .layer(Extension(live::LiveViews::new()))
-        .layer(from_fn_with_state(api.clone(), visitor::admit));
+        .layer(from_fn_with_state(api.clone(), visitor::require_sign_in));
     Router::new()
         .merge(pages)
-        .route("/sign-in", get(session::form).post(session::sign_in))
+        .route(
+            "/sign-in",
+            get(session::serve_sign_in_form).post(session::sign_in),
+        )
         .route("/sign-in/provider", get(provider::start_sign_in))
         .route("/sign-in/callback", get(provider::handle_callback))
         .route("/sign-out", post(session::sign_out))
-        .route("/assets/{name}", get(asset::asset))
-        .fallback(visitor::unknown)
+        .route("/assets/{name}", get(asset::serve_asset))
+        .fallback(visitor::handle_unknown_url)
         .with_state(api)
-        .layer(from_fn(guard))
+        .layer(from_fn(add_common_headers))
 }
 
 /// Adds the headers that every response has.
-async fn guard(request: axum::extract::Request, next: axum::middleware::Next) -> Response {
+async fn add_common_headers(
+    request: axum::extract::Request,
+    next: axum::middleware::Next,
+) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     for (name, value) in [

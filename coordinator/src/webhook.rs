@@ -25,7 +25,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::join_all;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric};
 use oast_daemon::trace;
 use oast_git_host::{HostApi, WebhookMeaning, read_webhook};
@@ -166,10 +166,12 @@ impl WebhookState {
             }
         };
         let left = (began + ANSWER_WITHIN).saturating_sub(clock.monotonic());
-        let reply = timeout(&**clock, left, acting).await.unwrap_or_else(|_| {
-            let why = "the farm did not record it in time: redeliver it";
-            Err(webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why))
-        });
+        let reply = with_timeout(&**clock, left, acting)
+            .await
+            .unwrap_or_else(|_| {
+                let why = "the farm did not record it in time: redeliver it";
+                Err(webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why))
+            });
         match meaning {
             WebhookMeaning::Ping => Ok(webhook_reply(StatusCode::OK, "pong")),
             _ => reply,
@@ -192,7 +194,7 @@ fn one_per_remote(all: &[RepositorySpec]) -> Vec<&RepositorySpec> {
 }
 
 /// Names a started run, preferably one of the delivery's own repository.
-fn started(name: &RepositoryName, runs: &[(RepositoryName, RunId)]) -> WebhookReply {
+fn run_started_reply(name: &RepositoryName, runs: &[(RepositoryName, RunId)]) -> WebhookReply {
     let own = runs.iter().rfind(|(of, _)| of == name);
     match own.or_else(|| runs.last()) {
         Some((_, run)) => webhook_reply(StatusCode::ACCEPTED, format!("run {run}")),

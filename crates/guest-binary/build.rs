@@ -42,7 +42,7 @@ const OUTER_PREFIXES: [&str; 4] = [
 ];
 
 fn main() -> ExitCode {
-    match provide() {
+    match provide_guest_binary() {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             eprintln!("{message}");
@@ -51,22 +51,22 @@ fn main() -> ExitCode {
     }
 }
 
-fn variable(name: &str) -> String {
+fn cargo_env_var(name: &str) -> String {
     env::var(name).expect("cargo sets it for build scripts")
 }
 
-fn provide() -> Result<(), String> {
+fn provide_guest_binary() -> Result<(), String> {
     println!("cargo:rerun-if-env-changed={OVERRIDE}");
-    let crate_dir = PathBuf::from(variable("CARGO_MANIFEST_DIR"));
+    let crate_dir = PathBuf::from(cargo_env_var("CARGO_MANIFEST_DIR"));
     let workspace = crate_dir.ancestors().nth(2).expect("it is in crates/");
-    let out = PathBuf::from(variable("OUT_DIR"));
+    let out = PathBuf::from(cargo_env_var("OUT_DIR"));
     let path = match env::var_os(OVERRIDE).filter(|path| !path.is_empty()) {
         Some(path) => {
             let path = workspace.join(path);
             println!("cargo:rerun-if-changed={}", path.display());
             path
         }
-        None => build(workspace, &out)?,
+        None => build_guest_binary(workspace, &out)?,
     };
     let name = path.display();
     let program = fs::read(&path).map_err(|error| format!("failed to read {name}: {error}"))?;
@@ -77,14 +77,14 @@ fn provide() -> Result<(), String> {
         .map_err(|error| format!("failed to copy {name}: {error}"))
 }
 
-fn build(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
+fn build_guest_binary(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
     for input in INPUTS {
         println!("cargo:rerun-if-changed=../../{input}");
     }
     // `out` is TARGET/PROFILE/build/PACKAGE/out. All profiles and the linter share TARGET/guest.
     let directory = out.ancestors().nth(4).unwrap_or(out).join("guest");
-    let target = variable("TARGET");
-    let mut cargo = Command::new(variable("CARGO"));
+    let target = cargo_env_var("TARGET");
+    let mut cargo = Command::new(cargo_env_var("CARGO"));
     cargo.current_dir(workspace);
     cargo.args([
         "build",
@@ -98,7 +98,7 @@ fn build(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
         .arg("--target-dir")
         .arg(&directory);
     cargo.env("CARGO_BUILD_BUILD_DIR", &directory);
-    cargo.env("CARGO_ENCODED_RUSTFLAGS", flags().join("\x1f"));
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", rustc_flags().join("\x1f"));
     // The outer build's linter and settings must not change the daemon, or cause another build.
     cargo
         .env("RUSTC_WORKSPACE_WRAPPER", "")
@@ -135,7 +135,7 @@ fn build(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
     Err(format!("{log}\n{advice}"))
 }
 
-fn flags() -> Vec<String> {
+fn rustc_flags() -> Vec<String> {
     let mut flags = vec!["-Ctarget-feature=+crt-static".to_owned()];
     // Panic messages contain source paths, and images must not name the build host's directories.
     if let Ok(home) = env::var("CARGO_HOME") {

@@ -21,7 +21,7 @@ pub enum RetryAdvice {
 }
 
 /// The stable reason, if a member gave one.
-pub fn reason(status: &Status) -> Option<String> {
+pub fn stable_reason(status: &Status) -> Option<String> {
     status.get_details_error_info().map(|info| info.reason)
 }
 
@@ -31,7 +31,7 @@ pub fn retry_after(status: &Status) -> Option<Duration> {
 }
 
 /// Classifies a failed call for retry.
-pub fn advice(status: &Status) -> RetryAdvice {
+pub fn retry_advice(status: &Status) -> RetryAdvice {
     let after = retry_after(status);
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => {
@@ -39,7 +39,9 @@ pub fn advice(status: &Status) -> RetryAdvice {
         }
         Code::ResourceExhausted => after.map_or(RetryAdvice::Never, RetryAdvice::Later),
         // The connection broke during the call.
-        Code::Unknown | Code::Internal if reason(status).is_none() => RetryAdvice::Elsewhere(after),
+        Code::Unknown | Code::Internal if stable_reason(status).is_none() => {
+            RetryAdvice::Elsewhere(after)
+        }
         _ => RetryAdvice::Never,
     }
 }
@@ -85,7 +87,7 @@ mod tests {
             (Status::unauthenticated("who"), RetryAdvice::Never),
         ];
         for (status, wanted) in rows {
-            assert_eq!(advice(&status), wanted, "{status:?}");
+            assert_eq!(retry_advice(&status), wanted, "{status:?}");
         }
     }
 }

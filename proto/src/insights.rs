@@ -37,7 +37,7 @@ impl v1::Slowdown {
 impl v1::ComparedRelease {
     /// `web:3`, or `web:3+2` with settings.
     pub fn release_name(&self) -> String {
-        release::name(&self.version, self.revision)
+        release::release_name(&self.version, self.revision)
     }
 }
 

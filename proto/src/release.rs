@@ -3,7 +3,7 @@
 use crate::v1;
 
 /// `web:3+2`, or `web:3` for a release without settings. Empty without a version.
-pub fn name(version: &str, revision: u64) -> String {
+pub fn release_name(version: &str, revision: u64) -> String {
     match revision == 0 || version.is_empty() {
         true => version.to_owned(),
         false => format!("{version}+{revision}"),
@@ -13,12 +13,12 @@ pub fn name(version: &str, revision: u64) -> String {
 impl v1::Rollout {
     /// The release that the fleet had; empty before its first.
     pub fn old_release(&self) -> String {
-        name(&self.from, self.from_revision)
+        release_name(&self.from, self.from_revision)
     }
 
     /// The release that the rollout brings.
     pub fn new_release(&self) -> String {
-        name(&self.to, self.to_revision)
+        release_name(&self.to, self.to_revision)
     }
 
     /// The settings revision that one of its batches brings.
@@ -31,14 +31,14 @@ impl v1::Rollout {
 
     /// The release that one of its batches brings.
     pub fn batch_release(&self, batch: &v1::Batch) -> String {
-        name(&batch.version, self.batch_revision(batch))
+        release_name(&batch.version, self.batch_revision(batch))
     }
 }
 
 impl v1::Instance {
     /// The release that the instance has; empty if that is unknown.
     pub fn release_name(&self) -> String {
-        name(&self.version, self.settings_revision)
+        release_name(&self.version, self.settings_revision)
     }
 }
 

@@ -323,7 +323,7 @@ async fn init(small: &Small) -> Result<()> {
         name: "test".into(),
         bootstrap: PEER.to_owned(),
         admin_hash: Digest::of(TOKEN.as_bytes()).to_string(),
-        worker_hash: Digest::of(random::token().expose().as_bytes()).to_string(),
+        worker_hash: Digest::of(random::access_token().expose().as_bytes()).to_string(),
     };
     let begun = until("the farm takes its name", START, async || {
         small

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use oast_coordinator::operations::inspect::inspect;
+use oast_coordinator::operations::inspect::inspect_backup;
 use oast_coordinator::state_machine::LedgerMachine;
 use oast_model::digest::Digest;
 use oast_model::ledger::VERSION;
@@ -64,7 +64,7 @@ fn replay(release: Release) -> Result<()> {
     // What the old binary knew of itself, by the entry up to which it had applied its log.
     let mut known: BTreeMap<u64, Vec<(String, [u8; 32])>> = BTreeMap::new();
     for name in SAVED {
-        let header = inspect(&folder.path().join(name))?.header;
+        let header = inspect_backup(&folder.path().join(name))?.header;
         let at = known.entry(header.mark.position.index).or_default();
         at.push((name.to_owned(), header.digest));
     }

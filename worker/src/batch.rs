@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, StreamExt};
-use oast_daemon::clock::{SharedClock, timeout};
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{SharedClock, with_timeout};
+use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::GuestRelease;
 use oast_model::fleet::{DaemonVersion, DeployImage};
 use oast_model::pipeline::{AppSpec, RolloutGate};
@@ -37,7 +37,7 @@ use oast_model::task::{BatchOrder, BatchOutput, FailedInstances};
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::fleet::{cloud_set, image_ref, place, set_spec, team_tags};
+use crate::fleet::{cloud_set, image_ref, instance_location, set_spec, team_tags};
 use crate::guest::release::{for_fleet, release_message};
 use crate::guest::{FleetDaemons, GuestClient};
 use crate::provider::{
@@ -167,7 +167,7 @@ impl BatchExecutor {
                 match item {
                     Ok(now) => drop(tell.send_replace(Some(now))),
                     Err(err) => {
-                        debug!(fleet, error = %chain(&err), "The provider is not responding; retrying.");
+                        debug!(fleet, error = %error_chain(&err), "The provider is not responding; retrying.");
                     }
                 }
             }
@@ -192,7 +192,7 @@ impl BatchContext<'_> {
             if let Err(err) = provider.prefetch(image).await {
                 return Err(match err.kind {
                     ErrorKind::Permanent | ErrorKind::NotFound => {
-                        AttemptError::failed(chain(&err).to_string())
+                        AttemptError::failed(error_chain(&err).to_string())
                     }
                     _ => AttemptError::error(&err),
                 });
@@ -200,7 +200,7 @@ impl BatchContext<'_> {
         }
         let mut doing = Vec::new();
         for name in &self.batch.order.instances {
-            let Some(place) = place(&self.batch.fleet, name) else {
+            let Some(place) = instance_location(&self.batch.fleet, name) else {
                 return Err(AttemptError::failed(format!(
                     "fleet {} has no set for instance {name}",
                     self.batch.fleet.name
@@ -285,7 +285,7 @@ impl BatchContext<'_> {
         let fleet = &self.batch.fleet;
         let mut observations = self.seen.clone();
         let deadline = self.batch.healthy_deadline;
-        let observed = timeout(
+        let observed = with_timeout(
             &*self.executor.clock,
             deadline,
             observations.wait_for(Option::is_some),
@@ -349,12 +349,12 @@ impl BatchContext<'_> {
                 .permit()
                 .await
                 .map_err(AttemptError::from)?;
-            let error = match timeout(&**clock, left.min(CALL_MAX), call()).await {
+            let error = match with_timeout(&**clock, left.min(CALL_MAX), call()).await {
                 Ok(Ok(done)) => return Ok(done),
                 Ok(Err(error)) => error,
                 Err(late) => return Err(ChangeRefusal::Look(late.to_string())),
             };
-            let reason = chain(&error).to_string();
+            let reason = error_chain(&error).to_string();
             tries += 1;
             let pause = match error.kind {
                 ErrorKind::Conflict { .. } | ErrorKind::NotFound => {

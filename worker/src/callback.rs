@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_daemon::secret::Secret;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tracing::info;
 
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// Time after which a forgotten shell or command ends.
 pub(crate) const LONGEST: Duration = Duration::from_secs(8 * 60 * 60);
@@ -39,7 +39,7 @@ impl LeaderCall {
     ) -> Option<LeaderCall> {
         let (to, queue) = mpsc::channel(QUEUE);
         send_message(&to, Up::Id(id)).await;
-        let request = authorized(token, ReceiverStream::new(queue));
+        let request = authorized_request(token, ReceiverStream::new(queue));
         match WorkersClient::new(channel).shell(request).await {
             Ok(from) => Some(LeaderCall {
                 from: from.into_inner(),
@@ -65,7 +65,7 @@ impl LeaderCall {
         let drain = async { while let Ok(Some(_)) = from.message().await {} };
         tokio::select! {
             () = sending => {}
-            _ = timeout(clock, LONGEST, drain) => {}
+            _ = with_timeout(clock, LONGEST, drain) => {}
         }
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_http::InstanceProbe;
 use oast_local_cloud::backend::Dial;
 use oast_model::pipeline::{HttpCheck, ImageCheck};
@@ -102,7 +102,7 @@ enum CheckResult {
 }
 
 /// A check's user-facing name.
-pub fn name(check: &ImageCheck) -> String {
+pub fn check_display_name(check: &ImageCheck) -> String {
     match check {
         ImageCheck::Http(http) => format!("http :{}{}", http.port.unwrap_or(80), http.path),
         ImageCheck::Tcp { port } => format!("tcp :{port}"),
@@ -121,7 +121,7 @@ pub fn name(check: &ImageCheck) -> String {
 ///
 /// # Errors
 /// The first check that did not pass.
-pub async fn pass(
+pub async fn wait_for_checks(
     clock: &dyn Clock,
     machine: &CheckTarget,
     checks: &[ImageCheck],
@@ -132,7 +132,7 @@ pub async fn pass(
     let since = || clock.monotonic().saturating_sub(began);
     let is_closed = |check: &&ImageCheck| matches!(check, ImageCheck::Closed { .. });
     let (closed, open): (Vec<&ImageCheck>, Vec<&ImageCheck>) = checks.iter().partition(is_closed);
-    let unit_names: Vec<&str> = checks.iter().filter_map(unit).collect();
+    let unit_names: Vec<&str> = checks.iter().filter_map(checked_unit).collect();
     let mut settled = None;
     let mut health = None;
     for check in open.into_iter().chain(closed) {
@@ -148,8 +148,8 @@ pub async fn pass(
         loop {
             let left = limit.saturating_sub(since());
             let attempt_start = since();
-            let Ok(look) = timeout(clock, left, try_check(clock, machine, check)).await else {
-                return Err(unmet(clock, machine, check, last, since()).await);
+            let Ok(look) = with_timeout(clock, left, try_check(clock, machine, check)).await else {
+                return Err(unmet_check_report(clock, machine, check, last, since()).await);
             };
             // Send few extra queries to a machine that responds slowly.
             let took = since().saturating_sub(attempt_start);
@@ -158,11 +158,14 @@ pub async fn pass(
             match look {
                 CheckResult::Good(said) => {
                     let seconds = since().as_secs_f64();
-                    on_progress(format!("{}: {said} after {seconds:.1} s", name(check)));
+                    on_progress(format!(
+                        "{}: {said} after {seconds:.1} s",
+                        check_display_name(check)
+                    ));
                     break;
                 }
                 CheckResult::Wrong(said) => {
-                    return Err(unmet(clock, machine, check, said, since()).await);
+                    return Err(unmet_check_report(clock, machine, check, said, since()).await);
                 }
                 CheckResult::NotYet(said) => {
                     last = said;
@@ -175,7 +178,7 @@ pub async fn pass(
             }
             // An attempt that returns immediately never hits its own timeout.
             if since() >= limit {
-                return Err(unmet(clock, machine, check, last, since()).await);
+                return Err(unmet_check_report(clock, machine, check, last, since()).await);
             }
             if since() >= due {
                 let attempt_start = since();
@@ -185,14 +188,14 @@ pub async fn pass(
                     .iter()
                     .any(|ill| unit_names.iter().any(|unit| ill.is_named(unit)))
                 {
-                    return Err(unmet(clock, machine, check, last, since()).await);
+                    return Err(unmet_check_report(clock, machine, check, last, since()).await);
                 }
                 if ailing.iter().any(|ill| ill.own) {
                     if settled.is_none() && has_settled(clock, machine, left).await {
                         settled = Some(since());
                     }
                     if settled.is_some_and(|at| since() >= at + AILING) {
-                        return Err(unmet(clock, machine, check, last, since()).await);
+                        return Err(unmet_check_report(clock, machine, check, last, since()).await);
                     }
                 }
                 // Slow checks are repeated less often.
@@ -203,7 +206,7 @@ pub async fn pass(
                     settled = Some(since());
                 }
                 if settled.is_some_and(|at| since() >= at + SETTLED) {
-                    return Err(unmet(clock, machine, check, last, since()).await);
+                    return Err(unmet_check_report(clock, machine, check, last, since()).await);
                 }
             }
             // In proportion to the wait so far, so that a quick start is noticed quickly.
@@ -215,7 +218,7 @@ pub async fn pass(
 }
 
 /// Builds the report for a failed check, with the last log lines of unhealthy services.
-async fn unmet(
+async fn unmet_check_report(
     clock: &dyn Clock,
     machine: &CheckTarget,
     check: &ImageCheck,
@@ -225,11 +228,11 @@ async fn unmet(
     let mut ailing = units::failing_units(clock, machine, units::LOOK).await;
     if message.starts_with(FAILED) {
         // The check's own message already has this unit's log lines.
-        ailing.retain(|ill| !unit(check).is_some_and(|unit| ill.is_named(unit)));
+        ailing.retain(|ill| !checked_unit(check).is_some_and(|unit| ill.is_named(unit)));
     }
     let why = units::log_summary(clock, machine, &ailing).await;
     UnmetCheck {
-        check: name(check),
+        check: check_display_name(check),
         said: match why.as_str() {
             "" => message,
             why => format!("{message}; {why}"),
@@ -239,7 +242,7 @@ async fn unmet(
 }
 
 /// The service that a check names.
-fn unit(check: &ImageCheck) -> Option<&str> {
+fn checked_unit(check: &ImageCheck) -> Option<&str> {
     match check {
         ImageCheck::SystemdUnit(unit) => Some(unit),
         _ => None,
@@ -258,7 +261,7 @@ fn is_in_guest(check: &ImageCheck) -> bool {
 /// Whether boot has finished. This is always true for a machine without systemd.
 async fn has_settled(clock: &dyn Clock, machine: &CheckTarget, left: Duration) -> bool {
     const ASK: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
-    match timeout(clock, left, machine.shell.run(ASK)).await {
+    match with_timeout(clock, left, machine.shell.run(ASK)).await {
         Ok(Ok(ran)) => matches!(
             ran.output.trim(),
             "" | "running" | "degraded" | "maintenance"
@@ -269,12 +272,12 @@ async fn has_settled(clock: &dyn Clock, machine: &CheckTarget, left: Duration) -
 
 async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck) -> CheckResult {
     match check {
-        ImageCheck::Http(http) => page(clock, machine, http).await,
-        ImageCheck::Tcp { port } => match connect(clock, machine, *port).await {
+        ImageCheck::Http(http) => check_http_page(clock, machine, http).await,
+        ImageCheck::Tcp { port } => match connect_to_port(clock, machine, *port).await {
             Ok(_) => CheckResult::Good("open".to_owned()),
             Err(said) => CheckResult::NotYet(said),
         },
-        ImageCheck::Closed { port } => match connect(clock, machine, *port).await {
+        ImageCheck::Closed { port } => match connect_to_port(clock, machine, *port).await {
             Ok(_) => CheckResult::Wrong("the port is open".to_owned()),
             Err(_) => CheckResult::Good("closed".to_owned()),
         },
@@ -284,7 +287,7 @@ async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck)
             Err(said) => CheckResult::NotYet(said),
         },
         ImageCheck::SystemdUnit(unit) => {
-            let command = format!("systemctl is-active -- {}", quoted(unit));
+            let command = format!("systemctl is-active -- {}", shell_quote(unit));
             match machine.shell.run(&command).await {
                 Ok(GuestOutput { status: 0, .. }) => CheckResult::Good("active".to_owned()),
                 Ok(ran) if ran.output.trim() == "failed" => {
@@ -308,15 +311,23 @@ async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck)
     }
 }
 
-async fn connect(clock: &dyn Clock, machine: &CheckTarget, port: u16) -> Result<TcpStream, String> {
-    match timeout(clock, CONNECT, machine.dial.dial(port)).await {
+async fn connect_to_port(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    port: u16,
+) -> Result<TcpStream, String> {
+    match with_timeout(clock, CONNECT, machine.dial.dial(port)).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(err)) => Err(err.to_string()),
         Err(_) => Err(format!("no response within {} s", CONNECT.as_secs())),
     }
 }
 
-async fn page(clock: &dyn Clock, machine: &CheckTarget, http: &HttpCheck) -> CheckResult {
+async fn check_http_page(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    http: &HttpCheck,
+) -> CheckResult {
     let options = probe_options(&http.options);
     let probe = InstanceProbe {
         port: http.port.unwrap_or(80),
@@ -329,7 +340,7 @@ async fn page(clock: &dyn Clock, machine: &CheckTarget, http: &HttpCheck) -> Che
         keeps_error_page: true,
     };
     let asking = probe.run(|port| machine.dial.dial(port));
-    match timeout(clock, http.timeout.duration(), asking).await {
+    match with_timeout(clock, http.timeout.duration(), asking).await {
         Err(_) => {
             let sent = options.describe();
             CheckResult::NotYet(format!("no response within {} ({sent})", http.timeout))
@@ -338,7 +349,7 @@ async fn page(clock: &dyn Clock, machine: &CheckTarget, http: &HttpCheck) -> Che
         Ok(Ok(response)) if response.passed => CheckResult::Good(response.summary),
         Ok(Ok(response)) => {
             let page = options.mask(&String::from_utf8_lossy(&response.page));
-            CheckResult::Amiss(match text(page.as_bytes()) {
+            CheckResult::Amiss(match page_text_excerpt(page.as_bytes()) {
                 text if text.is_empty() => response.summary,
                 text => format!("{}: {text}", response.summary),
             })
@@ -347,7 +358,7 @@ async fn page(clock: &dyn Clock, machine: &CheckTarget, http: &HttpCheck) -> Che
 }
 
 /// The beginning of a page's text, without its tags.
-fn text(body: &[u8]) -> String {
+fn page_text_excerpt(body: &[u8]) -> String {
     let body = String::from_utf8_lossy(body);
     let mut text = String::new();
     for (place, part) in body.split('<').enumerate() {
@@ -368,7 +379,7 @@ fn text(body: &[u8]) -> String {
 
 /// The last log lines of a failed unit.
 async fn last_log_lines(machine: &CheckTarget, unit: &str) -> String {
-    let unit = quoted(unit);
+    let unit = shell_quote(unit);
     let command = format!(
         "systemctl show --property=Result,ExecMainStatus -- {unit}; journalctl --quiet --no-pager --output=cat --lines=5 _SYSTEMD_UNIT={unit}"
     );
@@ -379,20 +390,20 @@ async fn last_log_lines(machine: &CheckTarget, unit: &str) -> String {
 }
 
 fn file_check_command(path: &str, contains: Option<&str>) -> String {
-    let path = quoted(path);
+    let path = shell_quote(path);
     let there = format!("[ -e {path} ] || {{ echo 'is not there'; exit 1; }}");
     match contains {
         None => there,
         // A quoted pattern matches literally, even across several lines.
         Some(text) => format!(
             "{there}; case \"$(cat {path})\" in *{}*) ;; *) echo 'does not have the text'; exit 1;; esac",
-            quoted(text)
+            shell_quote(text)
         ),
     }
 }
 
 /// Quotes arbitrary text as one shell word.
-pub(crate) fn quoted(text: &str) -> String {
+pub(crate) fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 

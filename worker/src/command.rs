@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use oast_daemon::clock::{SharedClock, timeout};
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{SharedClock, with_timeout};
+use oast_daemon::telemetry::error_chain;
 use oast_model::task::{CommandEnd, CommandOrder, CommandStage};
 
 use crate::guest::{FleetDaemons, GuestClient};
@@ -74,7 +74,7 @@ impl CommandExecutor {
             attempt,
             order,
             daemons: self.guests.for_lease(provider, &order.fleet.name, token),
-            set: set::name(attempt.farm.as_deref(), order),
+            set: set::command_set_name(attempt.farm.as_deref(), order),
         };
         match order.task.stage {
             CommandStage::Prepare => work.prepare().await.map(|()| None),
@@ -109,9 +109,10 @@ impl CommandContext<'_> {
         let (mut pause, mut logged) = (PAUSE_MIN, String::new());
         loop {
             let left = self.attempt.lease.permit().await?;
-            let (kind, reason) = match timeout(&**self.clock, left.min(CALL_MAX), call()).await {
+            let (kind, reason) = match with_timeout(&**self.clock, left.min(CALL_MAX), call()).await
+            {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) => (error.kind.clone(), chain(&error).to_string()),
+                Ok(Err(error)) => (error.kind.clone(), error_chain(&error).to_string()),
                 Err(late) => (ErrorKind::Transient, late.to_string()),
             };
             let wait = match kind {

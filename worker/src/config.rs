@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::config::{ByteSize, ConfigProblems, EnvKey, EnvKind, TimeSpan, Validate};
 use oast_daemon::telemetry::LogConfig;
-use oast_model::document::reader::respell;
+use oast_model::document::reader::suggest_valid_name;
 use oast_model::document::text;
 use oast_model::task::{KINDS, WorkKind};
 use oast_model::{names, site};
@@ -92,7 +92,7 @@ pub struct WorkerConfig {
     pub share_cache: Option<SocketAddr>,
     /// Member addresses as `host:port`, at least one. The worker finds the leader through any of
     /// them. Names are resolved on each connection.
-    #[serde(deserialize_with = "members")]
+    #[serde(deserialize_with = "deserialize_members")]
     pub coordinators: Vec<MemberAddress>,
     /// A file with the worker's access token, for a farm without TLS. No default.
     pub token_file: Utf8PathBuf,
@@ -260,11 +260,11 @@ pub struct MirrorConfig {
     /// Keyring files with the mirror's signing keys.
     pub keyrings: Vec<Utf8PathBuf>,
     /// Whether an expired release file is an error. Default true.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub check_valid_until: bool,
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -369,7 +369,8 @@ impl Validate for WorkerConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
         if let Err(why) = names::check(&self.name) {
             // The name is often the machine's hostname, which follows different rules.
-            let suggestion = respell(&self.name).map(|name| format!("; did you mean `{name}`?"));
+            let suggestion =
+                suggest_valid_name(&self.name).map(|name| format!("; did you mean `{name}`?"));
             let why = format!("{why}{}", suggestion.unwrap_or_default());
             problems.require(false, "name", why);
         }
@@ -451,12 +452,14 @@ impl Validate for WorkerConfig {
                 format!("{} needs keyrings to verify its signatures", mirror.url),
             );
         }
-        registry::validate(&self.bake.registries, self.azure.is_some(), problems);
+        registry::validate_registries(&self.bake.registries, self.azure.is_some(), problems);
         self.limits.validate(problems);
     }
 }
 
-fn members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<MemberAddress>, D::Error> {
+fn deserialize_members<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<MemberAddress>, D::Error> {
     let members = Vec::<String>::deserialize(deserializer)?;
     let members = members.iter().map(|member| member.parse());
     members
@@ -519,7 +522,7 @@ token_file = "/etc/oast/w1.token"
 "#;
 
     fn parse(text: &str) -> Result<WorkerConfig, oast_daemon::config::ConfigError> {
-        oast_daemon::config::parse(text, "worker.toml", &ENV, &|_| None)
+        oast_daemon::config::parse_config(text, "worker.toml", &ENV, &|_| None)
     }
 
     #[test]
@@ -554,7 +557,7 @@ token_file = "/etc/oast/w1.token"
             (name == "OAST_WORKER_COORDINATORS").then(|| "127.0.0.1:1, 127.0.0.1:2".to_owned())
         };
         let config: WorkerConfig =
-            oast_daemon::config::parse(GOOD, "worker.toml", &ENV, &env).unwrap();
+            oast_daemon::config::parse_config(GOOD, "worker.toml", &ENV, &env).unwrap();
         assert_eq!(config.coordinators.len(), 2);
     }
 

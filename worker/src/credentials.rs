@@ -5,7 +5,7 @@ use tonic::metadata::MetadataValue;
 use tracing::error;
 
 /// Adds the bearer token to a request, if there is one.
-pub(crate) fn authorized<T>(token: Option<&Secret<String>>, body: T) -> tonic::Request<T> {
+pub(crate) fn authorized_request<T>(token: Option<&Secret<String>>, body: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(body);
     let Some(token) = token else {
         return request;

@@ -13,7 +13,7 @@ mod logs;
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::{CounterFamily, Metric, MetricsRegistry};
 use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
@@ -32,7 +32,7 @@ use crate::guest::{FleetDaemons, GuestCall, GuestError};
 use crate::observe::FleetObserver;
 use crate::provider::InstanceObservation;
 use logs::{FleetJournals, JournalSource, JournalStream, LogMerger};
-pub(crate) use logs::{cut, fleet_line};
+pub(crate) use logs::{fleet_line, truncate_with_mark};
 
 /// Maximum concurrent calls of each kind.
 const CALLS_MAX: usize = 32;
@@ -111,12 +111,13 @@ impl DiagnosisService {
     }
 
     async fn exec(&self, request: &v1::ExecRequest, call: &mut LeaderCall) -> Up {
-        let Some((daemons, machine)) = find(&self.observer, &request.fleet, &request.instance)
+        let Some((daemons, machine)) =
+            find_running_instance(&self.observer, &request.fleet, &request.instance)
         else {
             return Up::Failed("it is not running".to_owned());
         };
-        let running = exec::run(&daemons, &machine, request, &mut call.from, &call.to);
-        match timeout(&*self.clock, LONGEST, running).await {
+        let running = exec::run_command(&daemons, &machine, request, &mut call.from, &call.to);
+        match with_timeout(&*self.clock, LONGEST, running).await {
             Ok(Ok(code)) => Up::Exit(code),
             Ok(Err(why)) => Up::Failed(one_line(&why)),
             Err(_) => Up::Failed("the command was terminated after eight hours".to_owned()),
@@ -125,7 +126,7 @@ impl DiagnosisService {
 }
 
 /// A running instance of a watched fleet, and the means to reach its daemon.
-fn find(
+fn find_running_instance(
     observer: &FleetObserver,
     fleet: &str,
     instance: &str,
@@ -168,7 +169,7 @@ impl FleetJournals for WatchedJournals<'_> {
     }
 
     fn read(&self, source: &JournalSource, query: GuestLogQuery) -> JournalStream<'_> {
-        let instance_entry = find(self.observer, self.fleet, &source.instance);
+        let instance_entry = find_running_instance(self.observer, self.fleet, &source.instance);
         let instance_entry =
             instance_entry.filter(|(_, machine)| machine_id(machine) == source.machine);
         let opening = async move {

@@ -134,7 +134,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                 azure,
             } => {
                 let (store, whole) = (self.store.clone(), image.clone());
-                let checking = move || publish::check(&store, &whole);
+                let checking = move || publish::check_image_stored(&store, &whole);
                 let checked = self.tasks.blocking("publish", checking).await?;
                 checked.map_err(|err| AttemptError::error(&err))?;
                 if let (Some(gallery), Some(name), Some(run)) = (&self.gallery, name, attempt.run) {

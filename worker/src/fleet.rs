@@ -38,7 +38,7 @@ pub fn machine_prefix(cloud_set: &str) -> &str {
 }
 
 /// The named instance's location; `None` if the fleet declares no such set.
-pub fn place(fleet: &FleetSpec, name: &InstanceName) -> Option<InstanceLocation> {
+pub fn instance_location(fleet: &FleetSpec, name: &InstanceName) -> Option<InstanceLocation> {
     let (set, id) = name.as_str().rsplit_once('-')?;
     id.parse::<u32>().ok()?;
     let set = fleet.sets.iter().find(|known| known.name.as_str() == set)?;
@@ -94,10 +94,10 @@ pub fn named_instances<'s>(
 
 /// Converts a provider's observation to the model's types. Sets and ids that the fleet does not
 /// declare are omitted.
-pub fn observation(fleet: &FleetSpec, observation: &FleetObservation) -> ObservedFleet {
+pub fn to_observed_fleet(fleet: &FleetSpec, observation: &FleetObservation) -> ObservedFleet {
     let named_observations = named_instances(fleet, observation).into_iter();
     let mut instances: Vec<InstanceView> = named_observations
-        .map(|(name, observation)| view(name, observation))
+        .map(|(name, observation)| instance_view(name, observation))
         .collect();
     instances.sort_by(|a, b| a.name.cmp(&b.name));
     let room = observation.room.iter().filter_map(|room| {
@@ -132,7 +132,7 @@ fn other_versions(fleet: &FleetSpec, observation: &FleetObservation) -> Vec<Vers
     versions.into_iter().collect()
 }
 
-fn view(name: InstanceName, observation: &InstanceObservation) -> InstanceView {
+fn instance_view(name: InstanceName, observation: &InstanceObservation) -> InstanceView {
     InstanceView {
         name,
         version: version_of(&observation.image),
@@ -184,7 +184,7 @@ pub(crate) mod tests {
     #[test]
     fn instances_are_found_by_the_longest_set_name() {
         let fleet = fleet("127.0.0.1:1".parse().expect("an address"), 80);
-        let at = |name: &str| place(&fleet, &InstanceName::new(name).expect("a name"));
+        let at = |name: &str| instance_location(&fleet, &InstanceName::new(name).expect("a name"));
         let web = |set: &str, id: &str| {
             Some(InstanceLocation {
                 set: format!("web-prod--{set}"),
@@ -218,10 +218,10 @@ pub(crate) mod tests {
             }],
             ..FleetObservation::default()
         };
-        assert!(observation(&fleet, &seen).other_versions.is_empty());
+        assert!(to_observed_fleet(&fleet, &seen).other_versions.is_empty());
         let azure = r#"{"size": "a", "subnet": "b", "orchestration": "uniform"}"#;
         fleet.azure = serde_json::from_str(azure).expect("settings");
-        let needed = observation(&fleet, &seen).other_versions;
+        let needed = to_observed_fleet(&fleet, &seen).other_versions;
         assert_eq!(needed, ["web:4".parse::<VersionRef>().expect("a version")]);
     }
 

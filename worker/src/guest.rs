@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::{CounterFamily, GaugeFamily, Metric, MetricsRegistry};
 use oast_guest_protocol::{
     GuestKeyPair, GuestPublicKey, GuestRefusal, GuestRefusalKind, GuestReply, GuestRequest,
@@ -303,5 +303,5 @@ async fn within<T>(
     work: impl Future<Output = Result<T, GuestError>>,
 ) -> Result<T, GuestError> {
     let late = |_| GuestError::Unreachable(format!("no response within {} s", limit.as_secs()));
-    timeout(&**clock, limit, work).await.map_err(late)?
+    with_timeout(&**clock, limit, work).await.map_err(late)?
 }

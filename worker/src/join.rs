@@ -12,7 +12,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::secret::Secret;
 use oast_model::digest::Digest;
 use oast_model::time::Timestamp;
@@ -26,7 +26,7 @@ use oast_tls::{
 use tonic::Code;
 
 use crate::address::MemberAddress;
-use crate::renew::{MemberUnreachable, certificates, channel};
+use crate::renew::{MemberUnreachable, connect_to_member, parse_certificates};
 
 /// Holds the key of a join that has no response yet.
 const JOINING_FILE: &str = "joining.pem";
@@ -164,13 +164,13 @@ impl JoinOptions {
             token: self.token.expose().clone(),
             worker: self.worker.clone(),
             request_id: request_id(&key)?,
-            request: request::make(&key, &self.worker)?.into(),
+            request: request::create_signing_request(&key, &self.worker)?.into(),
         };
         let end = clock.monotonic() + PATIENCE;
         let mut last = "no address was given".to_owned();
         loop {
             for address in &self.coordinators {
-                let response = timeout(
+                let response = with_timeout(
                     &**clock,
                     ANSWER,
                     self.request_join(*address, &dialer, &request, &key),
@@ -222,7 +222,7 @@ impl JoinOptions {
         request: &wire::JoinRequest,
         key: &PrivateKey,
     ) -> Result<JoinReply, WorkerJoinError> {
-        let channel = match channel(address, dialer).await {
+        let channel = match connect_to_member(address, dialer).await {
             Ok(channel) => channel,
             Err(MemberUnreachable::Distrust(problem)) => {
                 return Err(WorkerJoinError::Distrust { address, problem });
@@ -244,8 +244,8 @@ impl JoinOptions {
             }
         };
         let wrong = |why: String| WorkerJoinError::Wrong { address, why };
-        let chain = certificates(&answer.chain).map_err(wrong)?;
-        let roots = certificates(&answer.authorities).map_err(wrong)?;
+        let chain = parse_certificates(&answer.chain).map_err(wrong)?;
+        let roots = parse_certificates(&answer.authorities).map_err(wrong)?;
         self.check(&chain, &roots, key).map_err(wrong)?;
         Ok(JoinReply::Joined(CertificateFiles::joined(
             roots,

@@ -57,4 +57,4 @@ pub mod tree_path;
 pub mod vm;
 
 pub use config::WorkerConfig;
-pub use process::{AzureServices, FarmAccess, OpenAzure, WorkerError, run};
+pub use process::{AzureServices, FarmAccess, OpenAzure, WorkerError, run_until_shutdown};

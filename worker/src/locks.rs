@@ -1,6 +1,6 @@
 //! Exclusive locks on resources that several tasks may need.
 //!
-//! The guard is owned, so that [`oast_daemon::task::holding`] can hand it to the work. A borrowed
+//! The guard is owned, so that [`oast_daemon::task::run_holding`] can hand it to the work. A borrowed
 //! guard would be released when the waiting task is cancelled, while its thread is still writing.
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::secret::Secret;
 use oast_model::digest::Digest;
 use oast_proto::worker::v1 as wire;
@@ -17,7 +17,7 @@ use oast_proto::worker::v1::workers_client::WorkersClient;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// Timeout for the leader's response.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ impl MetricsGuard {
 
     /// Guards `/metrics` in these routes. The health checks stay open.
     pub(crate) fn protect(self, routes: Router) -> Router {
-        routes.layer(from_fn_with_state(Arc::new(self), authorize))
+        routes.layer(from_fn_with_state(Arc::new(self), authorize_scrape))
     }
 
     /// The leader's verdict; None if it gives none.
@@ -59,8 +59,8 @@ impl MetricsGuard {
             hash: hash.to_string(),
         };
         let mut leader = WorkersClient::new(channel);
-        let call = leader.check_metrics_token(authorized(self.token.as_ref(), request));
-        let response = timeout(&*self.clock, ANSWER, call).await.ok()?.ok()?;
+        let call = leader.check_metrics_token(authorized_request(self.token.as_ref(), request));
+        let response = with_timeout(&*self.clock, ANSWER, call).await.ok()?.ok()?;
         Some(response.into_inner().allowed)
     }
 
@@ -86,7 +86,7 @@ impl MetricsGuard {
     }
 }
 
-async fn authorize(
+async fn authorize_scrape(
     State(guard): State<Arc<MetricsGuard>>,
     request: Request,
     next: Next,

@@ -22,7 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::codec::Packed as _;
 use oast_model::fleet::{FleetWatch, GateOutcome, GateProbe, GateReading, ObservedFleet};
 use oast_proto::worker::v1 as wire;
@@ -132,7 +132,7 @@ impl FleetObserver {
             match FleetWatch::unpack(&asked.spec) {
                 Ok(spec) => drop(desired_specs.insert(asked.fleet, spec)),
                 Err(err) => {
-                    error!(fleet = asked.fleet, error = %chain(&err), "A watched fleet cannot be read; this worker is older than the leader.");
+                    error!(fleet = asked.fleet, error = %error_chain(&err), "A watched fleet cannot be read; this worker is older than the leader.");
                 }
             }
         }
@@ -357,9 +357,9 @@ impl FleetWatcher {
                     }
                     Some(Err(err)) => {
                         responds = false;
-                        debug!(fleet = self.name, error = %chain(&err), "The provider is not responding; retrying.");
+                        debug!(fleet = self.name, error = %error_chain(&err), "The provider is not responding; retrying.");
                         self.publish(ObservedFleet {
-                            error: Some(chain(&err).to_string()),
+                            error: Some(error_chain(&err).to_string()),
                             ..ObservedFleet::default()
                         });
                     }
@@ -410,7 +410,7 @@ impl FleetWatcher {
 
     /// The provider's observation with the daemons' latest reports.
     fn view(&self, observation: &FleetObservation) -> ObservedFleet {
-        let mut view = fleet::observation(&self.spec.fleet, observation);
+        let mut view = fleet::to_observed_fleet(&self.spec.fleet, observation);
         if let Some(streams) = &self.streams {
             streams.merge(&mut view);
         }

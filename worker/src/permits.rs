@@ -11,7 +11,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::secret::Secret;
 use oast_model::budget::{CallBudget, CallerRank, LimitFeedback, PermitDecision, RateLimit};
 use oast_model::codec::Packed as _;
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tracing::debug;
 
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// Timeout for the leader's response.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -82,10 +82,10 @@ impl LeaderPermits {
         within: Duration,
     ) -> Option<Result<PermitDecision, Duration>> {
         let open = self.channel.borrow().clone()?;
-        let feedback = std::mem::take(&mut *locked(&self.heard));
+        let feedback = std::mem::take(&mut *lock_ignoring_poison(&self.heard));
         let wire_request = wire::ReserveCallRequest {
             limits: limits.iter().map(|limit| limit.pack().into()).collect(),
-            within_ms: ms(within),
+            within_ms: saturating_millis(within),
             heard: feedback
                 .iter()
                 .map(|feedback| feedback.pack().into())
@@ -93,10 +93,10 @@ impl LeaderPermits {
             first: rank == CallerRank::First,
             called: rank == CallerRank::Called,
         };
-        let mut request = authorized(self.token.as_ref(), wire_request);
+        let mut request = authorized_request(self.token.as_ref(), wire_request);
         request.set_timeout(ANSWER);
         let mut leader = WorkersClient::new(open);
-        let answer = match timeout(&*self.clock, ANSWER, leader.reserve_call(request)).await {
+        let answer = match with_timeout(&*self.clock, ANSWER, leader.reserve_call(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) => {
                 debug!(code = ?status.code(), reason = status.message(), "No leader is available to issue rate-limit permits.");
@@ -117,16 +117,16 @@ impl LeaderPermits {
         limits: &[RateLimit],
         within: Duration,
     ) -> Result<PermitDecision, Duration> {
-        let now = ms(self.clock.monotonic());
+        let now = saturating_millis(self.clock.monotonic());
         let part = |limit: &RateLimit| RateLimit {
             bucket: limit.bucket.clone(),
             per_minute: (limit.per_minute / ALONE).max(1),
             burst: (limit.burst / ALONE).max(1),
         };
         let limits: Vec<RateLimit> = limits.iter().map(part).collect();
-        let mut own = locked(&self.own);
+        let mut own = lock_ignoring_poison(&self.own);
         let budget = own.get_or_insert_with(|| CallBudget::drained_at(now));
-        let reserved = budget.reserve(&limits, now, ms(within));
+        let reserved = budget.reserve(&limits, now, saturating_millis(within));
         reserved
             .map(PermitDecision::Send)
             .map_err(Duration::from_millis)
@@ -144,7 +144,7 @@ impl CallPermits for LeaderPermits {
         match self.request_from_leader(limits, rank, within).await {
             Some(answer) => {
                 // The fallback budget starts empty again the next time that it is needed.
-                *locked(&self.own) = None;
+                *lock_ignoring_poison(&self.own) = None;
                 answer
             }
             None => self.request_from_fallback(limits, within),
@@ -152,7 +152,7 @@ impl CallPermits for LeaderPermits {
     }
 
     fn hear(&self, feedback: LimitFeedback) {
-        let mut all = locked(&self.heard);
+        let mut all = lock_ignoring_poison(&self.heard);
         all.retain(|known| known.limit.bucket != feedback.limit.bucket || known.closed_ms > 0);
         if all.len() < HEARD_MAX {
             all.push(feedback);
@@ -160,11 +160,11 @@ impl CallPermits for LeaderPermits {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn ms(time: Duration) -> u64 {
+fn saturating_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

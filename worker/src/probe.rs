@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_model::fleet::{GateOutcome, GateReading};
 use oast_model::names::InstanceName;
 use oast_model::pipeline::{HttpCheck, MetricGate};
@@ -49,7 +49,7 @@ pub async fn run_at(
     limit: Duration,
 ) -> Result<ProbeResponse, String> {
     let running = probe.run_on_own_port(|| TcpStream::connect(address));
-    match timeout(clock, limit, running).await {
+    match with_timeout(clock, limit, running).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(failure)) => Err(format!("{address}: {failure}")),
         Err(_) => Err(format!(
@@ -153,7 +153,7 @@ pub trait LogQueryService: std::fmt::Debug + Send + Sync + 'static {
 
 /// Percent-encodes text for use in a URL.
 #[must_use]
-pub fn encoded(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     use std::fmt::Write;
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -201,7 +201,7 @@ fn value_of(page: &ProbedPage) -> MetricSample {
 }
 
 /// Whether a value is within a gate's limits, with a description.
-pub fn within(gate: &MetricGate, value: f64) -> (bool, String) {
+pub fn compare_with_limits(gate: &MetricGate, value: f64) -> (bool, String) {
     let too_low = gate.min.as_ref().is_some_and(|min| value < min.value());
     let too_high = gate.max.as_ref().is_some_and(|max| value > max.value());
     let limits = [("min", &gate.min), ("max", &gate.max)]

@@ -14,7 +14,7 @@ use camino::Utf8PathBuf;
 use futures_util::future::LocalBoxFuture;
 use oast_artifacts::{ArtifactStore, CacheSecret, StoreError};
 use oast_daemon::build_info::BuildInfo;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::health::{self};
 use oast_daemon::lock::{DirLock, LockError};
 use oast_daemon::metrics::{Metric, MetricsRegistry};
@@ -196,7 +196,7 @@ impl WorkerError {
 ///
 /// # Errors
 /// See [`WorkerError`]. No error occurs after a successful start.
-pub fn run(
+pub fn run_until_shutdown(
     config: WorkerConfig,
     build: BuildInfo,
     azure: Option<OpenAzure>,
@@ -229,7 +229,7 @@ async fn run_worker(
         &format!("worker {name}"),
         &*clock,
     )?;
-    let identity = identity(&config, &clock, &metrics)?;
+    let identity = load_tls_identity(&config, &clock, &metrics)?;
     let token = match &identity {
         Some(_) => None,
         None => Some(read_token(&config.token_file)?),
@@ -298,8 +298,8 @@ async fn run_worker(
     }
     let (most, free) = (config.bake.layer_cache, config.bake.keep_free);
     let lru = LruCache::new(most.bytes(), free.bytes(), &metrics);
-    let base_folder = folder(&config, "base")?;
-    let blob_folder = folder(&config, "blobs")?;
+    let base_folder = create_data_directory(&config, "base")?;
+    let blob_folder = create_data_directory(&config, "blobs")?;
     oast_registry::BlobCache::remove_drafts(&blob_folder);
     cache::open_folder(&base_folder.join("tools"))?;
     cache::open_folder(&base_folder.join(PULL_REQUEST_PACKAGES).join("tools"))?;
@@ -315,13 +315,13 @@ async fn run_worker(
     let instances = SandboxRuntime::new(RuntimeOptions {
         launcher: launcher.clone(),
         layers: layers.clone(),
-        folder: folder(&config, "tests")?,
+        folder: create_data_directory(&config, "tests")?,
         farm: config.group_name(),
         boot: BootPolicy::Auto,
         clock: clock.clone(),
         tasks: tasks.clone(),
     })?;
-    let proxy = EgressProxy::new(policy(&config)?, tasks.clone(), clock.clone())
+    let proxy = EgressProxy::new(egress_policy(&config)?, tasks.clone(), clock.clone())
         .with_upstream(ProxySettings::from_env(), config.bake.proxy_remote_dns);
     let git = Arc::new(GitFetcher::new(
         config.source.clone(),
@@ -418,7 +418,7 @@ async fn run_worker(
     let engine = DiskEngine {
         config: config.bake.clone(),
         base_folder,
-        download_folder: folder(&config, "downloads")?,
+        download_folder: create_data_directory(&config, "downloads")?,
         blob_folder,
         work_folder: work_folder.clone(),
         store: store.clone(),
@@ -440,7 +440,7 @@ async fn run_worker(
             clock: clock.clone(),
             policy_file: config.source.policy_file.clone(),
             has_gallery: machines.is_some(),
-            prometheus: prometheus(&config),
+            prometheus: default_prometheus(&config),
         },
         engine: engine.clone(),
         machines,
@@ -485,7 +485,7 @@ async fn run_worker(
         clock: clock.clone(),
         tasks: tasks.clone(),
         metrics: metrics.clone(),
-        prometheus: prometheus(&config),
+        prometheus: default_prometheus(&config),
         logs,
     });
     let diagnosis = DiagnosisService::new(
@@ -557,7 +557,7 @@ async fn run_worker(
     session.run(stop).await;
     // If a supervisor restarted the worker now, it would get tasks that it cannot finish. If the
     // machine survives after all, the worker is restarted after this wait.
-    let _ = timeout(&*waits, GONE_WITHIN, shutdown.cancelled()).await;
+    let _ = with_timeout(&*waits, GONE_WITHIN, shutdown.cancelled()).await;
     Ok(())
 }
 
@@ -611,7 +611,7 @@ fn open_store(
 }
 
 /// The worker's certificate, if the farm requires one.
-fn identity(
+fn load_tls_identity(
     config: &WorkerConfig,
     clock: &SharedClock,
     metrics: &MetricsRegistry,
@@ -679,7 +679,7 @@ fn local_provider(
     )?)))
 }
 
-fn policy(config: &WorkerConfig) -> Result<EgressPolicy, WorkerError> {
+fn egress_policy(config: &WorkerConfig) -> Result<EgressPolicy, WorkerError> {
     let rule = |field: &'static str, reason: String| WorkerError::Rule { field, reason };
     let mut policy = EgressPolicy::default();
     for text in &config.bake.proxy_allow {
@@ -703,7 +703,7 @@ fn policy(config: &WorkerConfig) -> Result<EgressPolicy, WorkerError> {
     Ok(policy)
 }
 
-fn folder(config: &WorkerConfig, name: &str) -> Result<Utf8PathBuf, WorkerError> {
+fn create_data_directory(config: &WorkerConfig, name: &str) -> Result<Utf8PathBuf, WorkerError> {
     use std::os::unix::fs::PermissionsExt;
     let path = config.folder(name);
     let open = || {
@@ -720,13 +720,13 @@ fn folder(config: &WorkerConfig, name: &str) -> Result<Utf8PathBuf, WorkerError>
 
 /// Opens a scratch directory and queues a dead worker's leftovers for deletion.
 fn scratch_folder(config: &WorkerConfig, name: &str) -> Result<Utf8PathBuf, WorkerError> {
-    let path = folder(config, name)?;
-    cache::clear(&path, |_| true)?;
+    let path = create_data_directory(config, name)?;
+    cache::clear_matching_entries(&path, |_| true)?;
     Ok(path)
 }
 
 /// The server of gates that name none.
-fn prometheus(config: &WorkerConfig) -> Option<PrometheusServer> {
+fn default_prometheus(config: &WorkerConfig) -> Option<PrometheusServer> {
     Some(PrometheusServer {
         url: config.prometheus.clone()?,
         credentials_file: config.prometheus_credentials_file.clone(),

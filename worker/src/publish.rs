@@ -93,27 +93,28 @@ pub enum PublishError {
 /// Checks that the whole image is in the store. Blocks.
 ///
 /// Presence is checked, not content: chunks are verified whenever they are read.
-pub fn check(store: &ArtifactStore, image: &BakedImage) -> Result<(), PublishError> {
+pub fn check_image_stored(store: &ArtifactStore, image: &BakedImage) -> Result<(), PublishError> {
     if store.is_cache() && is_in_farm(store, image) {
         return Ok(());
     }
     for (manifest, place) in image.all_layers().zip(1..) {
-        let record = manifest::get(store, *manifest).map_err(|err| PublishError::Layer {
-            place,
-            err: Box::new(err),
-        })?;
-        present(store, record.index, || format!("index of layer {place}"))?;
-        present(store, record.data, || format!("content of layer {place}"))?;
+        let record =
+            manifest::read_record(store, *manifest).map_err(|err| PublishError::Layer {
+                place,
+                err: Box::new(err),
+            })?;
+        check_blob_stored(store, record.index, || format!("index of layer {place}"))?;
+        check_blob_stored(store, record.data, || format!("content of layer {place}"))?;
     }
-    present(store, image.disk, || "disk".to_owned())?;
-    present(store, image.packages, || "package list".to_owned())?;
+    check_blob_stored(store, image.disk, || "disk".to_owned())?;
+    check_blob_stored(store, image.packages, || "package list".to_owned())?;
     let bills = image.bills.iter();
     let bills = bills.flat_map(|bills| [bills.cyclonedx, bills.spdx]);
     for (blob, what) in bills
         .map(|blob| (blob, "SBOM"))
         .chain(image.provenance.map(|blob| (blob, "provenance")))
     {
-        present(store, blob, || what.to_owned())?;
+        check_blob_stored(store, blob, || what.to_owned())?;
     }
     Ok(())
 }
@@ -126,9 +127,12 @@ fn is_in_farm(store: &ArtifactStore, image: &BakedImage) -> bool {
         let bills = image.bills.iter();
         blobs.extend(bills.flat_map(|bills| [bills.cyclonedx, bills.spdx]));
         // Fetches the records side by side.
-        for_each_parallel(&layers, |layer| manifest::get(store, *layer).map(drop)).ok()?;
+        for_each_parallel(&layers, |layer| {
+            manifest::read_record(store, *layer).map(drop)
+        })
+        .ok()?;
         for layer in layers {
-            let record = manifest::get(store, layer).ok()?;
+            let record = manifest::read_record(store, layer).ok()?;
             blobs.extend([record.index, record.data]);
         }
         store.are_whole_in_farm(&blobs).ok()
@@ -140,7 +144,7 @@ fn is_in_farm(store: &ArtifactStore, image: &BakedImage) -> bool {
     })
 }
 
-fn present(
+fn check_blob_stored(
     store: &ArtifactStore,
     blob: Digest,
     what: impl Fn() -> String,

@@ -16,11 +16,11 @@ use oast_artifacts::{
     ArtifactStore, Digest, NearbyCaches, NoteAct, NoteOutcome, RemoteBlobStatus, RemoteStore,
     RemoteStoreError, SegmentKey, StoreObject, pack_digests, unpack_digests,
 };
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::{Counter, Metric, MetricsRegistry};
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::note_request::Act;
 use oast_proto::worker::v1::object::Name;
@@ -244,7 +244,7 @@ impl MemberConnection {
         let mut pieces = opened.await?;
         let mut file = tokio::fs::File::create_new(to).await.map_err(write)?;
         loop {
-            let piece = timeout(&*self.clock, ANSWER, pieces.message()).await;
+            let piece = with_timeout(&*self.clock, ANSWER, pieces.message()).await;
             let piece = piece.map_err(|late| RemoteStoreError(late.to_string()))?;
             match piece.map_err(|status| RemoteStoreError(status.message().to_owned()))? {
                 Some(piece) => file.write_all(&piece.pack).await.map_err(write)?,
@@ -395,9 +395,9 @@ pub async fn trim_periodically(
                 "Evicted long-unused chunks from the cache."
             ),
             Ok(Err(err)) => {
-                warn!(error = %chain(&err), "The cache of the farm's store cannot be shrunk.");
+                warn!(error = %error_chain(&err), "The cache of the farm's store cannot be shrunk.");
             }
-            Err(lost) => warn!(error = %chain(&lost), "Failed to check the cache size."),
+            Err(lost) => warn!(error = %error_chain(&lost), "Failed to check the cache size."),
         }
     }
 }

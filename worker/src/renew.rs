@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{SharedClock, with_timeout};
+use oast_daemon::telemetry::error_chain;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::certificates_client::CertificatesClient;
 use oast_tls::{
@@ -46,7 +46,7 @@ impl RemoteRenewer {
         let first = self.addresses.first_turn();
         for place in 0..self.addresses.all().len() {
             let address = self.addresses.pick(first + place);
-            let response = timeout(
+            let response = with_timeout(
                 &*self.clock,
                 ANSWER,
                 self.request_from_member(address, &request),
@@ -65,7 +65,7 @@ impl RemoteRenewer {
         address: MemberAddress,
         request: &[u8],
     ) -> Result<Vec<Certificate>, String> {
-        let channel = channel(address, &self.dialer).await;
+        let channel = connect_to_member(address, &self.dialer).await;
         let channel = channel.map_err(|unreachable| unreachable.to_string())?;
         let wire_request = wire::RenewRequest {
             request: request.to_vec().into(),
@@ -75,7 +75,7 @@ impl RemoteRenewer {
             Some(refused) => refused.problem.to_string(),
             None => status.message().to_owned(),
         })?;
-        certificates(&answer.into_inner().chain)
+        parse_certificates(&answer.into_inner().chain)
     }
 }
 
@@ -97,24 +97,24 @@ pub(crate) enum MemberUnreachable {
 }
 
 /// A connection to one member.
-pub(crate) async fn channel(
+pub(crate) async fn connect_to_member(
     address: MemberAddress,
     dialer: &MemberDialer,
 ) -> Result<Channel, MemberUnreachable> {
     channel_with(address, dialer, |endpoint| endpoint).await
 }
 
-/// Like [`channel`], with other settings.
+/// Like [`connect_to_member`], with other settings.
 pub(crate) async fn channel_with(
     address: MemberAddress,
     dialer: &MemberDialer,
     configure: fn(Endpoint) -> Endpoint,
 ) -> Result<Channel, MemberUnreachable> {
-    let other = |err: &tonic::transport::Error| match oast_tls::reason(err) {
+    let other = |err: &tonic::transport::Error| match oast_tls::find_tls_refusal(err) {
         Some(refused) if refused.problem.is_distrust() => {
             MemberUnreachable::Distrust(refused.problem.clone())
         }
-        _ => MemberUnreachable::Other(chain(err).to_string()),
+        _ => MemberUnreachable::Other(error_chain(err).to_string()),
     };
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|err| other(&err))?;
     let endpoint = configure(endpoint.connect_timeout(ANSWER));
@@ -123,7 +123,7 @@ pub(crate) async fn channel_with(
 }
 
 /// Parses the certificates that a member sent.
-pub(crate) fn certificates<B: AsRef<[u8]>>(ders: &[B]) -> Result<Vec<Certificate>, String> {
+pub(crate) fn parse_certificates<B: AsRef<[u8]>>(ders: &[B]) -> Result<Vec<Certificate>, String> {
     let read = ders
         .iter()
         .map(|der| Certificate::read(&der.as_ref().to_vec().into()));

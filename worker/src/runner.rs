@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Work is stopped by dropping its future: sandboxes and child processes die with their handles,
-//! and threads are signalled to stop. An attempt releases its slot, directory, log ([`holding`])
+//! and threads are signalled to stop. An attempt releases its slot, directory, log ([`run_holding`])
 //! and token only after the last of them has ended. Every failure is classified as *failed* (caused
 //! by the recipe, not retried) or *errored* (caused by the farm, retried).
 
@@ -22,10 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, SegmentKey};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::{CounterFamily, GaugeFamily, HistogramFamily, Metric, MetricsRegistry};
-use oast_daemon::task::{TaskPolicy, TaskRegistry, holding};
-use oast_daemon::telemetry::chain;
+use oast_daemon::task::{TaskPolicy, TaskRegistry, run_holding};
+use oast_daemon::telemetry::error_chain;
 use oast_daemon::trace;
 use oast_model::ids::{LeaseToken, RunId, TaskId};
 use oast_model::names::{SecretName, TeamName};
@@ -100,7 +100,7 @@ impl AttemptError {
 
     /// An infrastructure error, with its chain of causes.
     pub fn error(error: &(dyn std::error::Error + 'static)) -> AttemptError {
-        AttemptError::errored(chain(error).to_string())
+        AttemptError::errored(error_chain(error).to_string())
     }
 }
 
@@ -382,7 +382,7 @@ impl TaskRunner {
             }
         }
         let clock = &*self.inner.options.clock;
-        if timeout(clock, OVERDUE, &mut over).await.is_err() {
+        if with_timeout(clock, OVERDUE, &mut over).await.is_err() {
             warn!(
                 kind,
                 "An attempt has ended, but one of its threads is still running; its slot stays busy until then."
@@ -475,13 +475,13 @@ impl TaskRunner {
                     let verified = tasks.blocking("verify-store", move || verify_id(&store, &id));
                     verified.await?.map_err(AttemptError::errored)?;
                 }
-                trace::within(span, worker.work(&attempt, work)).await
+                trace::in_span(span, worker.work(&attempt, work)).await
             });
             let mut outcome = match job.value().await {
                 Ok(Ok(output)) => AttemptOutcome::Succeeded(Box::new(output)),
                 Ok(Err(halt)) => log_attempt_error(&log, halt),
                 Err(lost) => AttemptOutcome::Errored {
-                    reason: format!("a bug in the worker: {}", chain(&lost)),
+                    reason: format!("a bug in the worker: {}", error_chain(&lost)),
                 },
             };
             if let AttemptOutcome::Failed { commit, .. } = &mut outcome {
@@ -501,14 +501,14 @@ impl TaskRunner {
             let flushed = match policy.needs_store {
                 true => Ok(flush.await),
                 // The upload of a remote log continues on its thread.
-                false => timeout(&*options.clock, OPTIONAL_LOG_PATIENCE, flush).await,
+                false => with_timeout(&*options.clock, OPTIONAL_LOG_PATIENCE, flush).await,
             };
             if let Ok(Err(lost)) = flushed {
-                warn!(error = %chain(&lost), "The log of an attempt could not be closed.");
+                warn!(error = %error_chain(&lost), "The log of an attempt could not be closed.");
             }
             outcome
         };
-        holding(working, doing).await
+        run_holding(working, doing).await
     }
 
     /// Starts an attempt's log. A task that needs no store, such as a rollback's batch, runs even
@@ -531,7 +531,7 @@ impl TaskRunner {
         };
         let secrets = secrets.into_iter();
         let task_log = TaskLog::begin_queued(store, key, clock.clone(), secrets, tasks, patience);
-        let (log, creation) = task_log.map_err(|err| chain(&err).to_string())?;
+        let (log, creation) = task_log.map_err(|err| error_chain(&err).to_string())?;
         if needs_store {
             let created = creation.await;
             created.map_err(|_| "too many logs are waiting for the store".to_owned())??;

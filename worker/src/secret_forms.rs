@@ -39,11 +39,11 @@ impl SecretForms {
         for value in values {
             let lines = value.lines().map(str::trim);
             forms.extend(lines.map(str::to_owned));
-            let fields = fields(value).into_iter().map(|field| field.text);
+            let fields = embedded_fields(value).into_iter().map(|field| field.text);
             let fields = fields.filter(|text| text.len() >= DISTINCTIVE_MIN);
             for part in confidential_parts(value).into_iter().chain(fields) {
                 forms.extend(part.lines().map(|line| line.trim().to_owned()));
-                forms.extend(encodings(&part));
+                forms.extend(encoded_forms(&part));
             }
             forms.extend(wrapped_base64(value));
         }
@@ -55,7 +55,7 @@ impl SecretForms {
     pub fn for_files(value: &str) -> SecretForms {
         let mut forms = BTreeSet::new();
         for part in confidential_parts(value) {
-            forms.extend(encodings(&part));
+            forms.extend(encoded_forms(&part));
             forms.extend(private_key_line(&part));
             forms.insert(part);
         }
@@ -144,8 +144,8 @@ struct SecretField {
 fn confidential_parts(value: &str) -> BTreeSet<String> {
     let value = value.trim();
     let mut parts = BTreeSet::from([value.to_owned()]);
-    parts.extend(password(value));
-    for field in fields(value) {
+    parts.extend(embedded_password(value));
+    for field in embedded_fields(value) {
         parts.extend(url_password(&field.text));
         let name = field.name.to_ascii_lowercase();
         let is_confidential = looks_secret(&name)
@@ -166,7 +166,7 @@ fn confidential_parts(value: &str) -> BTreeSet<String> {
 }
 
 /// The password of `USER:PASSWORD` or of a URL.
-fn password(value: &str) -> Option<String> {
+fn embedded_password(value: &str) -> Option<String> {
     if value.contains("://") {
         return url_password(value);
     }
@@ -182,7 +182,7 @@ fn url_password(text: &str) -> Option<String> {
 }
 
 /// The strings of a JSON document, or the values of `NAME=VALUE` lines and connection strings.
-fn fields(value: &str) -> Vec<SecretField> {
+fn embedded_fields(value: &str) -> Vec<SecretField> {
     let mut fields = Vec::new();
     if let Ok(document @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) {
         json_fields("", &document, &mut fields);
@@ -225,7 +225,7 @@ fn private_key_line(text: &str) -> Option<String> {
 }
 
 /// The text as base64, hexadecimal, URL, JSON and shell would write it.
-fn encodings(text: &str) -> Vec<String> {
+fn encoded_forms(text: &str) -> Vec<String> {
     if text.len() < DISTINCTIVE_MIN {
         return Vec::new();
     }

@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_daemon::build_info::BuildInfo;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::health::ComponentHealth;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::codec::Packed as _;
 use oast_model::feature::WorkerFeatures;
 use oast_model::ids::LeaseToken;
@@ -39,7 +39,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::address::{MemberAddress, MemberAddresses};
 use crate::bake::cache::LayerCache;
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 use crate::diagnosis::DiagnosisService;
 use crate::lease::LeaderContact;
 use crate::observe::FleetObserver;
@@ -232,11 +232,11 @@ impl WorkerSession {
                     continue;
                 }
                 other => {
-                    let refused = oast_tls::reason(&other).cloned();
+                    let refused = oast_tls::find_tls_refusal(&other).cloned();
                     if let Some(refused) = refused.or_else(|| self.dialer.refusal()) {
                         self.report_trust_failure(address, &refused, &mut memory);
                     }
-                    let reason = chain(&other).to_string();
+                    let reason = error_chain(&other).to_string();
                     debug!(%address, %reason, "No session; will try again.");
                     silent += 1;
                     // Every member has failed several times, so an operator should investigate.
@@ -257,7 +257,7 @@ impl WorkerSession {
                 silent = 0;
             }
             tokio::select! {
-                () = self.clock.sleep(jittered(wait)) => {}
+                () = self.clock.sleep(with_jitter(wait)) => {}
                 () = shutdown.cancelled() => {}
             }
             wait = (wait * 2).min(BACKOFF_MAX);
@@ -326,7 +326,7 @@ impl WorkerSession {
             .keep_alive_timeout(Duration::from_secs(4))
             .keep_alive_while_idle(true);
         let connecting = endpoint.connect_with_connector(self.dialer.connector());
-        let connecting = timeout(&*self.clock, CONNECT_TIMEOUT, connecting);
+        let connecting = with_timeout(&*self.clock, CONNECT_TIMEOUT, connecting);
         let channel = match connecting.await {
             Ok(done) => done.map_err(|err| SessionError::Connect { address, err })?,
             Err(_) => return Err(SessionError::Silent { address }),
@@ -334,7 +334,7 @@ impl WorkerSession {
         let probe = self
             .store_probe
             .problem(channel.clone(), self.token.as_ref());
-        if let Ok(Some(problem)) = timeout(&*self.clock, CONNECT_TIMEOUT, probe).await {
+        if let Ok(Some(problem)) = with_timeout(&*self.clock, CONNECT_TIMEOUT, probe).await {
             return Err(SessionError::UnsharedStore(problem));
         }
         let (send, queue) = mpsc::channel(SEND_QUEUE);
@@ -347,8 +347,8 @@ impl WorkerSession {
         let mut client = WorkersClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let request = authorized(self.token.as_ref(), ReceiverStream::new(queue));
-        let answer = timeout(&*self.clock, WELCOME_TIMEOUT, client.session(request));
+        let request = authorized_request(self.token.as_ref(), ReceiverStream::new(queue));
+        let answer = with_timeout(&*self.clock, WELCOME_TIMEOUT, client.session(request));
         let stream = match answer.await {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) => {
@@ -412,7 +412,7 @@ impl WorkerSession {
 }
 
 /// Between 0.5 and 1.5 times `wait`, so that workers do not all reconnect at once.
-fn jittered(wait: Duration) -> Duration {
+fn with_jitter(wait: Duration) -> Duration {
     let share = u32::try_from(random::number() % 1000).expect("below 1000");
     wait / 2 + wait * share / 1000
 }
@@ -513,7 +513,7 @@ impl LiveSession<'_> {
                 SessionEvent::Nothing => Ok(()),
             };
             if let Err(lost) = went {
-                warn!(address = %self.address, reason = %chain(&lost), "The session with the leader has ended.");
+                warn!(address = %self.address, reason = %error_chain(&lost), "The session with the leader has ended.");
                 return lost;
             }
         }
@@ -522,7 +522,7 @@ impl LiveSession<'_> {
     /// Waits for the first message, which shows whether this member is the leader.
     async fn welcome(&mut self) -> Result<(), SessionError> {
         let address = self.address;
-        let first = timeout(
+        let first = with_timeout(
             &*self.session.clock,
             WELCOME_TIMEOUT,
             self.open.stream.message(),
@@ -583,7 +583,7 @@ impl LiveSession<'_> {
                     match TaskAssignment::unpack(&assignment.spec) {
                         Ok(assignment) => session.runner.begin(assignment),
                         Err(err) => {
-                            error!(lease_token = assignment.token, error = %chain(&err), "An assignment cannot be read; this worker is older than the leader.");
+                            error!(lease_token = assignment.token, error = %error_chain(&err), "An assignment cannot be read; this worker is older than the leader.");
                         }
                     }
                 }
@@ -684,7 +684,7 @@ impl LiveSession<'_> {
             message: Some(message),
         };
         let sending = self.open.send.send(message);
-        match timeout(&*self.session.clock, SEND_TIMEOUT, sending).await {
+        match with_timeout(&*self.session.clock, SEND_TIMEOUT, sending).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(SessionError::Closed { address }),
             Err(_) => Err(SessionError::Silent { address }),

@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, LogStream, SegmentKey};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::secret::Secret;
 use oast_daemon::staging::ScratchFolder;
-use oast_daemon::task::{TaskPolicy, TaskRegistry, holding};
-use oast_daemon::telemetry::chain;
+use oast_daemon::task::{TaskPolicy, TaskRegistry, run_holding};
+use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::UnpackedLayer;
 use oast_disk::layer::manifest;
 use oast_model::codec::Packed as _;
@@ -103,7 +103,7 @@ impl ShellService {
             let outcome = match place {
                 Ok(_place) => {
                     let serving = inner.serve(&request, &mut call.from, &call.to);
-                    let served = timeout(&*inner.clock, LONGEST, serving).await;
+                    let served = with_timeout(&*inner.clock, LONGEST, serving).await;
                     served
                         .unwrap_or_else(|_| Err(AttemptError::errored("it was open for too long")))
                 }
@@ -148,7 +148,7 @@ impl ShellContext {
         let began = format!("{} opened a shell before step {}", order.by, order.step);
         info!(run = %order.run, by = order.by, step = order.step, "Shell opened.");
         log.engine(order.step, began);
-        let result = holding(workspace, self.shell(&order, &folder, from, to, &log)).await;
+        let result = run_holding(workspace, self.shell(&order, &folder, from, to, &log)).await;
         if let Err(halt) = &result {
             warn!(run = %order.run, ?halt, "Shell failed.");
         }
@@ -257,12 +257,12 @@ impl ShellContext {
         let (mut next, mut has_own_disk) = (Some(order.below), false);
         while let Some(address) = next {
             let store = self.store.clone();
-            let reading = move || manifest::get(&store, address);
+            let reading = move || manifest::read_record(&store, address);
             let record = self.tasks.blocking("read-layer", reading).await?;
             let record = record.map_err(|err| {
                 AttemptError::failed(format!(
                     "a layer below the step is no longer stored; run the pipeline again ({})",
-                    chain(&err)
+                    error_chain(&err)
                 ))
             })?;
             (next, has_own_disk) = (record.below, record.disk.is_some());
@@ -309,8 +309,8 @@ async fn relay_terminal(
             },
             message = from.message() => match message {
                 Ok(Some(message)) => match message.message {
-                    Some(Down::Typed(bytes)) => write(&terminal, &bytes).await.map_err(broken)?,
-                    Some(Down::Size(size)) => resize(&terminal, &size),
+                    Some(Down::Typed(bytes)) => write_terminal(&terminal, &bytes).await.map_err(broken)?,
+                    Some(Down::Size(size)) => resize_terminal(&terminal, &size),
                     Some(Down::TypedEnd(_)) | None => {}
                 },
                 Ok(None) | Err(_) => return Ok(None),
@@ -347,7 +347,7 @@ async fn read(terminal: &AsyncFd<OwnedFd>, piece: &mut [u8]) -> std::io::Result<
     }
 }
 
-async fn write(terminal: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> std::io::Result<()> {
+async fn write_terminal(terminal: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> std::io::Result<()> {
     while !bytes.is_empty() {
         let mut ready = terminal.writable().await?;
         if let Ok(write_result) = ready.try_io(|terminal| Ok(rustix::io::write(terminal, bytes)?)) {
@@ -357,7 +357,7 @@ async fn write(terminal: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> std::io::Result
     Ok(())
 }
 
-fn resize(terminal: &AsyncFd<OwnedFd>, size: &wire::ShellSize) {
+fn resize_terminal(terminal: &AsyncFd<OwnedFd>, size: &wire::ShellSize) {
     let part = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
     let size = Winsize {
         ws_row: part(size.rows),

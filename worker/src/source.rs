@@ -21,7 +21,7 @@ use oast_artifacts::{ArtifactStore, Digest, SourceTree};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_model::names::TeamName;
-use oast_model::pipeline::policy::inject;
+use oast_model::pipeline::policy::inject_policy_steps;
 use oast_model::pipeline::{Pipeline, cloud_base, expand_app, host_keys};
 use oast_model::resource::RemoteAccess;
 use oast_model::task::{CommitSummary, RolloutConcern, RunOrigin, SourceOutput};
@@ -149,7 +149,7 @@ impl SourceExecutor {
         let usual = self.prometheus.as_ref();
         let note = |text| attempt.log.engine(0, text);
         let doubts = gates::find_concerns(usual, &pipeline, note).await;
-        Ok(output(tree, pipeline, commit, doubts, ineffective))
+        Ok(source_output(tree, pipeline, commit, doubts, ineffective))
     }
 
     /// Paths that a checkout would have but the tree lacks.
@@ -162,7 +162,7 @@ impl SourceExecutor {
             Some(commit) => commit.gaps.clone(),
             None => {
                 let (store, tree) = (self.store.clone(), tree.clone());
-                let looking = move || gap::submodules(&store, &tree);
+                let looking = move || gap::missing_submodules(&store, &tree);
                 self.tasks.blocking("find-submodules", looking).await?
             }
         })
@@ -178,9 +178,9 @@ impl SourceExecutor {
         if let Some(gap) = gaps.iter().find(|gap| gap.path == request.path) {
             return Err(gap.attempt_error("this run"));
         }
-        let text = pipeline::read(&self.store, tree, &request.path)?;
+        let text = pipeline::read_pipeline_text(&self.store, tree, &request.path)?;
         let team = (&request.team, attempt.former_teams.as_slice());
-        pipeline::check(&request.path, &text, team, |warning| {
+        pipeline::check_pipeline(&request.path, &text, team, |warning| {
             attempt.log.engine(0, warning);
         })
     }
@@ -215,7 +215,7 @@ impl SourceExecutor {
             asks_to_skip: commit.asks_to_skip,
             is_pull_request: target.is_some(),
         };
-        triggers::check(pipeline, event, ineffective)
+        triggers::check_triggers(pipeline, event, ineffective)
     }
 
     /// Fills in the inputs, the template and the Dockerfiles, and checks that their files are there.
@@ -229,7 +229,7 @@ impl SourceExecutor {
     ) -> Result<Pipeline, AttemptError> {
         self.check_gaps(checked, tree, gaps)?;
         pipeline::check_sources_exist(checked, tree, &request.path)?;
-        let pipeline = pipeline::fill(checked, &request.inputs, &request.path)?;
+        let pipeline = pipeline::substitute_inputs(checked, &request.inputs, &request.path)?;
         let pipeline = self
             .template(attempt, pipeline, tree, gaps, request.template_logins)
             .await?;
@@ -247,7 +247,7 @@ impl SourceExecutor {
         tree: &SourceTree,
         gaps: &[TreeGap],
     ) -> Result<(), AttemptError> {
-        gap::check(pipeline, gaps, |path| {
+        gap::check_gaps(pipeline, gaps, |path| {
             self.store.read_file(tree, path, CONFIG_BYTES_MAX).ok()
         })
     }
@@ -268,9 +268,10 @@ impl SourceExecutor {
         let (gaps, now) = (gaps.to_vec(), self.clock.wall());
         let reading = move || {
             let mut notes = Vec::new();
-            let filled = packer::fill(&store, &tree, &gaps, pipeline, now, has_logins, |note| {
-                notes.push(note)
-            });
+            let filled =
+                packer::apply_template(&store, &tree, &gaps, pipeline, now, has_logins, |note| {
+                    notes.push(note)
+                });
             filled.map(|pipeline| (pipeline, notes))
         };
         let (pipeline, notes) = self.tasks.blocking("read-template", reading).await??;
@@ -333,13 +334,13 @@ impl SourceExecutor {
     /// Adds the steps of the operator's policies.
     fn inject(&self, attempt: &TaskAttempt, filled: &mut Pipeline) -> Result<(), AttemptError> {
         if let Some(file) = &self.policy_file {
-            let mut policies = policy::read(file)?;
+            let mut policies = policy::read_policies(file)?;
             // A rename must not free a team from a policy.
             let listed_teams = policies.iter_mut().flat_map(|policy| &mut policy.teams);
             for team in listed_teams.filter(|team| attempt.former_teams.contains(team)) {
                 team.clone_from(&filled.team);
             }
-            inject(filled, &policies);
+            inject_policy_steps(filled, &policies);
             for policy in &policies {
                 // The worker does not know the farm's teams, so this is where a wrong name shows.
                 let text = match policy.applies_to(&filled.team) {
@@ -363,7 +364,7 @@ fn log_gaps(attempt: &TaskAttempt, gaps: &[TreeGap]) {
     }
 }
 
-fn output(
+fn source_output(
     tree: Digest,
     pipeline: Pipeline,
     commit: Option<StoredCommit>,

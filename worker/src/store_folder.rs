@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use camino::Utf8PathBuf;
 use oast_artifacts::{ArtifactStore, RemoteStore, ReplacedBackend};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_proto::worker::v1::StoreUse;
 use tracing::{error, warn};
 
@@ -52,7 +52,9 @@ impl StoreFolder {
                 warn!(%folder, "The farm's store is in a storage account or is moving to one, so this worker now goes through the members. Once it has moved, remove `store_dir` from the worker's configuration.");
             }
             // The next heartbeat's answer repeats the request.
-            Err(err) => error!(error = %chain(&err), "This worker cannot stop using `store_dir`."),
+            Err(err) => {
+                error!(error = %error_chain(&err), "This worker cannot stop using `store_dir`.")
+            }
         }
     }
 

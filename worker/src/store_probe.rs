@@ -16,7 +16,7 @@ use oast_proto::worker::v1::store_client::StoreClient;
 use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// Checks the worker's store until a member has confirmed it once.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl StoreProbe {
         };
         let probe = self.tasks.blocking("probe-store", write).await.ok()?.ok()?;
         let blob = Bytes::copy_from_slice(probe.blob.as_bytes());
-        let request = authorized(token, LookRequest { blob });
+        let request = authorized_request(token, LookRequest { blob });
         let answer = StoreClient::new(member).look(request).await;
         let answer = answer.ok()?.into_inner();
         if answer.leave_folder {

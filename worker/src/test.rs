@@ -17,9 +17,9 @@ use std::time::Duration;
 use camino::Utf8PathBuf;
 use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::SharedClock;
-use oast_daemon::staging::{ScratchFolder, hidden};
-use oast_daemon::task::{TaskRegistry, holding};
-use oast_daemon::telemetry::chain;
+use oast_daemon::staging::{ScratchFolder, hidden_sibling_path};
+use oast_daemon::task::{TaskRegistry, run_holding};
+use oast_daemon::telemetry::error_chain;
 use oast_disk::image::{self, CheckError, CheckedDisk};
 use oast_disk::layer::manifest;
 use oast_local_cloud::instance::SandboxRuntime;
@@ -88,7 +88,7 @@ impl ImageTester {
         images: &[NamedImage],
     ) -> Result<WorkOutput, AttemptError> {
         let (workspace, own) = self.with_own_folder(attempt)?;
-        holding(workspace, own.all(attempt, tests, image, images)).await
+        run_holding(workspace, own.all(attempt, tests, image, images)).await
     }
 
     /// Runs every scan on a published image, and stores the reports also of those that reject it.
@@ -110,7 +110,7 @@ impl ImageTester {
             }
             Ok(WorkOutput::Scanned(scans))
         };
-        holding(workspace, scanning).await
+        run_holding(workspace, scanning).await
     }
 
     fn with_own_folder(
@@ -181,7 +181,7 @@ impl ImageTester {
     }
 
     fn check_disk(&self, image: &BakedImage) -> Result<AtHand, AttemptError> {
-        publish::check(&self.store, image).map_err(|err| AttemptError::error(&err))?;
+        publish::check_image_stored(&self.store, image).map_err(|err| AttemptError::error(&err))?;
         let (path, kept) = match self.disks.find_by_address(image.disk) {
             Some((path, pin)) => (path, Some(pin)),
             None => {
@@ -194,10 +194,11 @@ impl ImageTester {
         };
         let base = image.layers.first();
         let base = base.ok_or_else(|| AttemptError::errored("the image has no layers"))?;
-        let base = manifest::get(&self.store, *base).map_err(|err| AttemptError::error(&err))?;
+        let base =
+            manifest::read_record(&self.store, *base).map_err(|err| AttemptError::error(&err))?;
         let checked = match &base.disk {
             Some(disk) => image::check_imported(&path, &disk.kept),
-            None => image::check(&path),
+            None => image::check_disk(&path),
         };
         match checked {
             Ok(checked) => Ok(AtHand {
@@ -205,14 +206,16 @@ impl ImageTester {
                 checked,
                 kept,
             }),
-            Err(err @ CheckError::Bad { .. }) => Err(AttemptError::failed(chain(&err).to_string())),
+            Err(err @ CheckError::Bad { .. }) => {
+                Err(AttemptError::failed(error_chain(&err).to_string()))
+            }
             Err(err) => Err(AttemptError::error(&err)),
         }
     }
 
     /// Creates a directory for one test, which is removed with those of the other tests.
     fn folder(&self) -> Result<Utf8PathBuf, AttemptError> {
-        let folder = hidden(&self.work_folder.join("test"), "files");
+        let folder = hidden_sibling_path(&self.work_folder.join("test"), "files");
         std::fs::create_dir(&folder).map_err(|err| {
             AttemptError::errored(format!("create a directory for the test: {err}"))
         })?;
@@ -245,7 +248,7 @@ impl ImageTester {
                     guest.stop().await;
                     outcome
                 };
-                holding(traces, trying).await
+                run_holding(traces, trying).await
             }
             BootIn::Vm => {
                 let AtHand {
@@ -254,7 +257,7 @@ impl ImageTester {
                     kept,
                 } = self.disk(image).await?;
                 // A separate thread copies the disk.
-                let mut guest = holding(kept, vm::start(self, test, &path, &checked)).await?;
+                let mut guest = run_holding(kept, vm::start(self, test, &path, &checked)).await?;
                 attempt.log.engine(number, guest.boot_description());
                 let machine = guest.machine.clone();
                 let checking = async {
@@ -291,7 +294,7 @@ impl ImageTester {
         let left = || test.timeout.duration().saturating_sub(since());
         let written = test.checks.len();
         let test = &check::start_app(&*self.clock, machine, test, left(), told).await?;
-        check::pass(&*self.clock, machine, &test.checks, left(), told)
+        check::wait_for_checks(&*self.clock, machine, &test.checks, left(), told)
             .await
             .map_err(|unmet| AttemptError::failed(unmet.to_string()))?;
         let took = since().as_secs_f64();

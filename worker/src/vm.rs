@@ -95,7 +95,7 @@ impl Hypervisor {
         mut spec: SandboxSpec,
     ) -> Result<StartedVm, AttemptError> {
         let kvm = self.kvm.get_or_init(|| kvm::probe_kvm(self)).await;
-        spec.command.extend(accelerator(kvm.is_ok()));
+        spec.command.extend(accelerator_arguments(kvm.is_ok()));
         let emulated = match kvm {
             Ok(device) => {
                 spec.binds.push(device.clone());
@@ -126,7 +126,7 @@ impl Hypervisor {
 
 /// Checks that the programs for a VM are installed, and names any missing one. `firmware` is its
 /// boot firmware, unless it uses a BIOS.
-pub fn check(firmware: Option<[&str; 2]>, wanted_by: &str) -> Result<(), AttemptError> {
+pub fn check_vm_programs(firmware: Option<[&str; 2]>, wanted_by: &str) -> Result<(), AttemptError> {
     let files = firmware.into_iter().flatten().chain([QEMU]);
     match { files }.find(|needed| !Path::new(needed).exists()) {
         None => Ok(()),
@@ -143,7 +143,7 @@ pub fn is_supported(guest: GuestKind) -> bool {
         GuestKind::Uefi => Some(FIRMWARE),
         GuestKind::SecureBoot => Some(SECURE_FIRMWARE),
     };
-    check(firmware, "").is_ok()
+    check_vm_programs(firmware, "").is_ok()
 }
 
 /// Folders of one virtual machine.
@@ -185,7 +185,7 @@ impl VmFolders {
         for file in [CONSOLE, SAID] {
             let text = fs::read(self.files.join(file)).unwrap_or_default();
             let text = String::from_utf8_lossy(&text);
-            let lines: Vec<String> = text.lines().map(printable).collect();
+            let lines: Vec<String> = text.lines().map(strip_cursor_controls).collect();
             let lines = lines.into_iter().filter(|line| !line.is_empty());
             let mut lines: Vec<String> = lines.rev().take(CONSOLE_LINES).collect();
             lines.reverse();
@@ -212,7 +212,7 @@ impl VmFolders {
     }
 }
 
-fn accelerator(kvm: bool) -> [String; 4] {
+fn accelerator_arguments(kvm: bool) -> [String; 4] {
     match kvm {
         true => ["-accel", "kvm", "-cpu", "host"],
         false => ["-accel", "tcg,thread=multi", "-cpu", EMULATED_CPU],
@@ -221,7 +221,7 @@ fn accelerator(kvm: bool) -> [String; 4] {
 }
 
 /// Strips cursor control sequences from a console line.
-pub fn printable(line: &str) -> String {
+pub fn strip_cursor_controls(line: &str) -> String {
     let mut out = String::new();
     let mut letters = line.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -242,6 +242,9 @@ mod tests {
     #[test]
     fn a_console_s_line_is_readable() {
         let line = "\u{1b}[2J\u{1b}[01;01HBdsDxe: failed to load \u{1b}[0mBoot0001\r";
-        assert_eq!(printable(line), "BdsDxe: failed to load Boot0001");
+        assert_eq!(
+            strip_cursor_controls(line),
+            "BdsDxe: failed to load Boot0001"
+        );
     }
 }

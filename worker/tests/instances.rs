@@ -26,7 +26,7 @@ use anyhow::{Context, Result, bail, ensure};
 use camino::{Utf8Path, Utf8PathBuf};
 use futures_util::StreamExt;
 use oast_artifacts::{ArtifactStore, Digest};
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::health::HealthRegistry;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
@@ -60,7 +60,7 @@ const FORWARDED: [u16; 2] = [5432, 5433];
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["internal", ..] => oast_sandbox::entry(),
+        ["internal", ..] => oast_sandbox::monitor_main(),
         ["serve"] => serve(),
         ["cloud", folder, layers] => {
             let cloud = cloud_until_killed(Utf8Path::new(folder), Utf8Path::new(layers));
@@ -207,7 +207,10 @@ fn stored(folder: &Utf8Path, idmap: IdMap) -> Result<Named> {
             since: None,
         };
         let (record, _) = pack(&store, &folder.join("layers").join(name), &options)?;
-        digests.insert(name.to_owned(), manifest::put(&store, &record)?.to_string());
+        digests.insert(
+            name.to_owned(),
+            manifest::store_record(&store, &record)?.to_string(),
+        );
     }
     let layers = StoreLayers::open(store, &folder.join("unpacked"), idmap.host_base())?;
     Ok(Named { layers, digests })
@@ -300,7 +303,7 @@ async fn farm(
             tasks,
         })?) as Arc<dyn InstanceRuntime>)
     };
-    let cloud = oast_local_cloud::start(&config, runtime, &process).await?;
+    let cloud = oast_local_cloud::start_local_cloud(&config, runtime, &process).await?;
     let provider = LocalProvider::new(
         cloud.address,
         Secret::new(TOKEN.to_owned()),
@@ -376,7 +379,7 @@ impl Farm {
             }
             bail!("the stream has no end")
         };
-        match timeout(&SystemClock, PATIENCE, waiting).await {
+        match with_timeout(&SystemClock, PATIENCE, waiting).await {
             Ok(found) => found,
             Err(_) => bail!("not reached, in the end: {newest:#?}"),
         }

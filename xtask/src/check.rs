@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use crate::command::{cargo, display_command, output, succeeds};
+use crate::command::{capture_stdout, cargo_command, display_command, run_to_completion};
 use crate::test;
 use crate::tidy;
 use crate::workspace::CargoWorkspace;
@@ -15,7 +15,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
         ("fmt", &|| cargo_step(workspace, "fmt --all --check")),
         ("tidy", &|| tidy::run(workspace)),
         ("lints", &|| test::lint(workspace)),
-        ("advisories", &|| advisories(workspace)),
+        ("advisories", &|| check_advisories(workspace)),
     ];
     let mut failed = Vec::new();
     for (name, step) in steps {
@@ -39,12 +39,12 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
 }
 
 fn cargo_step(workspace: &CargoWorkspace, args: &str) -> Result<bool> {
-    let mut command = cargo();
+    let mut command = cargo_command();
     command
         .args(args.split_whitespace())
         .current_dir(&workspace.root);
     println!("check: {}", display_command(&command));
-    succeeds(&mut command)
+    run_to_completion(&mut command)
 }
 
 /// Checks for known vulnerabilities, if cargo-deny is installed.
@@ -53,8 +53,8 @@ fn cargo_step(workspace: &CargoWorkspace, args: &str) -> Result<bool> {
 /// every machine. The advisory database changes independently of our commits and must be
 /// downloaded, so its verdict is not a property of a commit. A missing cargo-deny is therefore
 /// reported but is not a failure.
-fn advisories(workspace: &CargoWorkspace) -> Result<bool> {
-    if output(cargo().args(["deny", "--version"])).is_err() {
+fn check_advisories(workspace: &CargoWorkspace) -> Result<bool> {
+    if capture_stdout(cargo_command().args(["deny", "--version"])).is_err() {
         println!("check: advisories: cargo-deny is not installed; get it with");
         println!("check:   cargo install --locked cargo-deny && cargo deny check");
         return Ok(true);

@@ -12,7 +12,7 @@ pub fn in_ci() -> bool {
 }
 
 /// The cargo that started us.
-pub fn cargo() -> Command {
+pub fn cargo_command() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // The outer cargo sets these variables for this program. Inner builds must not see them: `ring`
     // recompiles if one differs from a direct build, and so does everything that uses TLS.
@@ -38,7 +38,7 @@ pub fn display_command(command: &Command) -> String {
 }
 
 /// Runs a command to completion with inherited output, and returns whether it succeeded.
-pub fn succeeds(command: &mut Command) -> Result<bool> {
+pub fn run_to_completion(command: &mut Command) -> Result<bool> {
     let name = display_command(command);
     let status = command
         .status()
@@ -47,7 +47,7 @@ pub fn succeeds(command: &mut Command) -> Result<bool> {
 }
 
 /// Runs quietly and returns stdout; failure shows stderr.
-pub fn output(command: &mut Command) -> Result<String> {
+pub fn capture_stdout(command: &mut Command) -> Result<String> {
     let name = display_command(command);
     let out = command
         .stdin(Stdio::null())
@@ -63,7 +63,7 @@ pub fn output(command: &mut Command) -> Result<String> {
 }
 
 /// Whether a program with this name can be run. Also searches the sbin directories.
-pub fn found(program: &str) -> bool {
+pub fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let extra = ["/usr/sbin", "/sbin", "/usr/local/sbin"].map(Into::into);
     std::env::split_paths(&path)

@@ -109,7 +109,7 @@ struct Dashboard {
     rows: Vec<PanelRow>,
 }
 
-fn row(title: &'static str, panels: Vec<DashboardPanel>) -> PanelRow {
+fn panel_row(title: &'static str, panels: Vec<DashboardPanel>) -> PanelRow {
     PanelRow { title, panels }
 }
 
@@ -303,8 +303,8 @@ impl Dashboard {
 }
 
 /// Writes the files.
-pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
-    for dashboard in pages::all() {
+pub fn write_dashboards(workspace: &CargoWorkspace) -> Result<bool> {
+    for dashboard in pages::all_dashboards() {
         let path = workspace.root.join(dashboard.file());
         std::fs::write(&path, dashboard.text()?)
             .with_context(|| format!("cannot write {}", path.display()))?;
@@ -314,11 +314,11 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
 }
 
 /// Finds problems in the dashboards and the accompanying rules.
-pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
+pub fn find_problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     let catalogue = MetricCatalogue::read(&workspace.root)?;
-    let mut problems = expressions::rules(&workspace.root, &catalogue)?;
+    let mut problems = expressions::check_rules(&workspace.root, &catalogue)?;
     let mut known_files = Vec::new();
-    for dashboard in pages::all() {
+    for dashboard in pages::all_dashboards() {
         let file = dashboard.file();
         let place = file.display().to_string();
         let committed = std::fs::read_to_string(workspace.root.join(&file)).unwrap_or_default();
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn panels_have_their_own_place_a_unit_and_an_explanation() {
-        for dashboard in pages::all() {
+        for dashboard in pages::all_dashboards() {
             let page = dashboard.json();
             let panels = page["panels"].as_array().unwrap();
             let ids: BTreeSet<u64> = panels.iter().map(|p| p["id"].as_u64().unwrap()).collect();
@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn each_page_has_an_address_of_its_own() {
-        let pages = pages::all();
+        let pages = pages::all_dashboards();
         let uids: BTreeSet<&str> = pages.iter().map(|page| page.uid).collect();
         assert_eq!(uids.len(), pages.len());
     }

@@ -17,7 +17,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::command::{cargo, display_command, found, output, succeeds};
+use crate::command::{
+    capture_stdout, cargo_command, display_command, is_installed, run_to_completion,
+};
 use crate::workspace::CargoWorkspace;
 
 /// The glibc version of Ubuntu 22.04.
@@ -63,9 +65,12 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     // Check before the build, which takes minutes.
     if image {
         for tool in ["mmdebstrap", "umoci"] {
-            ensure!(found(tool), "{tool} is missing: apt-get install {tool}");
+            ensure!(
+                is_installed(tool),
+                "{tool} is missing: apt-get install {tool}"
+            );
         }
-        let is_root = output(Command::new("id").arg("-u"))?.trim() == "0";
+        let is_root = capture_stdout(Command::new("id").arg("-u"))?.trim() == "0";
         ensure!(
             is_root,
             "the container image can only be built by root; --no-image skips it"
@@ -74,7 +79,7 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let is_release = binary.is_none();
     let binary = match binary {
         Some(binary) => fs::canonicalize(&binary).with_context(|| binary.display().to_string())?,
-        None => build(workspace)?,
+        None => build_dist_binary(workspace)?,
     };
     let out = workspace.target.join("packages");
     let _ = fs::remove_dir_all(&out);
@@ -86,7 +91,7 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
         packages.push(package.image()?);
     }
     let names = packages.iter().filter_map(|path| path.file_name());
-    let sums = output(Command::new("sha256sum").args(names).current_dir(&out))?;
+    let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), &sums)?;
     fs::remove_dir_all(&package.root)?;
     println!("dist: in {}\n{}", out.display(), sums.trim());
@@ -94,21 +99,21 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
 }
 
 /// The most recently built Debian package.
-pub fn package(workspace: &CargoWorkspace) -> Result<PathBuf> {
+pub fn latest_debian_package(workspace: &CargoWorkspace) -> Result<PathBuf> {
     let packages = fs::read_dir(workspace.target.join("packages"))?.flatten();
     let mut packages = packages.map(|entry| entry.path());
     let package = packages.find(|path| path.extension().is_some_and(|end| end == "deb"));
     package.context("there is no package")
 }
 
-fn build(workspace: &CargoWorkspace) -> Result<PathBuf> {
-    let mut build = cargo();
+fn build_dist_binary(workspace: &CargoWorkspace) -> Result<PathBuf> {
+    let mut build = cargo_command();
     build
         .args(["build", "--profile", "dist", "--locked", "--workspace"])
         .args(["--bin", "oast"])
         .current_dir(&workspace.root);
     println!("dist: {}", display_command(&build));
-    if !succeeds(&mut build)? {
+    if !run_to_completion(&mut build)? {
         bail!("`{}` failed", display_command(&build));
     }
     Ok(workspace.target.join("dist/oast"))
@@ -140,7 +145,7 @@ impl PackageTree {
             .iter()
             .find(|package| package.name == "oast");
         let version = own.context("there is no package `oast`")?.version.clone();
-        let time = output(
+        let time = capture_stdout(
             Command::new("git")
                 .args(["log", "-1", "--format=%ct"])
                 .current_dir(&workspace.root),
@@ -151,7 +156,7 @@ impl PackageTree {
             source: workspace.root.join("deploy/package"),
             small,
             version,
-            arch: output(Command::new("dpkg").arg("--print-architecture"))?
+            arch: capture_stdout(Command::new("dpkg").arg("--print-architecture"))?
                 .trim()
                 .to_owned(),
             // Use zero if there is no Git history, as in a source archive.
@@ -170,7 +175,7 @@ impl PackageTree {
 
     fn lay_out(&self, source: &Path, binary: &Path) -> Result<()> {
         let oast = self.place("usr/bin/oast")?;
-        output(Command::new("strip").arg("-o").arg(&oast).arg(binary))?;
+        capture_stdout(Command::new("strip").arg("-o").arg(&oast).arg(binary))?;
         fs::set_permissions(&oast, fs::Permissions::from_mode(0o755))?;
         for (name, to) in FILES {
             let to = match to.ends_with(".conf") {
@@ -181,11 +186,11 @@ impl PackageTree {
         }
         let manual = self.place("usr/share/man/man1/oast.1")?;
         let manual = manual.parent().context("it is in a folder")?;
-        output(Command::new(&oast).arg("man").arg(manual))?;
+        capture_stdout(Command::new(&oast).arg("man").arg(manual))?;
         let pages = fs::read_dir(manual)?.flatten().map(|entry| entry.path());
-        output(Command::new("gzip").arg("-9n").args(pages))?;
+        capture_stdout(Command::new("gzip").arg("-9n").args(pages))?;
         for (shell, to) in COMPLETIONS {
-            let script = output(Command::new(&oast).args(["completion", shell]))?;
+            let script = capture_stdout(Command::new(&oast).args(["completion", shell]))?;
             fs::write(self.place(to)?, script)?;
         }
         for (from, to) in [
@@ -199,9 +204,9 @@ impl PackageTree {
             ("CHANGELOG.md", "usr/share/doc/oast/changelog"),
         ] {
             let to = self.place(to)?;
-            output(Command::new("cp").arg("-r").arg(source.join(from)).arg(to))?;
+            capture_stdout(Command::new("cp").arg("-r").arg(source.join(from)).arg(to))?;
         }
-        output(
+        capture_stdout(
             Command::new("gzip")
                 .arg("-9n")
                 .arg(self.root.join("usr/share/doc/oast/changelog")),
@@ -222,7 +227,7 @@ impl PackageTree {
         );
         println!("dist: the stripped binary has {}", mib(size));
         // The loader checks these version references. Some of them belong to no symbol.
-        let headers = output(Command::new("objdump").arg("-p").arg(&oast))?;
+        let headers = capture_stdout(Command::new("objdump").arg("-p").arg(&oast))?;
         let missing = unsupported_glibc_versions(&headers);
         ensure!(
             missing.is_empty(),
@@ -237,7 +242,7 @@ impl PackageTree {
     fn tarball(&self) -> Result<PathBuf> {
         let name = format!("oast-{}-linux-{}", self.version, self.arch);
         let to = self.out.join(format!("{name}.tar.gz"));
-        output(
+        capture_stdout(
             self.tar(&to)
                 .arg(format!("--transform=s,^\\.,{name},"))
                 .arg("."),
@@ -267,7 +272,7 @@ impl PackageTree {
             fs::set_permissions(&to, fs::Permissions::from_mode(0o755))?;
         }
         let libraries = self.libraries()?;
-        let size = output(
+        let size = capture_stdout(
             Command::new("du")
                 .args(["-sk", "--exclude=DEBIAN"])
                 .arg(&self.root),
@@ -284,7 +289,7 @@ impl PackageTree {
         let to = self
             .out
             .join(format!("oast_{}_{}.deb", self.version, self.arch));
-        output(
+        capture_stdout(
             Command::new("dpkg-deb")
                 .args([
                     "--root-owner-group",
@@ -302,7 +307,7 @@ impl PackageTree {
     /// The packages of the shared libraries that the binary needs.
     fn libraries(&self) -> Result<String> {
         ensure!(
-            found("dpkg-shlibdeps"),
+            is_installed("dpkg-shlibdeps"),
             "dpkg-shlibdeps is missing: apt-get install dpkg-dev"
         );
         // It must run in a package's source directory.
@@ -312,7 +317,7 @@ impl PackageTree {
             source.join("debian/control"),
             "Source: oast\nPackage: oast\n",
         )?;
-        let stdout = output(
+        let stdout = capture_stdout(
             Command::new("dpkg-shlibdeps")
                 .arg("-O")
                 .arg(self.root.join("usr/bin/oast"))
@@ -326,7 +331,7 @@ impl PackageTree {
     /// Builds a container image for members and the CLI. Workers need their own namespaces.
     fn image(&self) -> Result<PathBuf> {
         let (root, layout) = (self.out.join("image-root"), self.out.join("image"));
-        output(
+        capture_stdout(
             Command::new("mmdebstrap")
                 .args([
                     "--variant=minbase",
@@ -338,13 +343,13 @@ impl PackageTree {
         )?;
         fs::copy(self.root.join("usr/bin/oast"), root.join("usr/bin/oast"))?;
         // A member runs as this user and needs a writable data folder.
-        output(
+        capture_stdout(
             Command::new("install")
                 .args(["-d", "-o", "65532", "-g", "65532"])
                 .arg(root.join("var/lib/oast")),
         )?;
         let tag = format!("{}:{}", layout.display(), self.version);
-        let umoci = |args: &[&str]| output(Command::new("umoci").args(args));
+        let umoci = |args: &[&str]| capture_stdout(Command::new("umoci").args(args));
         umoci(&["init", "--layout", &layout.display().to_string()])?;
         umoci(&["new", "--image", &tag])?;
         umoci(&["insert", "--image", &tag, &root.display().to_string(), "/"])?;
@@ -364,7 +369,7 @@ impl PackageTree {
         let to = self
             .out
             .join(format!("oast-{}-{}.oci.tar", self.version, self.arch));
-        output(
+        capture_stdout(
             Command::new("tar")
                 .arg("-cf")
                 .arg(&to)

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::command::{cargo, display_command, succeeds};
+use crate::command::{cargo_command, display_command, run_to_completion};
 use crate::test::compile::cargo_for_tests;
 use crate::workspace::CargoWorkspace;
 
@@ -35,7 +35,7 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
         names => (SECONDS, names),
     };
     let folder = workspace.root.join("tests/fuzz");
-    let all = targets(&folder.join("fuzz_targets"))?;
+    let all = list_targets(&folder.join("fuzz_targets"))?;
     for name in selected_targets {
         ensure!(
             all.iter().any(|known| known == name),
@@ -43,10 +43,10 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
         );
     }
     let target = workspace.target.join("fuzz");
-    if !write_corpora(workspace, &folder)? || !build(&folder, &target)? {
+    if !write_corpora(workspace, &folder)? || !build_targets(&folder, &target)? {
         return Ok(false);
     }
-    let platform = platform();
+    let platform = target_triple();
     let mut failed_targets = Vec::new();
     for name in all
         .iter()
@@ -65,7 +65,7 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
             .args(["-timeout=5", "-print_final_stats=1", "-verbosity=0"])
             .current_dir(&folder);
         println!("fuzz: {name}: {seconds} s");
-        if !succeeds(&mut command)? {
+        if !run_to_completion(&mut command)? {
             failed_targets.push(name);
         }
     }
@@ -78,7 +78,7 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     Ok(failed_targets.is_empty())
 }
 
-fn targets(folder: &Path) -> Result<Vec<String>> {
+fn list_targets(folder: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).context("list the fuzz targets")? {
         let path = entry?.path();
@@ -93,14 +93,14 @@ fn targets(folder: &Path) -> Result<Vec<String>> {
 
 /// The explicit target triple, which keeps build scripts, which run immediately, from being
 /// instrumented.
-fn platform() -> String {
+fn target_triple() -> String {
     format!("{}-unknown-linux-gnu", std::env::consts::ARCH)
 }
 
 /// Writes each target's seed corpus.
 fn write_corpora(workspace: &CargoWorkspace, folder: &Path) -> Result<bool> {
     fs::create_dir_all(folder.join("artifacts"))?;
-    templates(
+    add_templates_to_corpus(
         &workspace.root.join("crates/packer/testdata"),
         &folder.join("corpus/packer_template"),
     )?;
@@ -119,19 +119,19 @@ fn write_corpora(workspace: &CargoWorkspace, folder: &Path) -> Result<bool> {
         .env("OAST_CORPUS", folder.join("corpus"))
         .current_dir(&workspace.root);
     println!("fuzz: {}", display_command(&command));
-    succeeds(&mut command)
+    run_to_completion(&mut command)
 }
 
 /// Adds the templates from the Packer tests to a corpus, each prefixed with a byte that gives its
 /// format.
-fn templates(from: &Path, corpus: &Path) -> Result<()> {
+fn add_templates_to_corpus(from: &Path, corpus: &Path) -> Result<()> {
     fs::create_dir_all(corpus)?;
     for entry in fs::read_dir(from).context("list the templates")? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default();
         let form = match path.extension().and_then(|end| end.to_str()) {
             _ if path.is_dir() => {
-                templates(&path, corpus)?;
+                add_templates_to_corpus(&path, corpus)?;
                 continue;
             }
             Some("hcl") => 1,
@@ -144,13 +144,19 @@ fn templates(from: &Path, corpus: &Path) -> Result<()> {
     Ok(())
 }
 
-fn build(folder: &Path, target: &Path) -> Result<bool> {
-    let mut command = cargo();
+fn build_targets(folder: &Path, target: &Path) -> Result<bool> {
+    let mut command = cargo_command();
     command
-        .args(["build", "--bins", "--target", &platform(), "--target-dir"])
+        .args([
+            "build",
+            "--bins",
+            "--target",
+            &target_triple(),
+            "--target-dir",
+        ])
         .arg(target)
         .env("RUSTFLAGS", COVERAGE)
         .current_dir(folder);
     println!("fuzz: {}", display_command(&command));
-    succeeds(&mut command)
+    run_to_completion(&mut command)
 }

@@ -7,7 +7,7 @@
 
 use anyhow::Result;
 
-use crate::command::{cargo, display_command, succeeds};
+use crate::command::{cargo_command, display_command, run_to_completion};
 use crate::test::{self, compile::cargo_for_tests};
 use crate::workspace::CargoWorkspace;
 
@@ -26,13 +26,13 @@ const TESTS: [(&str, &str); 2] = [
 /// Records both and prints what to review.
 pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     for (package, test) in TESTS {
-        let mut command = cargo();
+        let mut command = cargo_command();
         command
             .args(["test", "--locked", "--lib", "-p", package, test])
             .env(ASK, "1")
             .current_dir(&workspace.root);
         println!("record: {}", display_command(&command));
-        if !succeeds(&mut command)? {
+        if !run_to_completion(&mut command)? {
             return Ok(false);
         }
     }
@@ -42,7 +42,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
 
 /// `cargo xtask record packer`: lets Packer run the named groups of provisioner cases, or all of
 /// them. `--resume` keeps the VM of the last call, and its runs of unchanged groups.
-pub fn packer(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
+pub fn record_packer_cases(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let runs = workspace.target.join("packer-runs");
     let groups = match args {
         ["--resume", groups @ ..] => groups,
@@ -61,5 +61,5 @@ pub fn packer(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
         .env("OAST_PROVISIONERS", groups.join(","))
         .current_dir(&workspace.root);
     println!("record: Packer's logs are in {}", runs.display());
-    succeeds(&mut command)
+    run_to_completion(&mut command)
 }

@@ -108,8 +108,8 @@ const FILES: [(&str, &str, &[ConfigTable]); 4] = [
 ];
 
 /// Writes the pages.
-pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
-    for (path, text) in pages(workspace)? {
+pub fn write_pages(workspace: &CargoWorkspace) -> Result<bool> {
+    for (path, text) in render_pages(workspace)? {
         fs::write(workspace.root.join(path), text).context(path)?;
         println!("reference: {path}");
     }
@@ -117,9 +117,9 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
 }
 
 /// Reports the pages that are out of date.
-pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
+pub fn find_outdated_pages(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     let mut problems = Vec::new();
-    for (path, text) in pages(workspace)? {
+    for (path, text) in render_pages(workspace)? {
         if fs::read_to_string(workspace.root.join(path)).unwrap_or_default() != text {
             let message = "the page is out of date: run `cargo xtask reference`";
             problems.push(TidyProblem::new(path, message));
@@ -128,15 +128,18 @@ pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     Ok(problems)
 }
 
-fn pages(workspace: &CargoWorkspace) -> Result<[(&'static str, String); 2]> {
+fn render_pages(workspace: &CargoWorkspace) -> Result<[(&'static str, String); 2]> {
     Ok([
-        ("docs/reference/configuration.md", configuration(workspace)?),
-        ("docs/reference/keys.md", keys::page(workspace)?),
+        (
+            "docs/reference/configuration.md",
+            configuration_page(workspace)?,
+        ),
+        ("docs/reference/keys.md", keys::render_page(workspace)?),
     ])
 }
 
 /// Lists the keys of the TOML files, with the doc comments of their fields.
-fn configuration(workspace: &CargoWorkspace) -> Result<String> {
+fn configuration_page(workspace: &CargoWorkspace) -> Result<String> {
     let mut page = String::from(
         "# Configuration files\n\nEvery key of the files in TOML. A key that is not there is an error, with its place. `cargo xtask reference` makes this page from the code.\n",
     );
@@ -144,7 +147,7 @@ fn configuration(workspace: &CargoWorkspace) -> Result<String> {
         let _ = writeln!(page, "\n## {title}\n\n{about}");
         for (name, file, kind) in tables {
             let text = fs::read_to_string(workspace.root.join(file));
-            let fields = fields(&text.with_context(|| (*file).to_owned())?, kind);
+            let fields = documented_fields(&text.with_context(|| (*file).to_owned())?, kind);
             ensure!(!fields.is_empty(), "{file} has no `{kind}` with fields");
             if !name.is_empty() {
                 let _ = writeln!(page, "\n### `{name}`");
@@ -159,7 +162,7 @@ fn configuration(workspace: &CargoWorkspace) -> Result<String> {
 }
 
 /// A type's fields and their doc comments.
-fn fields(source: &str, kind: &str) -> Vec<(String, String)> {
+fn documented_fields(source: &str, kind: &str) -> Vec<(String, String)> {
     let head = format!("pub struct {kind} {{");
     let body = source.split_once(&head).map_or("", |(_, rest)| rest);
     let body = body.split("\n}").next().unwrap_or_default();
@@ -184,12 +187,12 @@ mod tests {
     #[test]
     fn a_field_has_its_comment_and_no_other_ones() {
         let source = "pub struct Other {\n    /// no\n    pub x: u8,\n}\n/// Of a thing.\npub struct Thing {\n    /// First of\n    /// two lines.\n    #[serde(default)]\n    pub one: Option<String>,\n    /// `a | b`.\n    pub two: u8,\n}\n";
-        let found = fields(source, "Thing");
+        let found = documented_fields(source, "Thing");
         let wanted = [("one", "First of two lines."), ("two", "`a \\| b`.")];
         assert_eq!(
             found,
             wanted.map(|(name, text)| (name.to_owned(), text.to_owned()))
         );
-        assert!(fields(source, "None").is_empty());
+        assert!(documented_fields(source, "None").is_empty());
     }
 }

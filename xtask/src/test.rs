@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::command::{found, in_ci, succeeds};
+use crate::command::{in_ci, is_installed, run_to_completion};
 use crate::workspace::CargoWorkspace;
 
 mod apt;
@@ -135,7 +135,7 @@ fn run_suite(
         // A full disk can be mistaken for many other failures.
         let mut df = Command::new("df");
         df.arg("-h").arg(&workspace.target);
-        let _ = succeeds(df.arg(std::env::temp_dir()));
+        let _ = run_to_completion(df.arg(std::env::temp_dir()));
     }
     ResultRow {
         name: suite.name.clone(),
@@ -151,7 +151,7 @@ fn run_suite(
 pub fn lint(workspace: &CargoWorkspace) -> Result<bool> {
     // Without it, `.cargo/rustc` falls back to the plain compiler.
     ensure!(
-        found("clippy-driver"),
+        is_installed("clippy-driver"),
         "clippy is not installed; run `rustup component add clippy`"
     );
     let folder = output_folder(workspace)?;

@@ -49,11 +49,11 @@ impl TextFile {
 /// Runs every rule and prints what it finds; true when nothing is wrong.
 pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     let paths = workspace.files()?;
-    let texts = read(&workspace.root, &paths)?;
-    let mut problems = files::sizes(&workspace.root, &paths)?;
-    problems.extend(files::names(&paths));
-    problems.extend(files::contents(&texts));
-    problems.extend(banned::scan(&texts));
+    let texts = read_text_files(&workspace.root, &paths)?;
+    let mut problems = files::check_sizes(&workspace.root, &paths)?;
+    problems.extend(files::check_names(&paths));
+    problems.extend(files::check_contents(&texts));
+    problems.extend(banned::find_banned_patterns(&texts));
     let types = names::declared_types(&texts);
     println!(
         "tidy: {} of {} types have one-word names",
@@ -68,23 +68,23 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     );
     problems.extend(functions.problem());
     problems.extend(names::retired_words(&texts));
-    problems.extend(docs::decisions(&texts));
+    problems.extend(docs::check_decision_pages(&texts));
     problems.extend(docs::long_guides(&texts));
-    problems.extend(docs::links(&texts, &paths));
-    problems.extend(arrows::direct(workspace));
-    problems.extend(arrows::reachable(workspace)?);
-    problems.extend(cycles::problems(&texts));
-    problems.extend(dependencies::manifests(&texts));
-    problems.extend(dependencies::rules(workspace)?);
-    problems.extend(dashboards::problems(workspace)?);
-    problems.extend(reference::problems(workspace)?);
-    problems.extend(skips::uncounted(&texts));
+    problems.extend(docs::check_links(&texts, &paths));
+    problems.extend(arrows::check_direct(workspace));
+    problems.extend(arrows::check_transitive(workspace)?);
+    problems.extend(cycles::check_module_cycles(&texts));
+    problems.extend(dependencies::check_manifests(&texts));
+    problems.extend(dependencies::check_resolved_graph(workspace)?);
+    problems.extend(dashboards::find_problems(workspace)?);
+    problems.extend(reference::find_outdated_pages(workspace)?);
+    problems.extend(skips::find_uncounted_skips(&texts));
     let of_suites = table::problems(workspace, &paths)?.into_iter();
     problems.extend(of_suites.map(|what| TidyProblem::new(table::PATH, what)));
     for problem in &problems {
         println!("tidy: {}: {}", problem.place, problem.what);
     }
-    for warning in files::long(&texts) {
+    for warning in files::check_lengths(&texts) {
         println!("tidy: note: {}: {}", warning.place, warning.what);
     }
     println!("tidy: {} files, {} problems", paths.len(), problems.len());
@@ -92,7 +92,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
 }
 
 /// Reads the text files. For other files (images, archives), only the size is checked.
-fn read(root: &Path, paths: &[PathBuf]) -> Result<Vec<TextFile>> {
+fn read_text_files(root: &Path, paths: &[PathBuf]) -> Result<Vec<TextFile>> {
     let mut texts = Vec::new();
     for path in paths {
         let bytes = std::fs::read(root.join(path))

@@ -15,7 +15,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::command::{cargo, display_command, output, succeeds};
+use crate::command::{capture_stdout, cargo_command, display_command, run_to_completion};
 use crate::workspace::CargoWorkspace;
 
 /// The commits of the releases with which every change must stay compatible, oldest first.
@@ -55,7 +55,7 @@ impl OldVersion {
     fn binary(&self, workspace: &CargoWorkspace) -> Result<PathBuf> {
         match &self.binary {
             Some(binary) => Ok(binary.clone()),
-            None => build(workspace, self.commit()),
+            None => build_commit_binary(workspace, self.commit()),
         }
     }
 }
@@ -77,40 +77,40 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     for old in upgrade_sources(args)? {
         let binary = old.binary(workspace)?;
         println!("upgrade: from {} to this tree", binary.display());
-        passed &= succeeds(&mut scenario(workspace, "upgrade", &binary)?)?;
+        passed &= run_to_completion(&mut scenario_command(workspace, "upgrade", &binary)?)?;
     }
     Ok(passed)
 }
 
 /// Bakes with both binaries and returns true if all bakes succeeded.
-pub fn bakes(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
+pub fn compare_bakes(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let (rounds, args) = match args {
         ["--rounds", rounds, rest @ ..] | [rest @ .., "--rounds", rounds] => (*rounds, rest),
         _ => ("10", args),
     };
     let binary = OldVersion::parse(args)?.binary(workspace)?;
-    succeeds(scenario(workspace, "bakes", &binary)?.args(["--rounds", rounds]))
+    run_to_completion(scenario_command(workspace, "bakes", &binary)?.args(["--rounds", rounds]))
 }
 
 /// Records a farm; true when it is written.
-pub fn record(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
+pub fn record_farm(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let old = OldVersion::parse(args)?;
-    let archive = recording(&workspace.root, old.commit());
-    let mut command = scenario(workspace, "record", &old.binary(workspace)?)?;
-    succeeds(command.arg("--to").arg(archive))
+    let archive = recording_path(&workspace.root, old.commit());
+    let mut command = scenario_command(workspace, "record", &old.binary(workspace)?)?;
+    run_to_completion(command.arg("--to").arg(archive))
 }
 
 /// The path of the recorded farm of a commit.
-fn recording(root: &Path, commit: &str) -> PathBuf {
+fn recording_path(root: &Path, commit: &str) -> PathBuf {
     root.join(format!("tests/testdata/released/{commit}.tar.zst"))
 }
 
 /// The binary of a commit.
-fn build(workspace: &CargoWorkspace, from: &str) -> Result<PathBuf> {
+fn build_commit_binary(workspace: &CargoWorkspace, from: &str) -> Result<PathBuf> {
     let mut resolve = Command::new("git");
     resolve.args(["rev-parse", "--short=12", "--verify"]);
     resolve.arg(format!("{from}^{{commit}}"));
-    let commit = output(resolve.current_dir(&workspace.root))
+    let commit = capture_stdout(resolve.current_dir(&workspace.root))
         .with_context(|| format!("{from} is not in this clone; `git fetch --unshallow` gets it"))?;
     let folder = workspace.target.join("released").join(commit.trim());
     let binary = folder.join("oast");
@@ -123,13 +123,13 @@ fn build(workspace: &CargoWorkspace, from: &str) -> Result<PathBuf> {
     );
     let (source, target) = (folder.join("source"), folder.join("target"));
     check_out(workspace, commit.trim(), &source)?;
-    let mut build = cargo();
+    let mut build = cargo_command();
     build
         .args(["build", "--release", "--locked", "--bin", "oast"])
         .env("CARGO_TARGET_DIR", &target)
         .env("OAST_BUILD_COMMIT", commit.trim())
         .current_dir(&source);
-    if !succeeds(&mut build)? {
+    if !run_to_completion(&mut build)? {
         bail!(
             "`{}` failed in {}",
             display_command(&build),
@@ -153,8 +153,8 @@ fn check_out(workspace: &CargoWorkspace, commit: &str, source: &Path) -> Result<
     let mut git = Command::new("git");
     git.args(["archive", "--format=tar", "--output"]);
     git.arg(&archive).arg(commit);
-    output(git.current_dir(&workspace.root))?;
-    output(
+    capture_stdout(git.current_dir(&workspace.root))?;
+    capture_stdout(
         Command::new("tar")
             .arg("-xf")
             .arg(&archive)
@@ -166,14 +166,14 @@ fn check_out(workspace: &CargoWorkspace, commit: &str, source: &Path) -> Result<
 }
 
 /// Builds the program that drives both binaries, and returns its command.
-fn scenario(workspace: &CargoWorkspace, what: &str, old: &Path) -> Result<Command> {
-    let mut build = cargo();
+fn scenario_command(workspace: &CargoWorkspace, what: &str, old: &Path) -> Result<Command> {
+    let mut build = cargo_command();
     build
         // Build the whole workspace, so that features match those of every other build.
         .args(["build", "--release", "--locked", "--workspace"])
         .args(["--bin", "oast", "--bin", "oast-bench"])
         .current_dir(&workspace.root);
-    if !succeeds(&mut build)? {
+    if !run_to_completion(&mut build)? {
         bail!("`{}` failed", display_command(&build));
     }
     let built = workspace.target.join("release");
@@ -204,7 +204,7 @@ mod tests {
     fn every_release_has_a_recorded_farm() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for commit in RELEASES {
-            assert!(recording(&root, commit).is_file(), "{commit}");
+            assert!(recording_path(&root, commit).is_file(), "{commit}");
         }
     }
 }

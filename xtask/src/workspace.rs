@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use crate::command::{cargo, output};
+use crate::command::{capture_stdout, cargo_command};
 
 /// The workspace this program was built from.
 #[derive(Debug)]
@@ -59,15 +59,15 @@ impl CargoWorkspace {
     /// Queries cargo, for this machine's platform only.
     pub fn find() -> Result<CargoWorkspace> {
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut command = cargo();
+        let mut command = cargo_command();
         command.args([
             "metadata",
             "--format-version=1",
             "--locked",
             "--filter-platform",
         ]);
-        command.arg(host()?).current_dir(here);
-        let text = output(&mut command)?;
+        command.arg(host_triple()?).current_dir(here);
+        let text = capture_stdout(&mut command)?;
         let metadata: CargoMetadata =
             serde_json::from_str(&text).context("cannot read `cargo metadata`")?;
         Ok(CargoWorkspace {
@@ -94,7 +94,7 @@ impl CargoWorkspace {
             "--others",
             "--exclude-standard",
         ]);
-        let text = output(git.current_dir(&self.root))?;
+        let text = capture_stdout(git.current_dir(&self.root))?;
         let mut files: Vec<PathBuf> = text
             .split('\0')
             .filter(|f| !f.is_empty())
@@ -109,8 +109,8 @@ impl CargoWorkspace {
 }
 
 /// The platform we run on, as rustc calls it.
-fn host() -> Result<String> {
-    let text = output(Command::new("rustc").arg("-vV"))?;
+fn host_triple() -> Result<String> {
+    let text = capture_stdout(Command::new("rustc").arg("-vV"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("host: "));
     Ok(line.context("`rustc -vV` names no host")?.to_owned())
 }

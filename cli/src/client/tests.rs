@@ -82,7 +82,7 @@ async fn when_nobody_answers_each_address_is_told_with_its_reason_and_soon() {
     })
     .await;
     let status = result.expect_err("nobody answers");
-    assert_eq!(fault::reason(&status).as_deref(), Some(NO_MEMBER));
+    assert_eq!(fault::stable_reason(&status).as_deref(), Some(NO_MEMBER));
     assert_eq!(
         status.message(),
         "no member of the farm responded\n  127.0.0.1:0: refused\n  127.0.0.1:1: no route"
@@ -108,7 +108,7 @@ async fn a_farm_that_elects_a_leader_is_waited_for_as_long_as_it_asks() {
 
     let (result, _, took) = script(3, |_, _| Err(no_leader())).await;
     let status = result.expect_err("no leader");
-    assert_eq!(fault::reason(&status).as_deref(), Some("NO_LEADER"));
+    assert_eq!(fault::stable_reason(&status).as_deref(), Some("NO_LEADER"));
     assert!(
         status.message().contains("127.0.0.1:2: said so"),
         "{status:?}"

@@ -19,7 +19,10 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, ask, confirm, count, note, plain};
+use crate::output::{
+    DECLINED, OutputArgs, ask_yes_no, confirm_action, format_count, print_note,
+    strip_control_sequences,
+};
 
 mod directory;
 mod files;
@@ -65,7 +68,7 @@ pub struct Args {
 /// Shows the diff, asks for confirmation and applies it.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let scope = prune_scope(args)?;
-    let Some(mut desired_resources) = files::read(&args.files, args.prune)? else {
+    let Some(mut desired_resources) = files::read_resources(&args.files, args.prune)? else {
         return Ok(ProcessExit::Failed);
     };
     // Each kind can refer to the kinds before it.
@@ -74,7 +77,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         ResourceKind::Repository => 1,
         ResourceKind::Fleet => 2,
     });
-    block_on(apply(args, &desired_resources, scope.as_ref()))
+    block_on(confirm_and_apply(args, &desired_resources, scope.as_ref()))
 }
 
 /// Only the command line sets the scope. A default team must not decide what is deleted.
@@ -90,7 +93,7 @@ fn prune_scope(args: &Args) -> Result<Option<PruneScope>, CliError> {
     }
 }
 
-async fn apply(
+async fn confirm_and_apply(
     args: &Args,
     desired_resources: &[Resource],
     scope: Option<&PruneScope>,
@@ -102,35 +105,35 @@ async fn apply(
     }
     check_former_names(&client, desired_resources, &previews).await?;
     let mut undeclared = match scope {
-        Some(scope) => prune::plan(&client, scope, desired_resources, &previews).await?,
+        Some(scope) => prune::plan_deletions(&client, scope, desired_resources, &previews).await?,
         None => Vec::new(),
     };
     let differs = |answer: &v1::ApplyResourceResponse| answer.created || !answer.changes.is_empty();
     let open = previews.iter().filter(|answer| differs(answer)).count();
     for answer in &previews {
-        note(render_diff(answer).trim_end());
+        print_note(render_diff(answer).trim_end());
         if let Some(plan) = &answer.plan {
-            note(plain(plan.text.trim_end()));
+            print_note(strip_control_sequences(plan.text.trim_end()));
         }
         for text in &answer.settings_notes {
-            note(plain(text));
+            print_note(strip_control_sequences(text));
         }
         for departing in &answer.departing {
             members::show_tokens(&answer.name, &departing.user, &departing.tokens);
             if args.revoke_tokens {
-                note("Applying this revokes them.");
+                print_note("Applying this revokes them.");
             } else {
                 members::show_way_to_revoke(&answer.name, &departing.user);
             }
         }
     }
     for resource in &undeclared {
-        note(prune::render(resource));
+        print_note(prune::deletion_line(resource));
     }
     let is_settled = open == 0 && undeclared.is_empty();
     if is_settled {
-        note("Nothing to change.");
-        return finish(args, &client, previews, undeclared).await;
+        print_note("Nothing to change.");
+        return wait_and_print_results(args, &client, previews, undeclared).await;
     }
     let mut would_fail = false;
     if args.dry_run || args.prune {
@@ -140,33 +143,37 @@ async fn apply(
                 changed.push(resource);
             }
         }
-        let refusals = match trial::refusals(&client, &changed, &undeclared, args.hold).await {
-            Ok(refusals) => refusals,
-            Err(status) => vec![format!(
-                "the changes cannot be previewed: {}",
-                status.message()
-            )],
-        };
+        let refusals =
+            match trial::predict_refusals(&client, &changed, &undeclared, args.hold).await {
+                Ok(refusals) => refusals,
+                Err(status) => vec![format!(
+                    "the changes cannot be previewed: {}",
+                    status.message()
+                )],
+            };
         // Without --prune, scripts rely on the exit code of released versions.
         would_fail = args.dry_run && args.prune && !refusals.is_empty();
         let severity = if would_fail { "error" } else { "warning" };
         for refusal in &refusals {
-            note(format!("{severity}: {}", plain(refusal)));
+            print_note(format!("{severity}: {}", strip_control_sequences(refusal)));
         }
     }
     if args.dry_run {
-        let exit = finish(args, &client, previews, undeclared).await?;
+        let exit = wait_and_print_results(args, &client, previews, undeclared).await?;
         return Ok(if would_fail {
             ProcessExit::Failed
         } else {
             exit
         });
     }
-    let question = match (count(open, "change"), undeclared.len()) {
+    let question = match (format_count(open, "change"), undeclared.len()) {
         (changes, 0) => format!("Apply {changes}?"),
-        (changes, pruned) => format!("Apply {changes} and delete {}?", count(pruned, "resource")),
+        (changes, pruned) => format!(
+            "Apply {changes} and delete {}?",
+            format_count(pruned, "resource")
+        ),
     };
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let mut responses = Vec::new();
@@ -180,16 +187,16 @@ async fn apply(
             Ok(mut now) => {
                 now.created = answer.created;
                 now.departing = answer.departing;
-                note(format!(
+                print_note(format!(
                     "{} {} is at revision {}.",
                     now.kind, now.name, now.revision
                 ));
                 for text in &now.notes {
-                    note(text);
+                    print_note(text);
                 }
                 if !now.rollout.is_empty() && !args.wait {
                     let id = &now.rollout;
-                    note(format!(
+                    print_note(format!(
                         "Rollout {id} deploys its settings. To follow it: oast watch {id}"
                     ));
                 }
@@ -197,7 +204,7 @@ async fn apply(
             }
             Err(err) => {
                 for before in responses.iter().filter(|before| differs(before)) {
-                    note(format!(
+                    print_note(format!(
                         "{} {} was applied before the error.",
                         before.kind, before.name
                     ));
@@ -206,9 +213,9 @@ async fn apply(
             }
         }
     }
-    let pruned = prune::delete(&client, &mut undeclared).await?;
+    let pruned = prune::delete_undeclared(&client, &mut undeclared).await?;
     revoke_departing(args, &client, &responses).await?;
-    let exit = finish(args, &client, responses, undeclared).await?;
+    let exit = wait_and_print_results(args, &client, responses, undeclared).await?;
     Ok(if exit == ProcessExit::Ok {
         pruned
     } else {
@@ -235,7 +242,7 @@ async fn check_former_names(
     if teams.is_empty() {
         return Ok(());
     }
-    let stored = super::resource::find(client, None).await?;
+    let stored = super::resource::fetch_resources(client, None).await?;
     for ((kind, name), written) in teams {
         let mut team_by_name: BTreeMap<&str, &str> = BTreeMap::new();
         for team in written {
@@ -246,7 +253,9 @@ async fn check_former_names(
                      same team"
                 );
                 let hint = format!("keep one of the two, with `team: {current}`");
-                return Err(CliError::failed(plain(&message)).hint(plain(&hint)).into());
+                return Err(CliError::failed(strip_control_sequences(&message))
+                    .hint(strip_control_sequences(&hint))
+                    .into());
             }
         }
     }
@@ -264,9 +273,10 @@ async fn revoke_departing(
         for v1::DepartingUser { user, tokens } in &answer.departing {
             let team = &answer.name;
             let question = members::revoke_question(tokens);
-            let question = plain(&format!("{user} has left team {team}. {question}"));
-            if args.revoke_tokens || (!args.yes && ask(&question)? == Some(true)) {
-                members::revoke(client, team, user).await?;
+            let question =
+                strip_control_sequences(&format!("{user} has left team {team}. {question}"));
+            if args.revoke_tokens || (!args.yes && ask_yes_no(&question)? == Some(true)) {
+                members::revoke_user_tokens(client, team, user).await?;
             }
         }
     }
@@ -274,7 +284,7 @@ async fn revoke_departing(
 }
 
 /// Waits if that was asked for, also when nothing has changed, and prints the results.
-async fn finish(
+async fn wait_and_print_results(
     args: &Args,
     client: &FarmClient,
     answers: Vec<v1::ApplyResourceResponse>,
@@ -355,7 +365,7 @@ async fn request_apply(
             // The resource passed local validation, so the farm has different rules.
             tonic::Code::InvalidArgument => CliError::failed(format!(
                 "the farm rejected {label}: {}",
-                plain(status.message())
+                strip_control_sequences(status.message())
             ))
             .hint("the farm may run an older version; compare `oast version` with `oast whoami`")
             .into(),
@@ -369,7 +379,7 @@ async fn request_apply(
 
 /// Renders a diff: `+` added, `-` removed, `~` changed.
 fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
-    let label = plain(&format!("{} {}", answer.kind, answer.name));
+    let label = strip_control_sequences(&format!("{} {}", answer.kind, answer.name));
     let mut text = match (answer.created, answer.changes.is_empty()) {
         (true, _) => format!("\u{1b}[32m+ {label}\u{1b}[0m (new)\n"),
         (false, true) => format!("  {label} (unchanged)\n"),
@@ -382,9 +392,12 @@ fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
         .max()
         .unwrap_or(0);
     for change in &answer.changes {
-        let path = plain(&change.path);
+        let path = strip_control_sequences(&change.path);
         let pad = " ".repeat(width.saturating_sub(path.chars().count()));
-        let (before, after) = (visible(&change.before), visible(&change.after));
+        let (before, after) = (
+            quote_if_invisible(&change.before),
+            quote_if_invisible(&change.after),
+        );
         let line = match (before.is_empty(), after.is_empty()) {
             (true, _) => format!("\u{1b}[32m  + {path}\u{1b}[0m{pad}  {after}\n"),
             (false, true) => format!("\u{1b}[31m  - {path}\u{1b}[0m{pad}  {before}\n"),
@@ -396,8 +409,9 @@ fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
 }
 
 /// A value on one line. It is quoted and escaped if a part of it would be invisible.
-fn visible(value: &str) -> String {
-    match value.trim() == value && !value.contains('\n') && plain(value) == value {
+fn quote_if_invisible(value: &str) -> String {
+    match value.trim() == value && !value.contains('\n') && strip_control_sequences(value) == value
+    {
         true => value.to_owned(),
         false => format!("{value:?}"),
     }
@@ -425,7 +439,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            plain(&render_diff(&answer)),
+            strip_control_sequences(&render_diff(&answer)),
             "~ Fleet web\n  ~ count          6 -> 8\n  + drain.timeout  5s\n  - health.http    /\n"
         );
     }
@@ -440,7 +454,7 @@ mod tests {
             ("a\tb", r#""a\tb""#),
             ("\u{1b}[2Jx", r#""\u{1b}[2Jx""#),
         ] {
-            assert_eq!(visible(value), shown);
+            assert_eq!(quote_if_invisible(value), shown);
         }
     }
 }

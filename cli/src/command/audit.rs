@@ -11,7 +11,7 @@ use oast_attest::key::VerifyingKey;
 use oast_daemon::exit::ProcessExit;
 use oast_model::ledger::AuditRecord;
 use oast_model::ledger::audit_chain::{ChainVerifier, SealPayload};
-use oast_model::wording::reword;
+use oast_model::wording::reword_stored_text;
 use oast_proto::v1;
 
 use super::block_on;
@@ -19,7 +19,9 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, ago, note, plain, table};
+use crate::output::{
+    OutputArgs, format_table, format_time_ago, print_note, strip_control_sequences,
+};
 
 /// Records per page.
 const PAGE: u32 = 500;
@@ -64,7 +66,7 @@ enum AuditCommand {
 /// Runs `oast audit`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     match &args.command {
-        None => list(args),
+        None => list_audit_records(args),
         Some(AuditCommand::Export { file, connect }) => block_on(async {
             let mut records = AuditPager::of(connect)?;
             // Fetch before creating the file, because an empty file would look like a valid export.
@@ -90,7 +92,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             export,
             key,
             connect,
-        }) => verify(connect, export.as_deref(), key.as_deref()),
+        }) => verify_audit_log(connect, export.as_deref(), key.as_deref()),
     }
 }
 
@@ -130,7 +132,7 @@ impl AuditPager {
     }
 }
 
-fn verify(
+fn verify_audit_log(
     connect: &ConnectArgs,
     export: Option<&Path>,
     key: Option<&Path>,
@@ -210,7 +212,7 @@ fn verify(
             return Err(tampering_error(&why));
         }
         let unsigned = chain.last - chain.signed.min(chain.last);
-        note(match chain.last {
+        print_note(match chain.last {
             0 => "The audit log is empty.".to_owned(),
             last => format!(
                 "{} records, none changed or missing{}. The last {unsigned} are not covered by a signature yet.",
@@ -249,7 +251,8 @@ impl AuditVerifier {
         let sealed = match record.seal.as_str() {
             "" => None,
             seal => {
-                let key = dsse::signer(seal.as_bytes(), keys).or_else(|| keys.first().copied());
+                let key =
+                    dsse::find_signer(seal.as_bytes(), keys).or_else(|| keys.first().copied());
                 let key = key.ok_or("it has signatures, but the member reports no key")?;
                 let opened = DsseEnvelope::read(seal.as_bytes()).and_then(|seal| seal.open(&key));
                 let opened = opened.map_err(|err| format!("record {}: {err}", record.number))?;
@@ -264,7 +267,7 @@ impl AuditVerifier {
     }
 }
 
-fn list(args: &Args) -> anyhow::Result<ProcessExit> {
+fn list_audit_records(args: &Args) -> anyhow::Result<ProcessExit> {
     let limit = args.limit.get();
     block_on(async {
         let client = args.connect.client()?;
@@ -299,14 +302,14 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
                         team => team.to_owned(),
                     };
                     [
-                        ago(change.at_ms),
-                        plain(&describe_actor(change)),
-                        plain(describe_change(change).trim_end()),
+                        format_time_ago(change.at_ms),
+                        strip_control_sequences(&describe_actor(change)),
+                        strip_control_sequences(describe_change(change).trim_end()),
                         team,
-                        plain(&describe_reason(&change.reason, &change.refused)),
+                        strip_control_sequences(&describe_reason(&change.reason, &change.refused)),
                     ]
                 });
-                table(["TIME", "USER", "ACTION", "TEAM", "REASON"], rows)
+                format_table(["TIME", "USER", "ACTION", "TEAM", "REASON"], rows)
             },
         )?;
         Ok(ProcessExit::Ok)
@@ -315,7 +318,7 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
 
 /// Only the table is reworded. Other formats keep the stored text, which the hash chain covers.
 fn describe_reason(reason: &str, refused: &str) -> String {
-    reword(if refused.is_empty() { reason } else { refused })
+    reword_stored_text(if refused.is_empty() { reason } else { refused })
 }
 
 fn describe_actor(change: &json::AuditRecord) -> String {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::fail::CliError;
 
 /// Reads the table `[azure]` of a worker's configuration.
-pub fn table(path: &Path) -> anyhow::Result<Value> {
+pub fn read_azure_table(path: &Path) -> anyhow::Result<Value> {
     let config: WorkerConfig = load(Some(path), &oast_worker::config::ENV, &process_env)?;
     let missing = || {
         CliError::usage(format!("{} has no [azure] table", path.display()))
@@ -22,9 +22,13 @@ pub fn table(path: &Path) -> anyhow::Result<Value> {
 }
 
 /// Parses a YAML file and prints its diagnostics.
-pub fn document<T>(path: &Path, parse: fn(&str, &str) -> CheckedDocument<T>) -> anyhow::Result<T> {
+pub fn read_yaml_document<T>(
+    path: &Path,
+    parse: fn(&str, &str) -> CheckedDocument<T>,
+) -> anyhow::Result<T> {
     let name = path.display().to_string();
-    let text = crate::validate::read(path).with_context(|| format!("cannot read {name}"))?;
+    let text =
+        crate::validate::read_limited_text(path).with_context(|| format!("cannot read {name}"))?;
     let parse_result = parse(&name, &text);
     crate::validate::print_problems(&name, &text, parse_result.problems)?;
     Ok(parse_result
@@ -33,9 +37,9 @@ pub fn document<T>(path: &Path, parse: fn(&str, &str) -> CheckedDocument<T>) -> 
 }
 
 /// Reads the fleets of a resource file, which must have at least one.
-pub fn fleets(path: &Path) -> anyhow::Result<Vec<FleetSpec>> {
+pub fn read_fleet_specs(path: &Path) -> anyhow::Result<Vec<FleetSpec>> {
     let mut fleets = Vec::new();
-    for resource in document(path, resource::parse)? {
+    for resource in read_yaml_document(path, resource::parse_resources)? {
         if let Resource::Fleet(fleet) = resource {
             fleets.push(fleet);
         }

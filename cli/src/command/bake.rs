@@ -14,7 +14,9 @@ use super::watch::run_id;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, ago, plain, prefixed_line, short};
+use crate::output::{
+    OutputArgs, format_time_ago, prefixed_line, short_commit, strip_control_sequences,
+};
 
 mod revoke;
 mod shell;
@@ -85,14 +87,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             connect,
             output,
         } => run_explain(id, against.as_deref(), connect, *output),
-        BakeCommand::Shell { id, step, connect } => shell::run(id, step.as_deref(), connect),
+        BakeCommand::Shell { id, step, connect } => shell::open_shell(id, step.as_deref(), connect),
         BakeCommand::Revoke {
             layer,
             reason,
             yes,
             connect,
             output,
-        } => revoke::run(layer, reason, *yes, connect, *output),
+        } => revoke::revoke_layer(layer, reason, *yes, connect, *output),
     }
 }
 
@@ -105,7 +107,7 @@ fn run_explain(
     block_on(async {
         let client = connect.client()?;
         let id = run_id(id)?;
-        let keys = read(&client, &id).await?;
+        let keys = fetch_bake_keys(&client, &id).await?;
         if keys.steps.is_empty() {
             return Err(
                 CliError::failed(format!("run {id} did not reach its bake steps"))
@@ -114,16 +116,16 @@ fn run_explain(
             );
         }
         let before = match against {
-            Some(other) => Some(read(&client, &run_id(other)?).await?),
+            Some(other) => Some(fetch_bake_keys(&client, &run_id(other)?).await?),
             None => previous_run_keys(&client, &id).await?,
         };
-        let explained = explain(&keys, before.as_ref());
+        let explained = explain_cache_use(&keys, before.as_ref());
         output.one(&id, &explained, || render_explanation(&explained))?;
         Ok(ProcessExit::Ok)
     })
 }
 
-async fn read(client: &FarmClient, run: &str) -> Result<v1::BakeKeys, tonic::Status> {
+async fn fetch_bake_keys(client: &FarmClient, run: &str) -> Result<v1::BakeKeys, tonic::Status> {
     client
         .call(|member| {
             let run = run.to_owned();
@@ -159,7 +161,7 @@ async fn previous_run_keys(client: &FarmClient, id: &str) -> anyhow::Result<Opti
         })
         .await?;
     for other in page.runs.iter().filter(|other| other.id != run.id) {
-        let keys = read(client, &other.id).await?;
+        let keys = fetch_bake_keys(client, &other.id).await?;
         if keys.steps.iter().any(|step| !step.key.is_empty()) {
             return Ok(Some(keys));
         }
@@ -217,7 +219,7 @@ struct KeyPart {
     to: String,
 }
 
-fn explain(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanation {
+fn explain_cache_use(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanation {
     let mut steps = Vec::new();
     for (place, step) in run.steps.iter().enumerate() {
         let (result, why, changed) = if step.key.is_empty() {
@@ -275,22 +277,22 @@ fn render_explanation(explained: &CacheExplanation) -> String {
         let provenance = match step.result {
             CacheOutcome::Hit | CacheOutcome::Miss => format!(
                 " (layer {} by {}, {})",
-                short(&step.key),
+                short_commit(&step.key),
                 step.worker,
-                ago(step.made_at_ms)
+                format_time_ago(step.made_at_ms)
             ),
             _ => String::new(),
         };
         let line = format!(
             "{}: {}{}",
-            plain(&step.title),
-            plain(&step.why),
-            plain(&provenance)
+            strip_control_sequences(&step.title),
+            strip_control_sequences(&step.why),
+            strip_control_sequences(&provenance)
         );
         text += &prefixed_line(&format!("{word:4}  "), &line);
         for part in &step.changed {
             let (from, to) = (one_line(&part.from), one_line(&part.to));
-            let line = format!("{}: {from} -> {to}", plain(&part.name));
+            let line = format!("{}: {from} -> {to}", strip_control_sequences(&part.name));
             text += &prefixed_line("        ", &line);
         }
     }
@@ -302,8 +304,8 @@ fn one_line(value: &str) -> String {
     let is_digest = value.len() == 64 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
     match value {
         "" => "nothing".to_owned(),
-        digest if is_digest => short(digest).to_owned(),
-        text => plain(text).replace('\n', "\\n"),
+        digest if is_digest => short_commit(digest).to_owned(),
+        text => strip_control_sequences(text).replace('\n', "\\n"),
     }
 }
 
@@ -408,7 +410,7 @@ mod tests {
                 },
             ],
         );
-        let explained = explain(&now, Some(&before));
+        let explained = explain_cache_use(&now, Some(&before));
         let results: Vec<_> = explained.steps.iter().map(|step| step.result).collect();
         use CacheOutcome::{Hit, Miss, Open, Sets};
         assert_eq!(results, [Hit, Sets, Miss, Miss, Miss, Miss, Miss, Open]);
@@ -442,13 +444,13 @@ mod tests {
         );
 
         now.no_cache = true;
-        let explained = explain(&now, Some(&before));
+        let explained = explain_cache_use(&now, Some(&before));
         assert!(
             explained.steps[2].why.contains("--no-cache"),
             "{explained:?}"
         );
         now.no_cache = false;
-        let explained = explain(&now, None);
+        let explained = explain_cache_use(&now, None);
         assert!(
             explained.steps[2].why.contains("no earlier run"),
             "{explained:?}"
@@ -458,7 +460,7 @@ mod tests {
             "r-3",
             vec![step("base", "k0", false, &[("package index", "i1")])],
         );
-        let explained = explain(&again, Some(&before));
+        let explained = explain_cache_use(&again, Some(&before));
         assert!(
             explained.steps[0].why.contains("was unavailable"),
             "{explained:?}"

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::exit::ProcessExit;
 use oast_proto::{fault, v1};
 use tonic::{Code, Status, Streaming};
@@ -14,7 +14,7 @@ use tonic::{Code, Status, Streaming};
 use crate::client::{FarmClient, MemberClient, is_retryable};
 use crate::fail::CliError;
 use crate::json::{ChangeJson, ChangedJson};
-use crate::output::{OutputArgs, note, plain};
+use crate::output::{OutputArgs, print_note, strip_control_sequences};
 
 /// A member reports its position every 5 s. After this long without a message, the watch switches
 /// to another member.
@@ -23,7 +23,7 @@ const SILENCE: Duration = Duration::from_secs(16);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Prints changes until Ctrl-C or the time limit.
-pub async fn follow(
+pub async fn follow_changes(
     client: &FarmClient,
     filter: v1::WatchFilter,
     from: u64,
@@ -44,7 +44,7 @@ pub async fn follow(
         failed = printer.follow(client, &filter) => return Err(failed),
     };
     if printer.at > 0 {
-        note(format!(
+        print_note(format!(
             "To resume: oast watch --all --after {}",
             printer.at
         ));
@@ -99,7 +99,7 @@ impl ChangeOutput {
             let Some(status) = err.downcast_ref::<Status>() else {
                 return err;
             };
-            if fault::reason(status).as_deref() == Some("COMPACTED") {
+            if fault::stable_reason(status).as_deref() == Some("COMPACTED") {
                 // A restarted member retains fewer changes than the others.
                 compacted += 1;
                 if compacted < members {
@@ -108,12 +108,12 @@ impl ChangeOutput {
                 }
             }
             if status.code() == Code::OutOfRange {
-                return CliError::failed(plain(status.message()))
+                return CliError::failed(strip_control_sequences(status.message()))
                     .hint("`oast run list` shows the current state; `oast watch --all` follows new changes")
                     .into();
             }
             // An error from the member is final, but a connection error may be transient.
-            if !is_retryable(status) && fault::reason(status).is_some() {
+            if !is_retryable(status) && fault::stable_reason(status).is_some() {
                 return err;
             }
             SystemClock.sleep(PAUSE).await;
@@ -127,7 +127,7 @@ impl ChangeOutput {
     ) -> anyhow::Result<()> {
         let first = self.at == 0;
         loop {
-            let message = match timeout(&SystemClock, SILENCE, stream.message()).await {
+            let message = match with_timeout(&SystemClock, SILENCE, stream.message()).await {
                 Ok(message) => message?,
                 Err(_) => return Ok(()),
             };
@@ -135,7 +135,7 @@ impl ChangeOutput {
                 return Ok(());
             };
             if first && self.at == 0 && self.output.is_text() {
-                note(format!(
+                print_note(format!(
                     "Following changes after {}. Press Ctrl-C to stop.",
                     message.seq
                 ));
@@ -170,11 +170,11 @@ impl ChangeOutput {
         };
         let line = || {
             let what = what.lines().next().unwrap_or_default();
-            let what = plain(what).replace('_', " ");
+            let what = strip_control_sequences(what).replace('_', " ");
             format!(
                 "{:<10} {kind:<7} {:<10} {}\n",
                 change.seq,
-                plain(name),
+                strip_control_sequences(name),
                 what.trim_end()
             )
         };

@@ -9,7 +9,9 @@ use super::block_on;
 use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, bytes, count, plain, short};
+use crate::output::{
+    OutputArgs, format_bytes, format_count, short_commit, strip_control_sequences,
+};
 
 /// Compare two releases: commits, settings, packages and files
 #[derive(Debug, clap::Args)]
@@ -78,13 +80,21 @@ fn render_comparison(comparison: &v1::ReleaseComparison) -> String {
         Some(side) => side.release_name(),
         None => String::new(),
     });
-    let mut text = format!("{} -> {}\n", plain(&from), plain(&to));
+    let mut text = format!(
+        "{} -> {}\n",
+        strip_control_sequences(&from),
+        strip_control_sequences(&to)
+    );
     match &comparison.commits {
         Some(range) => {
             let _ = writeln!(text, "\nCommits: {}", range.summary());
             for (sign, commits) in [('+', &range.added), ('-', &range.removed)] {
                 for commit in commits {
-                    let _ = writeln!(text, "  {sign} {}", plain(&commit_line(commit)));
+                    let _ = writeln!(
+                        text,
+                        "  {sign} {}",
+                        strip_control_sequences(&commit_line(commit))
+                    );
                 }
             }
         }
@@ -117,23 +127,23 @@ fn render_comparison(comparison: &v1::ReleaseComparison) -> String {
 fn add_part(text: &mut String, title: &str, lines: &[String], total: usize, note: &str) {
     text.push('\n');
     if total > 0 {
-        let _ = writeln!(text, "{title}: {}", count(total, "change"));
+        let _ = writeln!(text, "{title}: {}", format_count(total, "change"));
     } else if note.is_empty() {
         let _ = writeln!(text, "{title}: no changes");
     }
     for line in lines {
-        let _ = writeln!(text, "  {}", plain(line));
+        let _ = writeln!(text, "  {}", strip_control_sequences(line));
     }
     if total > lines.len() {
         let _ = writeln!(text, "  and {} more", total - lines.len());
     }
     if !note.is_empty() {
-        let _ = writeln!(text, "{}", plain(note));
+        let _ = writeln!(text, "{}", strip_control_sequences(note));
     }
 }
 
 fn commit_line(commit: &v1::Commit) -> String {
-    let line = format!("{} {}", short(&commit.id), commit.subject);
+    let line = format!("{} {}", short_commit(&commit.id), commit.subject);
     match commit.author_name() {
         "" => line,
         author => format!("{line} ({author})"),
@@ -151,7 +161,7 @@ fn package_line(package: &v1::PackageDifference) -> String {
 fn file_line(file: &v1::FileDifference) -> String {
     let mut details = file.details.clone();
     if !details.is_empty() && file.from_size != file.to_size {
-        let (from, to) = (bytes(file.from_size), bytes(file.to_size));
+        let (from, to) = (format_bytes(file.from_size), format_bytes(file.to_size));
         details.push(format!("{from} -> {to}"));
     }
     let line = format!("{:10}  {}  {}", file.change, file.path, details.join(", "));

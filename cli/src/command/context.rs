@@ -7,9 +7,12 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::secret::Secret;
 use serde::Serialize;
 
-use crate::context::{SavedContext, authority, path, save_context, saved_contexts, select};
+use crate::context::{
+    SavedContext, contexts_file_path, read_ca_certificates, save_context, saved_contexts,
+    set_current_context,
+};
 use crate::fail::CliError;
-use crate::output::{OutputArgs, facts, note, table};
+use crate::output::{OutputArgs, format_facts, format_table, print_note};
 
 /// Manage connections to farms
 #[derive(Debug, clap::Args)]
@@ -100,15 +103,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                             context_output.team.clone().unwrap_or_default(),
                         ]
                     });
-                    table(["", "NAME", "MEMBERS", "TEAM"], rows)
+                    format_table(["", "NAME", "MEMBERS", "TEAM"], rows)
                 },
             )?;
         }
         ContextCommand::Use { name } => {
-            if !select(name)? {
+            if !set_current_context(name)? {
                 return Err(unknown_context_error(name));
             }
-            note(format!("Switched to context {name}."));
+            print_note(format!("Switched to context {name}."));
         }
         ContextCommand::Show { name } => {
             let all = saved_contexts()?;
@@ -125,9 +128,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 });
             };
             let context_output = ContextOutput::from(context);
-            let file = path()?.display().to_string();
+            let file = contexts_file_path()?.display().to_string();
             args.output.one(&context_output.name, &context_output, || {
-                facts(&[
+                format_facts(&[
                     ("Name", context_output.name.clone()),
                     ("Members", context_output.addresses.join(", ")),
                     ("Team", context_output.team.clone().unwrap_or_default()),
@@ -155,9 +158,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             team,
         } => {
             // Validate the CA before prompting for the token.
-            let ca = ca.as_deref().map(authority).transpose()?;
+            let ca = ca.as_deref().map(read_ca_certificates).transpose()?;
             if io::stdin().is_terminal() {
-                note("Type or paste the token, then press Enter and Ctrl-D:");
+                print_note("Type or paste the token, then press Enter and Ctrl-D:");
             }
             let mut token = String::new();
             io::stdin()
@@ -172,7 +175,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             }
             let token = Secret::new(token.to_owned());
             save_context(name, addr, &token, team.as_deref(), ca)?;
-            note(format!("Switched to context {name}."));
+            print_note(format!("Switched to context {name}."));
         }
     }
     Ok(ProcessExit::Ok)

@@ -28,7 +28,7 @@ use oast_worker::WorkerConfig;
 use super::block_on;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, saved_contexts};
-use crate::output::{DECLINED, OutputArgs, plain};
+use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
 
 /// Disk space that a farm with a few images needs.
 const DISK_NEEDED: u64 = 6 << 30;
@@ -77,10 +77,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let fleets = args.check.fleets()?;
     let mut findings = block_on(async {
         if let Some(config) = &args.azure {
-            return azure(config, &fleets).await;
+            return check_azure_access(config, &fleets).await;
         }
         if let Some(config) = &args.config {
-            return host::examine(&exe, config).await;
+            return host::check_host(&exe, config).await;
         }
         let mut findings = check_machine(&exe, &args.data).await?;
         findings.extend(
@@ -93,14 +93,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     })?;
     if let Some(config) = &args.azure
         && args.check.create
-        && preflight::allows(&findings)
+        && preflight::can_run_farm(&findings)
     {
-        match block_on(create::run(config, &args.check, &fleets))? {
+        match block_on(create::run_create_check(config, &args.check, &fleets))? {
             Some(more) => findings.extend(more),
             None => return Ok(DECLINED),
         }
     }
-    let bad = !preflight::allows(&findings);
+    let bad = !preflight::can_run_farm(&findings);
     // Machine-readable output is a single value, even with `-o name`.
     if args.output.is_text() {
         let good = match (&args.azure, &args.config) {
@@ -108,7 +108,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             (Some(_), _) => "A worker with this configuration can use Azure.",
             (None, Some(_)) => "This host meets the requirements of its configuration.",
         };
-        args.output.one("", &(), || text(&findings, good))?;
+        args.output
+            .one("", &(), || format_findings(&findings, good))?;
     } else {
         args.output
             .list(&findings, |finding| &finding.name, "", |_| String::new())?;
@@ -121,7 +122,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
 }
 
 /// Checks a worker's Azure access.
-async fn azure(
+async fn check_azure_access(
     config: &Path,
     fleets: &[resource::FleetSpec],
 ) -> anyhow::Result<Vec<PreflightFinding>> {
@@ -129,7 +130,7 @@ async fn azure(
     let Some(table) = &config.azure else {
         let message = "the configuration has no [azure] table".to_owned();
         let fix = "see docs/guides/azure.md for an example";
-        return Ok(vec![finding(
+        return Ok(vec![new_finding(
             "configuration",
             PreflightOutcome::Failed,
             message,
@@ -137,7 +138,7 @@ async fn azure(
         )]);
     };
     let clock = SystemClock::shared();
-    let mut findings = oast_azure_farm::doctor::examine(table, clock.clone()).await;
+    let mut findings = oast_azure_farm::doctor::check_azure_settings(table, clock.clone()).await;
     // Without a token, no fleet can be checked.
     let signed_in =
         |one: &PreflightFinding| one.name == "identity" && one.outcome == PreflightOutcome::Passed;
@@ -151,7 +152,7 @@ async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightF
     let created_dirs = create_missing_dirs(data);
     if let Err((at, err)) = &created_dirs {
         let fix = "choose a writable directory with --data-dir DIR";
-        return Ok(vec![finding(
+        return Ok(vec![new_finding(
             "data folder",
             PreflightOutcome::Failed,
             format!("mkdir {}: {err}", at.display()),
@@ -217,9 +218,9 @@ fn check_program(name: &str, package: &str) -> PreflightFinding {
             } else {
                 file.display().to_string()
             };
-            finding(name, PreflightOutcome::Passed, version, None)
+            new_finding(name, PreflightOutcome::Passed, version, None)
         }
-        None if package == "uidmap" && root => finding(
+        None if package == "uidmap" && root => new_finding(
             name,
             PreflightOutcome::Passed,
             "not needed by root".to_owned(),
@@ -227,7 +228,7 @@ fn check_program(name: &str, package: &str) -> PreflightFinding {
         ),
         None => {
             let fix = format!("sudo apt install {package}");
-            finding(
+            new_finding(
                 name,
                 PreflightOutcome::Failed,
                 "not found in PATH".to_owned(),
@@ -268,7 +269,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
             } else {
                 format!("{err:#}")
             };
-            return vec![finding("farm", outcome, why, Some(fix))];
+            return vec![new_finding("farm", outcome, why, Some(fix))];
         }
     };
     let members = client.addresses().join(", ");
@@ -283,7 +284,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
             );
             let own = env!("CARGO_PKG_VERSION");
             let version = if who.version.is_empty() || who.version == own {
-                finding(
+                new_finding(
                     "farm version",
                     PreflightOutcome::Passed,
                     own.to_owned(),
@@ -291,7 +292,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                 )
             } else {
                 let differ = format!("the farm runs {}, but this program is {own}", who.version);
-                finding(
+                new_finding(
                     "farm version",
                     PreflightOutcome::Limited,
                     differ,
@@ -299,7 +300,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                 )
             };
             let mut findings = vec![
-                finding("farm", PreflightOutcome::Passed, detail, None),
+                new_finding("farm", PreflightOutcome::Passed, detail, None),
                 version,
             ];
             findings.extend(store::of_farm(&client).await);
@@ -319,8 +320,13 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                 _ => "`oast quickstart` starts a farm; `oast context use NAME` selects another",
             };
             // The machine is fine; only the most recently used farm is unreachable.
-            let why = format!("{members}: {}", plain(status.message()));
-            vec![finding("farm", PreflightOutcome::Limited, why, Some(fix))]
+            let why = format!("{members}: {}", strip_control_sequences(status.message()));
+            vec![new_finding(
+                "farm",
+                PreflightOutcome::Limited,
+                why,
+                Some(fix),
+            )]
         }
     }
 }
@@ -342,8 +348,12 @@ async fn check_deliveries(client: &FarmClient) -> Vec<PreflightFinding> {
     for resource in list_resources(client, "").await {
         findings.extend(resource.delivery_problems.iter().map(|text| {
             let kind = resource.kind.to_lowercase();
-            let text = format!("{kind} {}: {}", resource.name, plain(text));
-            finding("delivery", PreflightOutcome::Limited, text, None)
+            let text = format!(
+                "{kind} {}: {}",
+                resource.name,
+                strip_control_sequences(text)
+            );
+            new_finding("delivery", PreflightOutcome::Limited, text, None)
         }));
     }
     findings
@@ -354,8 +364,8 @@ async fn check_fleets(client: &FarmClient) -> Vec<PreflightFinding> {
     let mut findings = Vec::new();
     for fleet in list_resources(client, "Fleet").await {
         findings.extend(fleet.warnings.iter().map(|text| {
-            let text = format!("{}: {}", fleet.name, plain(text));
-            finding("fleet", PreflightOutcome::Limited, text, None)
+            let text = format!("{}: {}", fleet.name, strip_control_sequences(text));
+            new_finding("fleet", PreflightOutcome::Limited, text, None)
         }));
     }
     findings
@@ -374,7 +384,7 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
                 .contains(&format!("farm:{}/", repository_resource.team))
         })
         .filter_map(|repository_resource| {
-            resource::parse("", &repository_resource.document)
+            resource::parse_resources("", &repository_resource.document)
                 .into_result()
                 .ok()
         });
@@ -397,7 +407,7 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
             let fix = format!(
                 "give {name} its own URL and run `oast apply`; until then, it starts no runs"
             );
-            finding(
+            new_finding(
                 "repository",
                 PreflightOutcome::Limited,
                 repository_resource,
@@ -410,14 +420,18 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
         let problems =
             std::iter::once(&repository_resource.poll_error).chain(&repository_resource.warnings);
         findings.extend(problems.filter(|text| !text.is_empty()).map(|text| {
-            let text = format!("{}: {}", repository_resource.name, plain(text));
-            finding("repository", PreflightOutcome::Limited, text, None)
+            let text = format!(
+                "{}: {}",
+                repository_resource.name,
+                strip_control_sequences(text)
+            );
+            new_finding("repository", PreflightOutcome::Limited, text, None)
         }));
     }
     findings
 }
 
-fn finding(
+fn new_finding(
     name: &str,
     outcome: PreflightOutcome,
     call: String,
@@ -432,7 +446,7 @@ fn finding(
     }
 }
 
-fn text(findings: &[PreflightFinding], good: &str) -> String {
+fn format_findings(findings: &[PreflightFinding], good: &str) -> String {
     let width = findings
         .iter()
         .map(|finding| finding.name.len())
@@ -450,13 +464,13 @@ fn text(findings: &[PreflightFinding], good: &str) -> String {
             text,
             "\u{1b}[{colour}m{word}\u{1b}[0m  {:width$}  {}",
             finding.name,
-            plain(&finding.call)
+            strip_control_sequences(&finding.call)
         );
         if let Some(fix) = &finding.fix {
             let _ = writeln!(
                 text,
                 "         fix: {}",
-                plain(fix).replace('\n', "\n              ")
+                strip_control_sequences(fix).replace('\n', "\n              ")
             );
         }
     }
@@ -480,13 +494,13 @@ mod tests {
     #[test]
     fn each_missing_thing_has_its_fix_below_it() {
         let findings = [
-            finding(
+            new_finding(
                 "git",
                 PreflightOutcome::Passed,
                 "git version 2".into(),
                 None,
             ),
-            finding(
+            new_finding(
                 "newuidmap",
                 PreflightOutcome::Failed,
                 "not found in PATH".into(),
@@ -494,7 +508,7 @@ mod tests {
             ),
         ];
         assert_eq!(
-            plain(&text(&findings, "")),
+            strip_control_sequences(&format_findings(&findings, "")),
             "ok       git        git version 2\nFAILED   newuidmap  not found in PATH\n         fix: sudo apt install uidmap\n\n1 check failed. See the fix above.\n"
         );
     }

@@ -50,7 +50,7 @@ struct ExplainedCode {
 
 /// Runs `oast errors`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    let all = all();
+    let all = all_error_codes();
     match &args.verb {
         ErrorsCommand::List { output } => {
             output.list(
@@ -69,7 +69,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             )?;
         }
         ErrorsCommand::Explain { code, output } => {
-            let one = find(&all, code)?;
+            let one = find_error_code(&all, code)?;
             output.one(&one.code, one, || {
                 let way = match one.way.as_str() {
                     "" => String::new(),
@@ -82,12 +82,16 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     Ok(ProcessExit::Ok)
 }
 
-fn find<'a>(all: &'a [ExplainedCode], code: &str) -> Result<&'a ExplainedCode, CliError> {
+fn find_error_code<'a>(
+    all: &'a [ExplainedCode],
+    code: &str,
+) -> Result<&'a ExplainedCode, CliError> {
     // Users may copy a code with its brackets, or type it in lower case.
     let normalized_code = code.trim_matches(['[', ']', ':']).to_ascii_uppercase();
     let entry = all.iter().find(|one| one.code == normalized_code);
     entry.ok_or_else(|| {
-        let near = suggest::nearest(&normalized_code, all.iter().map(|one| one.code.as_str()));
+        let near =
+            suggest::nearest_match(&normalized_code, all.iter().map(|one| one.code.as_str()));
         let hint = match near {
             Some(near) => format!("did you mean `{near}`?"),
             None => "`oast errors list` shows all codes".to_owned(),
@@ -96,17 +100,17 @@ fn find<'a>(all: &'a [ExplainedCode], code: &str) -> Result<&'a ExplainedCode, C
     })
 }
 
-fn all() -> Vec<ExplainedCode> {
+fn all_error_codes() -> Vec<ExplainedCode> {
     let files = DiagnosticCode::ALL.iter().map(|code| ExplainedCode {
         code: code.to_string(),
         meaning: code.explain().to_owned(),
         way: String::new(),
     });
-    files.chain(reasons()).collect()
+    files.chain(api_reason_codes()).collect()
 }
 
 /// The rows of the table of reasons: code, gRPC code, meaning, what to do.
-fn reasons() -> impl Iterator<Item = ExplainedCode> {
+fn api_reason_codes() -> impl Iterator<Item = ExplainedCode> {
     let rows = API.lines().filter_map(|line| line.strip_prefix("| `"));
     rows.filter_map(|row| {
         let mut cells = row.trim_end_matches('|').split(" | ");
@@ -115,14 +119,14 @@ fn reasons() -> impl Iterator<Item = ExplainedCode> {
         let (_, meaning, way) = (cells.next()?, cells.next()?, cells.next().unwrap_or(""));
         is_reason_code.then(|| ExplainedCode {
             code: code.to_owned(),
-            meaning: sentence(meaning),
-            way: sentence(way),
+            meaning: cell_as_sentence(meaning),
+            way: cell_as_sentence(way),
         })
     })
 }
 
 /// Formats a table cell as a sentence.
-fn sentence(cell: &str) -> String {
+fn cell_as_sentence(cell: &str) -> String {
     let cell = cell.trim().trim_end_matches('|').trim();
     let mut letters = cell.chars();
     match letters.next() {
@@ -168,21 +172,21 @@ mod tests {
 
     #[test]
     fn every_reason_of_the_farm_is_explained() {
-        let all = all();
+        let all = all_error_codes();
         for (reason, _) in oast_coordinator::status::REASONS {
-            let one = find(&all, reason).expect(reason);
+            let one = find_error_code(&all, reason).expect(reason);
             assert!(!one.meaning.is_empty(), "{reason}");
         }
     }
 
     #[test]
     fn a_code_is_found_as_people_type_it() {
-        let all = all();
+        let all = all_error_codes();
         assert_eq!(
-            find(&all, "[oast-p0101]").expect("a code").code,
+            find_error_code(&all, "[oast-p0101]").expect("a code").code,
             "OAST-P0101"
         );
-        let fail = find(&all, "NOT_FUND").expect_err("a slip");
+        let fail = find_error_code(&all, "NOT_FUND").expect_err("a slip");
         assert!(format!("{fail:?}").contains("NOT_FOUND"), "{fail:?}");
     }
 }

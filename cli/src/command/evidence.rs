@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::exit::ProcessExit;
 use oast_model::ids::RolloutId;
 use oast_model::time::Timestamp;
@@ -13,10 +13,12 @@ use serde::Serialize;
 use tonic::Code;
 
 use crate::browser::id_in_url;
-use crate::client::{FarmClient, cause};
+use crate::client::{FarmClient, failure_cause};
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, ago, coloured, note, plain};
+use crate::output::{
+    OutputArgs, format_time_ago, print_note, sanitize_keeping_colours, strip_control_sequences,
+};
 
 /// The last lines that an excerpt shows of the first instance.
 const EXCERPT_LINES: usize = 30;
@@ -51,7 +53,7 @@ impl<T> WithEvidence<T> {
 }
 
 /// Prints the evidence with all its lines.
-pub async fn list(
+pub async fn list_evidence(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &EvidenceArgs,
@@ -72,7 +74,10 @@ pub async fn list(
             async move { member.diagnosis().list_evidence(request).await }
         })
         .await?;
-    let texts = response.evidence.iter().map(|one| render(one, usize::MAX));
+    let texts = response
+        .evidence
+        .iter()
+        .map(|one| format_evidence(one, usize::MAX));
     let text = texts.collect::<Vec<_>>().join("\n");
     let all: Vec<json::InstanceEvidence> = response.evidence.into_iter().map(Into::into).collect();
     let empty =
@@ -90,7 +95,7 @@ pub async fn of_rollouts(client: &FarmClient, ids: &[String]) -> Vec<v1::Instanc
             ..v1::ListEvidenceRequest::default()
         };
         let mut service = client.member().diagnosis();
-        let why = match timeout(&SystemClock, PATIENCE, service.list_evidence(request)).await {
+        let why = match with_timeout(&SystemClock, PATIENCE, service.list_evidence(request)).await {
             Ok(Ok(found)) => {
                 all.extend(found.into_inner().evidence);
                 continue;
@@ -99,12 +104,12 @@ pub async fn of_rollouts(client: &FarmClient, ids: &[String]) -> Vec<v1::Instanc
             Ok(Err(status)) if [Code::Unimplemented, Code::NotFound].contains(&status.code()) => {
                 continue;
             }
-            Ok(Err(status)) => cause(&status),
+            Ok(Err(status)) => failure_cause(&status),
             Err(late) => late.to_string(),
         };
-        note(format!(
+        print_note(format!(
             "(cannot read the evidence of {id}: {})",
-            plain(&why)
+            strip_control_sequences(&why)
         ));
     }
     all
@@ -116,18 +121,18 @@ pub fn has_failure(rollout: &v1::Rollout) -> bool {
 }
 
 /// Each instance's units, and the last lines of the first, since the others mostly repeat them.
-pub fn excerpt(all: &[v1::InstanceEvidence]) -> String {
+pub fn evidence_excerpt(all: &[v1::InstanceEvidence]) -> String {
     let Some(first) = all.first() else {
         return String::new();
     };
-    let mut text = render(first, EXCERPT_LINES);
-    text.extend(all[1..].iter().map(|one| render(one, 0)));
-    let fleet = plain(&first.fleet);
+    let mut text = format_evidence(first, EXCERPT_LINES);
+    text.extend(all[1..].iter().map(|one| format_evidence(one, 0)));
+    let fleet = strip_control_sequences(&first.fleet);
     let _ = writeln!(text, "All stored lines: oast fleet evidence {fleet}\n");
     text
 }
 
-fn render(evidence: &v1::InstanceEvidence, lines: usize) -> String {
+fn format_evidence(evidence: &v1::InstanceEvidence, lines: usize) -> String {
     let what = match evidence.cause.as_str() {
         "rolled_back" => "was replaced after its batch failed",
         "unhealthy" => "was replaced as unhealthy",
@@ -138,7 +143,7 @@ fn render(evidence: &v1::InstanceEvidence, lines: usize) -> String {
         evidence.instance,
         evidence.fleet,
         evidence.release,
-        ago(evidence.at_ms)
+        format_time_ago(evidence.at_ms)
     );
     if !evidence.reason.is_empty() {
         let _ = write!(head, ": {}", evidence.reason);
@@ -169,7 +174,7 @@ fn render(evidence: &v1::InstanceEvidence, lines: usize) -> String {
 }
 
 fn one_line(text: &str) -> String {
-    plain(text).replace('\n', " ")
+    strip_control_sequences(text).replace('\n', " ")
 }
 
 /// A line of an instance's log, with only its colors, and after its time and `origin` if that is
@@ -180,7 +185,7 @@ pub fn log_text(line: &v1::FleetLogLine, origin: Option<&str>) -> String {
         format!("\u{1b}[2m{at} {} |\u{1b}[0m ", one_line(origin))
     });
     let parts = line.text.trim_end_matches('\n').split('\n');
-    let parts = parts.map(|part| format!("{prefix}{}\u{1b}[0m", coloured(part)));
+    let parts = parts.map(|part| format!("{prefix}{}\u{1b}[0m", sanitize_keeping_colours(part)));
     parts.collect::<Vec<_>>().join("\n")
 }
 
@@ -203,7 +208,7 @@ mod tests {
             Some("a-0\nweb"),
         );
         assert!(!text.contains("title") && !text.contains("[2J") && !text.contains('\u{9b}'));
-        let text = plain(&text);
+        let text = strip_control_sequences(&text);
         let ends: Vec<&str> = text
             .lines()
             .map(|one| one.split_once(' ').unwrap().1)
@@ -228,11 +233,11 @@ mod tests {
                 .collect(),
             ..Default::default()
         };
-        let text = excerpt(&[evidence("a-0"), evidence("a-1")]);
+        let text = evidence_excerpt(&[evidence("a-0"), evidence("a-1")]);
         assert!(text.starts_with("Instance a-0 of shop"), "{text}");
         let count = |part: &str| text.matches(part).count();
         assert_eq!(count("web: restarting, exit code 3, restarts: 2"), 2);
         assert_eq!([count("<169>"), count("<170>"), count("<199>")], [0, 1, 1]);
-        assert_eq!(excerpt(&[]), "");
+        assert_eq!(evidence_excerpt(&[]), "");
     }
 }

@@ -21,7 +21,9 @@ use crate::browser::show_page;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{ColumnRules, OutputArgs, ago, facts, note, table_with};
+use crate::output::{
+    ColumnRules, OutputArgs, format_facts, format_time_ago, print_note, table_with,
+};
 
 /// Inspect fleets and their instances
 #[derive(Debug, clap::Args)]
@@ -85,40 +87,40 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
-            FleetCommand::Adopt(args) => adopt::adopt(args, output).await,
-            FleetCommand::Disown(args) => adopt::release(args, output).await,
-            FleetCommand::Restart(args) => restart::restart(connect, output, args).await,
-            FleetCommand::Run(args) => commands::run(connect, output, args).await,
-            FleetCommand::Commands(args) => commands::list(connect, output, args).await,
-            FleetCommand::Cancel(args) => commands::cancel(connect, output, args).await,
-            FleetCommand::Promote(args) => promote::promote(connect, output, args).await,
-            FleetCommand::Logs(args) => logs::logs(connect, output, args).await,
-            FleetCommand::Exec(args) => exec::exec(connect, args).await,
-            FleetCommand::Top(args) => top::top(connect, output, args).await,
+            FleetCommand::Adopt(args) => adopt::adopt_scale_set(args, output).await,
+            FleetCommand::Disown(args) => adopt::release_scale_set(args, output).await,
+            FleetCommand::Restart(args) => restart::restart_fleet(connect, output, args).await,
+            FleetCommand::Run(args) => commands::run_fleet_command(connect, output, args).await,
+            FleetCommand::Commands(args) => commands::list_commands(connect, output, args).await,
+            FleetCommand::Cancel(args) => commands::confirm_and_cancel(connect, output, args).await,
+            FleetCommand::Promote(args) => promote::promote_fleet(connect, output, args).await,
+            FleetCommand::Logs(args) => logs::print_fleet_logs(connect, output, args).await,
+            FleetCommand::Exec(args) => exec::exec_on_instance(connect, args).await,
+            FleetCommand::Top(args) => top::show_fleet_usage(connect, output, args).await,
             FleetCommand::Delivery(args) => delivery::run(connect, output, args).await,
-            FleetCommand::Evidence(args) => evidence::list(connect, output, args).await,
-            FleetCommand::List { web: false } => list(connect, output).await,
+            FleetCommand::Evidence(args) => evidence::list_evidence(connect, output, args).await,
+            FleetCommand::List { web: false } => list_fleets(connect, output).await,
             FleetCommand::List { web: true } => show_page(connect, output, "/fleets"),
             FleetCommand::Show {
                 fleet, web: true, ..
             } => {
-                let fleet = get(&connect.client()?, fleet).await?;
+                let fleet = fetch_fleet(&connect.client()?, fleet).await?;
                 show_page(connect, output, &format!("/fleets/{}", fleet.name))
             }
             FleetCommand::Show {
                 fleet,
                 watch: false,
                 ..
-            } => show(connect, output, fleet).await,
+            } => show_fleet(connect, output, fleet).await,
             FleetCommand::Show {
                 fleet, watch: true, ..
-            } => watch(connect, output, fleet).await,
+            } => watch_fleet(connect, output, fleet).await,
         }
     })
 }
 
 /// Lists fleets.
-pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let request = v1::ListFleetsRequest {
         team: connect.explicit_team().unwrap_or_default(),
@@ -142,10 +144,10 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                     fleet.team.clone(),
                     fleet.provider.clone(),
                     json::state(fleet.status.as_ref(), "-"),
-                    health(fleet),
-                    dash(&fleet.target),
+                    health_summary(fleet),
+                    dash_if_empty(&fleet.target),
                     rollout_state(fleet),
-                    dash(&fleet.listen),
+                    dash_if_empty(&fleet.listen),
                     match &fleet.status {
                         Some(status) if status.level != "active" && !status.reason.is_empty() => {
                             status.reason.clone()
@@ -171,19 +173,19 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
 }
 
 /// Shows a fleet.
-pub async fn show(
+pub async fn show_fleet(
     connect: &ConnectArgs,
     output: OutputArgs,
     name: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let fleet = json::Fleet::from(get(&client, name).await?);
-    output.one(name, &fleet, || detail(&fleet))?;
+    let fleet = json::Fleet::from(fetch_fleet(&client, name).await?);
+    output.one(name, &fleet, || format_fleet_details(&fleet))?;
     Ok(ProcessExit::Ok)
 }
 
 /// Fetches a fleet.
-pub async fn get(client: &FarmClient, name: &str) -> Result<v1::Fleet, tonic::Status> {
+pub async fn fetch_fleet(client: &FarmClient, name: &str) -> Result<v1::Fleet, tonic::Status> {
     client
         .call(|member| {
             let fleet = name.to_owned();
@@ -197,7 +199,7 @@ pub async fn get(client: &FarmClient, name: &str) -> Result<v1::Fleet, tonic::St
         .await
 }
 
-async fn watch(
+async fn watch_fleet(
     connect: &ConnectArgs,
     output: OutputArgs,
     name: &str,
@@ -214,7 +216,7 @@ async fn watch(
             match event {
                 FollowEvent::Fleet(fleet) => {
                     let fleet = json::Fleet::from(fleet);
-                    let mut text = detail(&fleet);
+                    let mut text = format_fleet_details(&fleet);
                     if text == last && output.is_text() {
                         return Ok(());
                     }
@@ -223,7 +225,7 @@ async fn watch(
                     text.push('\n');
                     each.one(name, &fleet, || text)?;
                 }
-                FollowEvent::Resumed => note("(reconnecting to another member)"),
+                FollowEvent::Resumed => print_note("(reconnecting to another member)"),
                 FollowEvent::Run(_)
                 | FollowEvent::Rollout(_)
                 | FollowEvent::Lines(_)
@@ -241,7 +243,7 @@ async fn watch(
     })
 }
 
-fn health(fleet: &json::Fleet) -> String {
+fn health_summary(fleet: &json::Fleet) -> String {
     if !fleet.observed {
         return format!("?/{}", fleet.total);
     }
@@ -331,7 +333,7 @@ fn first_rollout_advice(fleet: &json::Fleet) -> String {
     }
 }
 
-fn dash(text: &str) -> String {
+fn dash_if_empty(text: &str) -> String {
     if text.is_empty() {
         "-".to_owned()
     } else {
@@ -339,12 +341,12 @@ fn dash(text: &str) -> String {
     }
 }
 
-fn detail(fleet: &json::Fleet) -> String {
+fn format_fleet_details(fleet: &json::Fleet) -> String {
     let label = |version: &String, revision: u64| {
-        let release = release::name(version, revision);
+        let release = release::release_name(version, revision);
         match fleet.revoked.contains(version) {
             true => format!("{release} (revoked)"),
-            false => dash(&release),
+            false => dash_if_empty(&release),
         }
     };
     let rollout = match (fleet.active_rollout.as_str(), fleet.last_rollout.as_str()) {
@@ -355,7 +357,7 @@ fn detail(fleet: &json::Fleet) -> String {
             None => rollout_state(fleet),
         },
     };
-    let mut text = facts(&[
+    let mut text = format_facts(&[
         ("Fleet", fleet.name.clone()),
         ("Status", json::state(fleet.status.as_ref(), "")),
         (
@@ -369,8 +371,8 @@ fn detail(fleet: &json::Fleet) -> String {
         ("Team", fleet.team.clone()),
         ("Provider", fleet.provider.clone()),
         ("Address", fleet.listen.clone()),
-        ("Healthy", health(fleet)),
-        ("Size", scaling::size(fleet)),
+        ("Healthy", health_summary(fleet)),
+        ("Size", scaling::size_summary(fleet)),
         ("Target", label(&fleet.target, fleet.target_revision)),
         (
             "Stable",
@@ -382,7 +384,7 @@ fn detail(fleet: &json::Fleet) -> String {
         ),
         (
             "Rollback to",
-            release::name(&fleet.previous_good, fleet.previous_revision),
+            release::release_name(&fleet.previous_good, fleet.previous_revision),
         ),
         ("Blocked", fleet.barred.join(", ")),
         ("Blocked settings", blocked_settings(fleet)),
@@ -398,13 +400,18 @@ fn detail(fleet: &json::Fleet) -> String {
         (
             "Frozen",
             fleet.frozen.as_ref().map_or_else(String::new, |frozen| {
-                format!("by {}, {}: {}", frozen.by, ago(frozen.at_ms), frozen.reason)
+                format!(
+                    "by {}, {}: {}",
+                    frozen.by,
+                    format_time_ago(frozen.at_ms),
+                    frozen.reason
+                )
             }),
         ),
         ("Note", fleet.note.clone()),
     ]);
     text.push('\n');
-    text.push_str(&scaling::changes(fleet));
+    text.push_str(&scaling::size_change_table(fleet));
     if !fleet.observed {
         text.push_str(
             "Its instances are not being observed. Check that a worker for its provider is connected.\n",
@@ -426,7 +433,7 @@ fn detail(fleet: &json::Fleet) -> String {
                 false => instance.state.clone(),
             },
             health.to_owned(),
-            dash(&instance.direct),
+            dash_if_empty(&instance.direct),
             instance.replaced.to_string(),
             match (instance.note.as_str(), instance.log_problem.as_str()) {
                 (note, "") => note.to_owned(),
@@ -472,7 +479,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            detail(&fleet.into()),
+            format_fleet_details(&fleet.into()),
             "\
 Fleet    web-prod
 Healthy  1/2
@@ -509,21 +516,21 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             ..Default::default()
         });
         assert_eq!(rollout_state(&fleet), "ro-9 awaiting approval");
-        let text = detail(&fleet);
+        let text = format_fleet_details(&fleet);
         for line in ["Status   revoked\n", "Healthy  0/1\n", "web:1 (revoked)\n"] {
             assert!(text.contains(line), "{line} in {text}");
         }
         // A member of an earlier version sends no status.
         (fleet.status, fleet.rollout_status) = (None, None);
         assert_eq!(
-            [rollout_state(&fleet), health(&fleet)],
+            [rollout_state(&fleet), health_summary(&fleet)],
             ["ro-9 active", "0/1"]
         );
     }
 
     #[test]
     fn blocked_versions_and_settings_come_with_the_way_to_try_them_again() {
-        let text = detail(&json::Fleet::from(v1::Fleet {
+        let text = format_fleet_details(&json::Fleet::from(v1::Fleet {
             name: "stg".into(),
             good: "shop:1".into(),
             barred: vec!["shop:2".into()],

@@ -19,7 +19,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::evidence;
 use crate::client::{FarmClient, MemberClient};
-use crate::output::{note, now_ms};
+use crate::output::{now_ms, print_note};
 
 /// Delay before a broken stream is resumed.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -123,7 +123,7 @@ impl<'a> StreamFollower<'a> {
                 };
                 async move { member.runs().watch_run(request).await }
             };
-            pump(client, &sender, open, |run: v1::Run| {
+            forward_stream(client, &sender, open, |run: v1::Run| {
                 seq.set(run.seq);
                 let is_ended = run.ended;
                 (FollowEvent::Run(run), is_ended)
@@ -149,7 +149,7 @@ impl<'a> StreamFollower<'a> {
                 };
                 async move { member.fleets().watch_rollout(request).await }
             };
-            pump(client, &sender, open, |rollout: v1::Rollout| {
+            forward_stream(client, &sender, open, |rollout: v1::Rollout| {
                 seq.set(rollout.seq);
                 let is_ended = rollout.ended;
                 (FollowEvent::Rollout(rollout), is_ended)
@@ -170,7 +170,7 @@ impl<'a> StreamFollower<'a> {
                 };
                 async move { member.fleets().watch_fleet(request).await }
             };
-            pump(client, &sender, open, |fleet: v1::Fleet| {
+            forward_stream(client, &sender, open, |fleet: v1::Fleet| {
                 (FollowEvent::Fleet(fleet), false)
             })
             .await?;
@@ -332,10 +332,10 @@ impl<'a> StreamFollower<'a> {
                     StreamKind::State => self.states -= 1,
                     StreamKind::Logs => self.logs -= 1,
                 },
-                () = sleep(&mut late), if late.is_some() => return Ok(FollowEnd::TimedOut),
-                () = sleep(&mut last_lines), if last_lines.is_some() => {
+                () = sleep_if_set(&mut late), if late.is_some() => return Ok(FollowEnd::TimedOut),
+                () = sleep_if_set(&mut last_lines), if last_lines.is_some() => {
                     if self.logs > 0 {
-                        note("(the log may be incomplete: `oast logs RUN` prints all of it)");
+                        print_note("(the log may be incomplete: `oast logs RUN` prints all of it)");
                     }
                     return Ok(FollowEnd::Itself);
                 }
@@ -345,7 +345,7 @@ impl<'a> StreamFollower<'a> {
     }
 }
 
-async fn sleep(sleep: &mut Option<SleepFuture>) {
+async fn sleep_if_set(sleep: &mut Option<SleepFuture>) {
     match sleep {
         Some(sleep) => sleep.as_mut().await,
         None => std::future::pending().await,
@@ -353,7 +353,7 @@ async fn sleep(sleep: &mut Option<SleepFuture>) {
 }
 
 /// Forwards a stream's messages until one is marked as the last.
-async fn pump<T, Open, Fut>(
+async fn forward_stream<T, Open, Fut>(
     client: &FarmClient,
     sender: &mpsc::Sender<FollowEvent>,
     open: Open,
@@ -366,7 +366,7 @@ where
     pump_with_resume(client, sender, open, take, false).await
 }
 
-/// Like [`pump`], but also stops when the stream itself ends.
+/// Like [`forward_stream`], but also stops when the stream itself ends.
 async fn pump_to_end<T, Open, Fut>(
     client: &FarmClient,
     sender: &mpsc::Sender<FollowEvent>,
@@ -430,5 +430,5 @@ where
 }
 
 fn is_resumable(status: &Status) -> bool {
-    crate::client::is_retryable(status) || oast_proto::fault::reason(status).is_none()
+    crate::client::is_retryable(status) || oast_proto::fault::stable_reason(status).is_none()
 }

@@ -13,7 +13,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    ColumnRules, OutputArgs, ago, bytes, count, facts, plain, short, table, table_with,
+    ColumnRules, OutputArgs, format_bytes, format_count, format_facts, format_table,
+    format_time_ago, short_commit, strip_control_sequences, table_with,
 };
 
 mod channel;
@@ -171,7 +172,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 output,
                 ..
             } => {
-                let version = get(&connect.client()?, version).await?.version;
+                let version = fetch_version_summary(&connect.client()?, version)
+                    .await?
+                    .version;
                 show_page(
                     connect,
                     *output,
@@ -184,14 +187,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 web: false,
                 connect,
                 output,
-            } => list(connect, *output, name, *all).await,
+            } => list_images(connect, *output, name, *all).await,
             ImageCommand::Show {
                 version,
                 packages,
                 web: false,
                 connect,
                 output,
-            } => show(connect, *output, version, *packages).await,
+            } => show_version(connect, *output, version, *packages).await,
             ImageCommand::Sbom {
                 version,
                 format,
@@ -201,7 +204,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     proof::SbomFormat::Cyclonedx => "cyclonedx",
                     proof::SbomFormat::Spdx => "spdx",
                 };
-                proof::print(connect, version, document).await
+                proof::print_document(connect, version, document).await
             }
             ImageCommand::Provenance {
                 version,
@@ -209,21 +212,23 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 connect,
             } => {
                 let document = if *key { "key" } else { "provenance" };
-                proof::print(connect, version, document).await
+                proof::print_document(connect, version, document).await
             }
-            ImageCommand::Scan { version, connect } => proof::print(connect, version, "scan").await,
+            ImageCommand::Scan { version, connect } => {
+                proof::print_document(connect, version, "scan").await
+            }
             ImageCommand::Verify(args) => proof::verify_image(args).await,
-            ImageCommand::Promote(args) => channel::promote(args).await,
-            ImageCommand::Revert(args) => channel::revert(args).await,
-            ImageCommand::Revoke(args) => channel::revoke(args).await,
-            ImageCommand::Restore(args) => channel::restore(args).await,
-            ImageCommand::Instances(args) => package::instances(args).await,
+            ImageCommand::Promote(args) => channel::promote_version(args).await,
+            ImageCommand::Revert(args) => channel::revert_channel(args).await,
+            ImageCommand::Revoke(args) => channel::revoke_version(args).await,
+            ImageCommand::Restore(args) => channel::restore_version(args).await,
+            ImageCommand::Instances(args) => package::find_instances(args).await,
             ImageCommand::Rescan(args) => rescan::run(args).await,
-            ImageCommand::Delete(args) => channel::delete(args).await,
+            ImageCommand::Delete(args) => channel::delete_version_or_channel(args).await,
             ImageCommand::Expiry(args) => expiry::run(args).await,
-            ImageCommand::Share(args) => share::share(args).await,
-            ImageCommand::Unshare(args) => share::unshare(args).await,
-            ImageCommand::Usage(args) => share::usage(args).await,
+            ImageCommand::Share(args) => share::share_image(args).await,
+            ImageCommand::Unshare(args) => share::unshare_image(args).await,
+            ImageCommand::Usage(args) => share::show_image_usage(args).await,
             ImageCommand::Diff(args) => diff::run(args).await,
             ImageCommand::Lint(args) => lint::run(args).await,
             ImageCommand::Export {
@@ -237,7 +242,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             } => {
                 let client = connect.client()?;
                 // Report a mistyped name before writing anything.
-                let image_version = get(&client, version).await?;
+                let image_version = fetch_version_summary(&client, version).await?;
                 if !revoked && let Some(why) = export::revocation_message(&image_version) {
                     let hint = "add --revoked to export it anyway; `oast image list` shows the other versions";
                     return Err(CliError::failed(why).hint(hint).into());
@@ -247,11 +252,17 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let planned = planned.await?;
                 let exit = match format {
                     export::ExportFormat::TfvarsJson => {
-                        export::variables(&image_version, output, *force)?
+                        export::write_terraform_variables(&image_version, output, *force)?
                     }
                     _ => {
-                        export::export(&client, &image_version.version, *format, output, *force)
-                            .await?
+                        export::export_disk(
+                            &client,
+                            &image_version.version,
+                            *format,
+                            output,
+                            *force,
+                        )
+                        .await?
                     }
                 };
                 if let Some(checksum) = planned.filter(|_| exit == ProcessExit::Ok) {
@@ -309,7 +320,7 @@ async fn fetch_remaining_versions(
 }
 
 /// Lists images.
-pub async fn list(
+pub async fn list_images(
     connect: &ConnectArgs,
     output: OutputArgs,
     name: &str,
@@ -367,11 +378,11 @@ pub async fn list(
                         version.team.clone(),
                         version.base.clone(),
                         version.arch.clone(),
-                        bytes(version.disk_size),
+                        format_bytes(version.disk_size),
                         version.package_count.to_string(),
                         version.run.clone(),
-                        short(&version.commit).to_owned(),
-                        ago(version.published_at_ms),
+                        short_commit(&version.commit).to_owned(),
+                        format_time_ago(version.published_at_ms),
                     ]
                 });
             let mut text = table_with(
@@ -401,7 +412,7 @@ pub async fn list(
                 let _ = writeln!(
                     text,
                     "and {} more; add --all to show them",
-                    count(hidden, "older version")
+                    format_count(hidden, "older version")
                 );
             }
             for image in images {
@@ -417,7 +428,7 @@ pub async fn list(
 }
 
 /// Shows a version.
-pub async fn show(
+pub async fn show_version(
     connect: &ConnectArgs,
     output: OutputArgs,
     version: &str,
@@ -425,17 +436,23 @@ pub async fn show(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let without_packages = output.is_text() && !packages;
-    let version = json::ImageVersion::from(fetch(&client, version, without_packages).await?);
-    output.one(&version.version, &version, || detail(&version, packages))?;
+    let version =
+        json::ImageVersion::from(fetch_version(&client, version, without_packages).await?);
+    output.one(&version.version, &version, || {
+        format_version_details(&version, packages)
+    })?;
     Ok(ProcessExit::Ok)
 }
 
 /// A version without its packages, which the farm can provide even if its store is unavailable.
-pub async fn get(client: &FarmClient, version: &str) -> Result<v1::ImageVersion, tonic::Status> {
-    fetch(client, version, true).await
+pub async fn fetch_version_summary(
+    client: &FarmClient,
+    version: &str,
+) -> Result<v1::ImageVersion, tonic::Status> {
+    fetch_version(client, version, true).await
 }
 
-async fn fetch(
+async fn fetch_version(
     client: &FarmClient,
     version: &str,
     without_packages: bool,
@@ -464,16 +481,16 @@ fn render_revoked(version: &json::ImageVersion) -> String {
         "{}, by {}, {}",
         revoked.reason,
         revoked.by,
-        ago(revoked.at_ms)
+        format_time_ago(revoked.at_ms)
     )
 }
 
-fn yes(is: bool) -> String {
+fn sbom_formats(is: bool) -> String {
     if is { "CycloneDX, SPDX" } else { "none" }.to_owned()
 }
 
-fn detail(version: &json::ImageVersion, packages: bool) -> String {
-    let mut text = facts(&[
+fn format_version_details(version: &json::ImageVersion, packages: bool) -> String {
+    let mut text = format_facts(&[
         ("Version", version.version.clone()),
         ("Team", version.team.clone()),
         ("Channels", version.channels.join(", ")),
@@ -481,12 +498,12 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
         ("Base", version.base.clone()),
         ("Built from", version.parents.join(", ")),
         ("Arch", version.arch.clone()),
-        ("Disk", bytes(version.disk_size)),
+        ("Disk", format_bytes(version.disk_size)),
         ("blake3", version.digest.clone()),
         ("Layers", version.layers.len().to_string()),
         ("Packages", version.package_count.to_string()),
-        ("SBOM", yes(version.bills)),
-        ("Scan", rescan::describe(version)),
+        ("SBOM", sbom_formats(version.bills)),
+        ("Scan", rescan::scan_summary(version)),
         (
             "Provenance",
             if version.provenance {
@@ -503,7 +520,7 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
         ("Source", version.source.clone()),
         ("Tag", version.tag.clone()),
         ("Commit", version.commit.clone()),
-        ("Published", ago(version.published_at_ms)),
+        ("Published", format_time_ago(version.published_at_ms)),
     ]);
     if packages {
         text.push('\n');
@@ -516,7 +533,7 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
                 package.locations.join(", "),
             ]
         });
-        text.push_str(&table(
+        text.push_str(&format_table(
             ["PACKAGE", "VERSION", "ARCH", "TYPE", "FOUND IN"],
             rows,
         ));
@@ -526,7 +543,7 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
         .iter()
         .take(if packages { usize::MAX } else { 0 })
     {
-        let _ = writeln!(text, "layer {}", plain(layer));
+        let _ = writeln!(text, "layer {}", strip_control_sequences(layer));
     }
     text
 }

@@ -16,8 +16,8 @@ use tonic::Code;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, remember_job, remove_contexts_with_token};
 use crate::fail::CliError;
-use crate::output::{note, now_ms, span};
-use crate::sanitize::plain;
+use crate::output::{format_duration_ms, now_ms, print_note};
+use crate::sanitize::strip_control_sequences;
 use browser::BrowserLogin;
 
 /// Sign in as a user or as the current CI job
@@ -80,7 +80,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 .as_ref()
                 .is_some_and(|it| job::has_audience(it, audience))
         {
-            note("warning: --audience has no effect here: it applies only to GitHub Actions jobs");
+            print_note(
+                "warning: --audience has no effect here: it applies only to GitHub Actions jobs",
+            );
         }
         let signed_in = match &job {
             Some(id_token) => client.exchange(id_token).await?,
@@ -92,16 +94,16 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         if job.is_some() {
             remember_job(choice, &signed_in)?;
         }
-        let left = span(signed_in.expires_at_ms.saturating_sub(now_ms()));
-        note(format!(
+        let left = format_duration_ms(signed_in.expires_at_ms.saturating_sub(now_ms()));
+        print_note(format!(
             "Signed in as {} for {left}. The token is saved in context {name}.",
-            plain(&signed_in.name)
+            strip_control_sequences(&signed_in.name)
         ));
         for warning in &signed_in.warnings {
-            note(format!("warning: {}", plain(warning)));
+            print_note(format!("warning: {}", strip_control_sequences(warning)));
         }
         if process_env("OAST_TOKEN").is_some() {
-            note("OAST_TOKEN is set and takes precedence: unset it.");
+            print_note("OAST_TOKEN is set and takes precedence: unset it.");
         }
         Ok(ProcessExit::Ok)
     })
@@ -109,7 +111,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
 
 /// The identity of the CI job that this process runs in, or `None` outside a job.
 fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<String>>> {
-    if let Some(token) = job::token(&process_env, choice)? {
+    if let Some(token) = job::fetch_job_token(&process_env, choice)? {
         return Ok(Some(token));
     }
     let denied = |message: &str| CliError::new(ProcessExit::Denied, message);
@@ -133,8 +135,8 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
 async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedIn> {
     let mut was_refused = false;
     if args.device_code || !(args.wants_browser() || crate::browser::browser_program().is_some()) {
-        match device::begin(client).await {
-            Ok(begun) => return device::finish(client, &begun).await,
+        match device::begin_sign_in(client).await {
+            Ok(begun) => return device::wait_for_sign_in(client, &begun).await,
             // The provider has no device codes, or does not allow them for the farm.
             Err(status) if !args.device_code && status.code() == Code::Unauthenticated => {
                 was_refused = true;
@@ -145,7 +147,9 @@ async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedI
     let login = BrowserLogin::begin(client, &args.connect, args.port.unwrap_or(0)).await?;
     if !login.is_device_code() {
         if was_refused {
-            note("The provider offers no device code, so the browser must reach this machine.");
+            print_note(
+                "The provider offers no device code, so the browser must reach this machine.",
+            );
         }
         return login.finish(client).await;
     }
@@ -153,7 +157,7 @@ async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedI
         let error = CliError::failed("this member is too old for browser sign-in");
         return Err(error.hint("upgrade it, or use --device-code").into());
     }
-    device::finish(client, &login.begun).await
+    device::wait_for_sign_in(client, &login.begun).await
 }
 
 /// Revokes the token and removes it from the context.
@@ -173,7 +177,7 @@ pub fn run_logout(args: &OutArgs) -> anyhow::Result<ProcessExit> {
             _ => {}
         }
         let contexts = remove_contexts_with_token(&token)?;
-        note(match contexts.is_empty() {
+        print_note(match contexts.is_empty() {
             true => "Signed out.".to_owned(),
             false => format!("Signed out and removed context {}.", contexts.join(", ")),
         });

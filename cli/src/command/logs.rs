@@ -9,13 +9,13 @@ use oast_model::time::Timestamp;
 use oast_proto::v1;
 
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
-use super::progress::{task_label, text};
+use super::progress::{sanitized_log_text, task_label};
 use super::{block_on, run};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, OutputFormat, note};
+use crate::output::{OutputArgs, OutputFormat, print_note};
 
 /// Print the log of a run
 #[derive(Debug, clap::Args)]
@@ -43,11 +43,11 @@ pub struct Args {
 
 /// Prints the log.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    block_on(print(args))
+    block_on(print_log(args))
 }
 
 /// Prints the log, in a runtime that already exists.
-pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
+pub async fn print_log(args: &Args) -> anyhow::Result<ProcessExit> {
     if args.output.format == OutputFormat::Name {
         return Err(CliError::usage("logs cannot be printed with -o name")
             .hint("use -o text or -o jsonl")
@@ -55,10 +55,10 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
     }
     let client = args.connect.client()?;
     let id = run::find_run(&client, &args.connect, args.id.as_deref()).await?;
-    let run = run::get(&client, &id).await?;
+    let run = run::fetch_run(&client, &id).await?;
     let step = args.step.as_deref();
     let step = step
-        .map(|step| super::step::number(&run, step))
+        .map(|step| super::step::resolve_step_number(&run, step))
         .transpose()?;
     let mut printer = LogPrinter {
         args,
@@ -88,7 +88,7 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
                 match event {
                     FollowEvent::Run(run) => printer.record_tasks(&run),
                     FollowEvent::Lines(lines) => printer.print(&lines.lines)?,
-                    FollowEvent::Resumed => note("(reconnecting to another member)"),
+                    FollowEvent::Resumed => print_note("(reconnecting to another member)"),
                     FollowEvent::Rollout(_)
                     | FollowEvent::Fleet(_)
                     | FollowEvent::FleetLines(_)
@@ -103,7 +103,7 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
         }
     }
     if !printer.any {
-        note("No log lines match yet.");
+        print_note("No log lines match yet.");
     }
     Ok(ProcessExit::Ok)
 }
@@ -211,7 +211,7 @@ impl LogPrinter<'_> {
             };
             let _ = write!(out, "\u{1b}[2m{task}{step} |\u{1b}[0m ");
         }
-        out.push_str(&text(line));
+        out.push_str(&sanitized_log_text(line));
         out.push_str("\u{1b}[0m");
         out
     }

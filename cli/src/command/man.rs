@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Command;
 use oast_daemon::exit::ProcessExit;
 
-use crate::output::note;
+use crate::output::print_note;
 
 /// Generate man pages
 #[derive(Debug, clap::Args)]
@@ -26,7 +26,7 @@ pub fn run(args: &Args, command: Command) -> anyhow::Result<ProcessExit> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     clap_mangen::generate_to(command, folder)
         .with_context(|| format!("cannot write to {}", folder.display()))?;
-    note(format!(
+    print_note(format!(
         "`man {}/oast.1` shows the first page.",
         folder.display()
     ));

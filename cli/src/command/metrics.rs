@@ -40,17 +40,19 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             })
         })
         .collect();
-    output.list(&metrics, name, "there are no metrics", |_| text())?;
+    output.list(&metrics, metric_name, "there are no metrics", |_| {
+        format_catalogue()
+    })?;
     Ok(ProcessExit::Ok)
 }
 
-fn name(metric: &Value) -> &str {
+fn metric_name(metric: &Value) -> &str {
     metric["name"].as_str().unwrap_or_default()
 }
 
 /// Prints each name with its labels, and its description below. A table would be too wide for a
 /// terminal.
-fn text() -> String {
+fn format_catalogue() -> String {
     let mut text = String::new();
     for spec in Metric::ALL.iter().map(|metric| metric.spec()) {
         let labels = match spec.labels {
@@ -70,7 +72,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_listed_with_its_labels_and_meaning() {
-        let text = text();
+        let text = format_catalogue();
         assert!(
             text.contains("oast_runs_total{team,outcome}  counter\n    Finished runs by outcome")
         );

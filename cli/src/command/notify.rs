@@ -6,7 +6,7 @@ use oast_proto::v1;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, count, plain, table};
+use crate::output::{OutputArgs, format_count, format_table, strip_control_sequences};
 
 /// Test a team's notifications
 #[derive(Debug, clap::Args)]
@@ -34,10 +34,10 @@ struct TestArgs {
 /// Runs `oast notify`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let NotifyCommand::Test(args) = &args.command;
-    super::block_on(test(args))
+    super::block_on(send_test_notification(args))
 }
 
-async fn test(args: &TestArgs) -> anyhow::Result<ProcessExit> {
+async fn send_test_notification(args: &TestArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let team = super::secret::team_of("rule", &args.connect, &client).await?;
     let request = v1::TestNotificationsRequest {
@@ -65,15 +65,15 @@ async fn test(args: &TestArgs) -> anyhow::Result<ProcessExit> {
             let rows = results.iter().map(|result| {
                 let outcome = match result.error.as_str() {
                     "" => "sent".to_owned(),
-                    error => format!("failed: {}", plain(error)),
+                    error => format!("failed: {}", strip_control_sequences(error)),
                 };
                 [result.rule.clone(), result.medium.clone(), outcome]
             });
-            table(["RULE", "TO", "RESULT"], rows)
+            format_table(["RULE", "TO", "RESULT"], rows)
         },
     )?;
     match results.iter().filter(|it| !it.error.is_empty()).count() {
         0 => Ok(ProcessExit::Ok),
-        failed => Err(CliError::failed(format!("{} failed", count(failed, "rule"))).into()),
+        failed => Err(CliError::failed(format!("{} failed", format_count(failed, "rule"))).into()),
     }
 }

@@ -63,58 +63,65 @@ enum ListNoun {
 }
 
 /// Runs `oast list`.
-pub fn list(args: &ListArgs) -> anyhow::Result<ProcessExit> {
-    block_on(all(args.noun, &args.connect, args.output, args.limit))
+pub fn run_list(args: &ListArgs) -> anyhow::Result<ProcessExit> {
+    block_on(list_by_noun(
+        args.noun,
+        &args.connect,
+        args.output,
+        args.limit,
+    ))
 }
 
-async fn all(
+async fn list_by_noun(
     noun: ListNoun,
     connect: &ConnectArgs,
     output: OutputArgs,
     limit: u32,
 ) -> anyhow::Result<ProcessExit> {
     match noun {
-        ListNoun::Runs => run::list(connect, output, &run::RunListArgs::newest(limit)).await,
-        ListNoun::Pipelines => pipeline::list(connect, output, None).await,
-        ListNoun::Images => image::list(connect, output, "", false).await,
-        ListNoun::Fleets => fleet::list(connect, output).await,
+        ListNoun::Runs => run::list_runs(connect, output, &run::RunListArgs::newest(limit)).await,
+        ListNoun::Pipelines => pipeline::list_pipelines(connect, output, None).await,
+        ListNoun::Images => image::list_images(connect, output, "", false).await,
+        ListNoun::Fleets => fleet::list_fleets(connect, output).await,
         ListNoun::Rollouts => {
             let request = v1::ListRolloutsRequest {
                 team: connect.explicit_team().unwrap_or_default(),
                 ..v1::ListRolloutsRequest::default()
             };
-            rollout::list(connect, output, request, limit).await
+            rollout::list_rollouts(connect, output, request, limit).await
         }
-        ListNoun::Workers => worker::list(connect, output).await,
-        ListNoun::Resources => resource::list(connect, output, None).await,
+        ListNoun::Workers => worker::list_workers(connect, output).await,
+        ListNoun::Resources => resource::list_resources(connect, output, None).await,
         ListNoun::Repositories => {
-            resource::list(connect, output, Some(resource::KindArgument::Repository)).await
+            resource::list_resources(connect, output, Some(resource::KindArgument::Repository))
+                .await
         }
         ListNoun::Teams => {
-            resource::list(connect, output, Some(resource::KindArgument::Team)).await
+            resource::list_resources(connect, output, Some(resource::KindArgument::Team)).await
         }
-        ListNoun::Secrets => secret::list(connect, output, None).await,
+        ListNoun::Secrets => secret::list_secrets(connect, output, None).await,
     }
 }
 
 /// Runs `oast show`.
-pub fn show(args: &ShowArgs) -> anyhow::Result<ProcessExit> {
+pub fn run_show(args: &ShowArgs) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         let Some(name) = args.name.as_deref() else {
-            return all(args.noun, connect, output, run::PAGE).await;
+            return list_by_noun(args.noun, connect, output, run::PAGE).await;
         };
         match args.noun {
-            ListNoun::Runs => run::show(connect, output, Some(name)).await,
-            ListNoun::Pipelines => pipeline::list(connect, output, Some(name)).await,
-            ListNoun::Images => image::show(connect, output, name, false).await,
-            ListNoun::Fleets => fleet::show(connect, output, name).await,
-            ListNoun::Rollouts => rollout::show(connect, output, name).await,
+            ListNoun::Runs => run::show_run(connect, output, Some(name)).await,
+            ListNoun::Pipelines => pipeline::list_pipelines(connect, output, Some(name)).await,
+            ListNoun::Images => image::show_version(connect, output, name, false).await,
+            ListNoun::Fleets => fleet::show_fleet(connect, output, name).await,
+            ListNoun::Rollouts => rollout::show_rollout(connect, output, name).await,
             ListNoun::Repositories => {
-                resource::show(connect, output, resource::KindArgument::Repository, name).await
+                resource::show_resource(connect, output, resource::KindArgument::Repository, name)
+                    .await
             }
             ListNoun::Teams => {
-                resource::show(connect, output, resource::KindArgument::Team, name).await
+                resource::show_resource(connect, output, resource::KindArgument::Team, name).await
             }
             ListNoun::Workers => Err(CliError::usage("workers can only be listed")
                 .hint("oast worker list")

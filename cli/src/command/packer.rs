@@ -75,34 +75,34 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         PackerCommand::Lint { template, output } => {
             let (files, request) = template.request()?;
             let read = oast_packer::read(&files, now, &request);
-            let more = lint::lint(&files, now, &request, &read);
-            validate::show(&reports(&read, more), *output)
+            let more = lint::lint_template(&files, now, &request, &read);
+            validate::print_reports(&validation_reports(&read, more), *output)
         }
         PackerCommand::Inspect { template } => {
             let (files, request) = template.request()?;
             let read = oast_packer::read(&files, now, &request);
-            print(&explain::inspect(&read))?;
+            print_to_stdout(&explain::inspect_template(&read))?;
             print_diagnostics(&read)
         }
         PackerCommand::Explain { template, output } => {
             let (files, request) = template.request()?;
             let read = oast_packer::read(&files, now, &request);
             let changing = lint::uncacheable_parts(&files, now, &request, &read);
-            let explained = explain::explain(&read, &changing);
+            let explained = explain::explain_template(&read, &changing);
             output.one(&request.template, &explained, || explained.text())?;
             print_diagnostics(&read)
         }
     }
 }
 
-fn print(text: &str) -> std::io::Result<()> {
+fn print_to_stdout(text: &str) -> std::io::Result<()> {
     use std::io::Write as _;
     anstream::stdout().lock().write_all(text.as_bytes())
 }
 
 /// Prints the diagnostics to standard error.
 fn print_diagnostics(read: &LoadedTemplate) -> anyhow::Result<ProcessExit> {
-    for report in reports(read, Vec::new()) {
+    for report in validation_reports(read, Vec::new()) {
         validate::print_problems(&report.file, &report.text, report.problems)?;
     }
     Ok(if read.failed() {
@@ -113,7 +113,7 @@ fn print_diagnostics(read: &LoadedTemplate) -> anyhow::Result<ProcessExit> {
 }
 
 /// Groups the diagnostics by file, with each file's text.
-fn reports(
+fn validation_reports(
     read: &LoadedTemplate,
     more: Vec<oast_model::document::Diagnostic>,
 ) -> Vec<ValidationReport> {
@@ -161,12 +161,12 @@ impl TemplateArgs {
             given: VariableInputs {
                 variables,
                 files: value_files,
-                environment: environment(),
+                environment: user_environment(),
                 is_open: true,
             },
             only: self.only.clone(),
             except: self.except.clone(),
-            base: self.base.as_deref().map(release).transpose()?,
+            base: self.base.as_deref().map(find_base_image).transpose()?,
             ..TemplateRequest::default()
         };
         Ok((files, request))
@@ -174,7 +174,7 @@ impl TemplateArgs {
 }
 
 /// Looks up a distribution release by name.
-fn release(name: &str) -> anyhow::Result<BaseImage> {
+fn find_base_image(name: &str) -> anyhow::Result<BaseImage> {
     let mut bases = RELEASES
         .iter()
         .map(|(distribution, release, _)| BaseImage::Distribution {
@@ -188,7 +188,7 @@ fn release(name: &str) -> anyhow::Result<BaseImage> {
 }
 
 /// As in Packer, templates read the invoking user's environment.
-fn environment() -> BTreeMap<String, String> {
+fn user_environment() -> BTreeMap<String, String> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };
@@ -197,7 +197,7 @@ fn environment() -> BTreeMap<String, String> {
 
 /// Loads a template in order to generate a pipeline for it. Also returns its path relative to the
 /// repository root.
-pub fn read(path: &Path) -> anyhow::Result<(LoadedTemplate, String)> {
+pub fn load_for_pipeline(path: &Path) -> anyhow::Result<(LoadedTemplate, String)> {
     let (files, template) = LocalFiles::for_template(path)?;
     let request = TemplateRequest {
         template: template.clone(),
@@ -232,7 +232,7 @@ mod tests {
         };
         let (files, request) = args.request().unwrap();
         let read = oast_packer::read(&files, SystemClock.wall(), &request);
-        let text = explain::inspect(&read);
+        let text = explain::inspect_template(&read);
         assert!(text.contains("westeurope"), "{text}");
     }
 }

@@ -10,7 +10,7 @@ use crate::browser::show_page;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, or_dash, table};
+use crate::output::{OutputArgs, format_table, or_dash};
 
 /// Inspect pipelines, their branches and their build times
 #[derive(Debug, clap::Args)]
@@ -47,15 +47,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     block_on(async {
         match &args.command {
             PipelineCommand::List { web: true } => show_page(connect, output, "/pipelines"),
-            PipelineCommand::List { web: false } => list(connect, output, None).await,
-            PipelineCommand::Show { name } => list(connect, output, Some(name)).await,
+            PipelineCommand::List { web: false } => list_pipelines(connect, output, None).await,
+            PipelineCommand::Show { name } => list_pipelines(connect, output, Some(name)).await,
             PipelineCommand::History(args) => history::run(connect, output, args).await,
         }
     })
 }
 
 /// Lists all pipelines, or those with this name.
-pub async fn list(
+pub async fn list_pipelines(
     connect: &ConnectArgs,
     output: OutputArgs,
     name: Option<&str>,
@@ -105,7 +105,7 @@ fn branch_table(pipelines: &[json::Pipeline]) -> String {
             ]
         })
     });
-    table(
+    format_table(
         ["PIPELINE", "TEAM", "REPOSITORY", "BRANCH", "STATUS", "RUN"],
         rows,
     )

@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 use self::members::MembersArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, facts, note};
+use crate::output::{OutputArgs, format_facts, print_note};
 
 /// The CA's certificate and private key.
 const AUTHORITY_FILE: &str = "authority.pem";
@@ -85,7 +85,7 @@ pub enum IssueCommand {
 /// Creates a CA, issues a certificate or shows certificates.
 pub fn run(command: &PkiCommand, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     match command {
-        PkiCommand::Init { dir, name, store } => init(dir, name, store.as_deref(), output),
+        PkiCommand::Init { dir, name, store } => create_ca(dir, name, store.as_deref(), output),
         PkiCommand::Issue(IssueCommand::Member {
             name,
             host,
@@ -106,9 +106,9 @@ pub fn run(command: &PkiCommand, output: OutputArgs) -> anyhow::Result<ProcessEx
                 leaf: life.map_or(LEAF_LIFE, TimeSpan::duration),
                 issuer: issuer_life.map_or(ISSUER_LIFE, TimeSpan::duration),
             };
-            issue(dir, name, host, (&out, at), lives, *replace, output)
+            issue_certificate(dir, name, host, (&out, at), lives, *replace, output)
         }
-        PkiCommand::Show { file } => show(file, output),
+        PkiCommand::Show { file } => show_certificates(file, output),
     }
 }
 
@@ -124,7 +124,7 @@ fn container_url(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn init(
+fn create_ca(
     dir: &Path,
     name: &str,
     store: Option<&str>,
@@ -141,19 +141,19 @@ fn init(
     public.replace(&ca)?;
     MembersArgs::initialize(dir, name, store)?;
     print_certificate(root.certificate(), output)?;
-    note(format!(
+    print_note(format!(
         "{} holds the farm's key: anyone who has it can assume any identity in the farm. Keep it offline; {} is public.",
         authority.display(),
         ca.display()
     ));
-    note(format!(
+    print_note(format!(
         "Next, for each member: oast operator pki issue member NAME --host HOST --dir {}",
         dir.display()
     ));
     Ok(ProcessExit::Ok)
 }
 
-fn issue(
+fn issue_certificate(
     dir: &Path,
     name: &str,
     hosts: &[String],
@@ -184,14 +184,14 @@ fn issue(
     let members = MembersArgs::read(dir)?;
     if replace && members.is_renewal(name, host) {
         members.set_host(dir, name, host)?;
-        note(format!(
+        print_note(format!(
             "Copy the certificates; the member loads them without a restart: {}",
             copy_command(out, host, at)
         ));
         return Ok(ProcessExit::Ok);
     }
     let whole = members.add(dir, name, host, out, at)?;
-    note(match whole {
+    print_note(match whole {
         _ if replace => format!(
             "For a member that is already installed, copy only the certificates: {}",
             copy_command(out, host, at)
@@ -222,18 +222,18 @@ fn copy_command(out: &Path, host: &str, at: &Path) -> String {
     )
 }
 
-fn show(file: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+fn show_certificates(file: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let bundle = PemBundle::read(file)?;
     for (place, certificate) in bundle.chain.iter().enumerate() {
         if place > 0 && output.is_text() {
-            note("");
+            print_note("");
         }
         print_certificate(certificate, output)?;
     }
     if bundle.key.is_some() {
-        note("The file also contains a private key, which is not shown.");
+        print_note("The file also contains a private key, which is not shown.");
     } else if bundle.chain.is_empty() {
-        note("The file contains no certificate.");
+        print_note("The file contains no certificate.");
     }
     Ok(ProcessExit::Ok)
 }
@@ -242,15 +242,15 @@ fn print_certificate(certificate: &Certificate, output: OutputArgs) -> anyhow::R
     let words = certificate.describe(SystemClock.wall());
     let json: Map<String, Value> = words
         .iter()
-        .map(|(what, text)| (camel(what), Value::from(text.as_str())))
+        .map(|(what, text)| (to_camel_case(what), Value::from(text.as_str())))
         .collect();
     let pairs: Vec<(&str, String)> = words;
-    output.one(certificate.subject_name(), &json, || facts(&pairs))?;
+    output.one(certificate.subject_name(), &json, || format_facts(&pairs))?;
     Ok(())
 }
 
 /// Converts "Valid until" to `validUntil`.
-fn camel(words: &str) -> String {
+fn to_camel_case(words: &str) -> String {
     let mut out = String::new();
     for word in words.split(' ') {
         let word = word.to_lowercase();
@@ -271,9 +271,9 @@ mod tests {
 
     #[test]
     fn json_has_the_words_as_keys() {
-        assert_eq!(camel("Valid until"), "validUntil");
-        assert_eq!(camel("Valid for hosts"), "answersForHosts");
-        assert_eq!(camel("Key"), "key");
+        assert_eq!(to_camel_case("Valid until"), "validUntil");
+        assert_eq!(to_camel_case("Valid for hosts"), "answersForHosts");
+        assert_eq!(to_camel_case("Key"), "key");
     }
 
     #[test]
@@ -284,7 +284,7 @@ mod tests {
         let lives = CertificateLifetime::defaults(SystemClock.wall());
         let files = |host: &str, out: &str, replace: bool| {
             let out = folder.path().join(out);
-            issue(
+            issue_certificate(
                 &dir,
                 "m1",
                 &[host.to_owned()],
@@ -302,7 +302,7 @@ mod tests {
             names
         };
         let certificates = [CA_FILE, IDENTITY_FILE, ISSUER_FILE];
-        init(&dir, "acme", None, output).expect("founded");
+        create_ca(&dir, "acme", None, output).expect("founded");
         assert_eq!(files("typo.example", "first", false).len(), 5);
         // Before the bootstrap, a corrected host changes every configuration.
         assert_eq!(files("m1.example", "corrected", true).len(), 5);
@@ -325,29 +325,30 @@ mod tests {
         let output = OutputArgs::default();
         let lives = CertificateLifetime::defaults(SystemClock.wall());
         let hosts = ["m1.example".to_owned(), "10.0.0.1".to_owned()];
-        let early = issue(&dir, "m1", &hosts, (&out, &at), lives, false, output);
+        let early = issue_certificate(&dir, "m1", &hosts, (&out, &at), lives, false, output);
         assert!(
             early
                 .expect_err("no authority")
                 .to_string()
                 .contains("there is no CA")
         );
-        init(&dir, "acme", None, output).expect("founded");
+        create_ca(&dir, "acme", None, output).expect("founded");
         assert!(
-            init(&dir, "acme", None, output)
+            create_ca(&dir, "acme", None, output)
                 .expect_err("twice")
                 .to_string()
                 .contains("not be overwritten")
         );
-        issue(&dir, "m1", &hosts, (&out, &at), lives, false, output).expect("issued");
-        assert!(issue(&dir, "m1", &hosts, (&out, &at), lives, false, output).is_err());
-        issue(&dir, "m1", &hosts, (&out, &at), lives, true, output).expect("replaced on request");
+        issue_certificate(&dir, "m1", &hosts, (&out, &at), lives, false, output).expect("issued");
+        assert!(issue_certificate(&dir, "m1", &hosts, (&out, &at), lives, false, output).is_err());
+        issue_certificate(&dir, "m1", &hosts, (&out, &at), lives, true, output)
+            .expect("replaced on request");
         let read = PemBundle::read(&out.join("identity.pem")).expect("its files");
         let name = read.chain[0].name().expect("a name").to_string();
         assert_eq!(name, "oast://acme/member/m1");
         assert_eq!(read.chain[0].hosts(), hosts);
-        show(&out.join("identity.pem"), output).expect("shown");
-        let bad = issue(&dir, "M1", &hosts, (&out, &at), lives, true, output);
+        show_certificates(&out.join("identity.pem"), output).expect("shown");
+        let bad = issue_certificate(&dir, "M1", &hosts, (&out, &at), lives, true, output);
         assert!(
             bad.expect_err("no name")
                 .to_string()

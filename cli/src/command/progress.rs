@@ -8,7 +8,10 @@ use std::fmt::Write as _;
 use oast_proto::v1;
 
 use super::evidence;
-use crate::output::{coloured, count, note, output_lines, phase, plain, short, span, took};
+use crate::output::{
+    format_count, format_duration_ms, format_elapsed, format_phase, output_lines, print_note,
+    sanitize_keeping_colours, short_commit, strip_control_sequences,
+};
 
 /// Tracks what has been printed so far.
 #[derive(Debug, Default)]
@@ -40,13 +43,13 @@ impl ProgressPrinter {
 
     /// Prints the run's changes since the last call.
     pub fn run(&mut self, run: &v1::Run) {
-        let headline = headline(run);
+        let headline = run_headline(run);
         if self.headline != headline {
-            note(&headline);
+            print_note(&headline);
             self.headline = headline;
         }
         if !run.ended && self.changed(&run.id, &run.phase) {
-            note(phase(&run.phase));
+            print_note(format_phase(&run.phase));
         }
         for task in &run.tasks {
             self.task(task);
@@ -67,7 +70,10 @@ impl ProgressPrinter {
             != waiting
             && !waiting.is_empty()
         {
-            note(format!("  {name} is waiting: {}", plain(&waiting)));
+            print_note(format!(
+                "  {name} is waiting: {}",
+                strip_control_sequences(&waiting)
+            ));
         }
         if let Some(attempt) = task.attempts.last()
             && self.attempts.insert(task.id.clone(), attempt.token) != Some(attempt.token)
@@ -79,9 +85,9 @@ impl ProgressPrinter {
                 .nth(1)
                 .map(|before| before.ended.as_str());
             let again = before
-                .map(|why| format!(", retrying after: {}", plain(why)))
+                .map(|why| format!(", retrying after: {}", strip_control_sequences(why)))
                 .unwrap_or_default();
-            note(format!("  {name} on {}{again}", attempt.worker));
+            print_note(format!("  {name} on {}{again}", attempt.worker));
         }
         // The base is step 0.
         let last = task.steps.len().saturating_sub(1);
@@ -92,29 +98,33 @@ impl ProgressPrinter {
             if previous_phase.as_deref() == Some(step.phase.as_str()) {
                 continue;
             }
-            let of = format!("[{place}/{last}] {}", plain(&step.title));
+            let of = format!("[{place}/{last}] {}", strip_control_sequences(&step.title));
             match step.phase.as_str() {
-                "running" => note(format!("  > {of}")),
-                "done" if step.is_setting => note(format!("  {}  {of}", phase("done"))),
-                "done" if step.cached => note(format!("  {}  {of} (cached)", phase("done"))),
-                "done" => note(format!(
+                "running" => print_note(format!("  > {of}")),
+                "done" if step.is_setting => {
+                    print_note(format!("  {}  {of}", format_phase("done")))
+                }
+                "done" if step.cached => {
+                    print_note(format!("  {}  {of} (cached)", format_phase("done")))
+                }
+                "done" => print_note(format!(
                     "  {}  {of} ({})",
-                    phase("done"),
-                    span(step.took_ms)
+                    format_phase("done"),
+                    format_duration_ms(step.took_ms)
                 )),
                 "failed" | "errored" => {
-                    let took = span(step.took_ms);
-                    note(format!("  {}  {of} ({took})", phase(&step.phase)));
+                    let took = format_duration_ms(step.took_ms);
+                    print_note(format!("  {}  {of} ({took})", format_phase(&step.phase)));
                 }
                 _ => {}
             }
         }
         let failed = matches!(task.phase.as_str(), "failed" | "errored");
         if self.changed(&task.id, &task.phase) && failed {
-            note(format!(
+            print_note(format!(
                 "  {}: {name}: {}",
-                phase(&task.phase),
-                plain(&task.reason)
+                format_phase(&task.phase),
+                strip_control_sequences(&task.reason)
             ));
         }
     }
@@ -128,18 +138,18 @@ impl ProgressPrinter {
             } else {
                 rollout.old_release()
             };
-            note(format!(
+            print_note(format!(
                 "rollout {id} of {}: {from} -> {}",
                 rollout.fleet,
                 rollout.new_release()
             ));
             for change in &rollout.settings {
-                note(format!("  {}", plain(change)));
+                print_note(format!("  {}", strip_control_sequences(change)));
             }
         }
         for hook in rollout.hooks.iter().filter(|hook| hook.state != "pending") {
             if self.changed(&hook.execution, &hook.state) {
-                note(format!("  {}", describe_hook(hook)));
+                print_note(format!("  {}", describe_hook(hook)));
             }
         }
         for (place, batch) in rollout.batches.iter().enumerate() {
@@ -151,20 +161,20 @@ impl ProgressPrinter {
             {
                 let what = gate_failure(reading);
                 if self.readings.insert((key.clone(), what.clone())) {
-                    note(format!("  {} {what}", gate(rollout, reading)));
+                    print_note(format!("  {} {what}", gate_label(rollout, reading)));
                 }
             }
             if self.changed(&key, &batch.phase) {
                 let reason = if batch.reason.is_empty() {
                     String::new()
                 } else {
-                    format!(": {}", plain(&batch.reason))
+                    format!(": {}", strip_control_sequences(&batch.reason))
                 };
-                note(format!(
+                print_note(format!(
                     "  {}  {} of {}: {}{reason}",
-                    phase(&batch.phase),
-                    plain(&batch.kind),
-                    count(batch.instances.len(), "instance"),
+                    format_phase(&batch.phase),
+                    strip_control_sequences(&batch.kind),
+                    format_count(batch.instances.len(), "instance"),
                     rollout.batch_release(batch)
                 ));
             }
@@ -173,7 +183,7 @@ impl ProgressPrinter {
         // The phases of batches and hooks have already been printed.
         let waits = match waiting.kind.as_str() {
             "" | "soak" | "hook" => String::new(),
-            _ => plain(&waiting.text),
+            _ => strip_control_sequences(&waiting.text),
         };
         let cause = wait_cause(&waiting.kind, &waits);
         let before = self.waits.insert(id.clone(), cause.to_owned());
@@ -182,25 +192,31 @@ impl ProgressPrinter {
                 "" => String::new(),
                 way => format!(": {way}"),
             };
-            note(format!("  {} {waits}{way}", rollout.fleet));
+            print_note(format!("  {} {waits}{way}", rollout.fleet));
         }
         if self.changed(id, &rollout.phase) {
             let reason = if rollout.reason.is_empty() {
                 String::new()
             } else {
-                format!(": {}", plain(&rollout.reason))
+                format!(": {}", strip_control_sequences(&rollout.reason))
             };
             if rollout.ended {
-                let took = took(rollout.began_at_ms, rollout.ended_at_ms);
-                note(format!(
+                let took = format_elapsed(rollout.began_at_ms, rollout.ended_at_ms);
+                print_note(format!(
                     "rollout {id} {} in {took}{reason}",
-                    phase(&rollout.phase)
+                    format_phase(&rollout.phase)
                 ));
             } else {
-                note(format!("rollout {id} {}{reason}", phase(&rollout.phase)));
+                print_note(format!(
+                    "rollout {id} {}{reason}",
+                    format_phase(&rollout.phase)
+                ));
             }
             for debt in &rollout.debt {
-                note(format!("  pending cleanup: {}", plain(debt)));
+                print_note(format!(
+                    "  pending cleanup: {}",
+                    strip_control_sequences(debt)
+                ));
             }
         }
     }
@@ -217,7 +233,7 @@ impl ProgressPrinter {
     pub fn evidence(&mut self, mut all: Vec<v1::InstanceEvidence>) {
         all.retain(|one| self.evidence.insert((one.instance.clone(), one.at_ms)));
         if !all.is_empty() {
-            note(format!("\n{}", evidence::excerpt(&all).trim_end()));
+            print_note(format!("\n{}", evidence::evidence_excerpt(&all).trim_end()));
         }
     }
 
@@ -232,16 +248,16 @@ impl ProgressPrinter {
                 ..0 => String::new(),
                 step => step.to_string(),
             };
-            note(format!(
+            print_note(format!(
                 "\u{1b}[2m{step:>4}|\u{1b}[0m {}\u{1b}[0m",
-                text(line)
+                sanitized_log_text(line)
             ));
         }
     }
 
     /// Reports that a stream resumed on another member.
     pub fn resumed(&self) {
-        note("  (connection lost; reconnecting to another member)");
+        print_note("  (connection lost; reconnecting to another member)");
     }
 
     fn changed(&mut self, of: &str, phase: &str) -> bool {
@@ -255,17 +271,17 @@ impl ProgressPrinter {
 /// Prints a finished run's details, after its result if no summary in text follows.
 pub fn print_end_of_run(run: &v1::Run, with_result: bool) {
     if with_result {
-        let took = took(run.started_at_ms, run.ended_at_ms);
-        let mut line = format!("{} in {took}", phase(&run.phase));
+        let took = format_elapsed(run.started_at_ms, run.ended_at_ms);
+        let mut line = format!("{} in {took}", format_phase(&run.phase));
         for part in [&run.version, &run.reason] {
             if !part.is_empty() {
-                let _ = write!(line, ": {}", plain(part));
+                let _ = write!(line, ": {}", strip_control_sequences(part));
             }
         }
-        note(line);
+        print_note(line);
     }
     for detail in &run.details {
-        note(format!("  {}", output_lines(detail).replace('\n', "\n  ")));
+        print_note(format!("  {}", output_lines(detail).replace('\n', "\n  ")));
     }
 }
 
@@ -279,20 +295,22 @@ pub fn describe_hook(hook: &v1::RolloutHook) -> String {
         "" => &hook.state,
         _ => &hook.reason,
     };
-    plain(&format!("{text}) {end}"))
+    strip_control_sequences(&format!("{text}) {end}"))
 }
 
 /// A gate by its number and key: `gate 2 (webhook)`.
-pub fn gate(rollout: &v1::Rollout, reading: &v1::GateReading) -> String {
+pub fn gate_label(rollout: &v1::Rollout, reading: &v1::GateReading) -> String {
     let gate = usize::try_from(reading.gate).ok();
     let gate = gate.and_then(|place| rollout.gates.get(place));
-    let key = gate.map_or_else(String::new, |key| format!(" ({})", plain(key)));
+    let key = gate.map_or_else(String::new, |key| {
+        format!(" ({})", strip_control_sequences(key))
+    });
     format!("gate {}{key}", reading.gate + 1)
 }
 
 /// What a gate found, with the instance if the reading is about one.
 fn gate_failure(reading: &v1::GateReading) -> String {
-    let measured = plain(&reading.measured);
+    let measured = strip_control_sequences(&reading.measured);
     match reading.instance.as_str() {
         "" => format!("failed: {measured}"),
         instance => format!("failed on {instance}: {measured}"),
@@ -309,28 +327,28 @@ fn wait_cause<'a>(kind: &str, text: &'a str) -> &'a str {
 }
 
 /// The line's text, sanitized for a terminal.
-pub fn text(line: &v1::LogLine) -> String {
-    coloured(&String::from_utf8_lossy(&line.text))
+pub fn sanitized_log_text(line: &v1::LogLine) -> String {
+    sanitize_keeping_colours(&String::from_utf8_lossy(&line.text))
 }
 
 /// `bake`, or `publish westeurope`.
 pub fn task_label(task: &v1::Task) -> String {
     if task.name.is_empty() {
-        plain(&task.kind)
+        strip_control_sequences(&task.kind)
     } else {
-        plain(&format!("{} {}", task.kind, task.name))
+        strip_control_sequences(&format!("{} {}", task.kind, task.name))
     }
 }
 
 /// The heading that identifies the run and what it builds.
-fn headline(run: &v1::Run) -> String {
+fn run_headline(run: &v1::Run) -> String {
     let mut text = format!("run {}", run.id);
     if !run.pipeline.is_empty() {
         let _ = write!(text, " of {}", run.pipeline);
     }
     if !run.commit.is_empty() {
         let dirty = if run.dirty { " with changes" } else { "" };
-        let _ = write!(text, " at {}{dirty}", short(&run.commit));
+        let _ = write!(text, " at {}{dirty}", short_commit(&run.commit));
     }
     if !run.subject.is_empty() {
         let _ = write!(
@@ -339,7 +357,7 @@ fn headline(run: &v1::Run) -> String {
             run.subject.lines().next().unwrap_or_default()
         );
     }
-    plain(&text)
+    strip_control_sequences(&text)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use oast_proto::v1;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm, note, plain};
+use crate::output::{DECLINED, OutputArgs, confirm_action, print_note, strip_control_sequences};
 
 /// A team and its new name.
 #[derive(Debug, clap::Args)]
@@ -75,7 +75,7 @@ pub async fn rename_team(
         send_rename(client, request)
     };
     let question = format!("Rename team {} to {}?", args.name, args.new_name);
-    reorganize(output, args.consent, &args.new_name, &question, send).await
+    confirm_and_reorganize(output, args.consent, &args.new_name, &question, send).await
 }
 
 /// Moves a repository, image or fleet to another team.
@@ -101,7 +101,7 @@ pub async fn move_resource(
         send_move(client, request)
     };
     let question = format!("Move all of these to team {}?", args.to);
-    reorganize(output, args.consent, &args.name, &question, send).await
+    confirm_and_reorganize(output, args.consent, &args.name, &question, send).await
 }
 
 async fn send_rename(
@@ -127,7 +127,7 @@ async fn send_move(
 }
 
 /// `send` makes the call, and is told whether it only validates.
-async fn reorganize<F: Future<Output = Result<v1::Reorganized, tonic::Status>>>(
+async fn confirm_and_reorganize<F: Future<Output = Result<v1::Reorganized, tonic::Status>>>(
     output: OutputArgs,
     consent: ConsentArgs,
     name: &str,
@@ -136,24 +136,27 @@ async fn reorganize<F: Future<Output = Result<v1::Reorganized, tonic::Status>>>(
 ) -> anyhow::Result<ProcessExit> {
     let plan = json::Reorganized::from(send(true).await?);
     output.one(name, &plan, || {
-        let lines = plan.changes.iter().map(|line| format!("{}\n", plain(line)));
+        let lines = plan
+            .changes
+            .iter()
+            .map(|line| format!("{}\n", strip_control_sequences(line)));
         lines.collect()
     })?;
     if plan.changes.is_empty() {
-        note("Nothing to change.");
+        print_note("Nothing to change.");
         return Ok(ProcessExit::Ok);
     }
     for line in &plan.notes {
-        note(plain(line));
+        print_note(strip_control_sequences(line));
     }
     if consent.dry_run {
-        note("Nothing was changed.");
+        print_note("Nothing was changed.");
         return Ok(ProcessExit::Ok);
     }
-    if !confirm(question, consent.yes)? {
+    if !confirm_action(question, consent.yes)? {
         return Ok(DECLINED);
     }
     send(false).await?;
-    note("Done. No instances were restarted.");
+    print_note("Done. No instances were restarted.");
     Ok(ProcessExit::Ok)
 }

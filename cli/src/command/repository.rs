@@ -25,7 +25,7 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, note, plain};
+use crate::output::{OutputArgs, print_note, strip_control_sequences};
 
 /// The polling interval of a connected repository. Every host can lose a webhook.
 const SLOW_POLL: TimeSpan = TimeSpan::from_secs(5 * 60);
@@ -104,10 +104,10 @@ fn parse_kind(text: &str) -> Result<GitHostKind, String> {
 /// Runs a subcommand.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let RepositoryCommand::Connect(options) = &args.command;
-    block_on(connect(&args.connect, args.output, options))
+    block_on(connect_repository(&args.connect, args.output, options))
 }
 
-async fn connect(
+async fn connect_repository(
     connect: &ConnectArgs,
     output: OutputArgs,
     options: &ConnectOptions,
@@ -117,7 +117,7 @@ async fn connect(
     let name = options.name.clone();
     let name = name.unwrap_or_else(|| default_name(&options.url));
     let fresh = new_repository(&team, &name, &options.url)?;
-    let existing = find(&client, &team, &name).await?;
+    let existing = find_repository(&client, &team, &name).await?;
     let (before, revision) = existing.unwrap_or_else(|| (fresh.clone(), 0));
     if before.url != fresh.url {
         let message = format!("repository `{name}` exists with the URL {}", before.url);
@@ -132,12 +132,12 @@ async fn connect(
     };
     let repository = options.configure(before, login.is_some())?;
     let document = file::to_yaml(&Resource::Repository(repository.clone()));
-    apply(&client, &document, revision, true).await?;
+    apply_document(&client, &document, revision, true).await?;
     if let Some((value, secret_name)) = login.zip(repository.host_secret()) {
         try_login(&repository, &value).await?;
-        store(&client, &team, &secret_name.secret, &value).await?;
+        store_secret(&client, &team, &secret_name.secret, &value).await?;
     }
-    apply(&client, &document, revision, false).await?;
+    apply_document(&client, &document, revision, false).await?;
     let request = v1::ConnectRepositoryRequest {
         name: format!("{team}/{name}"),
         farm_url: options.farm_url.clone().unwrap_or_default(),
@@ -148,16 +148,20 @@ async fn connect(
         async move { member.resources().connect_repository(request).await }
     });
     let connected = json::ConnectRepositoryResponse::from(connected.await?);
-    output.one(&connected.name, &connected, || describe(&connected))?;
+    output.one(&connected.name, &connected, || {
+        format_connection(&connected)
+    })?;
     let kind = repository.git_host().map(|host| host.kind);
     let private_ca_url = connect.has_ca().then_some(request.client_url.as_str());
     for condition in delivery_conditions(kind, &connected.webhook_url, private_ca_url) {
-        note(condition);
+        print_note(condition);
     }
     if connected.steps.iter().all(|step| step.problem.is_empty()) {
         return Ok(ProcessExit::Ok);
     }
-    note("The repository and its token are stored. Correct the problems, then run this again.");
+    print_note(
+        "The repository and its token are stored. Correct the problems, then run this again.",
+    );
     Ok(ProcessExit::Failed)
 }
 
@@ -168,7 +172,7 @@ impl ConnectOptions {
         mut spec: RepositorySpec,
         has_new_login: bool,
     ) -> anyhow::Result<RepositorySpec> {
-        let name = scoped::split(spec.name.as_str()).1;
+        let name = scoped::split_team(spec.name.as_str()).1;
         let prefix = name[..name.len().min(SECRET_PREFIX_MAX)].to_owned();
         let is_http = spec.url.starts_with("https://") || spec.url.starts_with("http://");
         let mut host = spec.host.take().unwrap_or_default();
@@ -217,7 +221,7 @@ impl ConnectOptions {
         let statuses: StatusSettings = spec.statuses.take().unwrap_or_default();
         spec.statuses = (!self.no_statuses).then_some(statuses);
         check_is_usable(&spec, is_http)?;
-        parse(&file::to_yaml(&Resource::Repository(spec)))
+        parse_repository_spec(&file::to_yaml(&Resource::Repository(spec)))
     }
 }
 
@@ -305,11 +309,11 @@ fn new_repository(team: &str, name: &str, url: &str) -> anyhow::Result<Repositor
         "name": name,
         "spec": { "team": team, "url": url },
     });
-    parse(&document.to_string())
+    parse_repository_spec(&document.to_string())
 }
 
-fn parse(document: &str) -> anyhow::Result<RepositorySpec> {
-    match resource::parse("repository", document).into_result() {
+fn parse_repository_spec(document: &str) -> anyhow::Result<RepositorySpec> {
+    match resource::parse_resources("repository", document).into_result() {
         Ok(resources) => match resources.into_iter().next() {
             Some(Resource::Repository(spec)) => Ok(spec),
             _ => anyhow::bail!("the farm sent a document that is not a Repository"),
@@ -325,7 +329,7 @@ fn parse(document: &str) -> anyhow::Result<RepositorySpec> {
 }
 
 /// The team's Repository of this name, with its revision.
-async fn find(
+async fn find_repository(
     client: &FarmClient,
     team: &str,
     name: &str,
@@ -336,8 +340,8 @@ async fn find(
         member.resources().list_resources(request).await
     });
     let mut all = call.await?.resources.into_iter();
-    let repository = all.find(|it| it.team == team && scoped::split(&it.name).1 == name);
-    let parsed = repository.map(|it| Ok((parse(&it.document)?, it.revision)));
+    let repository = all.find(|it| it.team == team && scoped::split_team(&it.name).1 == name);
+    let parsed = repository.map(|it| Ok((parse_repository_spec(&it.document)?, it.revision)));
     parsed.transpose()
 }
 
@@ -375,13 +379,13 @@ async fn try_login(repository: &RepositorySpec, value: &Secret<Vec<u8>>) -> Resu
         Err(error) if error.kind == HostFailure::Permission => {
             let hint = "nothing was changed; if only the members can reach the host, store the \
                  token with `oast secret set` and pass --secret NAME";
-            Err(CliError::failed(plain(&error.message)).hint(hint))
+            Err(CliError::failed(strip_control_sequences(&error.message)).hint(hint))
         }
         _ => Ok(()),
     }
 }
 
-async fn store(
+async fn store_secret(
     client: &FarmClient,
     team: &str,
     name: &SecretName,
@@ -406,7 +410,7 @@ async fn store(
     Ok(())
 }
 
-async fn apply(
+async fn apply_document(
     client: &FarmClient,
     document: &str,
     revision: u64,
@@ -427,7 +431,7 @@ async fn apply(
     Ok(())
 }
 
-fn describe(connected: &json::ConnectRepositoryResponse) -> String {
+fn format_connection(connected: &json::ConnectRepositoryResponse) -> String {
     let (name, host) = (&connected.name, &connected.host);
     let mut lines = vec![format!("repository {name} on {host}")];
     lines.extend(
@@ -439,13 +443,16 @@ fn describe(connected: &json::ConnectRepositoryResponse) -> String {
                 false => format!(
                     "  failed  {}\n          {}",
                     step.name,
-                    plain(&step.problem)
+                    strip_control_sequences(&step.problem)
                 ),
             }),
     );
-    lines.push(format!("webhook: {}", plain(&connected.webhook_url)));
+    lines.push(format!(
+        "webhook: {}",
+        strip_control_sequences(&connected.webhook_url)
+    ));
     if !connected.default_branch.is_empty() {
-        let branch = plain(&connected.default_branch);
+        let branch = strip_control_sequences(&connected.default_branch);
         lines.push(format!("default branch: {branch}"));
     }
     lines.join("\n") + "\n"

@@ -14,7 +14,9 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm, note, plain, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_table, print_note, strip_control_sequences,
+};
 
 mod export;
 
@@ -118,19 +120,23 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
-            ResourceCommand::List { kind } => list(connect, output, *kind).await,
-            ResourceCommand::Show { kind, name } => show(connect, output, *kind, name).await,
+            ResourceCommand::List { kind } => list_resources(connect, output, *kind).await,
+            ResourceCommand::Show { kind, name } => {
+                show_resource(connect, output, *kind, name).await
+            }
             ResourceCommand::Export(args) => export::run(args, connect, output).await,
-            ResourceCommand::Delete { kind, name, yes } => delete(connect, *kind, name, *yes).await,
+            ResourceCommand::Delete { kind, name, yes } => {
+                delete_resource(connect, *kind, name, *yes).await
+            }
             ResourceCommand::Move(asked) => move_resource(connect, output, asked).await,
             ResourceCommand::Release { kind, name, yes } => {
-                release(connect, *kind, name, *yes).await
+                release_name(connect, *kind, name, *yes).await
             }
         }
     })
 }
 
-pub(super) async fn find(
+pub(super) async fn fetch_resources(
     client: &FarmClient,
     kind: Option<KindArgument>,
 ) -> Result<Vec<json::Resource>, tonic::Status> {
@@ -162,13 +168,13 @@ pub(super) fn current_team<'a>(stored: &'a [json::Resource], team: &'a str) -> &
 }
 
 /// Lists resources.
-pub async fn list(
+pub async fn list_resources(
     connect: &ConnectArgs,
     output: OutputArgs,
     kind: Option<KindArgument>,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let mut resources = find(&client, kind).await?;
+    let mut resources = fetch_resources(&client, kind).await?;
     if let Some(team) = connect.explicit_team() {
         resources.retain(|resource| belongs_to(resource, &team));
     }
@@ -186,7 +192,7 @@ pub async fn list(
                     resource.revision.to_string(),
                 ]
             });
-            table(["KIND", "NAME", "TEAM", "REVISION"], rows)
+            format_table(["KIND", "NAME", "TEAM", "REVISION"], rows)
         },
     )?;
     resources.iter().for_each(print_warnings);
@@ -195,45 +201,51 @@ pub async fn list(
 
 fn print_warnings(resource: &json::Resource) {
     if !resource.poll_error.is_empty() {
-        let (name, error) = (&resource.name, plain(&resource.poll_error));
-        note(format!("warning: last poll of repository {name}: {error}"));
+        let (name, error) = (
+            &resource.name,
+            strip_control_sequences(&resource.poll_error),
+        );
+        print_note(format!("warning: last poll of repository {name}: {error}"));
     }
     for warning in resource.warnings.iter().chain(&resource.delivery_problems) {
-        let (name, warning) = (&resource.name, plain(warning));
+        let (name, warning) = (&resource.name, strip_control_sequences(warning));
         let kind = resource.kind.to_lowercase();
-        note(format!("warning: {kind} {name}: {warning}"));
+        print_note(format!("warning: {kind} {name}: {warning}"));
     }
 }
 
 /// Shows a resource.
-pub async fn show(
+pub async fn show_resource(
     connect: &ConnectArgs,
     output: OutputArgs,
     kind: KindArgument,
     name: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let mut resources = find(&client, Some(kind)).await?;
+    let mut resources = fetch_resources(&client, Some(kind)).await?;
     let is_scoped = !matches!(kind, KindArgument::Team) && !name.contains('/');
     if let Some(team) = connect.team()?.filter(|_| is_scoped)
         && (connect.has_team_flag()
             || resources
                 .iter()
-                .any(|one| belongs_to(one, &team) && scoped::bare(&one.name) == name))
+                .any(|one| belongs_to(one, &team) && scoped::strip_team(&one.name) == name))
     {
         resources.retain(|resource| belongs_to(resource, &team));
     }
-    let (prefix, bare) = scoped::split(name);
+    let (prefix, bare) = scoped::split_team(name);
     // The name of a team, or the team in a name, may be a former one.
     let target = resources.iter().find(|one| match kind {
         KindArgument::Team => belongs_to(one, name),
-        _ => scoped::bare(&one.name) == bare && prefix.is_some_and(|team| belongs_to(one, team)),
+        _ => {
+            scoped::strip_team(&one.name) == bare
+                && prefix.is_some_and(|team| belongs_to(one, team))
+        }
     });
     let target = target.map_or(name, |one| one.name.as_str());
     let visible = resources
         .iter()
         .map(|resources| (&*resources.name, &*resources.team));
-    let key = match scoped::resolve(target, visible, false) {
+    let key = match scoped::resolve_name(target, visible, false) {
         // After a rename or a move, a key can begin with another name than that of its team.
         _ if resources.iter().any(|one| one.name == target) => Some(target.to_owned()),
         NameLookup::Found(key) => Some(key),
@@ -264,23 +276,23 @@ pub async fn show(
     }
 }
 
-async fn delete(
+async fn delete_resource(
     connect: &ConnectArgs,
     kind: KindArgument,
     name: &str,
     yes: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    if !confirm(&format!("Delete {} {name}?", kind.word()), yes)? {
+    if !confirm_action(&format!("Delete {} {name}?", kind.word()), yes)? {
         return Ok(DECLINED);
     }
     let deleted = send_delete(&client, kind.word(), name).await?;
     if matches!(kind, KindArgument::Fleet) {
         await_teardown(&client, name).await?;
     }
-    note(format!("{} {name} was deleted.", kind.word()));
+    print_note(format!("{} {name} was deleted.", kind.word()));
     if matches!(kind, KindArgument::Fleet) {
-        note("Any secrets that were set for this fleet are deleted with it.");
+        print_note("Any secrets that were set for this fleet are deleted with it.");
     }
     print_leftovers(&deleted);
     Ok(ProcessExit::Ok)
@@ -291,7 +303,7 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
     let deadline = SystemClock.monotonic() + TEARDOWN_MAX;
     let mut is_announced = false;
     loop {
-        let fleet = match super::fleet::get(client, name).await {
+        let fleet = match super::fleet::fetch_fleet(client, name).await {
             Ok(fleet) if fleet.deleting => fleet,
             Err(status) if status.code() == tonic::Code::Unavailable => return Err(status.into()),
             // The name now means no fleet, or another one.
@@ -307,13 +319,13 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
                 .into());
         }
         if !std::mem::replace(&mut is_announced, true) {
-            note(format!("Deleting its scale sets. If that stalls, {hint}."));
+            print_note(format!("Deleting its scale sets. If that stalls, {hint}."));
         }
         SystemClock.sleep(TEARDOWN_POLL).await;
     }
 }
 
-async fn release(
+async fn release_name(
     connect: &ConnectArgs,
     kind: ReleaseArgument,
     name: &str,
@@ -336,11 +348,11 @@ async fn release(
             format!("Forget fleet {name} and leave any scale sets and data disks at the provider?"),
         ),
     };
-    if !confirm(&question, yes)? {
+    if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
     let released = send_delete(&client, kind, name).await?;
-    note(format!("Any team may now use the name {name}."));
+    print_note(format!("Any team may now use the name {name}."));
     if kind == "Image" {
         super::image::await_removal(&client, name, None).await?;
     }
@@ -350,7 +362,7 @@ async fn release(
 
 pub(super) fn print_leftovers(deleted: &v1::DeleteResourceResponse) {
     for leftover in &deleted.leftovers {
-        note(plain(leftover));
+        print_note(strip_control_sequences(leftover));
     }
 }
 
@@ -371,7 +383,7 @@ async fn send_delete(
         })
         .await?;
     for warning in &deleted.warnings {
-        note(format!("warning: {}", plain(warning)));
+        print_note(format!("warning: {}", strip_control_sequences(warning)));
     }
     Ok(deleted)
 }

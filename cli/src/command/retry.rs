@@ -10,7 +10,7 @@ use super::run::print_run_url;
 use super::watch::{follow_run, run_id};
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, note};
+use crate::output::{OutputArgs, print_note};
 
 /// Retry a finished run, reusing its completed steps
 #[derive(Debug, clap::Args)]
@@ -58,7 +58,7 @@ pub async fn retry_run(args: &Args) -> anyhow::Result<ProcessExit> {
             .one(&id, &json::Run::from(run), || format!("{id}\n"))?;
         return Ok(ProcessExit::Ok);
     }
-    note(format!("Retrying run {} as {id}.", request.run));
+    print_note(format!("Retrying run {} as {id}.", request.run));
     print_run_url(&args.connect, args.output, &id);
     let limit = args.timeout.map(TimeSpan::duration);
     follow_run(&client, &id, args.output, limit, true).await

@@ -17,10 +17,10 @@ use oast_proto::{release, v1};
 
 use super::block_on;
 use super::evidence::{self, WithEvidence};
-use super::fleet::get as get_fleet;
+use super::fleet::fetch_fleet as get_fleet;
 use super::image::diff::{self, DiffArgs};
-use super::progress::{ProgressPrinter, describe_hook, gate};
-use super::run::time;
+use super::progress::{ProgressPrinter, describe_hook, gate_label};
+use super::run::parse_time_ms;
 use super::watch::follow_rollout;
 use crate::browser::{id_in_url, show_page};
 use crate::client::FarmClient;
@@ -28,8 +28,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    ColumnRules, DECLINED, OutputArgs, ago, confirm, facts, note, phase, plain, state, table_with,
-    took,
+    ColumnRules, DECLINED, OutputArgs, confirm_action, format_elapsed, format_facts, format_phase,
+    format_time_ago, print_note, state_or_phase, strip_control_sequences, table_with,
 };
 
 /// Rollouts per page.
@@ -57,7 +57,7 @@ enum RolloutCommand {
         #[arg(long = "phase", alias = "status", value_name = "PHASE")]
         phases: Vec<String>,
         /// Only rollouts started since this time, such as 2h (ago) or 2026-11-23T06:00:00Z
-        #[arg(long, value_name = "TIME", value_parser = time)]
+        #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
         since: Option<u64>,
         /// Maximum number of rollouts
         #[arg(long, value_name = "N", default_value_t = PAGE)]
@@ -150,7 +150,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::List { web: true, .. } => show_page(connect, output, "/rollouts"),
             RolloutCommand::Status { of, web: true, .. } => {
                 let client = connect.client()?;
-                let rollout = get(&client, &resolve(&client, of, false).await?).await?;
+                let rollout =
+                    fetch_rollout(&client, &resolve_rollout_id(&client, of, false).await?).await?;
                 show_page(connect, output, &format!("/rollouts/{}", rollout.id))
             }
             RolloutCommand::List {
@@ -169,10 +170,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     since_ms: since.unwrap_or(0),
                     ..v1::ListRolloutsRequest::default()
                 };
-                list(connect, output, request, *limit).await
+                list_rollouts(connect, output, request, *limit).await
             }
-            RolloutCommand::Plan(args) => control::plan(connect, output, args).await,
-            RolloutCommand::Start(args) => control::start(connect, output, args).await,
+            RolloutCommand::Plan(args) => control::show_rollout_plan(connect, output, args).await,
+            RolloutCommand::Start(args) => control::start_rollout(connect, output, args).await,
             RolloutCommand::Pause(word) => {
                 control::send_control(connect, output, "pause", word).await
             }
@@ -182,40 +183,42 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::SkipHook(word) => {
                 control::send_control(connect, output, "skip_hook", word).await
             }
-            RolloutCommand::SkipSoak(args) => control::promote(connect, output, args).await,
+            RolloutCommand::SkipSoak(args) => control::promote_rollout(connect, output, args).await,
             RolloutCommand::Approve(word) => {
                 control::send_control(connect, output, "approve", word).await
             }
-            RolloutCommand::Retry(word) => control::retry(connect, output, word).await,
-            RolloutCommand::Freeze(args) => control::freeze(connect, output, args).await,
-            RolloutCommand::Unfreeze(args) => control::unfreeze(connect, output, args).await,
+            RolloutCommand::Retry(word) => control::retry_rollout(connect, output, word).await,
+            RolloutCommand::Freeze(args) => control::freeze_rollouts(connect, output, args).await,
+            RolloutCommand::Unfreeze(args) => {
+                control::unfreeze_rollouts(connect, output, args).await
+            }
             RolloutCommand::Terraform(args) => terraform::run(connect, output, args).await,
             RolloutCommand::Status {
                 of, wait: false, ..
-            } => show(connect, output, of).await,
+            } => show_rollout(connect, output, of).await,
             RolloutCommand::Watch { of, timeout }
                 if output.is_text() && std::io::stdout().is_terminal() =>
             {
                 let client = connect.client()?;
-                let id = resolve(&client, of, false).await?;
-                let fleet = get(&client, &id).await?.fleet;
+                let id = resolve_rollout_id(&client, of, false).await?;
+                let fleet = fetch_rollout(&client, &id).await?.fleet;
                 let limit = timeout.map(TimeSpan::duration);
-                let final_rollout = grid::follow(&client, &id, &fleet, limit).await?;
+                let final_rollout = grid::follow_rollout(&client, &id, &fleet, limit).await?;
                 if final_rollout.as_ref().is_some_and(evidence::has_failure) {
                     let evidence_items = evidence::of_rollouts(&client, &[id]).await;
                     ProgressPrinter::new().evidence(evidence_items);
                 }
-                Ok(grid::exit(final_rollout.as_ref()))
+                Ok(grid::rollout_exit_code(final_rollout.as_ref()))
             }
             RolloutCommand::Status { of, timeout, .. } | RolloutCommand::Watch { of, timeout } => {
                 let client = connect.client()?;
-                let id = resolve(&client, of, false).await?;
+                let id = resolve_rollout_id(&client, of, false).await?;
                 follow_rollout(&client, &id, output, timeout.map(TimeSpan::duration)).await
             }
             RolloutCommand::Diff { of, packages } => {
                 let client = connect.client()?;
-                let id = resolve(&client, of, false).await?;
-                let rollout = get(&client, &id).await?;
+                let id = resolve_rollout_id(&client, of, false).await?;
+                let rollout = fetch_rollout(&client, &id).await?;
                 if rollout.from.is_empty() {
                     let message = format!(
                         "rollout {id} deploys the fleet's first version, so there is nothing to compare"
@@ -224,7 +227,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     return Err(CliError::failed(message).hint(hint).into());
                 }
                 for change in &rollout.settings {
-                    note(format!("settings: {}", plain(change)));
+                    print_note(format!("settings: {}", strip_control_sequences(change)));
                 }
                 let between =
                     DiffArgs::between(&rollout.from, &rollout.to, *packages, connect, output);
@@ -237,8 +240,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 yes,
             } => {
                 let client = connect.client()?;
-                let id = resolve(&client, of, true).await?;
-                abort(connect, output, &id, reason, *yes, *force).await
+                let id = resolve_rollout_id(&client, of, true).await?;
+                abort_rollout(connect, output, &id, reason, *yes, *force).await
             }
             RolloutCommand::Rollback(args) => rollback::roll_back(connect, output, args).await,
         }
@@ -246,7 +249,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
 }
 
 /// Resolves an argument to a rollout id: the given id, or a fleet's active or last rollout.
-async fn resolve(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<String> {
+async fn resolve_rollout_id(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<String> {
     let of = id_in_url(of, "rollouts");
     if of.parse::<RolloutId>().is_ok() {
         return Ok(of.to_owned());
@@ -276,7 +279,7 @@ async fn resolve(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<
 }
 
 /// Lists a fleet's rollouts.
-pub async fn list(
+pub async fn list_rollouts(
     connect: &ConnectArgs,
     output: OutputArgs,
     mut request: v1::ListRolloutsRequest,
@@ -314,11 +317,11 @@ pub async fn list(
                     rollout.id.clone(),
                     rollout.fleet.clone(),
                     json::state(rollout.status.as_ref(), &rollout.phase),
-                    release::name(&rollout.from, rollout.from_revision),
-                    release::name(&rollout.to, rollout.to_revision),
+                    release::release_name(&rollout.from, rollout.from_revision),
+                    release::release_name(&rollout.to, rollout.to_revision),
                     rollout.run.clone(),
-                    ago(rollout.began_at_ms),
-                    took(rollout.began_at_ms, rollout.ended_at_ms),
+                    format_time_ago(rollout.began_at_ms),
+                    format_elapsed(rollout.began_at_ms, rollout.ended_at_ms),
                     match &rollout.waiting {
                         Some(waiting) => waiting.text.clone(),
                         None => rollout.reason.clone(),
@@ -341,26 +344,26 @@ pub async fn list(
 }
 
 /// Shows a rollout.
-pub async fn show(
+pub async fn show_rollout(
     connect: &ConnectArgs,
     output: OutputArgs,
     of: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let id = resolve(&client, of, false).await?;
-    let rollout = get(&client, &id).await?;
+    let id = resolve_rollout_id(&client, of, false).await?;
+    let rollout = fetch_rollout(&client, &id).await?;
     let evidence_items = match evidence::has_failure(&rollout) {
         true => evidence::of_rollouts(&client, std::slice::from_ref(&id)).await,
         false => Vec::new(),
     };
-    let text = evidence::excerpt(&evidence_items) + &detail(&rollout);
+    let text = evidence::evidence_excerpt(&evidence_items) + &format_rollout_details(&rollout);
     let json_output = WithEvidence::new(json::Rollout::from(rollout), evidence_items);
     output.one(&id, &json_output, || text)?;
     Ok(ProcessExit::Ok)
 }
 
 /// Fetches a rollout.
-pub async fn get(client: &FarmClient, id: &str) -> Result<v1::Rollout, tonic::Status> {
+pub async fn fetch_rollout(client: &FarmClient, id: &str) -> Result<v1::Rollout, tonic::Status> {
     client
         .call(|member| {
             let rollout = id.to_owned();
@@ -375,7 +378,7 @@ pub async fn get(client: &FarmClient, id: &str) -> Result<v1::Rollout, tonic::St
 }
 
 /// Aborts a rollout.
-pub async fn abort(
+pub async fn abort_rollout(
     connect: &ConnectArgs,
     output: OutputArgs,
     id: &str,
@@ -384,7 +387,7 @@ pub async fn abort(
     force: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let before = get(&client, id).await?;
+    let before = fetch_rollout(&client, id).await?;
     if before.ended {
         let message = format!(
             "rollout {id} has already ended: {}",
@@ -407,7 +410,7 @@ pub async fn abort(
         before.fleet,
         before.new_release()
     );
-    if !confirm(&question, yes)? {
+    if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
     let request = v1::AbortRolloutRequest {
@@ -424,19 +427,25 @@ pub async fn abort(
     let running = rollout.hooks.iter().find(|hook| hook.state == "running");
     match running.cloned() {
         Some(hook) if force => {
-            super::fleet::commands::stop(&client, &rollout.fleet, &hook.execution, reason).await?;
-            rollout = get(&client, id).await?;
+            super::fleet::commands::stop_execution(
+                &client,
+                &rollout.fleet,
+                &hook.execution,
+                reason,
+            )
+            .await?;
+            rollout = fetch_rollout(&client, id).await?;
         }
-        Some(hook) => note(format!(
+        Some(hook) => print_note(format!(
             "The rollback is waiting for hook {}. To stop it: oast rollout abort {id} --force",
-            plain(&hook.command)
+            strip_control_sequences(&hook.command)
         )),
         None => {}
     }
     let text = format!("rollout {id} is {}\n", rollout.phase.replace('_', " "));
     output.one(id, &json::Rollout::from(rollout), || text)?;
     if output.is_text() {
-        note(format!("To follow it: oast watch {id}"));
+        print_note(format!("To follow it: oast watch {id}"));
     }
     Ok(ProcessExit::Ok)
 }
@@ -454,9 +463,13 @@ pub fn exit_of(rollout: &v1::Rollout) -> ProcessExit {
 pub fn format_signed(signed: &v1::Signed) -> String {
     let why = match signed.reason.as_str() {
         "" => String::new(),
-        reason => format!(": {}", plain(reason)),
+        reason => format!(": {}", strip_control_sequences(reason)),
     };
-    format!("by {}, {}{why}", plain(&signed.by), ago(signed.at_ms))
+    format!(
+        "by {}, {}{why}",
+        strip_control_sequences(&signed.by),
+        format_time_ago(signed.at_ms)
+    )
 }
 
 /// Formats what an active rollout is waiting for, with the command that unblocks it.
@@ -464,17 +477,21 @@ pub fn format_waiting(waiting: Option<&v1::Waiting>) -> String {
     match waiting {
         None => String::new(),
         Some(waiting) if waiting.kind == "soak" && !waiting.refusal.is_empty() => {
-            plain(&waiting.text)
+            strip_control_sequences(&waiting.text)
         }
         Some(waiting) if !waiting.refusal.is_empty() => {
-            plain(&format!("{}; {}", waiting.text, waiting.refusal))
+            strip_control_sequences(&format!("{}; {}", waiting.text, waiting.refusal))
         }
-        Some(waiting) if waiting.way.is_empty() => plain(&waiting.text),
-        Some(waiting) => format!("{} (`{}`)", plain(&waiting.text), waiting.way),
+        Some(waiting) if waiting.way.is_empty() => strip_control_sequences(&waiting.text),
+        Some(waiting) => format!(
+            "{} (`{}`)",
+            strip_control_sequences(&waiting.text),
+            waiting.way
+        ),
     }
 }
 
-fn approvals(rollout: &v1::Rollout) -> String {
+fn format_approvals(rollout: &v1::Rollout) -> String {
     match rollout.approvals_needed {
         0 => String::new(),
         needed => format!("{} of {needed}", rollout.approvals),
@@ -482,14 +499,14 @@ fn approvals(rollout: &v1::Rollout) -> String {
 }
 
 /// Numbers the gates as in their readings: `1 http, 2 webhook`.
-fn gates(keys: &[String]) -> String {
+fn format_gate_list(keys: &[String]) -> String {
     let numbered = keys.iter().zip(1..);
     let numbered = numbered.map(|(key, number)| format!("{number} {key}"));
     numbered.collect::<Vec<_>>().join(", ")
 }
 
 /// The user-facing name of a gate's result.
-pub fn outcome(word: &str) -> &str {
+pub fn gate_result_label(word: &str) -> &str {
     match word {
         "open" => "passed",
         "shut" => "failed",
@@ -498,13 +515,13 @@ pub fn outcome(word: &str) -> &str {
 }
 
 /// Renders all details of a rollout as text.
-pub fn detail(rollout: &v1::Rollout) -> String {
-    let mut text = facts(&[
+pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
+    let mut text = format_facts(&[
         ("Rollout", rollout.id.clone()),
         ("Fleet", rollout.fleet.clone()),
         (
             "Status",
-            state(rollout.status.as_ref(), &rollout.phase).replace('_', " "),
+            state_or_phase(rollout.status.as_ref(), &rollout.phase).replace('_', " "),
         ),
         ("Waiting", format_waiting(rollout.waiting.as_ref())),
         ("Reason", rollout.reason.clone()),
@@ -514,8 +531,11 @@ pub fn detail(rollout: &v1::Rollout) -> String {
         ("Restarts", rollout.restarts.join(", ")),
         ("Run", rollout.run.clone()),
         ("Started by", rollout.requested_by.clone()),
-        ("Started", ago(rollout.began_at_ms)),
-        ("Took", took(rollout.began_at_ms, rollout.ended_at_ms)),
+        ("Started", format_time_ago(rollout.began_at_ms)),
+        (
+            "Took",
+            format_elapsed(rollout.began_at_ms, rollout.ended_at_ms),
+        ),
         (
             "Paused",
             rollout.held.as_ref().map(format_signed).unwrap_or_default(),
@@ -528,14 +548,18 @@ pub fn detail(rollout: &v1::Rollout) -> String {
                 .map(format_signed)
                 .unwrap_or_default(),
         ),
-        ("Approvals", approvals(rollout)),
-        ("Gates", gates(&rollout.gates)),
+        ("Approvals", format_approvals(rollout)),
+        ("Gates", format_gate_list(&rollout.gates)),
         ("Skipped", rollout.skipped.join(", ")),
         ("Cleanup", rollout.debt.join("; ")),
     ]);
     for said in &rollout.said {
         let who = said.signed.as_ref().map(format_signed).unwrap_or_default();
-        let _ = writeln!(text, "{} {who}", plain(&said.what.replace('_', " ")));
+        let _ = writeln!(
+            text,
+            "{} {who}",
+            strip_control_sequences(&said.what.replace('_', " "))
+        );
     }
     for hook in &rollout.hooks {
         let _ = writeln!(text, "{}", describe_hook(hook));
@@ -548,29 +572,29 @@ pub fn detail(rollout: &v1::Rollout) -> String {
         let _ = writeln!(
             text,
             "\n{} {} to {}: {}",
-            phase(&batch.phase),
-            plain(&batch.kind),
+            format_phase(&batch.phase),
+            strip_control_sequences(&batch.kind),
             rollout.batch_release(batch),
-            plain(&batch.instances.join(", "))
+            strip_control_sequences(&batch.instances.join(", "))
         );
         if !batch.route.is_empty() {
-            let route = plain(&batch.route).replace('_', " ");
+            let route = strip_control_sequences(&batch.route).replace('_', " ");
             let _ = writeln!(text, "  fast copy: {route}");
         }
         if !batch.reason.is_empty() {
-            let _ = writeln!(text, "  reason: {}", plain(&batch.reason));
+            let _ = writeln!(text, "  reason: {}", strip_control_sequences(&batch.reason));
         }
         for reading in &batch.readings {
             let at = match reading.instance.as_str() {
                 "" => String::new(),
-                instance => format!(" on {}", plain(instance)),
+                instance => format!(" on {}", strip_control_sequences(instance)),
             };
             let _ = writeln!(
                 text,
                 "  {} {}{at}: {}",
-                gate(rollout, reading),
-                outcome(&reading.outcome),
-                plain(&reading.measured)
+                gate_label(rollout, reading),
+                gate_result_label(&reading.outcome),
+                strip_control_sequences(&reading.measured)
             );
         }
     }
@@ -604,7 +628,7 @@ mod tests {
             }),
             ..v1::Rollout::default()
         };
-        let text = detail(&rollout);
+        let text = format_rollout_details(&rollout);
         for line in [
             "Waiting    waits for approval (0 of 1) (`oast rollout approve web`)\n",
             "Approvals  0 of 1\n",

@@ -28,10 +28,11 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    OutputArgs, ago, count, facts, note, now_ms, or_dash, output_lines, phase, plain, short, span,
-    state, table, took,
+    OutputArgs, format_count, format_duration_ms, format_elapsed, format_facts, format_phase,
+    format_table, format_time_ago, now_ms, or_dash, output_lines, print_note, short_commit,
+    state_or_phase, strip_control_sequences,
 };
-pub use listing::{list, run_note};
+pub use listing::{list_runs, run_note};
 pub use lookup::{find_run, is_commit_id};
 
 mod inputs;
@@ -71,7 +72,7 @@ struct SubmitArgs {
     #[arg(short, long, value_name = "FILE")]
     file: Option<String>,
     /// Set an input; may be repeated
-    #[arg(long = "var", alias = "input", value_name = "NAME=VALUE", value_parser = variable)]
+    #[arg(long = "var", alias = "input", value_name = "NAME=VALUE", value_parser = parse_variable)]
     vars: Vec<(String, String)>,
     /// Run the latest known commit of a registered repository instead of local files
     #[arg(long, value_name = "NAME", conflicts_with = "dir")]
@@ -160,10 +161,10 @@ pub struct RunListArgs {
     #[arg(long = "phase", alias = "status", value_name = "PHASE")]
     phases: Vec<String>,
     /// Only runs started since this time, such as 2h (ago) or 2026-11-23T06:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     since: Option<u64>,
     /// Only runs started before this time, such as 2h (ago) or 2026-11-23T06:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     until: Option<u64>,
     /// Maximum number of runs
     #[arg(long, value_name = "N", default_value_t = PAGE)]
@@ -192,7 +193,7 @@ impl RunListArgs {
 }
 
 /// Parses a relative or absolute time into Unix milliseconds.
-pub fn time(text: &str) -> Result<u64, String> {
+pub fn parse_time_ms(text: &str) -> Result<u64, String> {
     if let Ok(span) = text.parse::<TimeSpan>() {
         let ms = u64::try_from(span.duration().as_millis()).unwrap_or(u64::MAX);
         return Ok(now_ms().saturating_sub(ms).max(1));
@@ -208,17 +209,19 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
-            None => start(&args.start, connect, output).await,
+            None => start_run(&args.start, connect, output).await,
             Some(RunCommand::List(filters)) if filters.web => show_page(connect, output, "/runs"),
-            Some(RunCommand::List(filters)) => list(connect, output, filters).await,
-            Some(RunCommand::Show { id, web: false }) => show(connect, output, id.as_deref()).await,
+            Some(RunCommand::List(filters)) => list_runs(connect, output, filters).await,
+            Some(RunCommand::Show { id, web: false }) => {
+                show_run(connect, output, id.as_deref()).await
+            }
             Some(RunCommand::Show { id, web: true }) => {
                 let client = connect.client()?;
                 let id = find_run(&client, connect, id.as_deref()).await?;
-                let run = get(&client, &id).await?;
+                let run = fetch_run(&client, &id).await?;
                 show_page(connect, output, &format!("/runs/{}", run.id))
             }
-            Some(RunCommand::Logs(args)) => logs::print(args).await,
+            Some(RunCommand::Logs(args)) => logs::print_log(args).await,
             Some(RunCommand::Retry(args)) => retry::retry_run(args).await,
             Some(RunCommand::Watch {
                 id,
@@ -236,16 +239,16 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 })
             }
             Some(RunCommand::Permit { id }) => {
-                reference::permit(connect, output, &run_id(id)?).await
+                reference::permit_fork_run(connect, output, &run_id(id)?).await
             }
             Some(RunCommand::Cancel { id, reason }) => {
-                cancel(connect, output, &run_id(id)?, reason).await
+                cancel_run(connect, output, &run_id(id)?, reason).await
             }
         }
     })
 }
 
-async fn start(
+async fn start_run(
     start: &SubmitArgs,
     connect: &ConnectArgs,
     output: OutputArgs,
@@ -258,7 +261,7 @@ async fn start(
             path: start.file.clone().unwrap_or_default(),
             ..v1::SubmitRunRequest::default()
         },
-        None => match local(start, connect).await? {
+        None => match prepare_local_run(start, connect).await? {
             Some(request) => request,
             None => return Ok(ProcessExit::Failed),
         },
@@ -285,7 +288,7 @@ async fn start(
         let id = run.id.clone();
         output.one(&id, &json::Run::from(run), || format!("{id}\n"))?;
         if output.is_text() {
-            note(format!(
+            print_note(format!(
                 "To follow it: oast watch {id}\nTo follow its log: oast logs -f {id}"
             ));
         }
@@ -299,7 +302,7 @@ async fn start(
 /// Prints the address of a run's page.
 pub fn print_run_url(connect: &ConnectArgs, output: OutputArgs, id: &str) {
     if let Some(url) = connect.first_url().filter(|_| output.is_text()) {
-        note(format!("{url}/runs/{}", plain(id)));
+        print_note(format!("{url}/runs/{}", strip_control_sequences(id)));
     }
 }
 
@@ -328,7 +331,7 @@ fn trace_parent() -> String {
         Ok(span) => span.to_string(),
         Err(_) if header.is_empty() => header,
         Err(problem) => {
-            note(format!("warning: TRACEPARENT is ignored: {problem}"));
+            print_note(format!("warning: TRACEPARENT is ignored: {problem}"));
             String::new()
         }
     }
@@ -336,7 +339,7 @@ fn trace_parent() -> String {
 
 /// Validates and uploads the local files. Returns None, after printing diagnostics, if the pipeline
 /// is invalid.
-async fn local(
+async fn prepare_local_run(
     start: &SubmitArgs,
     connect: &ConnectArgs,
 ) -> anyhow::Result<Option<v1::SubmitRunRequest>> {
@@ -358,7 +361,7 @@ async fn local(
     check_inputs_declared(&pipeline, &start.vars)?;
     // Check that a farm is configured before spending time on reading the tree.
     let client = connect.client()?;
-    let mut tree = tree::gather(&start.dir)?;
+    let mut tree = tree::collect_working_tree(&start.dir)?;
     if !tree.files.iter().any(|known| known.path == file) {
         if file.split('/').any(|part| matches!(part, "" | "." | "..")) {
             let message = format!("{file} is not a path within the uploaded directory");
@@ -374,13 +377,13 @@ async fn local(
     if tree.changed > 0 {
         let since = match tree.commit.as_str() {
             "" => String::new(),
-            commit => format!(" since commit {}", short(commit)),
+            commit => format!(" since commit {}", short_commit(commit)),
         };
-        let changes = count(tree.changed, "uncommitted change");
-        note(format!("Uploading {changes}{since}."));
+        let changes = format_count(tree.changed, "uncommitted change");
+        print_note(format!("Uploading {changes}{since}."));
     }
-    inputs::check(&pipeline, &start.vars, &mut tree, &start.dir)?;
-    let stored = upload::upload(&client, &tree, &own).await?;
+    inputs::check_pipeline_inputs(&pipeline, &start.vars, &mut tree, &start.dir)?;
+    let stored = upload::upload_tree(&client, &tree, &own).await?;
     Ok(Some(v1::SubmitRunRequest {
         team: own,
         tree: stored.tree,
@@ -396,13 +399,13 @@ async fn is_same_team(connect: &ConnectArgs, one: &str, other: &str) -> anyhow::
     if one == other {
         return Ok(true);
     }
-    let teams = resource::find(&connect.client()?, Some(KindArgument::Team)).await?;
+    let teams = resource::fetch_resources(&connect.client()?, Some(KindArgument::Team)).await?;
     Ok(resource::current_team(&teams, one) == resource::current_team(&teams, other))
 }
 
 fn read_valid_pipeline(path: &Path) -> anyhow::Result<Option<Pipeline>> {
     let file = path.strip_prefix(".").unwrap_or(path).display().to_string();
-    let text = match crate::validate::read(path) {
+    let text = match crate::validate::read_limited_text(path) {
         Ok(text) => text,
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
             return Err(
@@ -413,7 +416,7 @@ fn read_valid_pipeline(path: &Path) -> anyhow::Result<Option<Pipeline>> {
         }
         Err(err) => return Err(err).with_context(|| format!("cannot read {file}")),
     };
-    let parse_result = pipeline::parse(&file, &text);
+    let parse_result = pipeline::parse_pipeline(&file, &text);
     crate::validate::print_problems(&file, &text, parse_result.problems)?;
     Ok(parse_result.value)
 }
@@ -436,7 +439,7 @@ fn check_inputs_declared(pipeline: &Pipeline, vars: &[(String, String)]) -> anyh
     Ok(())
 }
 
-fn variable(text: &str) -> Result<(String, String), String> {
+fn parse_variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
     if name.is_empty() {
         return Err("the name is missing: write NAME=VALUE".to_owned());
@@ -462,26 +465,26 @@ fn first_line(text: &str) -> String {
 }
 
 /// Shows a run.
-pub async fn show(
+pub async fn show_run(
     connect: &ConnectArgs,
     output: OutputArgs,
     argument: Option<&str>,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let id = find_run(&client, connect, argument).await?;
-    let run = get(&client, &id).await?;
+    let run = fetch_run(&client, &id).await?;
     let evidence_items = match run.phase.as_str() {
         "succeeded" => Vec::new(),
         _ => evidence::of_rollouts(&client, &run.rollouts).await,
     };
-    let text = evidence::excerpt(&evidence_items) + &detail(&run);
+    let text = evidence::evidence_excerpt(&evidence_items) + &format_run_details(&run);
     let json_output = WithEvidence::new(json::Run::from(run), evidence_items);
     output.one(&id, &json_output, || text)?;
     Ok(ProcessExit::Ok)
 }
 
 /// Fetches a run.
-pub async fn get(client: &FarmClient, id: &str) -> Result<v1::Run, tonic::Status> {
+pub async fn fetch_run(client: &FarmClient, id: &str) -> Result<v1::Run, tonic::Status> {
     client
         .call(|member| {
             let run = id.to_owned();
@@ -491,14 +494,14 @@ pub async fn get(client: &FarmClient, id: &str) -> Result<v1::Run, tonic::Status
 }
 
 /// Cancels a run.
-pub async fn cancel(
+pub async fn cancel_run(
     connect: &ConnectArgs,
     output: OutputArgs,
     id: &str,
     reason: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let before = get(&client, id).await?;
+    let before = fetch_run(&client, id).await?;
     if before.ended {
         let message = format!("run {id} has already ended: {}", before.phase);
         return Err(CliError::failed(message)
@@ -530,14 +533,14 @@ pub fn exit_of(run: &v1::Run) -> ProcessExit {
 }
 
 /// Summarizes a finished run in a few lines.
-pub fn summary(run: &v1::Run) -> String {
-    let facts = facts(&[
+pub fn format_run_summary(run: &v1::Run) -> String {
+    let facts = format_facts(&[
         ("Run", run.id.clone()),
         ("Result", run.phase.replace('_', " ")),
         ("Reason", run.reason.clone()),
         ("Version", run.version.clone()),
         ("Rollouts", run.rollouts.join(", ")),
-        ("Took", took(run.started_at_ms, run.ended_at_ms)),
+        ("Took", format_elapsed(run.started_at_ms, run.ended_at_ms)),
     ]);
     facts + &fleet_results(run)
 }
@@ -556,23 +559,23 @@ fn fleet_results(run: &v1::Run) -> String {
             fleet.reason.clone(),
         ]
     });
-    let table = table(["FLEET", "RESULT", "ROLLOUT", "NOTE"], rows);
+    let table = format_table(["FLEET", "RESULT", "ROLLOUT", "NOTE"], rows);
     format!("\n{table}")
 }
 
 /// Renders all details of a run as text.
-fn detail(run: &v1::Run) -> String {
+fn format_run_details(run: &v1::Run) -> String {
     let commit = listing::marked_commit(&run.commit, run.dirty, " with changes");
     let source = match (run.repository.as_str(), run.branch.as_str()) {
         ("", _) => String::new(),
         (repository, "") => repository.to_owned(),
         (repository, branch) => format!("{repository} ({branch})"),
     };
-    let mut text = facts(&[
+    let mut text = format_facts(&[
         ("Run", run.id.clone()),
         (
             "Status",
-            state(run.status.as_ref(), &run.phase).replace('_', " "),
+            state_or_phase(run.status.as_ref(), &run.phase).replace('_', " "),
         ),
         ("Waiting", run.waiting.clone()),
         ("Reason", run.reason.clone()),
@@ -587,9 +590,13 @@ fn detail(run: &v1::Run) -> String {
         ("Priority", run.priority.clone()),
         (
             "Started",
-            format!("{} by {}", ago(run.started_at_ms), run.started_by),
+            format!(
+                "{} by {}",
+                format_time_ago(run.started_at_ms),
+                run.started_by
+            ),
         ),
-        ("Took", took(run.started_at_ms, run.ended_at_ms)),
+        ("Took", format_elapsed(run.started_at_ms, run.ended_at_ms)),
         ("Version", run.version.clone()),
         ("Rollouts", run.rollouts.join(", ")),
     ]);
@@ -601,16 +608,16 @@ fn detail(run: &v1::Run) -> String {
         let _ = write!(
             text,
             "\n{} {}",
-            phase(&task.phase),
+            format_phase(&task.phase),
             progress::task_label(task)
         );
         if let Some(attempt) = task.attempts.last() {
-            let _ = write!(text, " on {}", plain(&attempt.worker));
+            let _ = write!(text, " on {}", strip_control_sequences(&attempt.worker));
         }
         let since = if task.phase == "waiting" {
             String::new()
         } else {
-            took(task.created_at_ms, task.ended_at_ms)
+            format_elapsed(task.created_at_ms, task.ended_at_ms)
         };
         let _ = writeln!(text, " {since}");
         // A step's failure reason is printed below the step.
@@ -618,7 +625,7 @@ fn detail(run: &v1::Run) -> String {
         for (label, why) in [("waiting", &task.waiting), ("reason", &task.reason)] {
             let is_told = has_step_reason && label == "reason";
             if !why.is_empty() && !is_told {
-                let _ = writeln!(text, "  {label}: {}", plain(why));
+                let _ = writeln!(text, "  {label}: {}", strip_control_sequences(why));
             }
         }
         // A single attempt is the normal case and is already shown.
@@ -633,8 +640,8 @@ fn detail(run: &v1::Run) -> String {
                     text,
                     "  attempt {} on {}: {}",
                     attempt.token,
-                    plain(&attempt.worker),
-                    plain(ended)
+                    strip_control_sequences(&attempt.worker),
+                    strip_control_sequences(ended)
                 );
             }
         }
@@ -644,17 +651,17 @@ fn detail(run: &v1::Run) -> String {
                 ("pending", _) if task.ended_at_ms > 0 => ("not run", String::new()),
                 ("done", _) if step.is_setting => ("done", String::new()),
                 ("done", true) => ("done", "(cached)".to_owned()),
-                (phase, _) if ended => (phase, span(step.took_ms)),
+                (phase, _) if ended => (phase, format_duration_ms(step.took_ms)),
                 (phase, _) => (phase, String::new()),
             };
             let line = format!(
                 "  {place:>2} {}  {} {note}",
-                phase(word),
-                plain(&step.title)
+                format_phase(word),
+                strip_control_sequences(&step.title)
             );
             text.push_str(line.trim_end());
             if !step.place.is_empty() {
-                let _ = write!(text, " [{}]", plain(&step.place));
+                let _ = write!(text, " [{}]", strip_control_sequences(&step.place));
             }
             text.push('\n');
             if !step.reason.is_empty() {

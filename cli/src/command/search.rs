@@ -7,7 +7,10 @@ use super::block_on;
 use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, OutputFormat, note, or_dash, plain, state, table};
+use crate::output::{
+    OutputArgs, OutputFormat, format_table, or_dash, print_note, state_or_phase,
+    strip_control_sequences,
+};
 
 /// Find a commit, run, version, fleet or package
 #[derive(Debug, clap::Args)]
@@ -39,14 +42,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             })
             .await?;
         for warning in &results.warnings {
-            note(format!("warning: {}", plain(warning)));
+            print_note(format!("warning: {}", strip_control_sequences(warning)));
         }
         if args.output.is_text() && results.hits.is_empty() && results.packages.is_empty() {
-            note(
+            print_note(
                 "Nothing was found. To find a commit, enter at least 7 digits; only commits that \
                  have a run are found.",
             );
-            note("To find a package, enter its full name or a pattern such as 'libssl*'.");
+            print_note("To find a package, enter its full name or a pattern such as 'libssl*'.");
         }
         let value = json::SearchResults::from(results.clone());
         if args.output.format == OutputFormat::Name {
@@ -72,11 +75,14 @@ fn render_results(results: &v1::SearchResults) -> String {
                 hit.kind.clone(),
                 hit.name.clone(),
                 hit.team.clone(),
-                state(hit.status.as_ref(), "-").replace('_', " "),
+                state_or_phase(hit.status.as_ref(), "-").replace('_', " "),
                 hit.detail.clone(),
             ]
         });
-        tables.push(table(["TYPE", "NAME", "TEAM", "STATUS", "DETAILS"], rows));
+        tables.push(format_table(
+            ["TYPE", "NAME", "TEAM", "STATUS", "DETAILS"],
+            rows,
+        ));
     }
     if !results.deployments.is_empty() {
         let rows = results.deployments.iter().map(|deployment| {
@@ -87,7 +93,7 @@ fn render_results(results: &v1::SearchResults) -> String {
             let version = or_dash(&deployment.version);
             [deployment.fleet.clone(), state, version]
         });
-        tables.push(table(["FLEET", "STATE", "STABLE VERSION"], rows));
+        tables.push(format_table(["FLEET", "STATE", "STABLE VERSION"], rows));
     }
     if !results.packages.is_empty() {
         let rows = results.packages.iter().map(|one| {
@@ -101,7 +107,7 @@ fn render_results(results: &v1::SearchResults) -> String {
             ]
         });
         let heads = ["PACKAGE", "VERSION", "FLEET", "IMAGE", "INSTANCES"];
-        tables.push(table(heads, rows));
+        tables.push(format_table(heads, rows));
     }
     tables.join("\n")
 }

@@ -21,7 +21,10 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, ago, confirm, note, plain, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
+    strip_control_sequences,
+};
 
 /// Maximum size of a value. The farm enforces its own, lower limit.
 const VALUE_MAX: u64 = 1 << 20;
@@ -113,7 +116,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let why = "no step receives a fleet's secret, so it has no branches or pipelines";
                 return Err(CliError::usage(why).into());
             }
-            block_on(set(
+            block_on(set_secret(
                 connect,
                 output,
                 fleet,
@@ -126,8 +129,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 *keep_newline,
             ))
         }
-        SecretCommand::Delete { name, yes } => block_on(delete(connect, fleet, name, *yes)),
-        SecretCommand::List => block_on(list(connect, output, fleet)),
+        SecretCommand::Delete { name, yes } => block_on(delete_secret(connect, fleet, name, *yes)),
+        SecretCommand::List => block_on(list_secrets(connect, output, fleet)),
     }
 }
 
@@ -169,7 +172,7 @@ struct SecretReceivers {
     pull_requests: Option<v1::SecretPullRequests>,
 }
 
-async fn set(
+async fn set_secret(
     connect: &ConnectArgs,
     output: OutputArgs,
     fleet: Option<&FleetName>,
@@ -221,7 +224,7 @@ async fn set(
         )
     })?;
     if let Some(advice) = restart_advice(&secret) {
-        note(advice);
+        print_note(advice);
     }
     Ok(ProcessExit::Ok)
 }
@@ -255,7 +258,7 @@ fn restart_advice(secret: &json::Secret) -> Option<String> {
     })
 }
 
-async fn delete(
+async fn delete_secret(
     connect: &ConnectArgs,
     fleet: Option<&FleetName>,
     name: &SecretName,
@@ -267,7 +270,7 @@ async fn delete(
         "",
         |_| " Earlier releases that use it cannot be restored without it.",
     );
-    if !confirm(&format!("Delete secret {name} of {owner}?{risk}"), yes)? {
+    if !confirm_action(&format!("Delete secret {name} of {owner}?{risk}"), yes)? {
         return Ok(DECLINED);
     }
     let request = v1::DeleteSecretRequest {
@@ -282,7 +285,7 @@ async fn delete(
             async move { member.resources().delete_secret(request).await }
         })
         .await?;
-    note(format!("Secret {name} was deleted."));
+    print_note(format!("Secret {name} was deleted."));
     if let Some(fleet) = fleet {
         // Without a version, this plans a rollback. It fails if there is nothing to return to.
         let request = v1::PlanRolloutRequest {
@@ -291,7 +294,7 @@ async fn delete(
         };
         let plan = request_plan(&client, request).await.unwrap_or_default();
         if let Some(warning) = rollback_warning(&plan.problem) {
-            note(warning);
+            print_note(warning);
         }
     }
     Ok(ProcessExit::Ok)
@@ -300,7 +303,12 @@ async fn delete(
 /// Warns if the problem of a rollback's plan is a deleted secret.
 fn rollback_warning(problem: &str) -> Option<String> {
     let is_missing = problem.contains("has no secret");
-    is_missing.then(|| format!("warning: a rollback would fail now: {}", plain(problem)))
+    is_missing.then(|| {
+        format!(
+            "warning: a rollback would fail now: {}",
+            strip_control_sequences(problem)
+        )
+    })
 }
 
 /// The configured team, or else the only one that the caller has.
@@ -385,7 +393,7 @@ pub(super) fn prompt_for_secret(question: &str) -> anyhow::Result<Secret<Vec<u8>
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
     drop(quiet);
-    note("");
+    print_note("");
     Ok(Secret::new(without_line_break(line.into_bytes())))
 }
 
@@ -412,7 +420,7 @@ impl Drop for EchoGuard {
 }
 
 /// Lists the secrets of a fleet, or of a team and all its fleets.
-pub async fn list(
+pub async fn list_secrets(
     connect: &ConnectArgs,
     output: OutputArgs,
     fleet: Option<&FleetName>,
@@ -450,23 +458,23 @@ pub async fn list(
                 [
                     secret.name.clone(),
                     secret.version.to_string(),
-                    ago(secret.set_at_ms),
+                    format_time_ago(secret.set_at_ms),
                     secret.set_by.clone(),
                     describe_scope(secret),
                 ]
             });
-            table(["SECRET", "VERSION", "SET", "BY", "FOR"], rows)
+            format_table(["SECRET", "VERSION", "SET", "BY", "FOR"], rows)
         },
     )?;
     for secret in secrets.iter().filter(|secret| !secret.problem.is_empty()) {
-        let (name, why) = (&secret.name, plain(&secret.problem));
-        note(format!("warning: secret {name} cannot be used: {why}"));
+        let (name, why) = (&secret.name, strip_control_sequences(&secret.problem));
+        print_note(format!("warning: secret {name} cannot be used: {why}"));
     }
     for advice in secrets.iter().filter_map(restart_advice) {
-        note(advice);
+        print_note(advice);
     }
     for line in response.vaults.iter().flat_map(describe_vault) {
-        note(plain(&line));
+        print_note(strip_control_sequences(&line));
     }
     Ok(ProcessExit::Ok)
 }
@@ -476,7 +484,10 @@ fn describe_vault(sync: &v1::KeyVaultSync) -> Vec<String> {
     let vault = &sync.vault;
     let mut lines = vec![match sync.synced_at_ms {
         0 => format!("Key vault {vault} has never been synchronized."),
-        at => format!("Last recorded sync with key vault {vault}: {}.", ago(at)),
+        at => format!(
+            "Last recorded sync with key vault {vault}: {}.",
+            format_time_ago(at)
+        ),
     }];
     if !sync.error.is_empty() {
         lines.push(format!("warning: the sync is failing: {}", sync.error));

@@ -11,9 +11,9 @@ use anyhow::Context;
 use oast_azure_farm::logs::instances::InstanceRecorder;
 use oast_azure_farm::logs::record::ChangeRecorder;
 use oast_azure_farm::logs::{self, LogIntake, ShipConfig};
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_daemon::config::{COMMON_ENV, load, process_env};
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry;
 use oast_outbox::export::LogProgress;
 use oast_outbox::otlp::TraceExporter;
@@ -59,7 +59,7 @@ impl Args {
 
 /// Ships until the process ends.
 pub async fn run(config: ShipConfig, client: FarmClient) -> anyhow::Result<()> {
-    let (intake, shipper) = logs::open(&config, SystemClock::shared())?;
+    let (intake, shipper) = logs::open_spool(&config, SystemClock::shared())?;
     let open_traces = || {
         let (directory, capacity) = (config.data_dir.join("traces"), config.buffer.bytes());
         TraceExporter::open(&config.traces, &directory, capacity, SystemClock::shared())
@@ -86,7 +86,7 @@ pub async fn run(config: ShipConfig, client: FarmClient) -> anyhow::Result<()> {
     info!(
         position = watch.at,
         rule = config.rule,
-        traces = &*redact(&config.traces),
+        traces = &*redact_urls(&config.traces),
         "Exporting changes."
     );
     tokio::select! {
@@ -135,7 +135,7 @@ impl ExportWatch<'_> {
                 let Some(status) = error.downcast_ref::<Status>() else {
                     return Err(error);
                 };
-                if status.code() == Code::OutOfRange && fault::reason(status).is_some() {
+                if status.code() == Code::OutOfRange && fault::stable_reason(status).is_some() {
                     // The exporter was down for longer than members retain changes, or the farm was
                     // restored.
                     warn!(
@@ -162,7 +162,7 @@ impl ExportWatch<'_> {
     ) -> anyhow::Result<()> {
         let mut flushed = SystemClock.monotonic();
         loop {
-            let Ok(message) = timeout(&SystemClock, SILENCE, stream.message()).await else {
+            let Ok(message) = with_timeout(&SystemClock, SILENCE, stream.message()).await else {
                 return Ok(());
             };
             let Some(message) = message? else {

@@ -24,7 +24,10 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{ColumnRules, OutputArgs, ago, facts, or_dash, plain, short, table_with};
+use crate::output::{
+    ColumnRules, OutputArgs, format_facts, format_time_ago, or_dash, short_commit,
+    strip_control_sequences, table_with,
+};
 
 /// Maximum number of a commit's runs that are shown.
 const RUNS_MAX: u32 = 10;
@@ -63,7 +66,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let directory = Path::new(".");
     let commit = git::read_commit(directory, args.commit.as_deref());
     if let (Some(revision), None) = (&args.commit, &commit) {
-        let message = format!("there is no commit `{}` in this directory", plain(revision));
+        let message = format!(
+            "there is no commit `{}` in this directory",
+            strip_control_sequences(revision)
+        );
         let hint = "run this in a clone of the repository, after `git fetch`";
         return Err(CliError::new(ProcessExit::NotFound, message)
             .hint(hint)
@@ -137,7 +143,10 @@ fn render_report(report: &StatusReport) -> String {
         false => "Waiting for you:\n".to_owned(),
     };
     for action in &report.waiting {
-        let (reason, command) = (plain(&action.reason), plain(&action.command));
+        let (reason, command) = (
+            strip_control_sequences(&action.reason),
+            strip_control_sequences(&action.command),
+        );
         // Writing to a String cannot fail.
         let _ = writeln!(waiting, "  {reason}\n    {command}");
     }
@@ -150,10 +159,10 @@ fn render_commit(commit: &LocalCommit) -> String {
         true => "uncommitted changes",
         false => "",
     };
-    facts(&[
+    format_facts(&[
         (
             "Commit",
-            format!("{} {}", short(&commit.id), commit.subject),
+            format!("{} {}", short_commit(&commit.id), commit.subject),
         ),
         ("Branch", commit.branch.clone()),
         ("Local", changes.to_owned()),
@@ -171,7 +180,7 @@ fn render_runs(runs: &[json::Run]) -> String {
             json::state(run.status.as_ref(), &run.phase),
             or_dash(&run.pipeline),
             or_dash(&run.version),
-            ago(run.started_at_ms),
+            format_time_ago(run.started_at_ms),
             run_note(run).to_owned(),
         ]
     });

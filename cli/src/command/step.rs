@@ -4,10 +4,10 @@
 use oast_proto::v1;
 
 use crate::fail::CliError;
-use crate::output::plain;
+use crate::output::strip_control_sequences;
 
 /// Resolves a step's number from a number, a title, or a unique part of a title.
-pub fn number(run: &v1::Run, step_name: &str) -> Result<usize, CliError> {
+pub fn resolve_step_number(run: &v1::Run, step_name: &str) -> Result<usize, CliError> {
     let bake = run.tasks.iter().find(|task| task.kind == "bake");
     let steps = bake.map(|task| task.steps.as_slice()).unwrap_or_default();
     if steps.is_empty() {
@@ -32,7 +32,8 @@ pub fn number(run: &v1::Run, step_name: &str) -> Result<usize, CliError> {
         (None, _) => format!("run {} has no step `{step_name}`", run.id),
     };
     let all = steps.iter().enumerate();
-    let all = all.map(|(number, step)| format!("{number} {}", plain(&step.title)));
+    let all =
+        all.map(|(number, step)| format!("{number} {}", strip_control_sequences(&step.title)));
     let all = all.collect::<Vec<_>>().join(", ");
     Err(CliError::usage(message).hint(format!("its steps are {all}")))
 }
@@ -64,17 +65,23 @@ mod tests {
             ("TOOLS", 1),
             ("base", 0),
         ] {
-            assert_eq!(number(&run, wanted).ok(), Some(place), "{wanted}");
+            assert_eq!(
+                resolve_step_number(&run, wanted).ok(),
+                Some(place),
+                "{wanted}"
+            );
         }
         for (wanted, why) in [
             ("4", "no step `4`"),
             ("inst", "more than one"),
             ("x", "no steps"),
         ] {
-            let fail = number(&run, wanted).expect_err(wanted).to_string();
+            let fail = resolve_step_number(&run, wanted)
+                .expect_err(wanted)
+                .to_string();
             assert!(fail.contains(why), "{fail}");
         }
-        let none = number(&v1::Run::default(), "1").expect_err("no bake");
+        let none = resolve_step_number(&v1::Run::default(), "1").expect_err("no bake");
         assert!(none.to_string().contains("no steps"), "{none}");
     }
 }

@@ -15,7 +15,7 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, note, plain};
+use crate::output::{OutputArgs, print_note, strip_control_sequences};
 
 /// Follow a run or a rollout until it ends
 #[derive(Debug, clap::Args)]
@@ -78,7 +78,7 @@ pub struct CancelArgs {
 }
 
 /// Runs `oast watch`.
-pub fn watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
+pub fn run_watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
     block_on(async {
         let client = args.connect.client()?;
         if args.all {
@@ -90,7 +90,7 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
                 ..v1::WatchFilter::default()
             };
             let limit = args.timeout.map(TimeSpan::duration);
-            return changes::follow(&client, filter, args.after, args.output, limit).await;
+            return changes::follow_changes(&client, filter, args.after, args.output, limit).await;
         }
         let id = match args.id.as_deref() {
             Some(id) if !run::is_commit_id(id) => id.to_owned(),
@@ -110,10 +110,15 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
 }
 
 /// Runs `oast cancel`.
-pub fn cancel(args: &CancelArgs) -> anyhow::Result<ProcessExit> {
+pub fn run_cancel(args: &CancelArgs) -> anyhow::Result<ProcessExit> {
     match WatchId::read(&args.id)? {
-        WatchId::Run(id) => block_on(run::cancel(&args.connect, args.output, &id, &args.reason)),
-        WatchId::Rollout(id) => block_on(rollout::abort(
+        WatchId::Run(id) => block_on(run::cancel_run(
+            &args.connect,
+            args.output,
+            &id,
+            &args.reason,
+        )),
+        WatchId::Rollout(id) => block_on(rollout::abort_rollout(
             &args.connect,
             args.output,
             &id,
@@ -173,7 +178,7 @@ pub async fn watch_run(
     output: OutputArgs,
     timeout: Option<Duration>,
 ) -> anyhow::Result<ProcessExit> {
-    let open = !run::get(client, id).await?.ended;
+    let open = !run::fetch_run(client, id).await?.ended;
     follow_run(client, id, output, timeout, open).await
 }
 
@@ -227,7 +232,7 @@ pub async fn follow_run(
                 FollowEvent::Resumed => story.resumed(),
                 FollowEvent::Silence => {
                     let phase = last.as_ref().map_or("", |run| run.phase.as_str());
-                    note(format!("  (still {phase})"));
+                    print_note(format!("  (still {phase})"));
                 }
                 FollowEvent::Rollout(_) | FollowEvent::Fleet(_) | FollowEvent::FleetLines(_) => {}
             }
@@ -245,11 +250,11 @@ pub async fn follow_run(
     if !each {
         // This waits until now, because log lines can arrive after the run has ended.
         print_end_of_run(&run, !output.is_text());
-        let text = run::summary(&run);
+        let text = run::format_run_summary(&run);
         output.one(id, &json::Run::from(run), || text)?;
     }
     if let Some(command) = next_steps {
-        note(format!("\nNext: {}", plain(&command)));
+        print_note(format!("\nNext: {}", strip_control_sequences(&command)));
     }
     Ok(exit)
 }
@@ -264,7 +269,7 @@ pub async fn follow_rollout(
     let each = output.format == crate::output::OutputFormat::Jsonl;
     let (exit, final_rollout) = await_rollout(client, id, each.then_some(output), timeout).await?;
     if let Some(rollout) = final_rollout.filter(|_| !each) {
-        let text = rollout::detail(&rollout);
+        let text = rollout::format_rollout_details(&rollout);
         output.one(id, &json::Rollout::from(rollout), || text)?;
     }
     Ok(exit)
@@ -306,7 +311,7 @@ pub async fn await_rollout(
                 }
                 FollowEvent::Evidence(found) => story.evidence(found),
                 FollowEvent::Resumed => story.resumed(),
-                FollowEvent::Silence => note("  (still in progress)"),
+                FollowEvent::Silence => print_note("  (still in progress)"),
                 FollowEvent::Lines(lines) => story.lines(&lines.lines),
                 FollowEvent::Run(_) | FollowEvent::Fleet(_) | FollowEvent::FleetLines(_) => {}
             }
@@ -329,7 +334,7 @@ fn report_detached(follow_end: FollowEnd, noun: &str, id: &str) -> Option<Proces
         FollowEnd::Interrupted => ProcessExit::Interrupted,
         FollowEnd::TimedOut => ProcessExit::TimedOut,
     };
-    note(format!(
+    print_note(format!(
         "\nThe {noun} {id} is still in progress.\n  To follow it: oast watch {id}\n  To stop it:   oast cancel {id}"
     ));
     Some(exit)

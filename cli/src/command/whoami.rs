@@ -5,7 +5,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, facts};
+use crate::output::{OutputArgs, format_facts};
 
 /// Show your identity and role
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             let more: Vec<String> = more
                 .map(|grant| format!("{} of {}", grant.role, place(&grant.team)))
                 .collect();
-            facts(&[
+            format_facts(&[
                 ("Name", identity.name.clone()),
                 ("Role", identity.role.clone()),
                 ("Team", place(&identity.team)),

@@ -16,7 +16,9 @@ use zeroize::Zeroizing;
 use crate::browser::show_page;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{ColumnRules, OutputArgs, ago, or_dash, span, table_with};
+use crate::output::{
+    ColumnRules, OutputArgs, format_duration_ms, format_time_ago, or_dash, table_with,
+};
 
 /// Run a worker, or list the farm's workers
 #[derive(Debug, clap::Args)]
@@ -89,12 +91,12 @@ impl DaemonArgs {
 
     /// Reads the join token from the source that the flag names.
     pub fn token(&self) -> anyhow::Result<Option<Secret<String>>> {
-        self.join.as_deref().map(token).transpose()
+        self.join.as_deref().map(read_join_token).transpose()
     }
 }
 
 /// Reads a join token, given literally, in a file (`@FILE`), or on standard input (`-`).
-fn token(argument: &str) -> anyhow::Result<Secret<String>> {
+fn read_join_token(argument: &str) -> anyhow::Result<Secret<String>> {
     let mut text = Zeroizing::new(String::new());
     if argument == "-" {
         io::stdin()
@@ -147,13 +149,16 @@ pub fn run(command: &WorkerCommand) -> anyhow::Result<ProcessExit> {
             } => show_page(connect, *output, "/workers"),
             WorkerCommand::List {
                 connect, output, ..
-            } => list(connect, *output).await,
+            } => list_workers(connect, *output).await,
         }
     })
 }
 
 /// Lists workers.
-pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+pub async fn list_workers(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let mut workers = Vec::new();
     let mut page_token = String::new();
@@ -192,8 +197,8 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                         if worker.draining { ", draining" } else { "" }
                     ),
                     worker.tasks.join(" "),
-                    ago(worker.connected_at_ms),
-                    span(worker.silent_ms),
+                    format_time_ago(worker.connected_at_ms),
+                    format_duration_ms(worker.silent_ms),
                     worker.version.clone(),
                     or_dash(&worker.commit),
                     or_dash(&worker.teams.join(" ")),

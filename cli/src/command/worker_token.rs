@@ -6,7 +6,10 @@ use oast_proto::v1;
 use serde::Serialize;
 
 use crate::context::ConnectArgs;
-use crate::output::{OutputArgs, ago, confirm, note, now_ms, span, table};
+use crate::output::{
+    OutputArgs, confirm_action, format_duration_ms, format_table, format_time_ago, now_ms,
+    print_note,
+};
 
 /// Manage join tokens for workers.
 #[derive(Debug, clap::Subcommand)]
@@ -67,11 +70,15 @@ impl JoinTokenOutput {
     fn state(&self) -> String {
         let now = now_ms();
         if !self.used_by.is_empty() {
-            format!("used by {} {}", self.used_by, ago(self.used_at_ms))
+            format!(
+                "used by {} {}",
+                self.used_by,
+                format_time_ago(self.used_at_ms)
+            )
         } else if now >= self.expires_at_ms {
             "expired".to_owned()
         } else {
-            format!("valid for {}", span(self.expires_at_ms - now))
+            format!("valid for {}", format_duration_ms(self.expires_at_ms - now))
         }
     }
 }
@@ -84,14 +91,14 @@ pub async fn run(
 ) -> anyhow::Result<ProcessExit> {
     match command {
         WorkerToken::Create { name, ttl, command } => {
-            create(connect, output, name.as_deref(), *ttl, *command).await
+            create_join_token(connect, output, name.as_deref(), *ttl, *command).await
         }
-        WorkerToken::List => list(connect, output).await,
-        WorkerToken::Revoke { id, yes } => revoke(connect, id, *yes).await,
+        WorkerToken::List => list_join_tokens(connect, output).await,
+        WorkerToken::Revoke { id, yes } => revoke_join_token(connect, id, *yes).await,
     }
 }
 
-async fn create(
+async fn create_join_token(
     connect: &ConnectArgs,
     output: OutputArgs,
     name: Option<&str>,
@@ -129,15 +136,18 @@ async fn create(
     });
     output.one(&response.token, &json, || format!("{}\n", response.token))?;
     if output.is_text() {
-        note(
+        print_note(
             "The token admits one worker and will not be shown again. Run this as root on the worker's host:",
         );
-        note(format!("  {join}"));
+        print_note(format!("  {join}"));
     }
     Ok(ProcessExit::Ok)
 }
 
-async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn list_join_tokens(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let response = client
         .call(|member| async move {
@@ -166,18 +176,22 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
                     worker,
                     token.state(),
                     token.created_by.clone(),
-                    ago(token.created_at_ms),
+                    format_time_ago(token.created_at_ms),
                 ]
             });
-            table(["ID", "FOR", "STATE", "CREATED BY", "CREATED"], rows)
+            format_table(["ID", "FOR", "STATE", "CREATED BY", "CREATED"], rows)
         },
     )?;
     Ok(ProcessExit::Ok)
 }
 
-async fn revoke(connect: &ConnectArgs, id: &str, yes: bool) -> anyhow::Result<ProcessExit> {
+async fn revoke_join_token(
+    connect: &ConnectArgs,
+    id: &str,
+    yes: bool,
+) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    if !confirm(&format!("Revoke the join token {id}?"), yes)? {
+    if !confirm_action(&format!("Revoke the join token {id}?"), yes)? {
         return Ok(crate::output::DECLINED);
     }
     client
@@ -186,6 +200,6 @@ async fn revoke(connect: &ConnectArgs, id: &str, yes: bool) -> anyhow::Result<Pr
             async move { member.worker_tokens().revoke_worker_token(request).await }
         })
         .await?;
-    note(format!("Revoked the join token {id}."));
+    print_note(format!("Revoked the join token {id}."));
     Ok(ProcessExit::Ok)
 }

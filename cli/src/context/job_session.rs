@@ -14,10 +14,12 @@ use oast_identity::job::{self, JobIdentityChoice};
 use oast_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::{ContextsFile, path, read, write, write_text};
+use super::{
+    ContextsFile, contexts_file_path, read_contexts_file, write_contexts_file, write_text,
+};
 use crate::client::TokenRenewer;
-use crate::output::{note, now_ms};
-use crate::sanitize::plain;
+use crate::output::{now_ms, print_note};
+use crate::sanitize::strip_control_sequences;
 
 /// How and when a token is renewed.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -42,12 +44,12 @@ impl RenewalRecord {
 /// The records by the digest of their token.
 type RenewalRecords = BTreeMap<String, RenewalRecord>;
 
-fn digest(token: &str) -> String {
+fn token_digest(token: &str) -> String {
     blake3::hash(token.as_bytes()).to_hex().to_string()
 }
 
 fn records_path() -> anyhow::Result<PathBuf> {
-    Ok(path()?.with_file_name("jobs.json"))
+    Ok(contexts_file_path()?.with_file_name("jobs.json"))
 }
 
 /// A missing or damaged file has no records, and the next sign-in replaces it.
@@ -60,16 +62,16 @@ fn read_records() -> RenewalRecords {
 /// Adds a record, and drops those of tokens that no context has.
 fn add_record(file: &ContextsFile, token: &str, record: &RenewalRecord) -> anyhow::Result<()> {
     let saved = file.contexts.values().filter_map(|it| it.token.as_deref());
-    let saved: Vec<String> = saved.map(digest).collect();
+    let saved: Vec<String> = saved.map(token_digest).collect();
     let mut records = read_records();
     records.retain(|known, _| saved.contains(known));
-    records.insert(digest(token), record.clone());
+    records.insert(token_digest(token), record.clone());
     write_text(&records_path()?, &serde_json::to_string(&records)?)
 }
 
 /// Excludes other processes that change the records, until the result is dropped.
-fn lock() -> anyhow::Result<File> {
-    let path = path()?;
+fn lock_session_records() -> anyhow::Result<File> {
+    let path = contexts_file_path()?;
     let folder = path.parent().context("the context file is in a folder")?;
     let locked = File::open(folder).and_then(|opened| opened.lock().map(|()| opened));
     locked.with_context(|| format!("cannot lock {}", folder.display()))
@@ -77,9 +79,13 @@ fn lock() -> anyhow::Result<File> {
 
 /// Marks a saved token as a job's.
 pub fn remember_job(choice: JobIdentityChoice, signed_in: &v1::SignedIn) -> anyhow::Result<()> {
-    let _lock = lock()?;
+    let _lock = lock_session_records()?;
     let record = RenewalRecord::new(choice, signed_in, now_ms());
-    add_record(&read(&path()?)?, &signed_in.token, &record)
+    add_record(
+        &read_contexts_file(&contexts_file_path()?)?,
+        &signed_in.token,
+        &record,
+    )
 }
 
 /// A job's token in use.
@@ -94,7 +100,7 @@ impl JobSession {
     /// `None` unless `oast login` obtained this token for a job.
     pub(super) fn find(token: &Secret<String>, addresses: &[String]) -> Option<JobSession> {
         Some(JobSession {
-            record: read_records().remove(&digest(token.expose()))?,
+            record: read_records().remove(&token_digest(token.expose()))?,
             token: token.clone(),
             addresses: addresses.to_vec(),
         })
@@ -107,7 +113,7 @@ impl TokenRenewer for JobSession {
     }
 
     fn id_token(&self) -> anyhow::Result<Secret<String>> {
-        job::token(&process_env, &self.record.choice)?.context(
+        job::fetch_job_token(&process_env, &self.record.choice)?.context(
             "this step lacks the variables that `oast login` used to obtain the job's identity",
         )
     }
@@ -115,8 +121,8 @@ impl TokenRenewer for JobSession {
     fn record(&mut self, signed_in: &v1::SignedIn) -> anyhow::Result<()> {
         let old = std::mem::replace(&mut self.token, Secret::new(signed_in.token.clone()));
         self.record = RenewalRecord::new(self.record.choice.clone(), signed_in, now_ms());
-        let (_lock, path) = (lock()?, path()?);
-        let mut file = read(&path)?;
+        let (_lock, path) = (lock_session_records()?, contexts_file_path()?);
+        let mut file = read_contexts_file(&path)?;
         // A sign-out, a sign-in or another command's renewal may have replaced the token.
         let name = file.contexts.iter().find_map(|(name, entry)| {
             let is_ours = entry.token.as_ref() == Some(old.expose());
@@ -128,13 +134,13 @@ impl TokenRenewer for JobSession {
         // The record comes first, so that a starting command finds one for either token.
         add_record(&file, &signed_in.token, &self.record)?;
         file.contexts.entry(name).or_default().token = Some(signed_in.token.clone());
-        write(&path, &file)
+        write_contexts_file(&path, &file)
     }
 
     fn warn(&self, why: &str) {
-        note(format!(
+        print_note(format!(
             "warning: cannot renew the job's token: {}",
-            plain(why)
+            strip_control_sequences(why)
         ));
     }
 }

@@ -4,7 +4,7 @@ use clap::Command;
 
 use super::visible_commands;
 use crate::fail::CliError;
-use crate::output::plain;
+use crate::output::strip_control_sequences;
 
 /// More commands of the same name than this are not a useful suggestion.
 const SUGGESTIONS_MAX: usize = 3;
@@ -48,7 +48,10 @@ const SYNONYMS: [(&[&str], &str); 5] = [
 pub fn explain_unknown_command(root: &Command, words: &[String]) -> Option<CliError> {
     let (typed, suggestions) = find_suggestions(root, words)?;
     let quoted: Vec<String> = suggestions.iter().map(|it| format!("`{it}`")).collect();
-    let error = CliError::usage(format!("unknown command `{}`", plain(&typed)));
+    let error = CliError::usage(format!(
+        "unknown command `{}`",
+        strip_control_sequences(&typed)
+    ));
     Some(error.hint(format!("did you mean {}?", quoted.join(" or "))))
 }
 

@@ -6,7 +6,8 @@ use oast_model::pipeline::PIPELINE_PATH;
 
 use super::editor::PIPELINE_SCHEMA;
 use super::recipe::{
-    AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, RecipeStep, list, scalar,
+    AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, RecipeStep, yaml_list,
+    yaml_scalar,
 };
 
 /// The stage in which services run that do not run in the image itself.
@@ -34,8 +35,8 @@ impl InitTarget<'_> {
 }
 
 /// The lines of a pipeline before `bake`.
-pub(super) fn head(target: &InitTarget<'_>) -> String {
-    let (name, team) = (scalar(target.name), scalar(target.team));
+pub(super) fn pipeline_header(target: &InitTarget<'_>) -> String {
+    let (name, team) = (yaml_scalar(target.name), yaml_scalar(target.team));
     let branches = match target.has_master_branch {
         true => "main, master",
         false => "main",
@@ -46,9 +47,13 @@ pub(super) fn head(target: &InitTarget<'_>) -> String {
     )
 }
 
-pub(super) fn pipeline(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
-    let (head, bake, app) = (head(target), bake(target, recipe), app(recipe));
-    let (name, fleet) = (scalar(target.name), target.fleet());
+pub(super) fn pipeline_yaml(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
+    let (head, bake, app) = (
+        pipeline_header(target),
+        bake_section(target, recipe),
+        app_section(recipe),
+    );
+    let (name, fleet) = (yaml_scalar(target.name), target.fleet());
     format!(
         "{head}bake:
 {bake}
@@ -66,7 +71,7 @@ rollout:
     )
 }
 
-fn indented(lines: &[String]) -> String {
+fn indent_lines(lines: &[String]) -> String {
     let lines = lines.iter().flat_map(|text| text.lines());
     lines.flat_map(|line| ["  ", line, "\n"]).collect()
 }
@@ -75,19 +80,19 @@ fn stage_keys(target: &InitTarget<'_>, stage: &RecipeStage) -> Vec<String> {
     let prefix = target.prefix;
     let mut lines = vec![match &stage.from {
         RecipeBase::Debian => format!("from: {}", target.release.name()),
-        RecipeBase::Registry(image) => format!("from: {{ registry: {} }}", scalar(image)),
+        RecipeBase::Registry(image) => format!("from: {{ registry: {} }}", yaml_scalar(image)),
         RecipeBase::Stage(name) => format!("from: {{ stage: {name} }}"),
         RecipeBase::Dockerfile(path) => {
-            format!("dockerfile: {}", scalar(&format!("{prefix}{path}")))
+            format!("dockerfile: {}", yaml_scalar(&format!("{prefix}{path}")))
         }
     }];
     if !stage.packages.is_empty() {
-        lines.push(format!("packages: {}", list(&stage.packages)));
+        lines.push(format!("packages: {}", yaml_list(&stage.packages)));
     }
     if !stage.steps.is_empty() {
         let item = |step: &RecipeStep| format!("- {}", step.yaml(prefix).replace('\n', "\n  "));
         let steps: Vec<String> = stage.steps.iter().map(item).collect();
-        lines.push(format!("steps:\n{}", indented(&steps)));
+        lines.push(format!("steps:\n{}", indent_lines(&steps)));
     }
     lines
 }
@@ -96,7 +101,7 @@ fn is_container(recipe: &AppRecipe) -> bool {
     !matches!(recipe.runtime.from, RecipeBase::Debian)
 }
 
-fn bake(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
+fn bake_section(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
     let (mut stages, mut runtime) = (recipe.stages.clone(), recipe.runtime.clone());
     let mut image = RecipeStage::with_tools(None, &[]);
     if is_container(recipe) {
@@ -109,23 +114,23 @@ fn bake(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
         // As a step, the runtime leaves the base layers to be shared with other applications.
         runtime.packages.retain(|name| name != "ca-certificates");
         if !runtime.packages.is_empty() {
-            image.step(format!("packages: {}", list(&runtime.packages)));
+            image.step(format!("packages: {}", yaml_list(&runtime.packages)));
         }
         image.steps.extend(runtime.steps);
     }
     let stages = stages.iter();
     let stages: Vec<String> = stages
-        .map(|(name, stage)| format!("{name}:\n{}", indented(&stage_keys(target, stage))))
+        .map(|(name, stage)| format!("{name}:\n{}", indent_lines(&stage_keys(target, stage))))
         .collect();
     let mut lines = Vec::new();
     if !stages.is_empty() {
-        lines.push(format!("stages:\n{}", indented(&stages)));
+        lines.push(format!("stages:\n{}", indent_lines(&stages)));
     }
     lines.extend(stage_keys(target, &image));
-    indented(&lines)
+    indent_lines(&lines)
 }
 
-fn app(recipe: &AppRecipe) -> String {
+fn app_section(recipe: &AppRecipe) -> String {
     let (mut lines, mut stage) = (Vec::new(), String::new());
     if is_container(recipe) {
         stage = format!("stage: {CONTAINER}, ");
@@ -134,7 +139,7 @@ fn app(recipe: &AppRecipe) -> String {
         lines.extend(recipe.user.map(|user| format!("user: {user}")));
     }
     let command =
-        |name: &str, text: &str| format!("  {name}: {{ {stage}command: {} }}", scalar(text));
+        |name: &str, text: &str| format!("  {name}: {{ {stage}command: {} }}", yaml_scalar(text));
     lines.push("services:".to_owned());
     lines.extend(recipe.services.iter().map(|(name, service)| match service {
         RecipeService::Command(text) => command(name, text),
@@ -144,20 +149,30 @@ fn app(recipe: &AppRecipe) -> String {
     if let Some(migrate) = &recipe.migrate {
         lines.extend(["commands:".to_owned(), command("migrate", migrate)]);
     }
-    indented(&lines)
+    indent_lines(&lines)
 }
 
 /// A repository that the farm hosts, and a fleet on the local cloud.
-pub(super) fn farm(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
-    let (name, team, fleet) = (scalar(target.name), scalar(target.team), target.fleet());
-    let url = scalar(&format!("farm:{}", target.name));
+pub(super) fn farm_yaml(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
+    let (name, team, fleet) = (
+        yaml_scalar(target.name),
+        yaml_scalar(target.team),
+        target.fleet(),
+    );
+    let url = yaml_scalar(&format!("farm:{}", target.name));
     let path = match target.prefix {
         "" => String::new(),
-        prefix => format!(", path: {}", scalar(&format!("{prefix}{PIPELINE_PATH}"))),
+        prefix => format!(
+            ", path: {}",
+            yaml_scalar(&format!("{prefix}{PIPELINE_PATH}"))
+        ),
     };
     let mut keys = Vec::new();
     if let Some(port) = recipe.port {
-        keys.push(format!("listen: {}", scalar(&target.listen.to_string())));
+        keys.push(format!(
+            "listen: {}",
+            yaml_scalar(&target.listen.to_string())
+        ));
         keys.push(format!("serve: {{ port: {port} }}"));
     }
     keys.push(format!("channel: {{ image: {name}, channel: candidate }}"));
@@ -165,7 +180,7 @@ pub(super) fn farm(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
     let comment = if recipe.env.is_empty() { "# " } else { "" };
     keys.push(format!("{comment}settings:\n{comment}  env:"));
     let variables = recipe.env.iter();
-    keys.extend(variables.map(|(name, value)| format!("    {name}: {}", scalar(value))));
+    keys.extend(variables.map(|(name, value)| format!("    {name}: {}", yaml_scalar(value))));
     keys.push("#     DATABASE_URL: { secret: db }".to_owned());
     keys.push("# local: { connect: { 5432: \"127.0.0.1:5432\" } }".to_owned());
     if recipe.migrate.is_some() {
@@ -186,6 +201,6 @@ spec:
   provider: local
   sets: [{{ name: a, count: 1 }}]
 {}",
-        indented(&keys)
+        indent_lines(&keys)
     )
 }

@@ -9,7 +9,7 @@ pub(super) const RESOURCE_SCHEMA: &str = ".oast/schema/resource.v1.json";
 /// Keeps the schemas, and itself, out of commits.
 pub(super) const SCHEMA_IGNORE_FILE: &str = ".oast/schema/.gitignore";
 
-pub(super) fn settings() -> String {
+pub(super) fn settings_json() -> String {
     let settings = serde_json::json!({
         "yaml.schemas": {
             format!("./{PIPELINE_SCHEMA}"): [PIPELINE_PATH],
@@ -19,14 +19,14 @@ pub(super) fn settings() -> String {
     format!("{settings:#}\n")
 }
 
-pub(super) fn extensions() -> String {
+pub(super) fn extensions_json() -> String {
     let extensions = serde_json::json!({ "recommendations": ["redhat.vscode-yaml"] });
     format!("{extensions:#}\n")
 }
 
 /// An editor task that validates the pipeline and lists the problems, without needing an Oast
 /// extension.
-pub(super) fn tasks(run_arguments: &[String]) -> String {
+pub(super) fn tasks_json(run_arguments: &[String]) -> String {
     let run = [&["run".to_owned()], run_arguments].concat();
     let pattern = serde_json::json!({
         "regexp": "^(.+?):(\\d+):(\\d+): (error|warning)\\[([^\\]]+)\\]: (.*)$",

@@ -3,7 +3,7 @@
 use super::repository::RepositoryFiles;
 
 /// The lines of a text that have more than a `#` comment, without it.
-pub(super) fn uncommented(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn lines_without_comments(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().map(|line| {
         // In a URL, `#` starts a fragment.
         let mut signs = line.match_indices('#').map(|(at, _)| &line[..at]);
@@ -14,14 +14,18 @@ pub(super) fn uncommented(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The version in the first of these files that has one, or else that of a tool in `.tool-versions`.
-pub(super) fn pinned(files: &RepositoryFiles, paths: &[&str], tools: &[&str]) -> Option<String> {
+pub(super) fn pinned_version(
+    files: &RepositoryFiles,
+    paths: &[&str],
+    tools: &[&str],
+) -> Option<String> {
     let own = paths.iter().find_map(|path| {
         let text = files.text(path);
-        uncommented(&text).next().map(str::to_owned)
+        lines_without_comments(&text).next().map(str::to_owned)
     });
     own.or_else(|| {
         let text = files.text(".tool-versions");
-        uncommented(&text).find_map(|line| {
+        lines_without_comments(&text).find_map(|line| {
             let mut words = line.split_whitespace();
             words.next().filter(|tool| tools.contains(tool))?;
             words.next().map(str::to_owned)

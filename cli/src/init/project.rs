@@ -62,24 +62,24 @@ impl ProjectKind {
     /// The recipe, or why the repository has no service of this kind.
     fn recipe(self, files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
         match self {
-            ProjectKind::Dockerfile => dockerfile::recipe(files, || {
+            ProjectKind::Dockerfile => dockerfile::dockerfile_recipe(files, || {
                 let others = ProjectKind::value_variants().iter();
                 let others = others.filter(|kind| **kind != self);
                 let mut others = others.filter(|kind| files.first(kind.markers()).is_some());
                 others.find_map(|kind| kind.recipe(files, release).ok()?.port)
             }),
-            ProjectKind::Php => php::recipe(files, release),
-            ProjectKind::Maven => java::maven(files, release),
-            ProjectKind::Gradle => java::gradle(files, release),
-            ProjectKind::Go => go::recipe(files, release),
-            ProjectKind::Python => python::recipe(files, release),
-            ProjectKind::Node => node::recipe(files, release),
+            ProjectKind::Php => php::php_recipe(files, release),
+            ProjectKind::Maven => java::maven_recipe(files, release),
+            ProjectKind::Gradle => java::gradle_recipe(files, release),
+            ProjectKind::Go => go::go_recipe(files, release),
+            ProjectKind::Python => python::python_recipe(files, release),
+            ProjectKind::Node => node::node_recipe(files, release),
         }
     }
 }
 
 /// The recipe of the chosen kind, or of the first that has a service, and what to tell the user.
-pub(super) fn detect(
+pub(super) fn detect_recipe(
     files: &RepositoryFiles,
     release: DebianRelease,
     chosen: Option<ProjectKind>,

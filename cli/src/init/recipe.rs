@@ -74,11 +74,11 @@ impl RecipeStep {
             RecipeStep::Yaml(yaml) => yaml.clone(),
             RecipeStep::Files(paths) => {
                 let paths = paths.iter().map(|path| format!("{prefix}{path}"));
-                let paths = list(&paths.collect::<Vec<String>>());
+                let paths = yaml_list(&paths.collect::<Vec<String>>());
                 format!("copy: {{ from: {paths}, to: /app/ }}")
             }
             RecipeStep::Source(keys) => {
-                let from = prefix.strip_suffix('/').map(scalar);
+                let from = prefix.strip_suffix('/').map(yaml_scalar);
                 let from = from.as_deref().unwrap_or(".");
                 format!("copy: {{ from: {from}, to: /app, {keys} }}")
             }
@@ -114,10 +114,13 @@ impl RecipeStage {
     pub(super) fn run(&mut self, command: &str, cache: Option<&str>) {
         let block = |indent: &str| format!("|\n{command}").replace('\n', &format!("\n{indent}"));
         self.step(match (cache, command.contains('\n')) {
-            (None, false) => format!("run: {}", scalar(command)),
+            (None, false) => format!("run: {}", yaml_scalar(command)),
             (None, true) => format!("run: {}", block("  ")),
             (Some(cache), false) => {
-                format!("run: {{ command: {}, caches: [{cache}] }}", scalar(command))
+                format!(
+                    "run: {{ command: {}, caches: [{cache}] }}",
+                    yaml_scalar(command)
+                )
             }
             (Some(cache), true) => {
                 format!("run:\n  command: {}\n  caches: [{cache}]", block("    "))
@@ -139,7 +142,7 @@ impl RecipeStage {
 
     /// Copies the project to /app, without Oast's own files and the `excluded` ones.
     pub(super) fn copy_source(&mut self, excluded: &[&str], owner: Option<&str>) {
-        let excluded = list(&[&[FARM_PATH, PIPELINE_PATH], excluded].concat());
+        let excluded = yaml_list(&[&[FARM_PATH, PIPELINE_PATH], excluded].concat());
         let owner = owner.map(|user| format!(", owner: {user}"));
         let owner = owner.unwrap_or_default();
         let keys = format!("exclude: {excluded}{owner}");
@@ -218,7 +221,7 @@ pub(super) fn shell_word(text: &str) -> String {
 }
 
 /// A text as a YAML value, also within braces.
-pub(super) fn scalar(text: &str) -> String {
+pub(super) fn yaml_scalar(text: &str) -> String {
     const KEYWORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && !text.ends_with(' ')
@@ -231,7 +234,10 @@ pub(super) fn scalar(text: &str) -> String {
 }
 
 /// Texts as a YAML list on one line.
-pub(super) fn list(items: &[impl AsRef<str>]) -> String {
-    let items: Vec<String> = items.iter().map(|item| scalar(item.as_ref())).collect();
+pub(super) fn yaml_list(items: &[impl AsRef<str>]) -> String {
+    let items: Vec<String> = items
+        .iter()
+        .map(|item| yaml_scalar(item.as_ref()))
+        .collect();
     format!("[{}]", items.join(", "))
 }

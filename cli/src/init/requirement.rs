@@ -4,14 +4,14 @@ use std::cmp::Ordering;
 
 /// Whether a release series, such as `[3, 11]`, satisfies a requirement. Parts that the series does
 /// not have are not compared, and what is not a version allows everything.
-pub(super) fn allows(requirement: &str, series: &[u32]) -> bool {
+pub(super) fn allows_series(requirement: &str, series: &[u32]) -> bool {
     let alternatives = requirement.split('|').map(str::trim);
     let mut alternatives = alternatives.filter(|text| !text.is_empty()).peekable();
     alternatives.peek().is_none() || alternatives.any(|text| allows_all(text, series))
 }
 
 /// The numbers at the start of a version, up to a wildcard or a suffix such as `rc1`.
-pub(super) fn numbers(version: &str) -> Vec<u32> {
+pub(super) fn version_numbers(version: &str) -> Vec<u32> {
     let version = version.trim().trim_start_matches('v');
     let end = version.find(|c: char| !c.is_ascii_digit() && c != '.');
     let parts = version[..end.unwrap_or(version.len())].split('.');
@@ -20,7 +20,7 @@ pub(super) fn numbers(version: &str) -> Vec<u32> {
 
 fn allows_all(terms: &str, series: &[u32]) -> bool {
     if let Some((low, high)) = terms.split_once(" - ") {
-        return holds(">=", low, series) && holds("<=", high, series);
+        return satisfies_comparison(">=", low, series) && satisfies_comparison("<=", high, series);
     }
     let mut operator = "";
     terms.split([' ', ',']).all(|term| {
@@ -29,12 +29,12 @@ fn allows_all(terms: &str, series: &[u32]) -> bool {
             operator = &term[..term.len() - version.len()];
         }
         // A space may follow the operator.
-        version.is_empty() || holds(std::mem::take(&mut operator), version, series)
+        version.is_empty() || satisfies_comparison(std::mem::take(&mut operator), version, series)
     })
 }
 
-fn holds(operator: &str, version: &str, series: &[u32]) -> bool {
-    let required_version = numbers(version);
+fn satisfies_comparison(operator: &str, version: &str, series: &[u32]) -> bool {
+    let required_version = version_numbers(version);
     let shared = required_version.len().min(series.len());
     if shared == 0 {
         return true;
@@ -68,16 +68,16 @@ mod tests {
             "v18.17.0",
             "16 - 18",
         ] {
-            assert!(allows(requirement, &[18]), "{requirement}");
+            assert!(allows_series(requirement, &[18]), "{requirement}");
         }
         for requirement in [">=20.9.0", "22.x", ">=14 <18", ">18"] {
-            assert!(!allows(requirement, &[18]), "{requirement}");
+            assert!(!allows_series(requirement, &[18]), "{requirement}");
         }
         for requirement in [">=3.9, <4", "~=3.10", "==3.11.*", "!=3.11.1", "^2.7|^3.1"] {
-            assert!(allows(requirement, &[3, 11]), "{requirement}");
+            assert!(allows_series(requirement, &[3, 11]), "{requirement}");
         }
         for requirement in ["^3.12", "~=3.10.2", "3.9", ">=3.8,!=3.11.*"] {
-            assert!(!allows(requirement, &[3, 11]), "{requirement}");
+            assert!(!allows_series(requirement, &[3, 11]), "{requirement}");
         }
     }
 }

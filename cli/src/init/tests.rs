@@ -31,11 +31,11 @@ fn drafted(files: &[(&str, &str)]) -> (String, String, String) {
     let folder = repository(files);
     let mut args = args(folder.path());
     args.name = PipelineName::new("web").ok();
-    let draft = draft(&args, folder.path()).expect("a draft");
-    let checked = oast_model::pipeline::parse(PIPELINE_PATH, &draft.pipeline);
+    let draft = draft_files(&args, folder.path()).expect("a draft");
+    let checked = oast_model::pipeline::parse_pipeline(PIPELINE_PATH, &draft.pipeline);
     assert_eq!(checked.problems, [], "{}", draft.pipeline);
     if let Some(farm) = &draft.farm {
-        let checked = oast_model::resource::parse(FARM_PATH, farm);
+        let checked = oast_model::resource::parse_resources(FARM_PATH, farm);
         assert_eq!(checked.problems, [], "{farm}");
     }
     let farm = draft.farm.unwrap_or_default();
@@ -47,14 +47,14 @@ fn the_first_pipeline_is_right_as_it_stands_and_with_its_comments_taken_away() {
     let (text, farm, _) = drafted(&[]);
     assert_eq!(farm, "");
     assert_eq!(
-        oast_model::pipeline::parse(PIPELINE_PATH, &text).problems,
+        oast_model::pipeline::parse_pipeline(PIPELINE_PATH, &text).problems,
         []
     );
     let (head, tail) = text
         .split_once("# rollout:")
         .expect("a rollout to switch on");
     let on = format!("{head}rollout:{}", tail.replace("\n# ", "\n"));
-    let checked = oast_model::pipeline::parse(PIPELINE_PATH, &on);
+    let checked = oast_model::pipeline::parse_pipeline(PIPELINE_PATH, &on);
     assert_eq!(checked.problems, []);
     assert_eq!(checked.value.expect("a pipeline").rollout.len(), 1);
 }
@@ -150,7 +150,7 @@ fn a_chosen_kind_wins_or_fails_with_the_reason() {
 
     args.project = Some(ProjectKind::Node);
     args.base = Some(DebianRelease::Debian13);
-    let pipeline = draft(&args, folder.path()).expect("a draft").pipeline;
+    let pipeline = draft_files(&args, folder.path()).expect("a draft").pipeline;
     assert!(pipeline.contains("node server.js") && pipeline.contains("from: debian-13"));
 }
 
@@ -176,15 +176,21 @@ fn below_the_top_of_a_repository_paths_start_at_the_top() {
         (Some(ProjectKind::Node), node),
     ] {
         args.project = project;
-        let draft = draft(&args, &directory).expect("a draft");
+        let draft = draft_files(&args, &directory).expect("a draft");
         let (pipeline, farm) = (draft.pipeline, draft.farm.expect("a farm"));
         assert!(
             parts.iter().all(|part| pipeline.contains(part)),
             "{pipeline}"
         );
-        assert_eq!(oast_model::pipeline::parse("a", &pipeline).problems, []);
+        assert_eq!(
+            oast_model::pipeline::parse_pipeline("a", &pipeline).problems,
+            []
+        );
         assert!(farm.contains("path: apps/vote/oast.yaml }"), "{farm}");
-        assert_eq!(oast_model::resource::parse("a", &farm).problems, []);
+        assert_eq!(
+            oast_model::resource::parse_resources("a", &farm).problems,
+            []
+        );
         let advice = draft.advice.join("\n");
         for command in [
             "oast run --dir ../.. -f apps/vote/oast.yaml\n",

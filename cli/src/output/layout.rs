@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use oast_daemon::config::process_env;
 use unicode_width::UnicodeWidthStr as _;
 
-use crate::sanitize::plain;
+use crate::sanitize::strip_control_sequences;
 
 /// Spaces between two columns.
 const GAP: usize = 2;
@@ -38,7 +38,7 @@ struct OutputStyle {
 pub fn adapt_to_terminal(is_wide: bool) {
     let is_terminal = io::stdout().is_terminal();
     let configured = process_env("COLUMNS").and_then(|text| text.parse::<usize>().ok());
-    let measured = is_terminal.then(|| crate::terminal::size().columns as usize);
+    let measured = is_terminal.then(|| crate::terminal::terminal_size().columns as usize);
     let width = configured.filter(|width| *width > 0).or(measured);
     STYLE.get_or_init(|| OutputStyle {
         width: width.filter(|_| !is_wide),
@@ -109,7 +109,7 @@ fn is_blank_cell(cell: &str) -> bool {
 }
 
 /// Renders a table without borders. It keeps every value.
-pub fn table<const N: usize>(
+pub fn format_table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
@@ -134,7 +134,10 @@ fn render_table(
 ) -> String {
     let mut columns = Vec::new();
     for (index, heading) in headings.iter().enumerate() {
-        let cells = rows.iter().map(|row| plain(&row[index])).collect();
+        let cells = rows
+            .iter()
+            .map(|row| strip_control_sequences(&row[index]))
+            .collect();
         let is_truncated = rules.truncated.contains(heading);
         columns.push(TableColumn::new(heading, cells, is_truncated));
     }
@@ -227,7 +230,7 @@ fn render_record(columns: &[TableColumn<'_>], row: usize, style: OutputStyle) ->
 }
 
 /// Renders `label  value` lines with aligned labels, omitting empty values.
-pub fn facts(pairs: &[(&str, String)]) -> String {
+pub fn format_facts(pairs: &[(&str, String)]) -> String {
     render_facts(pairs, current_style())
 }
 
@@ -236,7 +239,7 @@ fn render_facts(pairs: &[(&str, String)], style: OutputStyle) -> String {
     let width = filled().map(|(label, _)| label.len()).max().unwrap_or(0);
     let mut text = String::new();
     for (label, value) in filled() {
-        let mut value = plain(value);
+        let mut value = strip_control_sequences(value);
         if let Some(limit) = style.width {
             let room = limit.saturating_sub(width + GAP).max(TEXT_WIDTH_MIN);
             let lines: Vec<_> = value.lines().flat_map(|it| wrap_line(it, room)).collect();
@@ -375,7 +378,7 @@ mod tests {
             ("Note", "the canary failed its gate".to_owned()),
         ];
         assert_eq!(
-            facts(&pairs),
+            format_facts(&pairs),
             "Run   r-1\nNote  the canary failed its gate\n"
         );
         assert_eq!(

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use oast_daemon::clock::{Clock, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_proto::v1::{
     Fleet, GetFleetRequest, GetRolloutRequest, ListPeersRequest, ListRunsRequest, Rollout, Run,
@@ -249,7 +249,7 @@ impl DemoContext {
                     .into_inner();
                 stream.message().await
             };
-            match timeout(&clock, Duration::from_secs(2), next).await {
+            match with_timeout(&clock, Duration::from_secs(2), next).await {
                 Ok(Ok(Some(run))) if run.seq > last_run.seq || run.ended => return Ok(run),
                 Ok(Ok(_)) => clock.sleep(LOOK).await,
                 Ok(Err(_)) => {
@@ -289,7 +289,7 @@ impl DemoContext {
                     instance.version == version && instance.healthy && instance.in_rotation
                 })
         });
-        match timeout(&SystemClock, WAIT, settled).await {
+        match with_timeout(&SystemClock, WAIT, settled).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => bail!("the watch of the fleet ended"),
             Err(_) => bail!("the fleet did not reach {version} within {WAIT:?}"),
@@ -412,7 +412,7 @@ impl DemoContext {
         while clock.monotonic() < end {
             let mut operator = self.client.member().operator();
             let call = operator.list_peers(ListPeersRequest::default());
-            match timeout(&clock, Duration::from_secs(1), call).await {
+            match with_timeout(&clock, Duration::from_secs(1), call).await {
                 Ok(Ok(peers)) => {
                     let leader = peers.into_inner().leader;
                     if leader != 0 && leader != other {

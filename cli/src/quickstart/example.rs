@@ -38,7 +38,7 @@ pub const SLOW_SECONDS: u32 = 3;
 pub const SLOW_STEPS: [&str; 3] = ["slow-1", "slow-2", "slow-3"];
 
 /// The farm's resources, with the fleet on `listen` and the repository added.
-pub fn resources(listen: SocketAddr, repository: &str) -> Vec<String> {
+pub fn resource_documents(listen: SocketAddr, repository: &str) -> Vec<String> {
     let farm = FARM.replace("127.0.0.1:8080", &listen.to_string());
     let mut documents: Vec<String> = farm
         .split("\n---\n")
@@ -58,7 +58,7 @@ pub fn resources(listen: SocketAddr, repository: &str) -> Vec<String> {
 }
 
 /// Writes the example into a folder.
-pub fn write(folder: &Path) -> io::Result<()> {
+pub fn write_example(folder: &Path) -> io::Result<()> {
     for (path, mode, content) in FILES {
         let path = folder.join(path);
         if let Some(parent) = path.parent() {
@@ -71,7 +71,7 @@ pub fn write(folder: &Path) -> io::Result<()> {
 }
 
 /// The site's version number; 0 if there is no site yet.
-pub fn version(folder: &Path) -> u32 {
+pub fn site_version(folder: &Path) -> u32 {
     let text = std::fs::read_to_string(folder.join("web/site/version"));
     text.ok()
         .and_then(|text| text.trim().parse().ok())
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn the_slow_steps_come_and_go_and_the_file_stays_valid() {
         let folder = tempfile::tempdir().expect("a folder");
-        write(folder.path()).expect("written");
+        write_example(folder.path()).expect("written");
         let path = folder.path().join("oast.yaml");
         let before = std::fs::read_to_string(&path).expect("text");
         let counter = "127.0.0.1:4000".parse().expect("an address");
@@ -155,7 +155,7 @@ mod tests {
             add_slow_steps(folder.path(), counter, mark).expect("written");
         }
         let with = std::fs::read_to_string(&path).expect("text");
-        let checked = oast_model::pipeline::check::parse("oast.yaml", &with);
+        let checked = oast_model::pipeline::check::parse_pipeline("oast.yaml", &with);
         let pipeline = checked.value.expect("valid");
         let titles: Vec<String> = pipeline
             .bake

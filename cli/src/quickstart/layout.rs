@@ -60,7 +60,7 @@ pub struct QuickstartLayout {
 }
 
 /// Parses the value of `--cache`.
-pub fn cache(text: &str) -> Result<ByteSize, String> {
+pub fn parse_cache_size(text: &str) -> Result<ByteSize, String> {
     let size: ByteSize = text.parse().map_err(|why| format!("{why}"))?;
     match size >= CACHE_MIN {
         true => Ok(size),
@@ -71,7 +71,7 @@ pub fn cache(text: &str) -> Result<ByteSize, String> {
 }
 
 /// Parses a value of `--permit`.
-pub fn permit(text: &str) -> Result<String, String> {
+pub fn parse_permit(text: &str) -> Result<String, String> {
     text.parse::<TargetRule>().map(|_| text.to_owned())
 }
 
@@ -282,7 +282,7 @@ impl QuickstartLayout {
             .open(&path);
         match open_result {
             Ok(mut file) => file
-                .write_all(random::token().expose().as_bytes())
+                .write_all(random::access_token().expose().as_bytes())
                 .with_context(|| format!("cannot write {}", path.display())),
             Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             Err(err) => Err(err).with_context(|| format!("cannot write {}", path.display())),
@@ -433,7 +433,7 @@ impl QuickstartLayout {
 }
 
 /// The last lines of a log, for an error message.
-pub fn tail(path: &Path, lines: usize) -> String {
+pub fn last_log_lines(path: &Path, lines: usize) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
@@ -477,6 +477,6 @@ mod tests {
                 .check_permits(&["localhost:9001".to_owned()])
                 .is_err()
         );
-        assert!(permit("127.0.0.1").is_err());
+        assert!(parse_permit("127.0.0.1").is_err());
     }
 }

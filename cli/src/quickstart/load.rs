@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_http::{HttpConnection, HttpError, HttpResponse, header};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -123,7 +123,7 @@ impl LoadGenerator {
         let clock = SystemClock;
         let mut connection = None;
         while !self.stop.is_cancelled() {
-            let result = timeout(
+            let result = with_timeout(
                 &clock,
                 PATIENCE,
                 self.request_version(&mut connection, keep),

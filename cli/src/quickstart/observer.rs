@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_http::HttpConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -86,7 +86,7 @@ async fn fetch_version(address: SocketAddr) -> Option<String> {
         let mut response = response.ok().filter(|response| response.status == 200)?;
         read_version(&mut response).await.ok()
     };
-    timeout(&SystemClock, PATIENCE, request).await.ok()?
+    with_timeout(&SystemClock, PATIENCE, request).await.ok()?
 }
 
 /// Counts how often each step of the last push ran. Each step calls it on completion, through the

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::demo::{CrashResult, PushResult};
 use super::example::SLOW_STEPS;
 use super::load::LoadCounts;
-use crate::output::table;
+use crate::output::format_table;
 
 /// Minimum number of requests served during the rolling update.
 const REQUESTS_MIN: u64 = 1_000;
@@ -100,36 +100,39 @@ impl DemoReport {
             };
             [line.what, line.measured, line.target, result.to_owned()]
         });
-        table(["MEASUREMENT", "VALUE", "TARGET", "RESULT"], rows)
+        format_table(["MEASUREMENT", "VALUE", "TARGET", "RESULT"], rows)
     }
 
     fn lines(&self) -> Vec<ReportLine> {
         let mut lines = vec![
-            fact(
+            fact_line(
                 "Start of 3 members, 2 workers and the local cloud",
-                seconds(self.started),
+                format_seconds(self.started),
             ),
-            timing(
+            timing_line(
                 "Push 1: start to the first served page",
                 self.first.first_page.map(|page| page + self.started),
                 60.0,
             ),
-            fact("Push 1: commit to image", seconds(self.first.image_ready)),
-            fact(
-                "Push 1: commit to the whole fleet",
-                seconds(self.first.settled),
+            fact_line(
+                "Push 1: commit to image",
+                format_seconds(self.first.image_ready),
             ),
-            timing(
+            fact_line(
+                "Push 1: commit to the whole fleet",
+                format_seconds(self.first.settled),
+            ),
+            timing_line(
                 "Push 2: commit to image (only the site's layer)",
                 Some(self.second.image_ready),
                 2.0,
             ),
-            timing(
+            timing_line(
                 "Push 2: commit to all instances, with a 1 s soak per batch",
                 Some(self.second.settled),
                 15.0,
             ),
-            requests("Push 2", &self.second_requests),
+            failed_requests_line("Push 2", &self.second_requests),
             ReportLine {
                 what: "Push 2: requests".into(),
                 measured: self.second_requests.good.to_string(),
@@ -154,7 +157,7 @@ impl DemoReport {
                 good: Some(self.bad_instances.len() <= 1),
                 timing: false,
             },
-            requests("Push 3", &self.third_requests),
+            failed_requests_line("Push 3", &self.third_requests),
             ReportLine {
                 what: "Push 4: the run".into(),
                 measured: self.fourth.run.phase.clone(),
@@ -164,15 +167,15 @@ impl DemoReport {
             },
             self.steps_line(),
             self.replaced_line(),
-            requests("Push 4", &self.fourth_requests),
+            failed_requests_line("Push 4", &self.fourth_requests),
         ];
         for loss in &self.losses {
-            lines.push(fact(
+            lines.push(fact_line(
                 &format!("Push 4: delay after killing {}", loss.what),
-                seconds(loss.lost),
+                format_seconds(loss.lost),
             ));
         }
-        lines.push(fact("Instance start mode", self.boot_notes.join("; ")));
+        lines.push(fact_line("Instance start mode", self.boot_notes.join("; ")));
         lines
     }
 
@@ -210,7 +213,7 @@ impl DemoReport {
     }
 }
 
-fn fact(what: &str, measured: String) -> ReportLine {
+fn fact_line(what: &str, measured: String) -> ReportLine {
     ReportLine {
         what: what.into(),
         measured,
@@ -220,17 +223,17 @@ fn fact(what: &str, measured: String) -> ReportLine {
     }
 }
 
-fn timing(what: &str, measured: Option<Duration>, target: f64) -> ReportLine {
+fn timing_line(what: &str, measured: Option<Duration>, target: f64) -> ReportLine {
     ReportLine {
         what: what.into(),
-        measured: measured.map_or_else(|| "never".into(), seconds),
+        measured: measured.map_or_else(|| "never".into(), format_seconds),
         target: format!("≤ {target:.0} s"),
         good: Some(measured.is_some_and(|measured| measured.as_secs_f64() <= target)),
         timing: true,
     }
 }
 
-fn requests(push: &str, counts: &LoadCounts) -> ReportLine {
+fn failed_requests_line(push: &str, counts: &LoadCounts) -> ReportLine {
     ReportLine {
         what: format!("{push}: failed requests of {}", counts.good + counts.failed),
         measured: counts.failed.to_string(),
@@ -240,7 +243,7 @@ fn requests(push: &str, counts: &LoadCounts) -> ReportLine {
     }
 }
 
-fn seconds(duration: Duration) -> String {
+fn format_seconds(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
 }
 

@@ -5,7 +5,7 @@ use oast_daemon::secret::Secret;
 use super::demo::PushResult;
 use super::layout::QuickstartLayout;
 use crate::context::LocalContext;
-use crate::output::{facts, plain};
+use crate::output::{format_facts, strip_control_sequences};
 
 /// The next step on a farm without the demo.
 pub const EMPTY_FARM: &str =
@@ -20,7 +20,7 @@ fn web_ui_url(layout: &QuickstartLayout) -> String {
 
 /// The first output: how to reach the farm. The sign-in link includes `link_token` as its fragment,
 /// which a browser does not send.
-pub fn welcome(
+pub fn welcome_text(
     layout: &QuickstartLayout,
     context: &LocalContext,
     link_token: Option<&Secret<String>>,
@@ -36,7 +36,7 @@ pub fn welcome(
         (Some(address), true) => format!("{name} (replaces the stopped farm at {address})"),
         (None, true) => String::new(),
     };
-    facts(&[
+    format_facts(&[
         ("Web UI", url),
         ("Sign in", sign_in),
         (
@@ -71,7 +71,7 @@ pub fn third_push(push: &PushResult) -> String {
         ),
         phase => format!(
             "✖ Push 3 broke the site, but was not rolled back: {}.",
-            plain(phase)
+            strip_control_sequences(phase)
         ),
     }
 }
@@ -121,12 +121,12 @@ Sign in  http://127.0.0.1:7443/sign-in#oast_abc
 Token    /farm/tokens/you
 CLI      /bin/oast
 ";
-        assert_eq!(welcome(&layout(), &context(), Some(&token)), expected);
+        assert_eq!(welcome_text(&layout(), &context(), Some(&token)), expected);
         let second_farm = LocalContext {
             current: false,
             ..context()
         };
-        let text = welcome(&layout(), &second_farm, None);
+        let text = welcome_text(&layout(), &second_farm, None);
         assert!(!text.contains('#') && text.contains("export OAST_CONTEXT=quickstart"));
     }
 
@@ -140,9 +140,9 @@ CLI      /bin/oast
         push.run.version = "web:10".into();
         push.rollout.from = "web:10".into();
         push.rollout.phase = "rolled_back".into();
-        let token = oast_daemon::random::token();
+        let token = oast_daemon::random::access_token();
         for text in [
-            welcome(&layout(), &context(), Some(&token)),
+            welcome_text(&layout(), &context(), Some(&token)),
             first_push(&push, 6),
             second_push(&push),
             third_push(&push),

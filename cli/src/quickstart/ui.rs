@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use oast_proto::v1::{Rollout, Run, Step};
 
-use crate::output::{note, plain};
+use crate::output::{print_note, strip_control_sequences};
 
 /// Width of a bar in characters.
 const BAR_WIDTH: u16 = 24;
@@ -42,8 +42,8 @@ impl DemoUi {
     /// Prints a permanent line.
     pub fn print_line(&self, text: impl AsRef<str>) {
         match &self.bars {
-            Some(bars) => bars.suspend(|| note(text)),
-            None => note(text),
+            Some(bars) => bars.suspend(|| print_note(text)),
+            None => print_note(text),
         }
     }
 
@@ -57,7 +57,7 @@ impl DemoUi {
 
     /// Reports an event of the current push.
     pub fn detail(&self, text: &str) {
-        let text = plain(text);
+        let text = strip_control_sequences(text);
         if self.is_verbose {
             self.print_line(format!("  {text}"));
         } else if let Some((title, spinner)) = &*self.current_push() {

@@ -64,7 +64,7 @@ pub(super) fn has_usual_name(file: &str) -> bool {
 
 /// The problems of a Dockerfile without a pipeline.
 pub(super) fn check_alone(file: &str, text: &str) -> Vec<Diagnostic> {
-    let expansion = oast_dockerfile::check(file, text);
+    let expansion = oast_dockerfile::check_dockerfile(file, text);
     with_severities(&expansion)
         .map(|(problem, severity)| problem.diagnostic(severity, text))
         .collect()
@@ -79,7 +79,7 @@ fn with_severities(
 }
 
 /// Adds the problems of the Dockerfiles that valid pipelines name, each to the report of its file.
-pub(super) fn check(reports: &mut Vec<ValidationReport>) {
+pub(super) fn check_dockerfiles(reports: &mut Vec<ValidationReport>) {
     for index in 0..reports.len() {
         let file = reports[index].file.clone();
         // Standard input belongs to no directory.
@@ -112,8 +112,8 @@ pub(super) fn check(reports: &mut Vec<ValidationReport>) {
 
 /// The pipeline of a run without inputs. A required input could change any option of a Dockerfile.
 pub(super) fn with_default_inputs(report: &ValidationReport) -> Option<Pipeline> {
-    let pipeline = pipeline::parse(&report.file, &report.text).value?;
-    pipeline::resolve(&pipeline, &BTreeMap::new()).ok()
+    let pipeline = pipeline::parse_pipeline(&report.file, &report.text).value?;
+    pipeline::resolve_inputs(&pipeline, &BTreeMap::new()).ok()
 }
 
 /// The top of the repository, as for a push. If only a directory between it and the pipeline file
@@ -164,7 +164,8 @@ fn report_of<'a>(reports: &'a mut Vec<ValidationReport>, path: &Path) -> &'a mut
 /// The text for excerpts, also of a file whose encoding is its problem.
 fn shown_text(path: &Path) -> String {
     let bytes = super::read_bytes(path).unwrap_or_default();
-    oast_dockerfile::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())
+    oast_dockerfile::decode_dockerfile(&bytes)
+        .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]
@@ -184,8 +185,8 @@ mod tests {
         fs::create_dir(folder.path().join("deploy")).expect("mkdir");
         fs::write(folder.path().join("deploy/oast.yaml"), pipeline).expect("write");
         fs::write(folder.path().join("Dockerfile"), dockerfile).expect("write");
-        let mut reports = vec![super::super::check(&folder.path().join(file))];
-        check(&mut reports);
+        let mut reports = vec![super::super::validate_file(&folder.path().join(file))];
+        check_dockerfiles(&mut reports);
         let top = format!("{}/", folder.path().display());
         let all = reports.iter().flat_map(|report| &report.problems);
         all.map(|one| {
@@ -235,8 +236,8 @@ mod tests {
         fs::write(folder.path().join("oast.yaml"), pipeline).expect("write");
         fs::write(folder.path().join("Dockerfile"), b"# caf\xe9\nFROM a\n").expect("write");
         for (file, count) in [("oast.yaml", 2), ("Dockerfile", 1)] {
-            let mut reports = vec![super::super::check(&folder.path().join(file))];
-            check(&mut reports);
+            let mut reports = vec![super::super::validate_file(&folder.path().join(file))];
+            check_dockerfiles(&mut reports);
             assert_eq!(reports.len(), count, "{reports:?}");
             assert_eq!(reports[count - 1].problems, []);
         }

@@ -20,16 +20,16 @@ const LISTS: [(&str, &str); 4] = [
 ];
 
 /// Adds the problems to the reports of the fleets' files. Invalid files are left out.
-pub(super) fn check(reports: &mut [ValidationReport]) {
+pub(super) fn check_references(reports: &mut [ValidationReport]) {
     let pipelines = reports.iter().filter(|report| report.kind == "pipeline");
     let pipelines: Vec<Pipeline> = pipelines
-        .filter_map(|report| pipeline::parse(&report.file, &report.text).value)
+        .filter_map(|report| pipeline::parse_pipeline(&report.file, &report.text).value)
         .collect();
     if pipelines.is_empty() {
         return;
     }
     for report in reports.iter_mut().filter(|one| one.kind == "resources") {
-        let resources = resource::parse(&report.file, &report.text).value;
+        let resources = resource::parse_resources(&report.file, &report.text).value;
         let documents = yaml::parse(&report.file, &report.text).documents;
         for (resource, document) in resources.iter().flatten().zip(&documents) {
             if let Resource::Fleet(fleet) = resource {
@@ -57,7 +57,7 @@ fn unknown_names(
             _ => apps.flat_map(|app| app.commands.keys()).collect(),
         };
         let known_names: Vec<&str> = known_names.into_iter().map(String::as_str).collect();
-        for (index, entry) in entries(document, path).iter().enumerate() {
+        for (index, entry) in list_entries_at(document, path).iter().enumerate() {
             let node = entry.get("command").unwrap_or(entry);
             let Some(name) = node.scalar().filter(|name| !known_names.contains(name)) else {
                 continue;
@@ -129,7 +129,7 @@ fn unset_needs<'a>(fleet: &FleetSpec, publishers: &[&'a Pipeline]) -> Vec<&'a St
 }
 
 /// The entries of the list at a dotted path.
-fn entries<'a>(document: &'a YamlNode, path: &str) -> &'a [YamlNode] {
+fn list_entries_at<'a>(document: &'a YamlNode, path: &str) -> &'a [YamlNode] {
     let list = path.split('.').try_fold(document, YamlNode::get);
     match list.map(|list| &list.value) {
         Some(YamlValue::List(entries)) => entries,
@@ -161,7 +161,7 @@ mod tests {
                 problems,
             }
         });
-        check(&mut reports);
+        check_references(&mut reports);
         let all = reports.iter().flat_map(|report| &report.problems);
         all.map(|one| format!("{} {}", one.place.line, one.path))
             .collect()

@@ -7,12 +7,12 @@ use oast_model::document::{Diagnostic, DiagnosticSeverity};
 use serde_json::{Value, json};
 
 /// One run of one tool, with the problems as its results.
-pub fn log<'d>(problems: impl Iterator<Item = &'d Diagnostic>) -> Value {
+pub fn sarif_log<'d>(problems: impl Iterator<Item = &'d Diagnostic>) -> Value {
     let mut rules = BTreeMap::new();
     let mut results = Vec::new();
     for problem in problems {
         rules.insert(problem.code.as_str(), problem.code.explain());
-        results.push(result(problem));
+        results.push(sarif_result(problem));
     }
     let rules: Vec<Value> = rules
         .into_iter()
@@ -33,7 +33,7 @@ pub fn log<'d>(problems: impl Iterator<Item = &'d Diagnostic>) -> Value {
     })
 }
 
-fn result(problem: &Diagnostic) -> Value {
+fn sarif_result(problem: &Diagnostic) -> Value {
     let level = match problem.severity {
         DiagnosticSeverity::Error => "error",
         DiagnosticSeverity::Warning => "warning",
@@ -47,14 +47,14 @@ fn result(problem: &Diagnostic) -> Value {
         "level": level,
         "message": { "text": text },
         "locations": [{ "physicalLocation": {
-            "artifactLocation": { "uri": uri(&problem.file) },
+            "artifactLocation": { "uri": path_to_uri(&problem.file) },
             "region": { "startLine": problem.place.line, "startColumn": problem.place.column },
         } }],
     })
 }
 
 /// Converts a relative path to a URI reference, escaping reserved characters.
-fn uri(path: &str) -> String {
+fn path_to_uri(path: &str) -> String {
     let mut out = String::new();
     for byte in path.trim_start_matches("./").bytes() {
         match byte {
@@ -77,8 +77,8 @@ mod tests {
     #[test]
     fn a_problem_is_a_result_with_its_rule_and_place() {
         let bad = "apiVersion: oast/v1\nname: web\nteam: demo\nbkae: { from: debian-12 }\npublish: { image: web, channel: c }\n";
-        let problems = oast_model::pipeline::parse("./a b.yaml", bad).problems;
-        let run = &log(problems.iter())["runs"][0];
+        let problems = oast_model::pipeline::parse_pipeline("./a b.yaml", bad).problems;
+        let run = &sarif_log(problems.iter())["runs"][0];
         assert_eq!(run["tool"]["driver"]["rules"][0]["id"], "OAST-P0101");
         let result = &run["results"][0];
         assert_eq!(

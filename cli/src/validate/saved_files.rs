@@ -31,7 +31,7 @@ const PRESEED: &str =
 const WORD: &str = "grüße";
 const UTF16: &str = "UTF-16";
 
-fn forms(text: &str) -> [(&'static str, Vec<u8>); 7] {
+fn encoding_variants(text: &str) -> [(&'static str, Vec<u8>); 7] {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     [
         ("CRLF", text.replace('\n', "\r\n").into()),
@@ -47,13 +47,13 @@ fn forms(text: &str) -> [(&'static str, Vec<u8>); 7] {
     ]
 }
 
-fn configuration<T: DeserializeOwned + Validate + Debug>(path: &Path) -> Option<String> {
+fn load_config_as_text<T: DeserializeOwned + Validate + Debug>(path: &Path) -> Option<String> {
     let config = load::<T>(Some(path), &[], &|_| None).ok()?;
     Some(format!("{config:?}"))
 }
 
 /// The steps of a template that is, or names, the file `name`.
-fn packer(name: &str, bytes: Vec<u8>) -> Option<String> {
+fn packer_template_steps(name: &str, bytes: Vec<u8>) -> Option<String> {
     let qemu = |settings: &str, provisioner: &str| {
         format!(
             "source \"qemu\" \"a\" {{\n{settings}\n}}\nbuild {{\nsources = [\"qemu.a\"]\n{provisioner}\n}}\n"
@@ -98,20 +98,26 @@ fn packer(name: &str, bytes: Vec<u8>) -> Option<String> {
 }
 
 /// The values that Oast reads from a file; none if it rejects the file.
-fn values(name: &str, bytes: Vec<u8>) -> Option<String> {
+fn parsed_file_values(name: &str, bytes: Vec<u8>) -> Option<String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), &bytes).expect("write");
-    let text = || super::read(file.path()).ok();
+    let text = || super::read_limited_text(file.path()).ok();
     match name {
-        "oast.yaml" => Some(format!("{:?}", pipeline::parse(name, &text()?).value?)),
-        "team.yaml" => Some(format!("{:?}", resource::parse(name, &text()?).value?)),
+        "oast.yaml" => Some(format!(
+            "{:?}",
+            pipeline::parse_pipeline(name, &text()?).value?
+        )),
+        "team.yaml" => Some(format!(
+            "{:?}",
+            resource::parse_resources(name, &text()?).value?
+        )),
         "policy.yaml" => Some(format!(
             "{:?}",
             pipeline::parse_policies(name, &text()?).value?
         )),
-        "member.toml" => configuration::<CoordinatorConfig>(file.path()),
-        "worker.toml" => configuration::<WorkerConfig>(file.path()),
-        _ => packer(name, bytes),
+        "member.toml" => load_config_as_text::<CoordinatorConfig>(file.path()),
+        "worker.toml" => load_config_as_text::<WorkerConfig>(file.path()),
+        _ => packer_template_steps(name, bytes),
     }
 }
 
@@ -136,12 +142,12 @@ fn a_file_means_the_same_however_an_editor_saves_it() {
     ];
     let mut wrong = Vec::new();
     for (name, text, forbidden) in samples {
-        let original = values(name, text.into());
+        let original = parsed_file_values(name, text.into());
         let is_read = original.as_ref().is_some_and(|read| read.contains(WORD));
         assert!(is_read, "{name}: {original:?}");
-        for (form, bytes) in forms(text) {
+        for (form, bytes) in encoding_variants(text) {
             let expected = original.clone().filter(|_| !forbidden.contains(&form));
-            let found = values(name, bytes);
+            let found = parsed_file_values(name, bytes);
             if found != expected {
                 wrong.push(format!("{name} with {form}: {found:?}"));
             }

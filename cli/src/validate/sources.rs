@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 use oast_model::document::rules::{glob_base, glob_matches, has_wildcard};
 use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity};
 use oast_model::pipeline::{CopySource, Pipeline, StepAction};
@@ -18,7 +18,7 @@ use crate::checkout::CheckoutPlace;
 const ENTRIES_MAX: usize = 50_000;
 
 /// Adds the warnings to the reports of valid pipelines that are in a repository.
-pub(super) fn check(reports: &mut [ValidationReport]) {
+pub(super) fn check_sources(reports: &mut [ValidationReport]) {
     for report in reports.iter_mut().filter(|one| one.kind == "pipeline") {
         let file = Path::new(&report.file);
         let directory = file.parent().filter(|_| file.is_file());
@@ -56,7 +56,7 @@ fn missing_paths(
     }
     source_paths.retain(|(_, path)| !selects_something(&place.top, path));
     let warnings = source_paths.into_iter().map(|(line, path)| {
-        let short_path = shorten(path);
+        let short_path = shorten_for_message(path);
         let hint = match selects_something(&beside, path) {
             true => format!(
                 "a push reads paths from the top of the repository: write `{}{short_path}`",
@@ -136,9 +136,9 @@ mod tests {
         ] {
             fs::write(top.join(path), text).expect("write");
         }
-        let mut reports = [super::super::check(&top.join("vote/oast.yaml"))];
+        let mut reports = [super::super::validate_file(&top.join("vote/oast.yaml"))];
         reports[0].problems.clear();
-        check(&mut reports);
+        check_sources(&mut reports);
         let problems = &reports[0].problems;
         let expected = [
             (6, "write `vote/Dockerfile`"),

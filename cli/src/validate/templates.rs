@@ -15,7 +15,7 @@ use crate::checkout::CheckoutPlace;
 use crate::template_files::LocalFiles;
 
 /// Adds a report for each file of a template that has a problem.
-pub(super) fn check(reports: &mut Vec<ValidationReport>) {
+pub(super) fn check_templates(reports: &mut Vec<ValidationReport>) {
     let pipelines = reports.iter().filter(|one| one.kind == "pipeline");
     let new_reports: Vec<ValidationReport> =
         pipelines.filter_map(template_reports).flatten().collect();
@@ -76,8 +76,10 @@ mod tests {
         );
         fs::write(folder.path().join("oast.yaml"), pipeline).expect("write");
         fs::write(folder.path().join("t.pkr.hcl"), template).expect("write");
-        let mut reports = vec![super::super::check(&folder.path().join("oast.yaml"))];
-        check(&mut reports);
+        let mut reports = vec![super::super::validate_file(
+            &folder.path().join("oast.yaml"),
+        )];
+        check_templates(&mut reports);
         let all = reports.iter().flat_map(|report| &report.problems);
         all.map(ToString::to_string).collect()
     }

@@ -3,7 +3,7 @@
 use oast_attest::key::VerifyingKey;
 use oast_model::ids::Seq;
 use oast_model::ledger::AuditRecord;
-use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize};
+use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -20,7 +20,7 @@ impl ApiService {
         caller: ApiCaller,
         request: v1::ListAuditRequest,
     ) -> Result<v1::ListAuditResponse, Status> {
-        let size = page::size(request.page_size, page::PAGE, page::PAGE_MAX);
+        let size = page::effective_page_size(request.page_size, page::PAGE, page::PAGE_MAX);
         if let Some(after) = request.after {
             return self.list_chained_records(&caller, after, size).await;
         }
@@ -107,7 +107,7 @@ impl ApiService {
     pub(crate) fn audit_denial(&self, caller: &ApiCaller, what: &str, status: &Status) {
         let principal = &caller.principal;
         let CallTarget { object, team } = caller.target().take().unwrap_or_default();
-        let hidden = authorize(principal, AccessVerb::View, team.as_ref()).err();
+        let hidden = authorize_access(principal, AccessVerb::View, team.as_ref()).err();
         let (team, refused) = match (status.code(), hidden) {
             (Code::PermissionDenied, _) => {
                 let team = principal.own_team().cloned().or(team);
@@ -119,13 +119,14 @@ impl ApiService {
         };
         self.notes.add(AuditRecord {
             refused,
-            ..audit::action(principal, what, object, team)
+            ..audit::action_record(principal, what, object, team)
         });
     }
 
     /// Records a farm-wide action that has no ledger command of its own.
     pub(super) fn note_action(&self, principal: &Principal, what: &str, object: String) {
-        self.notes.add(audit::action(principal, what, object, None));
+        self.notes
+            .add(audit::action_record(principal, what, object, None));
     }
 
     /// Records a denied attempt to get a token. `who` is None if the caller proved no identity.

@@ -15,18 +15,18 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
 use oast_model::ids::Seq;
 use oast_model::ledger::{AccessToken, Ledger};
 use oast_model::names::TeamName;
-use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize};
+use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
 use tonic::{Code, Status};
 
 use super::team_header::TeamHeader;
 use super::{ApiService, forward, status};
 use crate::ledger_client::{LedgerRead, ReadConsistency};
-pub(crate) use crate::tokens::hash;
+pub(crate) use crate::tokens::hash_token;
 
 /// The calls that need no token, because they issue one.
 const OPEN: [&str; 5] = [
@@ -122,12 +122,12 @@ impl ApiCaller {
     /// # Errors
     /// `PERMISSION_DENIED`.
     pub fn may(&self, verb: AccessVerb, team: Option<&TeamName>) -> Result<(), Status> {
-        authorize(&self.principal, verb, team).map_err(|denied| {
+        authorize_access(&self.principal, verb, team).map_err(|denied| {
             self.target().get_or_insert_with(|| CallTarget {
                 object: team.map_or_else(|| "the farm".to_owned(), |team| format!("team {team}")),
                 team: team.cloned(),
             });
-            status::denied(&denied)
+            status::access_denied(&denied)
         })
     }
 
@@ -155,7 +155,7 @@ impl ApiCaller {
     /// `PERMISSION_DENIED`.
     pub fn may_somewhere(&self, verb: AccessVerb) -> Result<(), Status> {
         let mut teams = self.principal.grants().map(|(_, team)| team);
-        match teams.any(|team| authorize(&self.principal, verb, team).is_ok()) {
+        match teams.any(|team| authorize_access(&self.principal, verb, team).is_ok()) {
             true => Ok(()),
             false => self.may(verb, self.principal.team.as_ref()),
         }
@@ -183,12 +183,16 @@ impl ApiCaller {
         let message = format!(
             "this run belongs to a deleted team `{team}`: it needs the role {role} for the whole farm"
         );
-        Err(status::error(Code::PermissionDenied, "DENIED", message))
+        Err(status::with_reason(
+            Code::PermissionDenied,
+            "DENIED",
+            message,
+        ))
     }
 
     /// Whether the caller may see this team's objects in lists.
     pub fn can_view(&self, team: &TeamName) -> bool {
-        authorize(&self.principal, AccessVerb::View, Some(team)).is_ok()
+        authorize_access(&self.principal, AccessVerb::View, Some(team)).is_ok()
     }
 
     /// The only teams that a list with this team filter can show; `None` for all.
@@ -204,7 +208,7 @@ impl ApiCaller {
 }
 
 /// The caller of this request.
-pub(super) fn caller<T>(request: &tonic::Request<T>) -> Result<ApiCaller, Status> {
+pub(super) fn request_caller<T>(request: &tonic::Request<T>) -> Result<ApiCaller, Status> {
     let caller = request.extensions().get::<ApiCaller>().cloned();
     caller.ok_or_else(|| {
         status::unauthenticated("this call requires `authorization: Bearer <token>`")
@@ -228,7 +232,7 @@ impl ApiService {
         if token.is_empty() || token.len() > TOKEN_MAX {
             return unknown();
         }
-        let hash = hash(token);
+        let hash = hash_token(token);
         let view = self.farm.view();
         if let Some(token_record) = view.token(&hash) {
             return self.accept_token(&view, &hash, token_record);
@@ -283,7 +287,7 @@ impl ApiService {
             return Ok(());
         }
         let view = self.farm.view();
-        let token_record = view.token(&hash(token));
+        let token_record = view.token(&hash_token(token));
         let token_record =
             token_record.ok_or_else(|| status::unauthenticated("this token was revoked"))?;
         if self
@@ -293,7 +297,11 @@ impl ApiService {
             return Ok(());
         }
         let message = "this token lost a role while the stream was open: repeat the call";
-        Err(status::error(Code::PermissionDenied, "DENIED", message))
+        Err(status::with_reason(
+            Code::PermissionDenied,
+            "DENIED",
+            message,
+        ))
     }
 
     /// Authenticates a request by its headers.
@@ -330,9 +338,15 @@ fn requested_consistency(headers: &HeaderMap) -> Result<ReadConsistency, Status>
         Ok("any") => Ok(ReadConsistency::Any),
         Ok(text) => match text.parse() {
             Ok(ms) => Ok(ReadConsistency::Stale(Duration::from_millis(ms))),
-            Err(_) => Err(status::invalid(MAX_STALENESS, "milliseconds or `any`")),
+            Err(_) => Err(status::invalid_field(
+                MAX_STALENESS,
+                "milliseconds or `any`",
+            )),
         },
-        Err(_) => Err(status::invalid(MAX_STALENESS, "milliseconds or `any`")),
+        Err(_) => Err(status::invalid_field(
+            MAX_STALENESS,
+            "milliseconds or `any`",
+        )),
     }
 }
 
@@ -341,7 +355,7 @@ pub(super) fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Stat
     let Some(header) = headers.get(GRPC_TIMEOUT) else {
         return Ok(None);
     };
-    let wrong = || status::invalid(GRPC_TIMEOUT, "up to 8 digits and one of H M S m u n");
+    let wrong = || status::invalid_field(GRPC_TIMEOUT, "up to 8 digits and one of H M S m u n");
     let text = header.to_str().map_err(|_| wrong())?;
     let (digits, unit) = text
         .split_at_checked(text.len().saturating_sub(1))
@@ -363,7 +377,7 @@ pub(super) fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Stat
 }
 
 /// Adds the [`ApiCaller`] to the request or rejects it, and enforces the call's deadline.
-pub(super) async fn authenticate(
+pub(super) async fn authenticate_request(
     State(api): State<ApiService>,
     request: Request,
     next: Next,
@@ -371,7 +385,7 @@ pub(super) async fn authenticate(
     authenticate_and_serve(&api, request, |request| next.run(request)).await
 }
 
-/// Like [`authenticate`], but for an arbitrary handler.
+/// Like [`authenticate_request`], but for an arbitrary handler.
 pub(super) async fn authenticate_and_serve<B, F: Future<Output = Response>>(
     api: &ApiService,
     mut request: http::Request<B>,
@@ -424,11 +438,15 @@ pub(super) async fn authenticate_and_serve<B, F: Future<Output = Response>>(
     // The deadline covers only the response headers; a stream continues until its client ends it.
     match limit {
         None => served.await,
-        Some(limit) => match timeout(&*clock, limit, served).await {
+        Some(limit) => match with_timeout(&*clock, limit, served).await {
             Ok(response) => response,
             Err(_) => {
                 let message = format!("no response within {limit:?}");
-                answer(status::error(Code::DeadlineExceeded, "DEADLINE", message))
+                answer(status::with_reason(
+                    Code::DeadlineExceeded,
+                    "DEADLINE",
+                    message,
+                ))
             }
         },
     }

@@ -58,7 +58,7 @@ impl ApiService {
         let area = areas
             .find(|area| area.name() == request.area)
             .ok_or_else(|| {
-                status::error(
+                status::with_reason(
                     Code::InvalidArgument,
                     "INVALID",
                     "`area` must be store or git",

@@ -23,7 +23,7 @@ use oast_proto::v1::changes_server::Changes;
 use prost::Message as _;
 use tonic::{Code, Response, Status};
 
-use super::auth::{self, ApiCaller, caller};
+use super::auth::{self, ApiCaller, request_caller};
 use super::runs::optional_name;
 use super::{ApiService, ResponseSender, ResponseStream, convert, filter, status};
 use crate::archive::RunSummary;
@@ -61,7 +61,7 @@ impl Changes for ApiService {
         &self,
         request: tonic::Request<v1::WatchRequest>,
     ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let mut filter = params.filter.unwrap_or_default();
         self.follow_rename(&caller, &mut filter.team);
@@ -78,7 +78,7 @@ impl Changes for ApiService {
         let slots = self.watches.clone();
         let slot = slots.try_acquire_owned().map_err(|_| {
             let message = format!("{WATCHES_MAX} watches are open on this member: close some");
-            status::error(Code::ResourceExhausted, "OVERLOADED", message)
+            status::with_reason(Code::ResourceExhausted, "OVERLOADED", message)
         })?;
         // Linearizable, so that a position from any member is known here.
         let view = self.farm.read().await?;
@@ -147,7 +147,7 @@ impl ApiService {
         sender: &ResponseSender<v1::WatchResponse>,
     ) -> Result<(), Status> {
         let clock = self.farm.clock().clone();
-        let hash = auth::hash(caller.token.expose());
+        let hash = auth::hash_token(caller.token.expose());
         // When a member watches another member, its token is not in the ledger.
         let is_token_valid = self.farm.view().token(&hash).is_some();
         let mut changes = self.farm.changes();
@@ -183,7 +183,7 @@ impl ApiService {
             drop(view);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() {
-                    return Err(status::error(Code::Unavailable, "STOPPING", "this member is stopping"));
+                    return Err(status::with_reason(Code::Unavailable, "STOPPING", "this member is stopping"));
                 },
                 () = clock.sleep(PROGRESS) => {}
             }
@@ -258,7 +258,7 @@ impl ApiService {
                 };
                 let record = record.filter(|record| filter.matches_run(view, record, caller));
                 Ok(record.map(|record| {
-                    let mut run_message = convert::run(&record, None);
+                    let mut run_message = convert::run_to_proto(&record, None);
                     // That status depends on its rollouts, which change without a change of the run.
                     if record.run.phase() == RunPhase::RollingOut {
                         run_message.status = None;
@@ -278,7 +278,7 @@ impl ApiService {
                     return Ok(None);
                 };
                 let wanted = self.wants_rollout(view, &record, filter, caller)?;
-                Ok(wanted.then(|| Said::Rollout(convert::rollout(&record))))
+                Ok(wanted.then(|| Said::Rollout(convert::rollout_to_proto(&record))))
             }
             ChangedObject::Fleet(name) if filter.kind("fleet") && filter.can_match_fleets() => {
                 if filter.fleet.as_ref().is_some_and(|wanted| wanted != name) {
@@ -368,14 +368,17 @@ impl ChangeFilter {
             .find(|kind| !known_kinds.contains(&kind.as_str()))
         {
             let message = format!("`{wrong}` is not one of {}", known_kinds.join(", "));
-            return Err(status::invalid("filter.kinds", message));
+            return Err(status::invalid_field("filter.kinds", message));
         }
         Ok(ChangeFilter {
             team: optional_name("filter.team", &watch_filter.team)?,
             kinds: watch_filter.kinds.into_iter().collect(),
-            pipeline: filter::text("filter.pipeline", &watch_filter.pipeline)?,
-            repository: filter::text("filter.repository", &watch_filter.repository)?,
-            branch: filter::text("filter.branch", &watch_filter.branch)?,
+            pipeline: filter::validate_filter_text("filter.pipeline", &watch_filter.pipeline)?,
+            repository: filter::validate_filter_text(
+                "filter.repository",
+                &watch_filter.repository,
+            )?,
+            branch: filter::validate_filter_text("filter.branch", &watch_filter.branch)?,
             fleet: optional_name("filter.fleet", &watch_filter.fleet)?,
             run: optional_name("filter.run", &watch_filter.run)?,
         })

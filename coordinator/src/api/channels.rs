@@ -11,7 +11,7 @@ use oast_proto::v1;
 use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
-use super::runs::{parse, reason, request_id, request_id_reused};
+use super::runs::{parse_required_field, request_id, request_id_reused, validate_reason};
 use super::{ApiService, expiry, images, sharing, status};
 
 impl ApiService {
@@ -22,8 +22,8 @@ impl ApiService {
         request: v1::MoveChannelRequest,
     ) -> Result<v1::MoveChannelResponse, Status> {
         let id = request_id(&request.request_id)?;
-        let image: ImageName = parse("image", &request.image)?;
-        let channel: ChannelName = parse("channel", &request.channel)?;
+        let image: ImageName = parse_required_field("image", &request.image)?;
+        let channel: ChannelName = parse_required_field("channel", &request.channel)?;
         let view = self.farm.read().await?;
         sharing::refuse_guest(&view, &request.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;
@@ -42,7 +42,7 @@ impl ApiService {
             CommandReply::Unchanged => {
                 let view = self.farm.read().await?;
                 let text = format!("{image}@{channel}");
-                let version = &images::find(&view, &text, caller)?.version;
+                let version = &images::resolve_image_version(&view, &text, caller)?.version;
                 Ok(v1::MoveChannelResponse {
                     warnings: view.rejection_warnings(version, None),
                     version: version.to_string(),
@@ -60,13 +60,13 @@ impl ApiService {
         request: v1::RevokeVersionRequest,
     ) -> Result<v1::RevokeVersionResponse, Status> {
         let id = request_id(&request.request_id)?;
-        let reason = reason(request.reason)?;
+        let reason = validate_reason(request.reason)?;
         if !request.restore && reason.trim().is_empty() {
             let why = "give a reason for the revocation";
-            return Err(status::invalid("reason", why));
+            return Err(status::invalid_field("reason", why));
         }
         let view = self.farm.read().await?;
-        let version = images::find(&view, &request.version, caller)?
+        let version = images::resolve_image_version(&view, &request.version, caller)?
             .version
             .clone();
         let command = Command::RevokeVersion {
@@ -123,7 +123,7 @@ impl ApiService {
     ) -> Result<v1::DeleteVersionResponse, Status> {
         let id = request_id(&request.request_id)?;
         let view = self.farm.read().await?;
-        let version = match images::find(&view, &request.version, caller) {
+        let version = match images::resolve_image_version(&view, &request.version, caller) {
             Ok(record) => record.version.clone(),
             Err(missing) if !request.keep_copies => return Err(missing),
             Err(missing) => expiry::find_removal(&view, caller, &request.version).ok_or(missing)?,
@@ -133,7 +133,7 @@ impl ApiService {
             self.fleets_running(&view, std::slice::from_ref(&version), caller, false);
         if let Some(fleet) = running.iter().find(|fleet| !fleet.instances.is_empty()) {
             let message = format!("{version} is kept: fleet `{}` runs it", fleet.fleet);
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
                 message,
@@ -155,7 +155,7 @@ impl ApiService {
             let message = format!(
                 "{version} is kept: a scale set of fleet `{fleet}` needs its gallery copy; roll out another version there, or pass --keep-copies"
             );
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
                 message,
@@ -178,8 +178,8 @@ impl ApiService {
         request: v1::DeleteChannelRequest,
     ) -> Result<v1::DeleteChannelResponse, Status> {
         let id = request_id(&request.request_id)?;
-        let image: ImageName = parse("image", &request.image)?;
-        let channel: ChannelName = parse("channel", &request.channel)?;
+        let image: ImageName = parse_required_field("image", &request.image)?;
+        let channel: ChannelName = parse_required_field("channel", &request.channel)?;
         let view = self.farm.read().await?;
         sharing::refuse_guest(&view, &request.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;

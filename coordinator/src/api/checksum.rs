@@ -23,16 +23,16 @@ impl ApiService {
         let view = self.farm.read().await?;
         let image_version = find_readable(&view, &request.version, caller)?;
         let name = ChecksumName::new(&request.file_name);
-        let name = name.map_err(|why| status::invalid("file_name", why.to_string()))?;
+        let name = name.map_err(|why| status::invalid_field("file_name", why.to_string()))?;
         let is_vhd = match request.format.as_str() {
             "raw" => false,
             "vhd" => true,
-            _ => return Err(status::invalid("format", "one of raw, vhd")),
+            _ => return Err(status::invalid_field("format", "one of raw, vhd")),
         };
         let version = caller.name_of_version(image_version);
         if image_version.image.azure.is_some() {
             let message = format!("{version} was baked on Azure, so its disk is stored there");
-            return Err(status::invalid("version", message));
+            return Err(status::invalid_field("version", message));
         }
         let note = image_version.revoked.as_ref().map_or("", |_| " (revoked)");
         let farm = &view.farm().name;
@@ -44,7 +44,7 @@ impl ApiService {
             let signing = move || -> Result<v1::SignedChecksum, Status> {
                 let key = secrets.signing_key();
                 let key =
-                    key.map_err(|why| status::error(Code::FailedPrecondition, "KEYS", why))?;
+                    key.map_err(|why| status::with_reason(Code::FailedPrecondition, "KEYS", why))?;
                 let hasher = hash_disk(&store, &image, is_vhd, || waiting.is_closed())?;
                 let file = hasher.sign(&name, &subject, &key);
                 Ok(v1::SignedChecksum {
@@ -70,12 +70,12 @@ fn hash_disk(
     is_abandoned: impl Fn() -> bool,
 ) -> Result<ChecksumHasher, Status> {
     let manifest = store.manifest(image.disk);
-    let manifest = manifest.map_err(|err| status::internal(&err))?;
+    let manifest = manifest.map_err(|err| status::internal_error(&err))?;
     let length = manifest.len();
     if is_vhd && (length == 0 || length % vhd::ALIGNMENT != 0) {
         let message =
             format!("a VHD must be a whole number of MiB, but the disk has {length} bytes");
-        return Err(status::error(
+        return Err(status::with_reason(
             Code::FailedPrecondition,
             "NOT_ALIGNED",
             message,
@@ -90,7 +90,7 @@ fn hash_disk(
         let bytes = match *chunk {
             Some(digest) => store
                 .chunk_in_sequence(digest, &manifest.chunks()[place + 1..])
-                .map_err(|err| status::internal(&err))?,
+                .map_err(|err| status::internal_error(&err))?,
             None => vec![0; manifest.chunk_len(place)],
         };
         hasher.update(&bytes);
@@ -99,10 +99,10 @@ fn hash_disk(
     // The provenance names this digest, and the two signatures must not disagree.
     if recorded.finalize().as_bytes() != image.disk_digest.as_bytes() {
         let message = "the stored disk does not have the digest that its bake reported";
-        return Err(status::error(Code::Internal, "INTERNAL", message));
+        return Err(status::with_reason(Code::Internal, "INTERNAL", message));
     }
     if is_vhd {
-        hasher.update(&vhd::footer(length, image.disk_digest));
+        hasher.update(&vhd::fixed_disk_footer(length, image.disk_digest));
     }
     Ok(hasher)
 }

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use super::auth::ApiCaller;
 use super::fleets::find_fleet;
 use super::logs::LogSource;
-use super::runs::{parse, reason, request_id, request_id_reused};
+use super::runs::{parse_required_field, request_id, request_id_reused, validate_reason};
 use super::{ApiService, ResponseStream, convert, status};
 
 impl ApiService {
@@ -26,7 +26,7 @@ impl ApiService {
         request: v1::RunCommandRequest,
     ) -> Result<v1::CommandExecution, Status> {
         let id = request_id(&request.request_id)?;
-        let name: FleetName = parse("fleet", &request.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &request.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let name = fleet.spec.name.clone();
@@ -37,7 +37,7 @@ impl ApiService {
             }
             (true, [_, ..]) => InstanceCommand::Argv(request.argv),
             _ => {
-                return Err(status::invalid(
+                return Err(status::invalid_field(
                     "command",
                     "specify either a command or `argv`",
                 ));
@@ -48,14 +48,14 @@ impl ApiService {
         let start = CommandStart::Manual {
             command,
             timeout: (request.timeout_ms > 0).then(|| TimeSpan::from_millis(request.timeout_ms)),
-            reason: reason(request.reason)?,
+            reason: validate_reason(request.reason)?,
         };
         let fleet = name.clone();
         let write_result = self.write(caller, id, Command::StartCommand { fleet, start });
         // The ledger decides first, so that a missing role is reported as such.
         let write_result = write_result.await.map_err(|refusal| match missing {
             Some(problem) if refusal.message() == problem => {
-                status::error(Code::NotFound, "NOT_FOUND", problem)
+                status::with_reason(Code::NotFound, "NOT_FOUND", problem)
             }
             _ => refusal,
         });
@@ -73,14 +73,14 @@ impl ApiService {
         request: v1::CancelCommandRequest,
     ) -> Result<v1::CommandExecution, Status> {
         let id = request_id(&request.request_id)?;
-        let name: FleetName = parse("fleet", &request.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &request.fleet)?;
         let view = self.farm.read().await?;
         let name = find_fleet(&view, &name, caller)?.spec.name.clone();
-        let execution = parse("execution", &request.execution)?;
+        let execution = parse_required_field("execution", &request.execution)?;
         let command = Command::CancelCommand {
             fleet: name.clone(),
             execution,
-            reason: reason(request.reason)?,
+            reason: validate_reason(request.reason)?,
         };
         self.write(caller, id, command).await?;
         self.read_execution(caller, &name, execution).await
@@ -97,7 +97,7 @@ impl ApiService {
         let execution_record = fleet.commands.get(id);
         let execution_record =
             execution_record.ok_or_else(|| status::not_found("execution", id))?;
-        Ok(execution(&view, fleet, execution_record))
+        Ok(execution_to_proto(&view, fleet, execution_record))
     }
 
     /// A fleet's jobs, and the executions that it remembers.
@@ -106,13 +106,15 @@ impl ApiService {
         caller: &ApiCaller,
         request: &v1::ListCommandsRequest,
     ) -> Result<v1::ListCommandsResponse, Status> {
-        let name: FleetName = parse("fleet", &request.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &request.fleet)?;
         let view = self.read_ledger(caller).await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let executions = fleet.commands.executions.iter().rev();
         Ok(v1::ListCommandsResponse {
-            executions: executions.map(|one| execution(&view, fleet, one)).collect(),
-            jobs: jobs(fleet, self.farm.clock().wall()),
+            executions: executions
+                .map(|one| execution_to_proto(&view, fleet, one))
+                .collect(),
+            jobs: jobs_to_proto(fleet, self.farm.clock().wall()),
         })
     }
 
@@ -128,7 +130,7 @@ impl ApiService {
                 LogSource::Hooks(id)
             }
             Err(_) => {
-                self.execution_log(caller, parse("of", &request.of)?)
+                self.execution_log(caller, parse_required_field("of", &request.of)?)
                     .await?
             }
         };
@@ -160,7 +162,7 @@ fn has_command(view: &Ledger, fleet: &FleetRecord, name: &str) -> bool {
     good.is_some_and(|good| view.command_of(good, name).is_ok())
 }
 
-fn jobs(fleet: &FleetRecord, now: Timestamp) -> Vec<v1::ScheduledJob> {
+fn jobs_to_proto(fleet: &FleetRecord, now: Timestamp) -> Vec<v1::ScheduledJob> {
     let jobs = fleet.commands.jobs.iter().map(|(command, state)| {
         let next = state.next_due();
         let is_due = next.is_some_and(|next| next <= now);
@@ -177,7 +179,11 @@ fn jobs(fleet: &FleetRecord, now: Timestamp) -> Vec<v1::ScheduledJob> {
     jobs.collect()
 }
 
-fn execution(view: &Ledger, fleet: &FleetRecord, one: &CommandExecution) -> v1::CommandExecution {
+fn execution_to_proto(
+    view: &Ledger,
+    fleet: &FleetRecord,
+    one: &CommandExecution,
+) -> v1::CommandExecution {
     let (rollout, requested_by) = match &one.cause {
         ExecutionCause::Hook { rollout, .. } => (rollout.to_string(), String::new()),
         ExecutionCause::Job => Default::default(),
@@ -199,12 +205,14 @@ fn execution(view: &Ledger, fleet: &FleetRecord, one: &CommandExecution) -> v1::
         created_at_ms: one.created_at.as_millis(),
         ended_at_ms: one.ended.as_ref().map_or(0, |(at, _)| at.as_millis()),
         has_instance: one.stage.is_some(),
-        note: task.map(|task| note(one, task)).unwrap_or_default(),
+        note: task
+            .map(|task| execution_delay_note(one, task))
+            .unwrap_or_default(),
     }
 }
 
 /// What delays an execution's open task.
-fn note(execution: &CommandExecution, task: &Task) -> String {
+fn execution_delay_note(execution: &CommandExecution, task: &Task) -> String {
     let errored = task.attempts.iter().rev().find(|attempt| attempt.errored);
     let error = errored.and_then(|attempt| attempt.ended.as_ref());
     match (execution.stage, error) {

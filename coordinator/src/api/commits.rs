@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::task::TaskPolicy;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
 use oast_model::ledger::{ImageVersion, Run};
 use oast_model::names::{FleetName, PipelineName, RepositoryName, TeamName};
-use oast_model::resource::hosted;
+use oast_model::resource::hosted_repository_name;
 use oast_model::task::RunOrigin;
 use oast_model::time::Timestamp;
 use oast_proto::v1;
@@ -87,7 +87,7 @@ impl BuildFacts {
     }
 
     fn hosted_repository(&self) -> Option<&str> {
-        hosted(&self.remote.as_ref()?.0)
+        hosted_repository_name(&self.remote.as_ref()?.0)
     }
 }
 
@@ -204,7 +204,9 @@ impl ApiService {
             let range = result.wait_for(Option::is_some).await.ok()?;
             Option::clone(&range)
         };
-        timeout(&**self.farm.clock(), patience, loaded).await.ok()?
+        with_timeout(&**self.farm.clock(), patience, loaded)
+            .await
+            .ok()?
     }
 
     /// The cached range, which starts loading if it is missing.
@@ -252,7 +254,7 @@ impl ApiService {
         if let Some(repository) = repository {
             let (old, new) = (&from.commit.id, &to.commit.id);
             let reading = self.repositories.log_between(&repository, old, new);
-            match timeout(&**self.farm.clock(), GIT_TIMEOUT, reading).await {
+            match with_timeout(&**self.farm.clock(), GIT_TIMEOUT, reading).await {
                 Ok(Ok(log)) => return range_of_log(log),
                 Ok(Err(error)) => tracing::warn!(%repository, %error, "Failed to list commits."),
                 Err(_) => tracing::warn!(%repository, "Timed out listing commits."),

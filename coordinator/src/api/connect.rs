@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_git_host::{
@@ -81,7 +81,7 @@ impl ApiService {
                 secrets: &self.secrets,
                 folder: self.repositories.folder(),
             };
-            match poll::poll(ref_reader, &repository, None).await {
+            match poll::poll_repository(ref_reader, &repository, None).await {
                 Ok(_) => Ok(()),
                 Err(PollFailure::Remote(why) | PollFailure::Ledger(why)) => {
                     Err(GitHostError::retry(why))
@@ -111,7 +111,7 @@ impl ApiService {
         name: &str,
         work: impl Future<Output = Result<(), GitHostError>>,
     ) -> v1::ConnectionStep {
-        let problem = match timeout(&**self.farm.clock(), STEP_WITHIN, work).await {
+        let problem = match with_timeout(&**self.farm.clock(), STEP_WITHIN, work).await {
             Ok(Ok(())) => String::new(),
             Ok(Err(error)) => error.message,
             Err(late) => format!("cannot {name}: {late}; try again"),
@@ -140,7 +140,7 @@ impl ApiService {
                 app_webhook_secret(key.map_err(not_ready)?.expose().as_bytes())
             }
             (None, Some(stored)) => stored.clone(),
-            (None, None) => random::token(),
+            (None, None) => random::access_token(),
         };
         if !stored.is_some_and(|stored| stored.matches(value.expose().as_bytes())) {
             let update = SecretUpdate {
@@ -163,7 +163,7 @@ impl ApiService {
 }
 
 fn not_ready(error: GitHostError) -> Status {
-    status::error(Code::FailedPrecondition, "WRONG_STATE", error.message)
+    status::with_reason(Code::FailedPrecondition, "WRONG_STATE", error.message)
 }
 
 /// What the Repository's settings need, besides the webhook.
@@ -194,13 +194,13 @@ fn webhook_url(
     if !is_web || host_of(base).is_none() || base.contains(['@', '?', '#']) {
         let why =
             "the farm's address must be an HTTP or HTTPS URL, such as https://farm.example.com";
-        return Err(status::invalid("farm_url", why));
+        return Err(status::invalid_field("farm_url", why));
     }
     let base = base.trim_end_matches('/');
     if repository.github_app().is_some() {
         return Ok(format!("{base}{APP_WEBHOOK}"));
     }
-    let (_, name) = scoped::split(repository.name.as_str());
+    let (_, name) = scoped::split_team(repository.name.as_str());
     let (prefix, team) = (webhook_prefix(address.kind), &repository.team);
     Ok(format!("{base}{prefix}/{team}/{name}"))
 }

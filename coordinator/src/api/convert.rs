@@ -21,7 +21,7 @@ use oast_model::task::{
     AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskPhase,
 };
 use oast_model::time::Timestamp;
-use oast_model::wording::reword;
+use oast_model::wording::reword_stored_text;
 use oast_proto::v1;
 
 /// The scheduler's state, used to fill in `waiting`.
@@ -32,7 +32,10 @@ pub(super) struct SchedulerContext<'a> {
     pub(super) now: Timestamp,
 }
 
-pub(super) fn run(record: &RunRecord, scheduler: Option<&SchedulerContext<'_>>) -> v1::Run {
+pub(super) fn run_to_proto(
+    record: &RunRecord,
+    scheduler: Option<&SchedulerContext<'_>>,
+) -> v1::Run {
     run_with(&record.run, &record.tasks, scheduler)
 }
 
@@ -55,7 +58,7 @@ pub(super) fn run_with<'a>(
             .as_ref()
             .map(|pipeline| pipeline.name.to_string())
             .unwrap_or_default(),
-        repository: optional(run.repository.as_ref()),
+        repository: string_or_empty(run.repository.as_ref()),
         branch,
         commit: run.origin.commit().unwrap_or_default().to_owned(),
         subject: run.subject.clone().unwrap_or_default(),
@@ -67,18 +70,18 @@ pub(super) fn run_with<'a>(
         ended_at_ms: run.ended_at.map_or(0, Timestamp::as_millis),
         phase: run_phase(run.phase()).to_owned(),
         ended: run.ended(),
-        reason: reword(&optional(run.reason.as_ref())),
+        reason: reword_stored_text(&string_or_empty(run.reason.as_ref())),
         details: run.details.clone(),
         tasks: tasks
             .into_iter()
-            .map(|record| task(run, record, scheduler))
+            .map(|record| task_to_proto(run, record, scheduler))
             .collect(),
-        version: optional(run.version()),
+        version: string_or_empty(run.version()),
         rollouts: run.rollouts.iter().map(ToString::to_string).collect(),
         priority: run.effective_priority().to_string(),
-        retry_of: optional(run.retry_of.as_ref()),
+        retry_of: string_or_empty(run.retry_of.as_ref()),
         trace: run.span().to_string(),
-        trace_parent: optional(run.trace.as_ref()),
+        trace_parent: string_or_empty(run.trace.as_ref()),
         tag: run.origin.tag().unwrap_or_default().to_owned(),
         pull_request: run.origin.pull_request().map(|pull| v1::RunPullRequest {
             number: pull.number,
@@ -94,7 +97,7 @@ pub(super) fn run_with<'a>(
             true => format!("a team member's permission: `oast run permit {}`", run.id),
             false => String::new(),
         },
-        status: Some(summary(status::of_run(run, &[]))),
+        status: Some(status_to_proto(status::of_run(run, &[]))),
         pending_stages: pending_stages(run),
         fleets: run.fleets().iter().map(run_fleet).collect(),
     }
@@ -105,17 +108,17 @@ fn run_fleet(progress: &FleetProgress<'_>) -> v1::RunFleet {
         fleet: progress.fleet.to_string(),
         turn: progress.turn,
         result: progress.outcome.as_str().to_owned(),
-        rollout: optional(progress.rollout.as_ref()),
-        reason: reword(&optional(progress.reason)),
+        rollout: string_or_empty(progress.rollout.as_ref()),
+        reason: reword_stored_text(&string_or_empty(progress.reason)),
     }
 }
 
-pub(super) fn summary(status: StatusSummary) -> v1::StatusSummary {
+pub(super) fn status_to_proto(status: StatusSummary) -> v1::StatusSummary {
     let reason = status.reason;
     v1::StatusSummary {
         state: status.state.to_owned(),
         level: status.level.as_str().to_owned(),
-        reason: reword(&reason),
+        reason: reword_stored_text(&reason),
     }
 }
 
@@ -132,7 +135,7 @@ fn pending_stages(run: &Run) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-fn task(run: &Run, task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1::Task {
+fn task_to_proto(run: &Run, task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1::Task {
     let phase = match &task.phase {
         TaskPhase::Ready { .. } => "waiting",
         TaskPhase::Leased { .. } => "running",
@@ -151,17 +154,21 @@ fn task(run: &Run, task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1:
         name: task.kind.title(),
         phase: phase.to_owned(),
         waiting,
-        reason: reword(&optional(task.reason.as_ref())),
+        reason: reword_stored_text(&string_or_empty(task.reason.as_ref())),
         created_at_ms: task.created_at.as_millis(),
         ended_at_ms: task.ended_at.map_or(0, Timestamp::as_millis),
-        attempts: task.attempts.iter().map(attempt).collect(),
-        steps: steps(run, task),
+        attempts: task.attempts.iter().map(attempt_to_proto).collect(),
+        steps: steps_to_proto(run, task),
     }
 }
 
 /// A task's steps, with what only the pipeline says about those of a bake.
-fn steps(run: &Run, task: &Task) -> Vec<v1::Step> {
-    let mut steps: Vec<v1::Step> = task.steps.iter().map(|one| step(one, task)).collect();
+fn steps_to_proto(run: &Run, task: &Task) -> Vec<v1::Step> {
+    let mut steps: Vec<v1::Step> = task
+        .steps
+        .iter()
+        .map(|one| step_to_proto(one, task))
+        .collect();
     if let Some(pipeline) = &run.pipeline
         && task.kind == TaskKind::Bake
     {
@@ -182,14 +189,14 @@ fn describe_steps(bake: &BakeSpec, steps: &mut [v1::Step]) {
     }
 }
 
-fn attempt(attempt: &AttemptRecord) -> v1::Attempt {
+fn attempt_to_proto(attempt: &AttemptRecord) -> v1::Attempt {
     let attempt_end = attempt.ended.as_ref();
     v1::Attempt {
         token: attempt.token.as_u64(),
         worker: attempt.worker.to_string(),
         granted_at_ms: attempt.granted_at.as_millis(),
         ended_at_ms: attempt_end.map_or(0, |(at, _)| at.as_millis()),
-        ended: optional(attempt_end.map(|(_, how)| how)),
+        ended: string_or_empty(attempt_end.map(|(_, how)| how)),
     }
 }
 
@@ -204,7 +211,7 @@ pub(super) fn step_phase(phase: &StepPhase, task: &Task) -> &'static str {
     }
 }
 
-fn step(step: &StepRecord, task: &Task) -> v1::Step {
+fn step_to_proto(step: &StepRecord, task: &Task) -> v1::Step {
     let step_message = v1::Step {
         title: step.title.clone(),
         phase: step_phase(&step.phase, task).to_owned(),
@@ -219,7 +226,7 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
             took_ms: *took_ms,
             since_ms,
             token: token.as_u64(),
-            reason: reword(&optional(task.reason.as_ref())),
+            reason: reword_stored_text(&string_or_empty(task.reason.as_ref())),
             ..step_message
         },
         StepPhase::Running { token, since } => v1::Step {
@@ -243,7 +250,7 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
     }
 }
 
-pub(super) fn image(
+pub(super) fn image_to_proto(
     record: &ImageRecord,
     count: usize,
     versions: impl Iterator<Item = v1::ImageVersion>,
@@ -263,7 +270,10 @@ pub(super) fn image(
 }
 
 /// Converts a version, without its packages and its parents, which depend on the caller.
-pub(super) fn version(version: &ImageVersion, image: Option<&ImageRecord>) -> v1::ImageVersion {
+pub(super) fn version_to_proto(
+    version: &ImageVersion,
+    image: Option<&ImageRecord>,
+) -> v1::ImageVersion {
     let channels = image.into_iter().flat_map(|image| &image.channels);
     v1::ImageVersion {
         parents: Vec::new(),
@@ -322,7 +332,7 @@ pub(super) fn version(version: &ImageVersion, image: Option<&ImageRecord>) -> v1
 pub(super) fn unobserved_fleet(ledger: &Ledger, record: &FleetRecord) -> v1::Fleet {
     let active = record.active.and_then(|id| ledger.rollouts().get(&id));
     let active = active.map(|open| (open, status::of_rollout(open, recorded_wait(open).as_ref())));
-    fleet(
+    fleet_to_proto(
         ledger,
         record,
         None,
@@ -331,7 +341,7 @@ pub(super) fn unobserved_fleet(ledger: &Ledger, record: &FleetRecord) -> v1::Fle
     )
 }
 
-pub(super) fn fleet(
+pub(super) fn fleet_to_proto(
     ledger: &Ledger,
     fleet: &FleetRecord,
     observation: Option<&ObservedFleet>,
@@ -356,9 +366,9 @@ pub(super) fn fleet(
         seq: fleet.changed.as_u64(),
         generation: fleet.generation,
         total: fleet.total(),
-        target: optional(fleet.target.as_ref().map(|target| &target.version)),
-        good: optional(fleet.good.as_ref()),
-        previous_good: optional(previous.as_ref()),
+        target: string_or_empty(fleet.target.as_ref().map(|target| &target.version)),
+        good: string_or_empty(fleet.good.as_ref()),
+        previous_good: string_or_empty(previous.as_ref()),
         previous_revision: previous.map_or(0, |to| ledger.rollback_revision(fleet, &to).0),
         target_revision: ledger.target_revision(fleet).0,
         good_revision: fleet.releases.good.0,
@@ -368,28 +378,28 @@ pub(super) fn fleet(
         outdated_secrets: outdated.iter().map(ToString::to_string).collect(),
         deleting: fleet.deleting,
         barred: fleet.barred.iter().map(ToString::to_string).collect(),
-        active_rollout: optional(fleet.active.as_ref()),
-        last_rollout: optional(failed.map(|(id, _)| id)),
+        active_rollout: string_or_empty(fleet.active.as_ref()),
+        last_rollout: string_or_empty(failed.map(|(id, _)| id)),
         last_phase: failed
             .map(|(_, phase)| rollout_phase(*phase).to_owned())
             .unwrap_or_default(),
         observed: observation.is_some(),
         instances: observation
-            .map(|observation| instances(fleet, observation))
+            .map(|observation| instances_to_proto(fleet, observation))
             .unwrap_or_default(),
         note: note.unwrap_or_default(),
-        frozen: fleet.frozen.as_ref().map(signed),
+        frozen: fleet.frozen.as_ref().map(stamp_to_proto),
         drift: fleet.spec.drift.as_str().to_owned(),
-        requested: optional(fleet.requested.as_ref().map(|requested| &requested.version)),
+        requested: string_or_empty(fleet.requested.as_ref().map(|requested| &requested.version)),
         waiting: None,
         policy: fleet.policy().map(FleetPolicy::summary).unwrap_or_default(),
-        promotable: optional(ledger.promotable(fleet)),
-        dropped: optional(fleet.track.dropped.as_ref()),
+        promotable: string_or_empty(ledger.promotable(fleet)),
+        dropped: string_or_empty(fleet.track.dropped.as_ref()),
         scaling: super::scaling::of_fleet(fleet, None),
         serving: status.serving(),
         revoked: status.revoked.iter().map(ToString::to_string).collect(),
-        rollout_status: status.rollout.map(summary),
-        status: Some(summary(status.summary)),
+        rollout_status: status.rollout.map(status_to_proto),
+        status: Some(status_to_proto(status.summary)),
     }
 }
 
@@ -402,7 +412,7 @@ pub(super) fn command_failure(end: &CommandEnd) -> String {
 }
 
 /// Converts the hooks of a rollout or a plan.
-pub(super) fn hooks(list: &[RolloutHook]) -> Vec<v1::RolloutHook> {
+pub(super) fn hooks_to_proto(list: &[RolloutHook]) -> Vec<v1::RolloutHook> {
     let hooks = list.iter().map(|hook| {
         let (state, reason) = match &hook.state {
             HookState::Pending => ("pending", String::new()),
@@ -422,7 +432,7 @@ pub(super) fn hooks(list: &[RolloutHook]) -> Vec<v1::RolloutHook> {
     hooks.collect()
 }
 
-pub(super) fn signed(signed: &OperatorStamp) -> v1::Signed {
+pub(super) fn stamp_to_proto(signed: &OperatorStamp) -> v1::Signed {
     v1::Signed {
         by: signed.by.clone(),
         reason: signed.reason.clone(),
@@ -431,7 +441,7 @@ pub(super) fn signed(signed: &OperatorStamp) -> v1::Signed {
 }
 
 /// Lists the desired instances, whether or not they exist, followed by any surplus ones.
-fn instances(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v1::Instance> {
+fn instances_to_proto(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v1::Instance> {
     let desired_names: BTreeSet<_> = instance_names(&fleet.spec).collect();
     let instance_views = observation.instances.iter().map(|view| (&view.name, view));
     let instance_views: BTreeMap<_, _> = instance_views.collect();
@@ -442,18 +452,18 @@ fn instances(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v1::Instan
         ..v1::Instance::default()
     };
     let due = instance_names(&fleet.spec).map(|name| match instance_views.get(&name) {
-        Some(view) => instance(fleet, view),
+        Some(view) => instance_to_proto(fleet, view),
         None => missing(&name),
     });
     let extra = observation
         .instances
         .iter()
         .filter(|view| !desired_names.contains(&view.name))
-        .map(|view| instance(fleet, view));
+        .map(|view| instance_to_proto(fleet, view));
     due.chain(extra).collect()
 }
 
-fn instance(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView) -> v1::Instance {
+fn instance_to_proto(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView) -> v1::Instance {
     let state = match view.state {
         InstanceState::Creating => "creating",
         InstanceState::Running => "running",
@@ -462,18 +472,18 @@ fn instance(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView) -> v1::
     };
     v1::Instance {
         name: view.name.to_string(),
-        version: optional(view.version.as_ref()),
+        version: string_or_empty(view.version.as_ref()),
         settings_revision: fleet.releases.revision_on(view).unwrap_or_default().0,
         state: state.to_owned(),
         healthy: view.healthy,
         in_rotation: view.in_rotation,
-        direct: optional(view.direct.as_ref()),
+        direct: string_or_empty(view.direct.as_ref()),
         replaced: view.replaced,
         note: view.note.clone(),
         zone: view.zone.clone().unwrap_or_default(),
         protected: view.protected.clone().unwrap_or_default(),
         resource: view.logs.resource.clone().unwrap_or_default(),
-        log_agent: optional(
+        log_agent: string_or_empty(
             view.logs
                 .agent
                 .as_ref()
@@ -487,7 +497,7 @@ fn instance(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView) -> v1::
 }
 
 /// Converts what an active rollout is waiting for.
-pub(super) fn waiting(rollout: &Rollout, wait: &RolloutWait) -> v1::Waiting {
+pub(super) fn wait_to_proto(rollout: &Rollout, wait: &RolloutWait) -> v1::Waiting {
     v1::Waiting {
         kind: wait.kind().to_owned(),
         text: wait.to_string(),
@@ -513,7 +523,7 @@ fn recorded_wait(rollout: &Rollout) -> Option<RolloutWait> {
 }
 
 /// Converts a rollout using only its own record, so the wait reason may be incomplete.
-pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
+pub(super) fn rollout_to_proto(record: &RolloutRecord) -> v1::Rollout {
     let rollout = &record.rollout;
     let pause = rollout.paused_by().filter(|_| rollout.ended_at.is_none());
     let phase = status::shown_phase(rollout);
@@ -524,20 +534,20 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
         id: rollout.id.to_string(),
         fleet: rollout.fleet.to_string(),
         team: rollout.team.to_string(),
-        run: optional(rollout.run.as_ref()),
-        from: optional(rollout.from.as_ref()),
+        run: string_or_empty(rollout.run.as_ref()),
+        from: string_or_empty(rollout.from.as_ref()),
         to: rollout.to.to_string(),
         from_revision: rollout.settings.from.0,
         to_revision: rollout.settings.to.0,
         settings: rollout.settings.describe(),
         phase: rollout_phase(phase).to_owned(),
         ended: rollout.ended_at.is_some(),
-        reason: reword(&optional(rollout.reason.as_ref())),
+        reason: reword_stored_text(&string_or_empty(rollout.reason.as_ref())),
         debt: rollout.debt.clone(),
         batches: rollout
             .batches
             .iter()
-            .map(|batch| self::batch(batch, record, soak))
+            .map(|batch| batch_to_proto(batch, record, soak))
             .collect(),
         requested_by: rollout.requested_by.clone(),
         began_at_ms: rollout.began_at.as_millis(),
@@ -549,10 +559,10 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
             .iter()
             .map(|said| v1::Said {
                 what: said.what.as_str().to_owned(),
-                signed: Some(signed(&said.signed)),
+                signed: Some(stamp_to_proto(&said.signed)),
             })
             .collect(),
-        held: pause.map(signed),
+        held: pause.map(stamp_to_proto),
         approvals: count(rollout.approvals().len()),
         approvals_needed: count(rollout.required_approvals()),
         gates: rollout
@@ -561,20 +571,20 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
             .map(|gate| gate.as_str().to_owned())
             .collect(),
         back: rollout.back,
-        hooks: hooks(&rollout.hooks.list),
+        hooks: hooks_to_proto(&rollout.hooks.list),
         restarts: rollout.restarts.iter().map(ToString::to_string).collect(),
         skipped: rollout.skipped.iter().map(ToString::to_string).collect(),
-        waiting: wait.as_ref().map(|wait| waiting(rollout, wait)),
-        status: Some(summary(status::of_rollout(rollout, wait.as_ref()))),
+        waiting: wait.as_ref().map(|wait| wait_to_proto(rollout, wait)),
+        status: Some(status_to_proto(status::of_rollout(rollout, wait.as_ref()))),
         policy_enforced: rollout.policy == PolicyUse::Enforced,
         overridden: match &rollout.policy {
-            PolicyUse::Overridden(stamp) => Some(signed(stamp)),
+            PolicyUse::Overridden(stamp) => Some(stamp_to_proto(stamp)),
             PolicyUse::Unbound | PolicyUse::Enforced => None,
         },
     }
 }
 
-fn batch(
+fn batch_to_proto(
     batch: &oast_model::ledger::RolloutBatch,
     record: &RolloutRecord,
     soak: oast_model::units::TimeSpan,
@@ -593,7 +603,7 @@ fn batch(
         BatchPhase::Running => ("running", String::new()),
         BatchPhase::Soaking { .. } => ("soaking", String::new()),
         BatchPhase::Passed => ("passed", String::new()),
-        BatchPhase::Failed { reason } => ("failed", reword(reason)),
+        BatchPhase::Failed { reason } => ("failed", reword_stored_text(reason)),
     };
     let readings = batch.readings.iter().map(|reading| {
         let outcome = match reading.outcome {
@@ -603,14 +613,14 @@ fn batch(
         };
         v1::GateReading {
             gate: u32::from(reading.gate),
-            instance: optional(reading.instance.as_ref()),
+            instance: string_or_empty(reading.instance.as_ref()),
             outcome: outcome.to_owned(),
             measured: reading.measured.clone(),
         }
     });
     let task = record.tasks.iter().find(|task| task.id == batch.task);
     v1::Batch {
-        route: optional(batch.route.map(|route| route.as_str()).as_ref()),
+        route: string_or_empty(batch.route.map(|route| route.as_str()).as_ref()),
         kind: kind.to_owned(),
         instances: batch.instances.iter().map(ToString::to_string).collect(),
         version: batch.version.to_string(),
@@ -619,7 +629,7 @@ fn batch(
         began_at_ms: batch.began_at.as_millis(),
         readings: readings.collect(),
         attempts: task
-            .map(|task| task.attempts.iter().map(attempt).collect())
+            .map(|task| task.attempts.iter().map(attempt_to_proto).collect())
             .unwrap_or_default(),
         soaks_since_ms: soaks.unwrap_or(0),
         soak_ms: match soaks {
@@ -629,7 +639,7 @@ fn batch(
     }
 }
 
-fn optional(value: Option<&impl ToString>) -> String {
+fn string_or_empty(value: Option<&impl ToString>) -> String {
     value.map(ToString::to_string).unwrap_or_default()
 }
 
@@ -642,7 +652,7 @@ mod tests {
         let text = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
             steps: [{ workdir: /app }, { run: make }, { run: make }]\n\
             publish: { image: web, channel: stable }\n";
-        let parsed = oast_model::pipeline::parse("oast.yaml", text);
+        let parsed = oast_model::pipeline::parse_pipeline("oast.yaml", text);
         let mut bake = parsed.value.expect("a pipeline").bake;
         let instruction = oast_model::pipeline::DockerInstruction::new("EXPOSE 80", '\\');
         bake.steps[2].action = StepAction::Instruction(Box::new(instruction));

@@ -19,7 +19,7 @@ use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::auth::caller;
+use super::auth::request_caller;
 use super::{ApiService, ResponseStream, status};
 pub(super) use evidence::RecentEvidence;
 
@@ -31,7 +31,7 @@ impl Diagnosis for ApiService {
         &self,
         request: Request<v1::TailFleetLogsRequest>,
     ) -> Result<Response<Self::TailFleetLogsStream>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let lines = self.fleet_logs(&caller, request.into_inner()).await?;
         Ok(Response::new(lines))
     }
@@ -42,7 +42,7 @@ impl Diagnosis for ApiService {
         &self,
         request: Request<Streaming<v1::ExecInput>>,
     ) -> Result<Response<Self::ExecCommandStream>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let output = self.exec(&caller, request.into_inner()).await?;
         Ok(Response::new(output))
     }
@@ -51,7 +51,7 @@ impl Diagnosis for ApiService {
         &self,
         request: Request<v1::GetFleetUsageRequest>,
     ) -> Result<Response<v1::FleetUsage>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let usage = self.fleet_usage(&caller, request.into_inner()).await?;
         Ok(Response::new(usage))
     }
@@ -60,7 +60,7 @@ impl Diagnosis for ApiService {
         &self,
         request: Request<v1::ListEvidenceRequest>,
     ) -> Result<Response<v1::ListEvidenceResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let evidence = self.evidence(&caller, request.get_ref()).await?;
         Ok(Response::new(v1::ListEvidenceResponse { evidence }))
     }
@@ -89,7 +89,7 @@ impl ApiService {
             None => "no worker with access to its provider is connected".to_owned(),
         };
         let message = format!("the instances of fleet `{name}` are not observed: {why}");
-        Err(status::error(Code::Unavailable, "NO_WORKER", message))
+        Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
     }
 }
 
@@ -109,7 +109,7 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
             "fleet `{name}` runs {version}, which has no guest daemon: declare `app.services` in its pipeline and roll out the result"
         ),
     };
-    status::error(Code::FailedPrecondition, "NO_DAEMON", message)
+    status::with_reason(Code::FailedPrecondition, "NO_DAEMON", message)
 }
 
 fn is_windows(view: &Ledger, version: &VersionRef) -> bool {
@@ -134,7 +134,7 @@ fn named_instance<'s>(
         return Ok(instance);
     }
     let message = format!("instance {name} runs a version that has no guest daemon");
-    Err(status::error(
+    Err(status::with_reason(
         Code::FailedPrecondition,
         "NO_DAEMON",
         message,
@@ -142,8 +142,8 @@ fn named_instance<'s>(
 }
 
 /// The error for a worker that cannot reach an instance's daemon.
-fn unreachable(message: impl Into<String>) -> Status {
-    status::error(Code::FailedPrecondition, "INSTANCE_UNREACHABLE", message)
+fn guest_unreachable_error(message: impl Into<String>) -> Status {
+    status::with_reason(Code::FailedPrecondition, "INSTANCE_UNREACHABLE", message)
 }
 
 /// An instance's release, or its version while its daemon has reported none.

@@ -24,7 +24,7 @@ impl ApiService {
     ) -> Result<v1::Expiry, Status> {
         let name = optional_name::<ImageName>("image", &request.image)?;
         if name.is_none() && request.keep > 0 {
-            return Err(status::invalid("keep", "name the image to preview"));
+            return Err(status::invalid_field("keep", "name the image to preview"));
         }
         let view = self.farm.read().await?;
         sharing::refuse_guest(&view, &request.image, caller)?;
@@ -119,7 +119,7 @@ fn visible_removals<'l>(
     view.pending_removals().filter(move |one| {
         let (key, team) = (one.removal.version.image.as_str(), &one.task.team);
         let is_named = name.is_none_or(|name| {
-            let (name, bare) = (name.as_str(), scoped::bare(key));
+            let (name, bare) = (name.as_str(), scoped::strip_team(key));
             name == key || name == bare || name == format!("{team}/{bare}")
         });
         is_named && caller.can_view(team)

@@ -80,16 +80,16 @@ fn read_page(
         let ArchivedRecord {
             seq, kind, bytes, ..
         } = ArchivedRecord::unpack(&record).map_err(bad)?;
-        let work = |what| FinishedActivity::Work(Box::new(change(seq, what)));
+        let work = |what| FinishedActivity::Work(Box::new(change_message(seq, what)));
         let activity = match kind {
             _ if !export.awaits(number, kind) => None,
             RUN => {
                 let record = RunRecord::unpack(&bytes).map_err(bad)?;
-                Some(work(What::Run(convert::run(&record, None))))
+                Some(work(What::Run(convert::run_to_proto(&record, None))))
             }
             ROLLOUT => {
                 let record = RolloutRecord::unpack(&bytes).map_err(bad)?;
-                Some(work(What::Rollout(convert::rollout(&record))))
+                Some(work(What::Rollout(convert::rollout_to_proto(&record))))
             }
             AUDIT => {
                 let record = oast_model::codec::decode(&bytes).map_err(bad)?;
@@ -103,7 +103,7 @@ fn read_page(
     page.collect()
 }
 
-fn change(seq: Seq, what: What) -> v1::Change {
+fn change_message(seq: Seq, what: What) -> v1::Change {
     v1::Change {
         seq: seq.as_u64(),
         what: Some(what),
@@ -118,23 +118,23 @@ pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
         let is_missed = |changed: Seq| position < changed && changed <= complete;
         for (id, run) in view.runs().iter().filter(|(_, it)| is_missed(it.changed)) {
             let record = view.run_record(*id);
-            let what = record.map(|record| What::Run(convert::run(&record, None)));
+            let what = record.map(|record| What::Run(convert::run_to_proto(&record, None)));
             activity
                 .changes
-                .extend(what.map(|it| change(run.changed, it)));
+                .extend(what.map(|it| change_message(run.changed, it)));
         }
         for (id, rollout) in view.rollouts().iter() {
             if let Some(record) = view
                 .rollout_record(*id)
                 .filter(|_| is_missed(rollout.changed))
             {
-                let what = What::Rollout(convert::rollout(&record));
-                activity.changes.push(change(rollout.changed, what));
+                let what = What::Rollout(convert::rollout_to_proto(&record));
+                activity.changes.push(change_message(rollout.changed, what));
             }
         }
         for (_, fleet) in view.fleets().iter().filter(|(_, it)| is_missed(it.changed)) {
             let what = What::Fleet(convert::unobserved_fleet(view, fleet));
-            activity.changes.push(change(fleet.changed, what));
+            activity.changes.push(change_message(fleet.changed, what));
         }
         // An idle farm that was restarted has missed nothing.
         let mut stripped = view.feed().after(position);
@@ -160,10 +160,10 @@ pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
                     run: (**run).clone(),
                     tasks: tasks.iter().map(|task| (**task).clone()).collect(),
                 };
-                What::Run(convert::run(&record, None))
+                What::Run(convert::run_to_proto(&record, None))
             }
             (Some(ObjectState::Rollout(rollout, tasks)), _) => {
-                What::Rollout(convert::rollout(&RolloutRecord {
+                What::Rollout(convert::rollout_to_proto(&RolloutRecord {
                     rollout: (**rollout).clone(),
                     tasks: tasks.iter().map(|task| (**task).clone()).collect(),
                 }))
@@ -184,7 +184,7 @@ pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
             }
             _ => continue,
         };
-        activity.changes.push(change(one.seq, what));
+        activity.changes.push(change_message(one.seq, what));
     }
     activity
 }
@@ -233,7 +233,11 @@ impl ApiService {
         let view = self.farm.view();
         let mut rollouts = Vec::new();
         for id in run.rollouts.iter().filter_map(|id| id.parse().ok()) {
-            rollouts.extend(self.find_rollout(&view, id)?.as_ref().map(convert::rollout));
+            rollouts.extend(
+                self.find_rollout(&view, id)?
+                    .as_ref()
+                    .map(convert::rollout_to_proto),
+            );
         }
         Ok(rollouts)
     }
@@ -241,7 +245,11 @@ impl ApiService {
     pub(super) async fn exports(&self, caller: &ApiCaller) -> Result<Vec<v1::Export>, Status> {
         if !caller.principal.has_farm_role(AccessVerb::View.needs()) {
             let message = "exports cover all teams: use a token with a farm-wide role";
-            return Err(status::error(Code::PermissionDenied, "DENIED", message));
+            return Err(status::with_reason(
+                Code::PermissionDenied,
+                "DENIED",
+                message,
+            ));
         }
         let exports = self.read_ledger(caller).await?.farm().exports.clone();
         let last = self.farm.handle().view().history.last;
@@ -270,7 +278,7 @@ impl ApiService {
         let mut targets = ExportTarget::ALL.into_iter();
         let Some(target) = targets.find(|target| target.as_str() == request.destination) else {
             let message = "the destination must be `log-analytics` or `traces`";
-            return Err(status::invalid("destination", message));
+            return Err(status::invalid_field("destination", message));
         };
         let change = ExportChange::Forget;
         self.write(caller, id, Command::ChangeExport { target, change })

@@ -69,19 +69,19 @@ impl RunFilter {
         let short = !request.commit.is_empty() && request.commit.len() < COMMIT_MIN;
         if !hex || short {
             let message = format!("at least {COMMIT_MIN} hex digits");
-            return Err(status::invalid("commit", message));
+            return Err(status::invalid_field("commit", message));
         }
         let known_phases = RUN_PHASES.map(convert::run_phase);
         Ok(RunFilter {
             team: optional_name("team", &request.team)?,
             open: request.open,
-            pipeline: text("pipeline", &request.pipeline)?,
-            repository: text("repository", &request.repository)?,
-            branch: text("branch", &request.branch)?,
-            commit: text("commit", &request.commit.to_ascii_lowercase())?,
-            phases: phases(&request.phases, &known_phases)?,
-            since: time(request.since_ms),
-            until: time(request.until_ms),
+            pipeline: validate_filter_text("pipeline", &request.pipeline)?,
+            repository: validate_filter_text("repository", &request.repository)?,
+            branch: validate_filter_text("branch", &request.branch)?,
+            commit: validate_filter_text("commit", &request.commit.to_ascii_lowercase())?,
+            phases: validate_phases(&request.phases, &known_phases)?,
+            since: optional_timestamp(request.since_ms),
+            until: optional_timestamp(request.until_ms),
         })
     }
 
@@ -184,9 +184,9 @@ impl RolloutFilter {
         Ok(RolloutFilter {
             team: optional_name("team", &request.team)?,
             fleet: optional_name("fleet", &request.fleet)?,
-            phases: phases(&request.phases, &known_phases)?,
-            since: time(request.since_ms),
-            until: time(request.until_ms),
+            phases: validate_phases(&request.phases, &known_phases)?,
+            since: optional_timestamp(request.since_ms),
+            until: optional_timestamp(request.until_ms),
         })
     }
 
@@ -241,26 +241,29 @@ impl RolloutFilter {
     }
 }
 
-fn time(ms: u64) -> Option<Timestamp> {
+fn optional_timestamp(ms: u64) -> Option<Timestamp> {
     (ms > 0).then(|| Timestamp::from_millis(ms))
 }
 
 /// Validates a filter string.
-pub(super) fn text(field: &str, text: &str) -> Result<String, Status> {
+pub(super) fn validate_filter_text(field: &str, text: &str) -> Result<String, Status> {
     if text.len() > TEXT_MAX {
         let message = format!("at most {TEXT_MAX} bytes");
-        return Err(status::invalid(field, message));
+        return Err(status::invalid_field(field, message));
     }
     Ok(text.to_owned())
 }
 
-fn phases(phase_names: &[String], known_phases: &[&str]) -> Result<BTreeSet<String>, Status> {
+fn validate_phases(
+    phase_names: &[String],
+    known_phases: &[&str],
+) -> Result<BTreeSet<String>, Status> {
     if let Some(wrong) = phase_names
         .iter()
         .find(|phase| !known_phases.contains(&phase.as_str()))
     {
         let message = format!("`{wrong}` is not one of {}", known_phases.join(", "));
-        return Err(status::invalid("phases", message));
+        return Err(status::invalid_field("phases", message));
     }
     Ok(phase_names.iter().cloned().collect())
 }

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::auth::ApiCaller;
 use super::fleets::find_fleet;
-use super::runs::{parse, request_id};
+use super::runs::{parse_required_field, request_id};
 use super::{ApiService, status};
 
 impl ApiService {
@@ -38,7 +38,7 @@ impl ApiService {
         request: v1::SetSecretRequest,
     ) -> Result<v1::Secret, Status> {
         let id = request_id(&request.request_id)?;
-        let name: SecretName = parse("name", &request.name)?;
+        let name: SecretName = parse_required_field("name", &request.name)?;
         let (team, fleet) = self
             .secret_owner(caller, &request.team, &request.fleet, &name)
             .await?;
@@ -47,7 +47,7 @@ impl ApiService {
             || request.pull_requests.is_some()
         {
             let why = "no step receives a fleet's secret, so it has no branches or pipelines";
-            return Err(status::invalid("fleet", why));
+            return Err(status::invalid_field("fleet", why));
         }
         let scope = SecretScope::Fleet(team, fleet.clone());
         let storing = self
@@ -69,7 +69,7 @@ impl ApiService {
         request: v1::DeleteSecretRequest,
     ) -> Result<(), Status> {
         let id = request_id(&request.request_id)?;
-        let name: SecretName = parse("name", &request.name)?;
+        let name: SecretName = parse_required_field("name", &request.name)?;
         let (_, fleet) = self
             .secret_owner(caller, &request.team, &request.fleet, &name)
             .await?;
@@ -127,8 +127,8 @@ impl ApiService {
 
 fn named_fleet(team: &str, fleet: &str) -> Result<FleetName, Status> {
     match team {
-        "" => parse("fleet", fleet),
-        _ => Err(status::invalid(
+        "" => parse_required_field("fleet", fleet),
+        _ => Err(status::invalid_field(
             "team",
             "leave it empty for a fleet's secret",
         )),

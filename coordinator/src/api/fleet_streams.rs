@@ -3,7 +3,7 @@
 
 use oast_model::ledger::Ledger;
 use oast_model::names::{FleetName, TeamName};
-use oast_model::principal::{AccessVerb, Principal, authorize};
+use oast_model::principal::{AccessVerb, Principal, authorize_access};
 use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
@@ -18,7 +18,7 @@ pub(super) struct FleetPermission {
 impl FleetPermission {
     fn is_lost(&self, view: &Ledger, who: &Principal) -> bool {
         // The caller may have been authenticated before a rename.
-        let allows = |team: &TeamName| authorize(who, self.verb, Some(team)).is_ok();
+        let allows = |team: &TeamName| authorize_access(who, self.verb, Some(team)).is_ok();
         let fleet = view.fleets().get(&self.fleet);
         fleet.is_some_and(|fleet| !view.names_of(&fleet.spec.team).iter().any(allows))
     }
@@ -57,7 +57,7 @@ impl ApiService {
             changes.mark_unchanged();
             if needed.is_lost(&self.farm.view(), who) {
                 let message = format!("fleet `{}` now belongs to another team", needed.fleet);
-                return status::error(Code::PermissionDenied, "DENIED", message);
+                return status::with_reason(Code::PermissionDenied, "DENIED", message);
             }
             if changes.changed().await.is_err() {
                 // The member stops, and the work decides how its stream ends.

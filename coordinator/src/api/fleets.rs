@@ -16,12 +16,12 @@ use oast_proto::v1::fleets_client::FleetsClient;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Response, Status};
 
-use super::auth::{ApiCaller, caller};
+use super::auth::{ApiCaller, request_caller};
 use super::filter::RolloutFilter;
 use super::fleet_streams::FleetPermission;
 use super::forward::forwarded_request;
 use super::page::PageRequest;
-use super::runs::{parse, reason, request_id, request_id_reused};
+use super::runs::{parse_required_field, request_id, request_id_reused, validate_reason};
 use super::{ApiService, ResponseSender, ResponseStream, convert, page, rollout_control, status};
 use crate::archive::{ArchivePage, ArchiveQuery, RolloutSummary};
 use crate::ledger_client::{FarmView, ReadConsistency};
@@ -42,7 +42,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::ListFleetsRequest>,
     ) -> Result<Response<v1::ListFleetsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let team = self.optional_team(&caller, &params.team)?;
         if let Some(team) = &team {
@@ -70,7 +70,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::GetFleetRequest>,
     ) -> Result<Response<v1::Fleet>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         if caller.patience == ReadConsistency::Linearizable
             && let Some(leader) = self.leader_channel(&caller)?
@@ -80,7 +80,7 @@ impl Fleets for ApiService {
                 .get_fleet(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        let name: FleetName = parse("fleet", &params.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.read_ledger(&caller).await?;
         let fleet = find_fleet(&view, &name, &caller)?;
         Ok(Response::new(self.fleet(fleet)))
@@ -92,8 +92,8 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::GetFleetRequest>,
     ) -> Result<Response<ResponseStream<v1::Fleet>>, Status> {
-        let caller = caller(&request)?;
-        let name: FleetName = parse("fleet", &request.get_ref().fleet)?;
+        let caller = request_caller(&request)?;
+        let name: FleetName = parse_required_field("fleet", &request.get_ref().fleet)?;
         let view = self.farm.read().await?;
         let name = find_fleet(&view, &name, &caller)?.spec.name.clone();
         let api = self.clone();
@@ -114,9 +114,9 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::GetRolloutRequest>,
     ) -> Result<Response<v1::Rollout>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
-        let id = parse("rollout", &params.rollout)?;
+        let id = parse_required_field("rollout", &params.rollout)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_rollout(&look.view, id, &caller)?;
         let mut rollout_message = self.rollout(&look.view, &record);
@@ -143,7 +143,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::GetRolloutOverviewRequest>,
     ) -> Result<Response<v1::RolloutOverview>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let overview = self.rollout_overview(&caller, request.into_inner()).await?;
         Ok(Response::new(overview))
     }
@@ -152,7 +152,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::GetBoardRequest>,
     ) -> Result<Response<v1::Board>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let board = self
             .board(&caller, &params, super::commits::PATIENCE)
@@ -164,7 +164,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::ListRolloutsRequest>,
     ) -> Result<Response<v1::ListRolloutsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let mut params = request.into_inner();
         // Only the leader knows whether an open rollout is stalled. Without a leader, list them anyway.
         if !self.farm.view().rollouts().is_empty()
@@ -187,7 +187,7 @@ impl Fleets for ApiService {
         if let Some(team) = &filter.team {
             caller.may(AccessVerb::View, Some(team))?;
         }
-        let size = page::size(params.page_size, page::PAGE, page::PAGE_MAX);
+        let size = page::effective_page_size(params.page_size, page::PAGE, page::PAGE_MAX);
         let page = PageRequest::read(&("rollouts", &filter), &params.page_token, size)?;
         let look = self.read_ledger(&caller).await?;
         let api = self.clone();
@@ -208,9 +208,9 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::WatchRolloutRequest>,
     ) -> Result<Response<ResponseStream<v1::Rollout>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let v1::WatchRolloutRequest { rollout, after_seq } = request.into_inner();
-        let id = parse("rollout", &rollout)?;
+        let id = parse_required_field("rollout", &rollout)?;
         self.rollout_record(id, &caller).await?;
         let api = self.clone();
         let whose = caller.clone();
@@ -260,10 +260,10 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::BeginRolloutRequest>,
     ) -> Result<Response<v1::Fleet>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let name: FleetName = parse("fleet", &params.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, &caller)?;
         let (name, team) = (fleet.spec.name.clone(), Some(&fleet.spec.team));
@@ -292,11 +292,11 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::AbortRolloutRequest>,
     ) -> Result<Response<v1::Rollout>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let rollout = parse("rollout", &params.rollout)?;
-        let reason = reason(params.reason)?;
+        let rollout = parse_required_field("rollout", &params.rollout)?;
+        let reason = validate_reason(params.reason)?;
         self.rollout_record(rollout, &caller).await?;
         let command = Command::AbortRollout {
             rollout,
@@ -312,7 +312,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::SteerRolloutRequest>,
     ) -> Result<Response<v1::Rollout>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let steered = self.control_rollout(&caller, request.into_inner()).await?;
         Ok(Response::new(steered))
     }
@@ -321,7 +321,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::PlanRolloutRequest>,
     ) -> Result<Response<v1::RolloutPlan>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         if params.intends_start && !params.override_policy && !params.version.is_empty() {
             self.check_policy(&caller, &params).await?;
@@ -339,7 +339,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::FreezeRequest>,
     ) -> Result<Response<v1::FreezeResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let frozen = self.freeze_fleets(&caller, request.into_inner()).await?;
         Ok(Response::new(frozen))
     }
@@ -348,7 +348,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::RestartFleetRequest>,
     ) -> Result<Response<v1::Rollout>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let restart = self.begin_restart(&caller, request.into_inner()).await?;
         Ok(Response::new(restart))
     }
@@ -357,7 +357,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::RunCommandRequest>,
     ) -> Result<Response<v1::CommandExecution>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let started = self.start_command(&caller, request.into_inner()).await?;
         Ok(Response::new(started))
     }
@@ -366,7 +366,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::ListCommandsRequest>,
     ) -> Result<Response<v1::ListCommandsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let response = self.commands_of(&caller, &request.into_inner()).await?;
         Ok(Response::new(response))
     }
@@ -375,7 +375,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::CancelCommandRequest>,
     ) -> Result<Response<v1::CommandExecution>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let stopped = self.stop_command(&caller, request.into_inner()).await?;
         Ok(Response::new(stopped))
     }
@@ -386,7 +386,7 @@ impl Fleets for ApiService {
         &self,
         request: tonic::Request<v1::TailCommandLogRequest>,
     ) -> Result<Response<ResponseStream<v1::LogLines>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let lines = self.tail_command(&caller, request.into_inner()).await?;
         Ok(Response::new(lines))
     }
@@ -400,11 +400,11 @@ impl ApiService {
         let view = self.farm.view();
         let status = self.status_reader(&view).fleet(fleet, observation.as_ref());
         let note = self.live_state.note(name);
-        let mut message = convert::fleet(&view, fleet, observation.as_ref(), note, status);
+        let mut message = convert::fleet_to_proto(&view, fleet, observation.as_ref(), note, status);
         message.scaling = super::scaling::of_fleet(fleet, self.live_state.scaling(name));
         // A farm-wide freeze also applies to the fleet.
         if message.frozen.is_none() {
-            message.frozen = view.frozen(name).map(convert::signed);
+            message.frozen = view.frozen(name).map(convert::stamp_to_proto);
         }
         if let Some(active) = &fleet.active {
             let view = self.farm.view();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oast_daemon::build_info::BuildInfo;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_proto::v1;
 use oast_replication::consensus::change::{ChangeError, MembershipChange, is_address};
 use oast_replication::consensus::replica::{self, RaftRole};
@@ -24,12 +24,12 @@ const HAND_OVER: Duration = Duration::from_secs(5);
 pub(super) fn check_addresses(addresses: &[String]) -> Result<(), Status> {
     if addresses.is_empty() || addresses.len() > ADDRESSES_MAX {
         let message = format!("name 1 to {ADDRESSES_MAX} addresses");
-        return Err(status::invalid("addresses", message));
+        return Err(status::invalid_field("addresses", message));
     }
     for address in addresses {
         if !is_address(address) {
             let message = format!("`{address}` is not a host:port");
-            return Err(status::invalid("addresses", message));
+            return Err(status::invalid_field("addresses", message));
         }
     }
     Ok(())
@@ -56,7 +56,7 @@ impl ApiService {
                     "`{address}` uses the API port; use the new member's internal port: \
                      `tls.listen` in its configuration, 7444 by default"
                 );
-                Err(status::error(
+                Err(status::with_reason(
                     Code::FailedPrecondition,
                     "WRONG_PORT",
                     message,
@@ -75,10 +75,10 @@ impl ApiService {
     ) -> Result<Vec<u64>, Status> {
         if request_id.is_empty() || request_id.len() > REQUEST_ID_MAX {
             let message = format!("it must have 1 to {REQUEST_ID_MAX} characters");
-            return Err(status::invalid("request_id", message));
+            return Err(status::invalid_field("request_id", message));
         }
         tracing::info!(principal = %caller.principal.name, request_id, ?change, "An administrator is changing the membership.");
-        let (what, object) = described(&change);
+        let (what, object) = audit_action_and_object(&change);
         let changed = self
             .farm
             .handle()
@@ -110,12 +110,13 @@ impl ApiService {
         if heir.members == [own] {
             return Ok(own);
         }
-        let (what, object) = described(&MembershipChange::Transfer(heir.members.first().copied()));
+        let (what, object) =
+            audit_action_and_object(&MembershipChange::Transfer(heir.members.first().copied()));
         self.note_action(&caller.principal, what, object);
         let mut status_updates = self.farm.status();
         let others =
             status_updates.wait_for(|status| status.leader.is_some_and(|leader| leader != own));
-        match timeout(&**self.farm.clock(), HAND_OVER, others).await {
+        match with_timeout(&**self.farm.clock(), HAND_OVER, others).await {
             Ok(Ok(status)) => Ok(status.leader.unwrap_or(0)),
             _ => {
                 let message = format!(
@@ -123,14 +124,18 @@ impl ApiService {
                      again",
                     heir.members.first().copied().unwrap_or(0)
                 );
-                Err(status::error(Code::Unavailable, "HANDING_OVER", message))
+                Err(status::with_reason(
+                    Code::Unavailable,
+                    "HANDING_OVER",
+                    message,
+                ))
             }
         }
     }
 }
 
 /// The action and object of a change in the audit log.
-fn described(change: &MembershipChange) -> (&'static str, String) {
+fn audit_action_and_object(change: &MembershipChange) -> (&'static str, String) {
     match change {
         MembershipChange::AddLearners(addresses) => {
             ("added", format!("learners at {}", addresses.join(", ")))
@@ -174,11 +179,14 @@ fn change_status(err: ChangeError) -> Status {
         ChangeError::Unknown => (Code::Unknown, "OUTCOME_UNKNOWN"),
         ChangeError::Stopped => (Code::Unavailable, "STOPPING"),
     };
-    status::error(code, reason, err.to_string())
+    status::with_reason(code, reason, err.to_string())
 }
 
 /// All members, as this member sees them.
-pub(super) fn peers(status: &replica::ReplicaStatus, farm: &LedgerClient) -> Vec<v1::Peer> {
+pub(super) fn peers_to_proto(
+    status: &replica::ReplicaStatus,
+    farm: &LedgerClient,
+) -> Vec<v1::Peer> {
     let mut ids: Vec<u64> = [&status.voters, &status.learners, &status.outgoing]
         .into_iter()
         .flatten()
@@ -187,11 +195,11 @@ pub(super) fn peers(status: &replica::ReplicaStatus, farm: &LedgerClient) -> Vec
     ids.sort_unstable();
     ids.dedup();
     ids.into_iter()
-        .map(|id| peer(id, status, farm.handle().build_of(id)))
+        .map(|id| peer_to_proto(id, status, farm.handle().build_of(id)))
         .collect()
 }
 
-fn peer(id: u64, status: &replica::ReplicaStatus, build: BuildInfo) -> v1::Peer {
+fn peer_to_proto(id: u64, status: &replica::ReplicaStatus, build: BuildInfo) -> v1::Peer {
     let own = id == status.member;
     let voter = status.voters.contains(&id);
     let answers = status.answered.contains(&id);
@@ -239,14 +247,17 @@ fn peer(id: u64, status: &replica::ReplicaStatus, build: BuildInfo) -> v1::Peer 
 }
 
 /// Raft's ids are unordered.
-fn sorted(ids: &[u64]) -> Vec<u64> {
+fn sorted_ids(ids: &[u64]) -> Vec<u64> {
     let mut ids = ids.to_vec();
     ids.sort_unstable();
     ids
 }
 
 /// This member's view of itself and the group.
-pub(super) fn status(status: &replica::ReplicaStatus, farm: &LedgerClient) -> v1::RaftStatus {
+pub(super) fn raft_status_to_proto(
+    status: &replica::ReplicaStatus,
+    farm: &LedgerClient,
+) -> v1::RaftStatus {
     let learner = status.learners.contains(&status.member);
     let role = match status.role {
         RaftRole::Leader => "leader",
@@ -267,13 +278,13 @@ pub(super) fn status(status: &replica::ReplicaStatus, farm: &LedgerClient) -> v1
         applied: status.applied,
         snapshot: status.snapshot,
         history_missing: status.history_missing,
-        voters: sorted(&status.voters),
-        learners: sorted(&status.learners),
-        outgoing: sorted(&status.outgoing),
+        voters: sorted_ids(&status.voters),
+        learners: sorted_ids(&status.learners),
+        outgoing: sorted_ids(&status.outgoing),
         changing: status.changing,
         skew_ms: status.skew_ms,
         barred: status.barred,
         compared: status.compared,
-        peers: peers(status, farm),
+        peers: peers_to_proto(status, farm),
     }
 }

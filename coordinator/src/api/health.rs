@@ -32,14 +32,14 @@ pub(super) fn routes(farm: &LedgerClient, tasks: &TaskRegistry) -> Router {
     tasks.spawn(
         "health",
         TaskPolicy::BACKGROUND,
-        follow(farm.clone(), reporter),
+        update_serving_status(farm.clone(), reporter),
     );
     tonic::service::Routes::new(service)
         .into_axum_router()
         .reset_fallback()
 }
 
-async fn follow(farm: LedgerClient, reporter: HealthReporter) {
+async fn update_serving_status(farm: LedgerClient, reporter: HealthReporter) {
     let mut leadership = farm.leadership();
     let mut last_reported = None;
     loop {

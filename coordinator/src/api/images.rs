@@ -15,9 +15,9 @@ use oast_proto::v1::images_client::ImagesClient;
 use oast_proto::v1::images_server::Images;
 use tonic::{Code, Response, Status};
 
-use super::auth::{ApiCaller, caller};
+use super::auth::{ApiCaller, request_caller};
 use super::page::PageRequest;
-use super::runs::{optional_name, parse};
+use super::runs::{optional_name, parse_required_field};
 use super::{ApiService, ResponseStream, page, sharing, status};
 use crate::provenance::SBOM_MAX;
 
@@ -33,7 +33,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::ListImagesRequest>,
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let mut params = request.into_inner();
         self.follow_rename(&caller, &mut params.team);
         // Another team's image is always `OWNER/NAME`.
@@ -53,10 +53,10 @@ impl Images for ApiService {
                 caller.may(AccessVerb::View, Some(team))?;
             }
         }
-        let size = page::size(params.page_size, page::PAGE, page::PAGE_MAX);
+        let size = page::effective_page_size(params.page_size, page::PAGE, page::PAGE_MAX);
         let of = ("images", &params.team, &params.name);
         let page: PageRequest<ImageName> = PageRequest::read(&of, &params.page_token, size)?;
-        let most = page::size(params.versions, VERSIONS, page::PAGE_MAX);
+        let most = page::effective_page_size(params.versions, VERSIONS, page::PAGE_MAX);
         let look = self.read_ledger(&caller).await?;
         let view = &look.view;
         let is_match = |image: &ImageRecord| {
@@ -113,7 +113,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::GetImageVersionRequest>,
     ) -> Result<Response<v1::ImageVersion>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let view = self.read_ledger(&caller).await?.view;
         let version = sharing::find_readable(&view, &request.get_ref().version, &caller)?;
         let mut message = sharing::visible_version(&view, &caller, version);
@@ -121,7 +121,10 @@ impl Images for ApiService {
             return Ok(Response::new(message));
         }
         let list = self.package_list(version.image.packages).await?;
-        message.packages = list.into_iter().map(super::packages::message).collect();
+        message.packages = list
+            .into_iter()
+            .map(super::packages::package_to_proto)
+            .collect();
         Ok(Response::new(message))
     }
 
@@ -129,7 +132,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::RevokeLayerRequest>,
     ) -> Result<Response<v1::RevokeLayerResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let revoked = self.revoke(&caller, request.into_inner()).await?;
         Ok(Response::new(revoked))
     }
@@ -138,7 +141,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::MoveChannelRequest>,
     ) -> Result<Response<v1::MoveChannelResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let moved = self.point_channel(&caller, request.into_inner()).await?;
         Ok(Response::new(moved))
     }
@@ -147,7 +150,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::RevokeVersionRequest>,
     ) -> Result<Response<v1::RevokeVersionResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         // Only the leader knows which instances run it.
         if let Some(leader) = self.leader_channel(&caller)? {
@@ -163,7 +166,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::FindInstancesRequest>,
     ) -> Result<Response<v1::FindInstancesResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
@@ -181,7 +184,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::RescanVersionRequest>,
     ) -> Result<Response<v1::RescanVersionResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let started = self.start_rescan(&caller, request.into_inner()).await?;
         Ok(Response::new(started))
     }
@@ -190,7 +193,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::DeleteVersionRequest>,
     ) -> Result<Response<v1::DeleteVersionResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
@@ -205,7 +208,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::GetExpiryRequest>,
     ) -> Result<Response<v1::Expiry>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
@@ -224,7 +227,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::SignChecksumRequest>,
     ) -> Result<Response<ResponseStream<v1::SignedChecksum>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let signed = self.signed_checksum(&caller, request.into_inner()).await?;
         Ok(Response::new(signed))
     }
@@ -233,7 +236,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::DeleteChannelRequest>,
     ) -> Result<Response<v1::DeleteChannelResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let deleted = self.remove_channel(&caller, request.into_inner()).await?;
         Ok(Response::new(deleted))
     }
@@ -242,7 +245,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::ShareImageRequest>,
     ) -> Result<Response<v1::ImageSharing>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let sharing = self.change_audience(&caller, request.get_ref()).await?;
         Ok(Response::new(sharing))
     }
@@ -251,7 +254,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::GetImageUsageRequest>,
     ) -> Result<Response<v1::ImageUsage>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
@@ -268,7 +271,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::ReadDocumentRequest>,
     ) -> Result<Response<ResponseStream<v1::ExportChunk>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let view = self.farm.read().await?;
         // The other documents name the owner's repositories, users and images.
@@ -276,7 +279,7 @@ impl Images for ApiService {
             "cyclonedx" | "spdx" | "key" => {
                 sharing::find_readable(&view, &params.version, &caller)?
             }
-            _ => find(&view, &params.version, &caller)?,
+            _ => resolve_image_version(&view, &params.version, &caller)?,
         };
         let image = image_version.image.clone();
         let blob = match params.document.as_str() {
@@ -290,7 +293,7 @@ impl Images for ApiService {
             }
             _ => {
                 let expected_values = "one of cyclonedx, spdx, provenance, scan, key";
-                return Err(status::invalid("document", expected_values));
+                return Err(status::invalid_field("document", expected_values));
             }
         };
         let Some(blob) = blob else {
@@ -304,7 +307,7 @@ impl Images for ApiService {
                     params.version
                 ),
             };
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "NO_DOCUMENT",
                 message,
@@ -314,7 +317,7 @@ impl Images for ApiService {
         let bytes = self
             .on_store("read-document", move || store.read_blob(blob, SBOM_MAX))
             .await?
-            .map_err(|err| status::internal(&err))?;
+            .map_err(|err| status::internal_error(&err))?;
         Ok(Response::new(self.document(bytes)))
     }
 
@@ -324,7 +327,7 @@ impl Images for ApiService {
         &self,
         request: tonic::Request<v1::ExportImageRequest>,
     ) -> Result<Response<ResponseStream<v1::ExportChunk>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let view = self.farm.read().await?;
         let image_version = sharing::find_readable(&view, &params.version, &caller)?;
@@ -336,7 +339,11 @@ impl Images for ApiService {
         {
             let (version, by, reason) = (&visible_version.version, &revoked.by, &revoked.reason);
             let message = format!("{version} was revoked by {by}: {reason}");
-            return Err(status::error(Code::FailedPrecondition, "REVOKED", message));
+            return Err(status::with_reason(
+                Code::FailedPrecondition,
+                "REVOKED",
+                message,
+            ));
         }
         let image = image_version.image.clone();
         if let Some(azure) = &image.azure {
@@ -347,7 +354,7 @@ impl Images for ApiService {
             if !visible_version.read_only {
                 message = format!("{message}: {}", azure.snapshot);
             }
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "ELSEWHERE",
                 message,
@@ -357,7 +364,7 @@ impl Images for ApiService {
         let manifest = self
             .on_store("read-manifest", move || store.manifest(image.disk))
             .await?
-            .map_err(|err| status::internal(&err))?;
+            .map_err(|err| status::internal_error(&err))?;
         let (raw, manifest) = (manifest.len(), Arc::new(manifest));
         let (header, footer) = match params.format.as_str() {
             "raw" => {
@@ -367,19 +374,19 @@ impl Images for ApiService {
             "vhd" if raw == 0 || raw % vhd::ALIGNMENT != 0 => {
                 let message =
                     format!("a VHD must be a whole number of MiB, but the disk has {raw} bytes");
-                return Err(status::error(
+                return Err(status::with_reason(
                     Code::FailedPrecondition,
                     "NOT_ALIGNED",
                     message,
                 ));
             }
             "vhd" => {
-                let footer = vhd::footer(raw, image.disk_digest);
+                let footer = vhd::fixed_disk_footer(raw, image.disk_digest);
                 let size = raw + footer.len() as u64;
                 let digest = String::new();
                 (v1::ExportHeader { size, digest }, Some(footer))
             }
-            _ => return Err(status::invalid("format", "one of raw, vhd")),
+            _ => return Err(status::invalid_field("format", "one of raw, vhd")),
         };
         let api = self.clone();
         Ok(Response::new(self.stream_to(
@@ -410,7 +417,7 @@ impl Images for ApiService {
                     let bytes = api
                         .on_store("read-chunk", read)
                         .await?
-                        .map_err(|err| status::internal(&err))?;
+                        .map_err(|err| status::internal_error(&err))?;
                     if !send(Content::Data(bytes.into())).await {
                         return Ok(());
                     }
@@ -438,8 +445,8 @@ impl ApiService {
         let envelope = self
             .on_store("read-document", move || store.read_blob(blob, SBOM_MAX))
             .await?
-            .map_err(|err| status::internal(&err))?;
-        Ok(dsse::signer(&envelope, &keys).unwrap_or(keys[0]))
+            .map_err(|err| status::internal_error(&err))?;
+        Ok(dsse::find_signer(&envelope, &keys).unwrap_or(keys[0]))
     }
 
     fn document(&self, bytes: Vec<u8>) -> ResponseStream<v1::ExportChunk> {
@@ -466,7 +473,7 @@ impl ApiService {
 }
 
 /// Resolves `name`, `name:number`, `name:tag` or `name@channel` among the images of the caller's own teams.
-pub(super) fn find<'l>(
+pub(super) fn resolve_image_version<'l>(
     ledger: &'l Ledger,
     text: &str,
     caller: &ApiCaller,
@@ -474,7 +481,7 @@ pub(super) fn find<'l>(
     find_in(ledger, None, text, caller)
 }
 
-/// Like [`find`], where a bare name means the image of `team` if it has one.
+/// Like [`resolve_image_version`], where a bare name means the image of `team` if it has one.
 pub(super) fn find_in<'l>(
     ledger: &'l Ledger,
     team: Option<&TeamName>,
@@ -484,13 +491,13 @@ pub(super) fn find_in<'l>(
     sharing::refuse_guest(ledger, text, caller)?;
     let key_of = |name: ImageName| caller.key_of(ledger, ScopedKind::Image, team, &name);
     let (name, number) = if let Some((name, channel)) = text.split_once('@') {
-        let name = key_of(parse("version", name)?)?;
-        let channel: ChannelName = parse("version", channel)?;
+        let name = key_of(parse_required_field("version", name)?)?;
+        let channel: ChannelName = parse_required_field("version", channel)?;
         let image = ledger.images().get(&name);
         let number = image.and_then(|image| image.channels.get(&channel));
         (name, number.copied())
     } else if let Some((name, tag)) = text.split_once(':') {
-        match parse::<VersionRef>("version", text) {
+        match parse_required_field::<VersionRef>("version", text) {
             Ok(VersionRef { image, number }) => (key_of(image)?, Some(number)),
             Err(invalid) => {
                 let name = name.parse().ok().and_then(|name| key_of(name).ok());
@@ -500,7 +507,7 @@ pub(super) fn find_in<'l>(
             }
         }
     } else {
-        let name = key_of(parse("version", text)?)?;
+        let name = key_of(parse_required_field("version", text)?)?;
         let newest = ledger.images().get(&name).map(|image| image.newest);
         (name, newest)
     };

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::ApiService;
-use super::auth::caller;
+use super::auth::request_caller;
 
 /// Maximum number of layers whose key parts are cached.
 const KEY_PARTS_MAX: usize = 512;
@@ -32,7 +32,7 @@ impl Insights for ApiService {
         &self,
         request: Request<v1::GetPipelineHistoryRequest>,
     ) -> Result<Response<v1::PipelineHistory>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let history = self.pipeline_history(caller, request.into_inner()).await?;
         Ok(Response::new(history))
     }
@@ -41,7 +41,7 @@ impl Insights for ApiService {
         &self,
         request: Request<v1::CompareReleasesRequest>,
     ) -> Result<Response<v1::ReleaseComparison>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let comparison = self.release_comparison(&caller, request.get_ref()).await?;
         Ok(Response::new(comparison))
     }
@@ -50,7 +50,7 @@ impl Insights for ApiService {
         &self,
         request: Request<v1::SearchRequest>,
     ) -> Result<Response<v1::SearchResults>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let results = self.search_farm(&caller, &request.get_ref().query).await?;
         Ok(Response::new(results))
     }
@@ -59,7 +59,7 @@ impl Insights for ApiService {
         &self,
         request: Request<v1::GetDeliveryMetricsRequest>,
     ) -> Result<Response<v1::DeliveryMetrics>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let metrics = self.delivery_metrics(caller, request.get_ref()).await?;
         Ok(Response::new(metrics))
     }

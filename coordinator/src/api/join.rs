@@ -11,7 +11,7 @@ use oast_proto::v1::worker_tokens_server::WorkerTokens;
 use oast_tls::Certificate;
 use tonic::{Code, Response, Status};
 
-use super::auth::{self, caller};
+use super::auth::{self, request_caller};
 use super::runs::optional_name;
 use super::{ApiService, status};
 
@@ -24,12 +24,16 @@ impl WorkerTokens for ApiService {
         &self,
         request: tonic::Request<v1::CreateWorkerTokenRequest>,
     ) -> Result<Response<v1::CreateWorkerTokenResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let Some(identity) = &self.identity else {
             let message = "this farm runs without TLS, on one machine: its workers share a token \
                  and need no certificates; `oast operator pki init` sets up a farm with TLS";
-            return Err(status::error(Code::FailedPrecondition, "NO_TLS", message));
+            return Err(status::with_reason(
+                Code::FailedPrecondition,
+                "NO_TLS",
+                message,
+            ));
         };
         let params = request.into_inner();
         let worker = optional_name::<WorkerName>("worker", &params.worker)?;
@@ -48,10 +52,14 @@ impl WorkerTokens for ApiService {
         };
         let root = current.roots().iter().find(signed_by);
         let Some(root) = root.or_else(|| current.roots().first()) else {
-            return Err(status::error(Code::Internal, "INTERNAL", "ca.pem is empty"));
+            return Err(status::with_reason(
+                Code::Internal,
+                "INTERNAL",
+                "ca.pem is empty",
+            ));
         };
-        let token = random::token();
-        let hash = auth::hash(token.expose());
+        let token = random::access_token();
+        let hash = auth::hash_token(token.expose());
         let command = Command::CreateJoinToken {
             hash: hash.clone(),
             worker,
@@ -75,7 +83,7 @@ impl WorkerTokens for ApiService {
         &self,
         request: tonic::Request<v1::ListWorkerTokensRequest>,
     ) -> Result<Response<v1::ListWorkerTokensResponse>, Status> {
-        caller(&request)?.may(AccessVerb::Manage, None)?;
+        request_caller(&request)?.may(AccessVerb::Manage, None)?;
         let view = self.farm.read().await?;
         let mut tokens: Vec<v1::WorkerToken> = view
             .join_tokens()
@@ -90,7 +98,7 @@ impl WorkerTokens for ApiService {
         &self,
         request: tonic::Request<v1::RevokeWorkerTokenRequest>,
     ) -> Result<Response<v1::RevokeWorkerTokenResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let id = request.into_inner().id;
         let request_id = Some(random::request_id());
         self.write(&caller, request_id, Command::RevokeJoinToken { id })

@@ -1,7 +1,7 @@
 //! The farm's signing keys and its encryption key.
 
 use oast_model::feature::Feature;
-use oast_model::principal::{AccessVerb, authorize};
+use oast_model::principal::{AccessVerb, authorize_access};
 use oast_proto::v1;
 use tonic::Status;
 
@@ -38,7 +38,7 @@ impl ApiService {
             member: self.farm.handle().member(),
             ..v1::FarmKeys::default()
         };
-        if authorize(&caller.principal, AccessVerb::Manage, None).is_ok() {
+        if authorize_access(&caller.principal, AccessVerb::Manage, None).is_ok() {
             let findings = self.secrets.findings(&view);
             keys.encryption_key = view.keyring().encryption_key.clone().unwrap_or_default();
             keys.problems = findings.problems();
@@ -56,7 +56,7 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         if request.reason.len() > REASON_MAX {
             let message = format!("a reason can have at most {REASON_MAX} bytes");
-            return Err(status::invalid("reason", message));
+            return Err(status::invalid_field("reason", message));
         }
         let command = self.secrets.rotation(request.reason, request.force)?;
         self.write(caller, id, command).await?;

@@ -123,7 +123,7 @@ mod tests {
             admin: "a".into(),
             worker: "w".into(),
         };
-        let declared = [TEAM, FLEET].map(|text| resource::parse("farm.yaml", text).value);
+        let declared = [TEAM, FLEET].map(|text| resource::parse_resources("farm.yaml", text).value);
         let declared = declared.into_iter().flatten().flatten();
         let applies = declared.map(|resource| Command::ApplyResource {
             resource: Box::new(resource),

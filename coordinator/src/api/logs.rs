@@ -19,7 +19,7 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::runs::parse;
+use super::runs::parse_required_field;
 use super::{ApiService, ResponseStream, status};
 use crate::expected_logs::logged_attempt;
 use crate::log_feed::{LogNews, LogSubscription};
@@ -89,11 +89,11 @@ impl ApiService {
         follow: bool,
     ) -> Result<ResponseStream<v1::LogLines>, Status> {
         if positions.len() > POSITIONS_MAX {
-            return Err(status::invalid("after", "too many positions"));
+            return Err(status::invalid_field("after", "too many positions"));
         }
         let mut after = BTreeMap::new();
         for position in positions {
-            let task = parse::<TaskId>("after", &position.task)?;
+            let task = parse_required_field::<TaskId>("after", &position.task)?;
             after.insert((task, position.token), position.offset);
         }
         let api = self.clone();
@@ -129,7 +129,7 @@ impl ApiService {
                     segments = back;
                     let log_batch = log_batch?;
                     let (sent, more) = (!log_batch.lines.is_empty(), log_batch.more);
-                    for message in messages(log_batch, &mut segments) {
+                    for message in split_into_messages(log_batch, &mut segments) {
                         if sender.send(Ok(message)).await.is_err() {
                             return Ok(());
                         }
@@ -226,7 +226,7 @@ impl ApiService {
         };
         let reader = self.artifacts.read_log(&key);
         Ok(SegmentCursor {
-            reader: reader.map_err(|err| status::internal(&err))?,
+            reader: reader.map_err(|err| status::internal_error(&err))?,
             log: key,
             offset,
             ended: false,
@@ -266,7 +266,7 @@ fn poll_segments(segments: &mut BTreeMap<CursorKey, SegmentCursor>) -> Result<Lo
             continue;
         }
         let log_batch = segment.reader.read(segment.offset, READ_BYTES);
-        let log_batch = log_batch.map_err(|err| status::internal(&err))?;
+        let log_batch = log_batch.map_err(|err| status::internal_error(&err))?;
         // An end marker counts only once the lines before it have been sent.
         segment.is_drained = !log_batch.ended;
         segment.is_absent = log_batch.is_absent;
@@ -301,7 +301,7 @@ fn poll_segments(segments: &mut BTreeMap<CursorKey, SegmentCursor>) -> Result<Lo
 }
 
 /// Splits a batch into messages and advances the positions.
-fn messages(
+fn split_into_messages(
     look: LogBatch,
     segments: &mut BTreeMap<CursorKey, SegmentCursor>,
 ) -> Vec<v1::LogLines> {
@@ -326,20 +326,24 @@ fn messages(
         }
         touched.insert(key);
         bytes += record.payload.len();
-        lines.push(line(key.0, record));
+        lines.push(log_line_to_proto(key.0, record));
         if lines.len() >= LINES_MAX || bytes >= MESSAGE_BYTES {
             let lines = std::mem::take(&mut lines);
-            messages.push(message(lines, std::mem::take(&mut touched), segments));
+            messages.push(log_lines_message(
+                lines,
+                std::mem::take(&mut touched),
+                segments,
+            ));
             bytes = 0;
         }
     }
     if !lines.is_empty() {
-        messages.push(message(lines, touched, segments));
+        messages.push(log_lines_message(lines, touched, segments));
     }
     messages
 }
 
-fn message(
+fn log_lines_message(
     lines: Vec<v1::LogLine>,
     touched: BTreeSet<CursorKey>,
     segments: &BTreeMap<CursorKey, SegmentCursor>,
@@ -357,7 +361,7 @@ fn message(
     }
 }
 
-fn line(task: TaskId, record: LogRecord) -> v1::LogLine {
+fn log_line_to_proto(task: TaskId, record: LogRecord) -> v1::LogLine {
     let stream = match record.stream {
         LogStream::Stdout => "out",
         LogStream::Stderr => "err",

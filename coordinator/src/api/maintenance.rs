@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 
 use super::auth::ApiCaller;
 use super::{ApiService, ResponseSender, ResponseStream};
-use crate::operations::save::{BackupOrigin, SaveError, save};
+use crate::operations::save::{BackupOrigin, SaveError, save_backup};
 use crate::operations::version;
 
 /// Bytes of a snapshot per message.
@@ -91,7 +91,7 @@ impl ApiService {
                         now_ms,
                     };
                     let parts = StreamWriter::new(sender, |data| v1::SnapshotPart { data });
-                    let mut parts = save(&handle.view(), &*handle.history(), &maker, parts)?;
+                    let mut parts = save_backup(&handle.view(), &*handle.history(), &maker, parts)?;
                     parts.flush().map_err(SaveError::Write)
                 });
                 snapshot_task.await??;
@@ -120,7 +120,7 @@ impl ApiService {
         Ok(Response::new(v1::FarmVersion {
             version: farm.version,
             held: farm.version_held,
-            next: version::reachable(&members).max(farm.version),
+            next: version::highest_common_version(&members).max(farm.version),
             members: members
                 .into_iter()
                 .map(|(member, supported)| v1::MemberVersion {

@@ -8,7 +8,7 @@ use oast_model::names::{NameError, TeamName};
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::runs::parse;
+use super::runs::parse_required_field;
 use crate::status;
 
 impl ApiCaller {
@@ -47,9 +47,9 @@ impl ApiCaller {
             if let Some(owner) = view.owner_of(kind, &key) {
                 self.aim_at(kind.as_str(), key, owner);
             }
-            status::rejected(&rejection)
+            status::from_rejection(&rejection)
         })?;
-        parse(kind.as_str(), &key)
+        parse_required_field(kind.as_str(), &key)
     }
 
     /// Replaces a name in a filter by its key. The object may have been deleted, or not exist yet.
@@ -67,7 +67,7 @@ impl ApiCaller {
         if team.is_empty() {
             *name = self.qualify(view, kind, name);
         }
-        let team = scoped::split(name).0.unwrap_or(team).parse().ok();
+        let team = scoped::split_team(name).0.unwrap_or(team).parse().ok();
         let team: Option<TeamName> = team.or_else(|| self.principal.own_team().cloned());
         match team.as_ref().map(|team| view.current_team(team)) {
             Some(team) if self.can_view(team) => *name = view.key_for(kind, team, name),
@@ -76,7 +76,7 @@ impl ApiCaller {
                 NameLookup::Found(key) => *name = key,
                 NameLookup::Choices(choices) if choices.len() > 1 => {
                     let message = scoped::describe_choices(kind.as_str(), name, &choices);
-                    return Err(status::ambiguous(message));
+                    return Err(status::ambiguous_name(message));
                 }
                 NameLookup::Choices(_) | NameLookup::Missing => {}
             },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::random;
 use oast_model::delivery::{DestinationProblem, NoticeText};
 use oast_model::names::TeamName;
@@ -63,7 +63,7 @@ impl ApiService {
             notice: None,
         };
         let sending = self.notifier.send(&self.secrets, &outgoing, outgoing.at);
-        let error = match timeout(&**clock, SAMPLE_LIMIT, sending).await {
+        let error = match with_timeout(&**clock, SAMPLE_LIMIT, sending).await {
             Ok(Ok(())) => String::new(),
             Ok(Err((_, message))) => message,
             Err(_) => format!("no response within {} s", SAMPLE_LIMIT.as_secs()),

@@ -11,10 +11,10 @@ use oast_proto::v1::operator_server::Operator;
 use oast_replication::consensus::change::MembershipChange;
 use tonic::{Code, Response, Status};
 
-use super::auth::{self, ApiCaller, caller};
+use super::auth::{self, ApiCaller, request_caller};
 use super::fleets::find_fleet;
 use super::page::PageRequest;
-use super::runs::{parse, reason, request_id};
+use super::runs::{parse_required_field, request_id, validate_reason};
 use super::{ApiService, ResponseStream, group, page, status};
 use crate::leader::live_state::WorkerSight;
 use crate::ledger_client::ReadConsistency;
@@ -35,7 +35,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::Identity>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         Ok(Response::new(self.identity(&caller.principal)))
     }
 
@@ -43,14 +43,16 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::GetKeysRequest>,
     ) -> Result<Response<v1::FarmKeys>, Status> {
-        Ok(Response::new(self.farm_keys(&caller(&request)?).await?))
+        Ok(Response::new(
+            self.farm_keys(&request_caller(&request)?).await?,
+        ))
     }
 
     async fn rotate_signing_key(
         &self,
         request: tonic::Request<v1::RotateSigningKeyRequest>,
     ) -> Result<Response<v1::FarmKeys>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let keys = self.rotate_key(&caller, request.into_inner()).await?;
         Ok(Response::new(keys))
     }
@@ -59,7 +61,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ReencryptSecretsRequest>,
     ) -> Result<Response<v1::FarmKeys>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let keys = self.reencrypt(&caller, request.into_inner()).await?;
         Ok(Response::new(keys))
     }
@@ -68,18 +70,23 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let role = match params.role.as_str() {
             "viewer" => TeamRole::Viewer,
             "operator" => TeamRole::Operator,
             "admin" => TeamRole::Admin,
-            _ => return Err(status::invalid("role", "one of viewer, operator, admin")),
+            _ => {
+                return Err(status::invalid_field(
+                    "role",
+                    "one of viewer, operator, admin",
+                ));
+            }
         };
         let name = params.name;
         if name.is_empty() || name.len() > NAME_MAX || name.chars().any(char::is_control) {
             let message = format!("a token's name can have at most {NAME_MAX} characters");
-            return Err(status::invalid("name", message));
+            return Err(status::invalid_field("name", message));
         }
         let team = match self.optional_team(&caller, &params.team)? {
             None => self.farm.read().await?.team_in_token_name(&name),
@@ -90,15 +97,15 @@ impl Operator for ApiService {
             .as_ref()
             .filter(|team| caller.can_view(team) || !params.team.is_empty());
         caller.may(AccessVerb::Manage, scope)?;
-        let token = random::token();
-        let hash = auth::hash(token.expose());
+        let token = random::access_token();
+        let hash = auth::hash_token(token.expose());
         let command = Command::CreateToken {
             hash: hash.clone(),
             name,
             role,
             team,
             ttl_ms: Some(params.ttl_ms).filter(|ttl| *ttl > 0),
-            person: person(params.user, params.groups)?,
+            person: token_user(params.user, params.groups)?,
         };
         // Use a fresh id: a cached response for the caller's id would belong to a different token.
         let id = Some(random::request_id());
@@ -117,7 +124,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let v1::RevokeTokenRequest { name, force } = request.into_inner();
         let name = caller.qualify_token(&*self.farm.read().await?, &name);
         // Earlier cluster versions do not protect the last token.
@@ -132,7 +139,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may_somewhere(AccessVerb::Manage)?;
         let view = self.read_ledger(&caller).await?;
         let tokens = view.tokens().iter().map(|(_, token)| token);
@@ -155,7 +162,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersResponse>, Status> {
-        let users = self.bound_users(&caller(&request)?).await?;
+        let users = self.bound_users(&request_caller(&request)?).await?;
         Ok(Response::new(v1::ListUsersResponse { users }))
     }
 
@@ -163,7 +170,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ReleaseUserRequest>,
     ) -> Result<Response<v1::ReleaseUserResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.release_binding(&caller, request.into_inner()).await?;
         Ok(Response::new(v1::ReleaseUserResponse {}))
     }
@@ -172,7 +179,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ListAuditRequest>,
     ) -> Result<Response<v1::ListAuditResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let response = self.audit(caller, request.into_inner()).await?;
         Ok(Response::new(response))
     }
@@ -181,15 +188,15 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::RemoveWorkerRequest>,
     ) -> Result<Response<v1::RemoveWorkerResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
         let command = Command::RemoveWorker {
-            worker: parse("name", &params.name)?,
+            worker: parse_required_field("name", &params.name)?,
             reason: match params.readmit {
                 true => None,
-                false => Some(reason(params.reason)?),
+                false => Some(validate_reason(params.reason)?),
             },
         };
         self.write(&caller, id, command).await?;
@@ -200,12 +207,12 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::DrainWorkerRequest>,
     ) -> Result<Response<v1::DrainWorkerResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let why = reason(params.reason)?;
-        let worker = parse("name", &params.name)?;
+        let why = validate_reason(params.reason)?;
+        let worker = parse_required_field("name", &params.name)?;
         let view = self.farm.read().await?;
         if !view.workers().contains(&worker) && !view.drained().contains(&worker) {
             let worker_names = view.workers().iter().map(|(name, _)| name.as_str());
@@ -223,20 +230,23 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ReserveWorkerRequest>,
     ) -> Result<Response<v1::ReserveWorkerResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let teams = params.teams.iter().map(|team| parse("teams", team));
+        let teams = params
+            .teams
+            .iter()
+            .map(|team| parse_required_field("teams", team));
         let mut name = params.name.clone();
         if name.contains('/') {
             // A worker fleet's machines are called after its external name.
             let view = self.farm.read().await?;
-            let fleet = find_fleet(&view, &parse("name", &name)?, &caller)?;
+            let fleet = find_fleet(&view, &parse_required_field("name", &name)?, &caller)?;
             name = fleet.spec.name.external().into_owned();
         }
         let command = Command::ReserveWorker {
-            worker: parse("name", &name)?,
+            worker: parse_required_field("name", &name)?,
             teams: teams.collect::<Result<_, Status>>()?,
         };
         self.write(&caller, id, command).await?;
@@ -247,7 +257,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ListWorkersRequest>,
     ) -> Result<Response<v1::ListWorkersResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::View, None)?;
         let params = request.into_inner();
         if caller.patience == ReadConsistency::Linearizable
@@ -258,7 +268,7 @@ impl Operator for ApiService {
                 .list_workers(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        let size = page::size(params.page_size, WORKERS_PAGE, WORKERS_PAGE_MAX);
+        let size = page::effective_page_size(params.page_size, WORKERS_PAGE, WORKERS_PAGE_MAX);
         let of = ("workers", &params.region, &params.capability);
         let page: PageRequest<(u64, String)> = PageRequest::read(&of, &params.page_token, size)?;
         let view = self.read_ledger(&caller).await?;
@@ -316,7 +326,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ListPeersRequest>,
     ) -> Result<Response<v1::ListPeersResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::View, None)?;
         let params = request.into_inner();
         if params.from_leader
@@ -329,7 +339,7 @@ impl Operator for ApiService {
         }
         let status = self.farm.status().borrow().clone();
         Ok(Response::new(v1::ListPeersResponse {
-            peers: group::peers(&status, &self.farm),
+            peers: group::peers_to_proto(&status, &self.farm),
             term: status.term,
             leader: status.leader.unwrap_or(0),
         }))
@@ -339,16 +349,18 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::GetRaftStatusRequest>,
     ) -> Result<Response<v1::RaftStatus>, Status> {
-        caller(&request)?.may(AccessVerb::View, None)?;
+        request_caller(&request)?.may(AccessVerb::View, None)?;
         let status = self.farm.status().borrow().clone();
-        Ok(Response::new(group::status(&status, &self.farm)))
+        Ok(Response::new(group::raft_status_to_proto(
+            &status, &self.farm,
+        )))
     }
 
     async fn add_learners(
         &self,
         request: tonic::Request<v1::AddLearnersRequest>,
     ) -> Result<Response<v1::AddLearnersResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         group::check_addresses(&params.addresses)?;
@@ -370,7 +382,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::PromoteMemberResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
@@ -394,7 +406,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
@@ -416,7 +428,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
@@ -493,7 +505,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<ResponseStream<v1::SnapshotPart>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.snapshot(&caller, request.into_inner().stale).await
     }
 
@@ -503,7 +515,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::PlanBackupRequest>,
     ) -> Result<Response<ResponseStream<v1::BackupPlanPart>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.stream_backup_plan(&caller).await.map(Response::new)
     }
 
@@ -513,7 +525,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ReadBackupFileRequest>,
     ) -> Result<Response<ResponseStream<v1::BackupFilePart>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let parts = self.stream_backup_file(&caller, request.into_inner());
         parts.map(Response::new)
     }
@@ -524,7 +536,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::RepairStoreObjectRequest>,
     ) -> Result<Response<ResponseStream<v1::RepairStoreObjectResponse>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let stream = self.repair_object(&caller, request.into_inner());
         stream.await.map(Response::new)
     }
@@ -533,7 +545,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::RecordBackupRequest>,
     ) -> Result<Response<v1::RecordBackupResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let recorded = self.record_complete_backup(&caller, request.into_inner());
         recorded.await.map(Response::new)
     }
@@ -542,7 +554,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::GetBackupStatusRequest>,
     ) -> Result<Response<v1::BackupStatus>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.backup_status(&caller).await.map(Response::new)
     }
 
@@ -550,14 +562,14 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::GetVersionRequest>,
     ) -> Result<Response<v1::FarmVersion>, Status> {
-        self.version(&caller(&request)?).await
+        self.version(&request_caller(&request)?).await
     }
 
     async fn hold_version(
         &self,
         request: tonic::Request<v1::HoldVersionRequest>,
     ) -> Result<Response<v1::FarmVersion>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.hold(&caller, request.into_inner()).await
     }
 
@@ -565,7 +577,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::GetStoreStatusRequest>,
     ) -> Result<Response<v1::StoreStatus>, Status> {
-        caller(&request)?.may(AccessVerb::View, None)?;
+        request_caller(&request)?.may(AccessVerb::View, None)?;
         Ok(Response::new(self.store_status()))
     }
 
@@ -573,7 +585,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ListExportsRequest>,
     ) -> Result<Response<v1::ListExportsResponse>, Status> {
-        let exports = self.exports(&caller(&request)?).await?;
+        let exports = self.exports(&request_caller(&request)?).await?;
         Ok(Response::new(v1::ListExportsResponse { exports }))
     }
 
@@ -581,7 +593,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::ForgetExportRequest>,
     ) -> Result<Response<v1::ForgetExportResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.drop_export(&caller, request.into_inner()).await?;
         Ok(Response::new(v1::ForgetExportResponse {}))
     }
@@ -592,7 +604,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::CollectStoreRequest>,
     ) -> Result<Response<ResponseStream<v1::CollectStoreResponse>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         // Fail before the stream opens, so that the client tries another member.
         self.farm.store().check().await?;
@@ -603,7 +615,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::MigrateStoreRequest>,
     ) -> Result<Response<v1::StoreMigrationStatus>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.begin_migration(&caller, request.into_inner()).await
     }
 
@@ -611,7 +623,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::CancelStoreMigrationRequest>,
     ) -> Result<Response<v1::StoreMigrationStatus>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.cancel_migration(&caller, request.into_inner()).await
     }
 
@@ -619,7 +631,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::GetStoreMigrationRequest>,
     ) -> Result<Response<v1::StoreMigrationStatus>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.migration_status(&caller).await
     }
 
@@ -629,7 +641,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::CheckStoreRequest>,
     ) -> Result<Response<ResponseStream<v1::CheckStoreResponse>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let stream = self.start_store_check(&caller, request.into_inner());
         stream.await.map(Response::new)
     }
@@ -638,7 +650,7 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::AcceptStoreRequest>,
     ) -> Result<Response<v1::AcceptStoreResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
@@ -680,7 +692,7 @@ pub(super) fn token_to_proto(view: &Ledger, token: &AccessToken) -> v1::AccessTo
 }
 
 /// The user that a token is created for, if any.
-fn person(user: String, groups: Vec<String>) -> Result<Option<UserIdentity>, Status> {
+fn token_user(user: String, groups: Vec<String>) -> Result<Option<UserIdentity>, Status> {
     if user.is_empty() && groups.is_empty() {
         return Ok(None);
     }
@@ -690,7 +702,7 @@ fn person(user: String, groups: Vec<String>) -> Result<Option<UserIdentity>, Sta
         let message = format!(
             "a user's name can have at most {NAME_MAX} characters, and a user at most {GROUPS_MAX} groups"
         );
-        return Err(status::invalid("user", message));
+        return Err(status::invalid_field("user", message));
     }
     Ok(Some(UserIdentity {
         groups,
@@ -702,7 +714,7 @@ fn check_hash(field: &str, hash: &str) -> Result<(), Status> {
     let hex = hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     match hash.len() == 64 && hex {
         true => Ok(()),
-        false => Err(status::invalid(field, "it must have 64 hex digits")),
+        false => Err(status::invalid_field(field, "it must have 64 hex digits")),
     }
 }
 
@@ -712,7 +724,7 @@ impl ApiService {
             return Ok(());
         }
         let message = "the bootstrap secret does not match this member's configuration";
-        let status = status::error(Code::PermissionDenied, "BOOTSTRAP", message);
+        let status = status::with_reason(Code::PermissionDenied, "BOOTSTRAP", message);
         self.note_denied_entry(None, "requested an administrator token for", &status);
         Err(status)
     }
@@ -735,7 +747,7 @@ impl ApiService {
             };
             if clock.monotonic() >= end {
                 let code = Code::FailedPrecondition;
-                return Err(status::error(code, "STORE_NOT_SHARED", problem));
+                return Err(status::with_reason(code, "STORE_NOT_SHARED", problem));
             }
             clock.sleep(std::time::Duration::from_millis(500)).await;
         }

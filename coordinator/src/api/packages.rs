@@ -26,7 +26,7 @@ impl ApiService {
     /// Reads a version's package list from the store.
     pub(super) async fn package_list(&self, blob: Digest) -> Result<Vec<ListedPackage>, Status> {
         let list = self.read_package_list(blob).await?;
-        list.map_err(|err| status::internal(&err))
+        list.map_err(|err| status::internal_error(&err))
     }
 
     /// The outer error is that of an unavailable store, and the inner one that of this list.
@@ -37,7 +37,7 @@ impl ApiService {
         let store = self.artifacts.clone();
         let reading = move || match store.read_blob(blob, PACKAGES_BYTES) {
             Ok(list) => Ok(serde_json::from_slice(&list).map_err(std::io::Error::from)),
-            Err(err @ oast_artifacts::StoreError::Backend(_)) => Err(status::internal(&err)),
+            Err(err @ oast_artifacts::StoreError::Backend(_)) => Err(status::internal_error(&err)),
             Err(err) => Ok(Err(std::io::Error::other(err))),
         };
         self.on_store("read-packages", reading).await?
@@ -50,7 +50,7 @@ impl ApiService {
         request: &v1::FindInstancesRequest,
     ) -> Result<v1::FindInstancesResponse, Status> {
         let query = PackageQuery::parse(&request.package);
-        let query = query.map_err(|why| status::invalid("package", why))?;
+        let query = query.map_err(|why| status::invalid_field("package", why))?;
         let view = self.farm.read().await?;
         let (mut running, unseen) = self.visible_instances(&view, caller);
         if !request.version.is_empty() {
@@ -87,7 +87,7 @@ impl ApiService {
                         fleet: fleet.clone(),
                         version: version.to_string(),
                         instances: instances.clone(),
-                        package: Some(message(package.clone())),
+                        package: Some(package_to_proto(package.clone())),
                     });
                 }
             }
@@ -140,7 +140,7 @@ impl ApiService {
 }
 
 /// Converts an entry of a package list.
-pub(super) fn message(package: ListedPackage) -> v1::Package {
+pub(super) fn package_to_proto(package: ListedPackage) -> v1::Package {
     v1::Package {
         name: package.name,
         version: package.version,

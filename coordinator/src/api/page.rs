@@ -24,7 +24,7 @@ const TOKEN_MAX: usize = 512;
 type ListFilter = [u8; 8];
 
 /// Hashes all parameters that filter or order a list.
-fn filter(of: &impl Serialize) -> ListFilter {
+fn filter_hash(of: &impl Serialize) -> ListFilter {
     let digest = Digest::of(&codec::encode(of));
     let mut filter = [0; 8];
     filter.copy_from_slice(&digest.as_bytes()[..8]);
@@ -32,7 +32,7 @@ fn filter(of: &impl Serialize) -> ListFilter {
 }
 
 /// The page size, after applying the default and the maximum.
-pub(super) fn size(requested_size: u32, usual: usize, most: usize) -> usize {
+pub(super) fn effective_page_size(requested_size: u32, usual: usize, most: usize) -> usize {
     match usize::try_from(requested_size).unwrap_or(most) {
         0 => usual,
         requested_size => requested_size.min(most),
@@ -51,28 +51,31 @@ pub(super) struct PageRequest<T> {
 impl<T: Serialize + DeserializeOwned> PageRequest<T> {
     /// Reads the page parameters. `of` identifies the list by its name and filters.
     pub(super) fn read(of: &impl Serialize, token: &str, size: usize) -> Result<Self, Status> {
-        let of = filter(of);
-        let last = read(token, of)?;
+        let of = filter_hash(of);
+        let last = decode_page_token(token, of)?;
         Ok(PageRequest { of, last, size })
     }
 
     /// The token for the next page, given this page's `last` item; empty if there is none.
     pub(super) fn next(&self, last: Option<T>) -> String {
-        last.map_or_else(String::new, |last| token(&last, self.of))
+        last.map_or_else(String::new, |last| encode_page_token(&last, self.of))
     }
 }
 
 /// Encodes a token for the items after `last`.
-fn token(last: &impl Serialize, filter: ListFilter) -> String {
+fn encode_page_token(last: &impl Serialize, filter: ListFilter) -> String {
     URL_SAFE_NO_PAD.encode(codec::encode(&(filter, last)))
 }
 
 /// Decodes the position in a token; none for the first page.
-fn read<T: DeserializeOwned>(token: &str, filter: ListFilter) -> Result<Option<T>, Status> {
+fn decode_page_token<T: DeserializeOwned>(
+    token: &str,
+    filter: ListFilter,
+) -> Result<Option<T>, Status> {
     if token.is_empty() {
         return Ok(None);
     }
-    let wrong = || status::invalid("page_token", "it was not issued by this farm");
+    let wrong = || status::invalid_field("page_token", "it was not issued by this farm");
     if token.len() > TOKEN_MAX {
         return Err(wrong());
     }
@@ -80,7 +83,7 @@ fn read<T: DeserializeOwned>(token: &str, filter: ListFilter) -> Result<Option<T
     let (of, last): (ListFilter, T) = codec::decode(&bytes).map_err(|_| wrong())?;
     if of != filter {
         let message = "it belongs to another list: use the same filters for every page";
-        return Err(status::invalid("page_token", message));
+        return Err(status::invalid_field("page_token", message));
     }
     Ok(Some(last))
 }
@@ -91,24 +94,25 @@ mod tests {
 
     #[test]
     fn a_token_is_a_position_in_one_list_and_nothing_else() {
-        let (web, api) = (filter(&("web", true)), filter(&("api", true)));
-        let made = token(&42_u64, web);
-        assert_eq!(read::<u64>(&made, web).unwrap(), Some(42));
-        assert_eq!(read::<u64>("", web).unwrap(), None);
+        let (web, api) = (filter_hash(&("web", true)), filter_hash(&("api", true)));
+        let made = encode_page_token(&42_u64, web);
+        assert_eq!(decode_page_token::<u64>(&made, web).unwrap(), Some(42));
+        assert_eq!(decode_page_token::<u64>("", web).unwrap(), None);
         for (text, of) in [
             (made.as_str(), api),
             ("r-1@web/true", web),
             ("AAAA", web),
             (&"A".repeat(1000), web),
         ] {
-            let status = read::<u64>(text, of).expect_err(text);
+            let status = decode_page_token::<u64>(text, of).expect_err(text);
             assert_eq!(status.code(), tonic::Code::InvalidArgument, "{text}");
         }
     }
 
     #[test]
     fn sizes_are_bounded() {
-        let sizes = [0, 1, 500, 501, u32::MAX].map(|asked| size(asked, PAGE, PAGE_MAX));
+        let sizes =
+            [0, 1, 500, 501, u32::MAX].map(|asked| effective_page_size(asked, PAGE, PAGE_MAX));
         assert_eq!(sizes, [50, 1, 500, 500, 500]);
     }
 }

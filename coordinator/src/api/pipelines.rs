@@ -43,13 +43,13 @@ fn pipeline_to_proto(pipeline: PipelineStatus) -> v1::Pipeline {
         branch: branch.branch,
         is_default: branch.is_default,
         run: branch.run.to_string(),
-        status: Some(convert::summary(branch.summary)),
+        status: Some(convert::status_to_proto(branch.summary)),
     };
     v1::Pipeline {
         name: pipeline.name,
         team: pipeline.team.to_string(),
         repository: pipeline.repository,
-        status: Some(convert::summary(pipeline.summary)),
+        status: Some(convert::status_to_proto(pipeline.summary)),
         branches: pipeline
             .branches
             .into_iter()

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::auth::ApiCaller;
 use super::resources::{follower_warnings, read_kind};
-use super::runs::{parse, request_id};
+use super::runs::{parse_required_field, request_id};
 use super::team_members::check_version;
 use super::{ApiService, leftovers, status};
 
@@ -34,7 +34,7 @@ impl ApiService {
         let command = Command::PruneResource(target);
         if request.validate_only {
             check_version(&view, &command)?;
-            checked.map_err(|rejection| status::rejected(&rejection))?;
+            checked.map_err(|rejection| status::from_rejection(&rejection))?;
             return Ok(response);
         }
         // The ledger decides, because a repeated request no longer finds its resource here.
@@ -48,7 +48,7 @@ pub(super) fn read_target(request: &v1::PruneResourceRequest) -> Result<PruneTar
     Ok(PruneTarget {
         kind: read_kind(&request.kind)?,
         key: request.name.clone(),
-        team: parse("team", &request.team)?,
+        team: parse_required_field("team", &request.team)?,
         revision: request.revision,
     })
 }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_proto::v1;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::shell_from_worker::Message as FromWorker;
@@ -25,19 +25,19 @@ pub(super) async fn first_message<T>(
     clock: &dyn Clock,
     input: &mut Streaming<T>,
 ) -> Result<Option<T>, Status> {
-    let first = timeout(clock, FIRST, input.message()).await;
+    let first = with_timeout(clock, FIRST, input.message()).await;
     let first = first.map_err(|late| Status::deadline_exceeded(late.to_string()))?;
     Ok(first.unwrap_or_default())
 }
 
 /// The rest of a client's stream, until it ends or breaks.
-pub(super) fn messages<T>(input: Streaming<T>) -> impl Stream<Item = T> {
+pub(super) fn client_messages<T>(input: Streaming<T>) -> impl Stream<Item = T> {
     let whole = input.take_while(|message| std::future::ready(message.is_ok()));
     whole.filter_map(|message| std::future::ready(message.ok()))
 }
 
 /// The message that resizes a terminal.
-pub(super) fn resize(size: v1::TerminalSize) -> ToWorker {
+pub(super) fn resize_message(size: v1::TerminalSize) -> ToWorker {
     ToWorker::Size(wire::ShellSize {
         columns: size.columns,
         rows: size.rows,
@@ -46,7 +46,7 @@ pub(super) fn resize(size: v1::TerminalSize) -> ToWorker {
 
 /// Relays until `input` ends, the user disconnects, or the worker sends `exit`. `convert` turns a
 /// worker's message into the user's, or into the stream's error.
-pub(super) async fn relay<T>(
+pub(super) async fn relay_session<T>(
     end: ShellEnd,
     input: impl Stream<Item = ToWorker>,
     sender: ResponseSender<T>,
@@ -83,7 +83,7 @@ pub(super) async fn relay<T>(
             }
         }
         let message = format!("the connection to {worker} was lost");
-        Err(status::error(Code::Unavailable, "NO_WORKER", message))
+        Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
     };
     tokio::select! {
         () = down => Ok(()),

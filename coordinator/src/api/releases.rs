@@ -35,7 +35,7 @@ impl ApiService {
         fleet: &FleetRecord,
     ) -> Result<Option<v1::RolloutPlan>, Status> {
         let request = view.declared_request(fleet, &caller.principal.name);
-        let request = request.map_err(|rejection| refusal(view, fleet, &rejection))?;
+        let request = request.map_err(|rejection| settings_refusal(view, fleet, &rejection))?;
         let request = request.filter(|_| fleet.active.is_none());
         Ok(request.and_then(|request| self.forecast_settings(view, fleet, &request)))
     }
@@ -79,9 +79,9 @@ impl ApiService {
 }
 
 /// Refuses new settings with all that is wrong with them.
-fn refusal(view: &Ledger, fleet: &FleetRecord, rejection: &CommandRejection) -> Status {
+fn settings_refusal(view: &Ledger, fleet: &FleetRecord, rejection: &CommandRejection) -> Status {
     let CommandRejection::Settings(problem) = rejection else {
-        return status::rejected(rejection);
+        return status::from_rejection(rejection);
     };
     let message = match problem.cause {
         // `--again` tries the stored settings, which are not these yet.
@@ -92,7 +92,7 @@ fn refusal(view: &Ledger, fleet: &FleetRecord, rejection: &CommandRejection) -> 
             list_obstacles(&view.release_obstacles(fleet, &request))
         }
     };
-    status::error(Code::FailedPrecondition, "FORBIDDEN", message)
+    status::with_reason(Code::FailedPrecondition, "FORBIDDEN", message)
 }
 
 /// One obstacle as it is, or several with a line for each.
@@ -151,11 +151,16 @@ pub(super) fn settings_notes(
                 .to_owned(),
         );
     }
-    notes.extend(stored.and_then(|fleet| delay(view, fleet, spec, hold)));
+    notes.extend(stored.and_then(|fleet| settings_delay_note(view, fleet, spec, hold)));
     notes
 }
 
-fn delay(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec, hold: bool) -> Option<String> {
+fn settings_delay_note(
+    view: &Ledger,
+    stored: &FleetRecord,
+    spec: &FleetSpec,
+    hold: bool,
+) -> Option<String> {
     let name = &spec.name;
     let changed = view.fleet_with_new_settings(spec);
     if view

@@ -9,7 +9,7 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::runs::{parse, request_id};
+use super::runs::{parse_required_field, request_id};
 use super::{ApiService, status};
 use crate::ledger_client::WriteError;
 
@@ -65,7 +65,7 @@ impl ApiService {
     pub(super) fn named_team(&self, caller: &ApiCaller, text: &str) -> Result<TeamName, Status> {
         let mut name = text.to_owned();
         self.follow_rename(caller, &mut name);
-        parse("team", &name)
+        parse_required_field("team", &name)
     }
 
     /// As [`ApiService::named_team`]. None if the field is empty.
@@ -88,8 +88,8 @@ impl ApiService {
         caller.may(AccessVerb::Manage, None)?;
         let id = request_id(&request.request_id)?;
         let change = Reorganization::Rename {
-            team: parse("team", &request.team)?,
-            to: parse("new_name", &request.new_name)?,
+            team: parse_required_field("team", &request.team)?,
+            to: parse_required_field("new_name", &request.new_name)?,
         };
         self.reorganize(caller, id, change, request.validate_only)
             .await
@@ -105,10 +105,10 @@ impl ApiService {
         let mut kinds = MOVABLE.into_iter();
         let kind = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(&request.kind));
         let kind =
-            kind.ok_or_else(|| status::invalid("kind", "one of Repository, Image, Fleet"))?;
+            kind.ok_or_else(|| status::invalid_field("kind", "one of Repository, Image, Fleet"))?;
         scoped::check_scoped(&request.name)
-            .map_err(|why| status::invalid("name", why.to_string()))?;
-        let to = parse("to_team", &request.to_team)?;
+            .map_err(|why| status::invalid_field("name", why.to_string()))?;
+        let to = parse_required_field("to_team", &request.to_team)?;
         let view = self.farm.read().await?;
         let name = caller.qualify(&view, kind, &request.name);
         let key = view.resolve_name(kind, &caller.principal, None, &name);

@@ -24,7 +24,7 @@ impl ApiService {
         let mut names: Vec<String> = Vec::new();
         let mut commands: Vec<Command> = Vec::new();
         for document in &request.documents {
-            let mut desired_resource = resources::read(document)?;
+            let mut desired_resource = resources::parse_one_resource(document)?;
             reorganize::follow_in_file(&view, caller, &mut desired_resource);
             caller.may(AccessVerb::Manage, Some(desired_resource.team()))?;
             names.push(format!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
 use oast_model::delivery::delivery_problems;
 use oast_model::feature::Feature;
@@ -21,9 +21,9 @@ use serde_json::Value;
 use tonic::{Response, Status};
 use tonic_types::FieldViolation;
 
-use super::auth::{ApiCaller, caller};
+use super::auth::{ApiCaller, request_caller};
 use super::placement_waits::placement_note;
-use super::runs::{parse, request_id, request_id_reused};
+use super::runs::{parse_required_field, request_id, request_id_reused};
 use super::{ApiService, leftovers, notifications, releases, reorganize, status, team_members};
 use crate::git;
 use crate::ledger_client::WriteError;
@@ -40,10 +40,10 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::ApplyResourceRequest>,
     ) -> Result<Response<v1::ApplyResourceResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let mut desired_resource = read(&params.document)?;
+        let mut desired_resource = parse_one_resource(&params.document)?;
         let renamed = reorganize::follow_in_file(&self.farm.view(), &caller, &mut desired_resource);
         let word = desired_resource.kind().as_str().to_lowercase();
         caller.aim_at(&word, desired_resource.name(), desired_resource.team());
@@ -60,10 +60,10 @@ impl Resources for ApiService {
         if let Resource::Team(spec) = &desired_resource {
             // The ledger decides again, on the state that the command meets.
             let allowed = view.check_team_change(&caller.principal, spec);
-            allowed.map_err(|rejection| status::rejected(&rejection))?;
+            allowed.map_err(|rejection| status::from_rejection(&rejection))?;
         }
         let (kind, name) = (desired_resource.kind(), desired_resource.name().to_owned());
-        let before = stored(&view, kind, &name);
+        let before = find_stored_resource(&view, kind, &name);
         if let Some(refusal) = view.moved_away(&desired_resource) {
             return Err(WriteError::Rejected(refusal).into());
         }
@@ -72,7 +72,7 @@ impl Resources for ApiService {
             && !caller.can_view(before.team())
         {
             let message = format!("{} `{name}` belongs to another team", kind.as_str());
-            return Err(status::error(
+            return Err(status::with_reason(
                 tonic::Code::PermissionDenied,
                 "DENIED",
                 message,
@@ -89,7 +89,7 @@ impl Resources for ApiService {
             .await?;
         let changes = diff(old, &desired_resource)
             .into_iter()
-            .map(change)
+            .map(field_change_to_proto)
             .collect();
         let mut response = v1::ApplyResourceResponse {
             kind: kind.as_str().to_owned(),
@@ -97,8 +97,8 @@ impl Resources for ApiService {
             revision,
             created: before.is_none(),
             changes,
-            notes: notes(&view, &desired_resource),
-            departing: team_members::departing(&view, &desired_resource),
+            notes: delayed_effect_notes(&view, &desired_resource),
+            departing: team_members::departing_users(&view, &desired_resource),
             settings_notes: releases::settings_notes(&view, &desired_resource, params.hold),
             ..v1::ApplyResourceResponse::default()
         };
@@ -143,7 +143,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::ListResourcesRequest>,
     ) -> Result<Response<v1::ListResourcesResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let kind = match request.get_ref().kind.as_str() {
             "" => None,
             text => Some(read_kind(text)?),
@@ -174,7 +174,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::DeleteResourceRequest>,
     ) -> Result<Response<v1::DeleteResourceResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
         if let Some(kind) = read_retained_kind(&params.kind) {
@@ -216,7 +216,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::PruneResourceRequest>,
     ) -> Result<Response<v1::DeleteResourceResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let pruned = self.prune(&caller, request.into_inner()).await?;
         Ok(Response::new(pruned))
     }
@@ -225,7 +225,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::TryResourcesRequest>,
     ) -> Result<Response<v1::TryResourcesResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let refusals = self
             .resource_refusals(&caller, request.into_inner())
             .await?;
@@ -236,7 +236,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::ListTeamMembersRequest>,
     ) -> Result<Response<v1::ListTeamMembersResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let members = self.team_members(&caller, request.into_inner()).await?;
         Ok(Response::new(v1::ListTeamMembersResponse { members }))
     }
@@ -245,7 +245,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::ChangeTeamMemberRequest>,
     ) -> Result<Response<v1::ChangeTeamMemberResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let changed = self.change_member_of_team(&caller, request.into_inner());
         Ok(Response::new(changed.await?))
     }
@@ -254,7 +254,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::RenameTeamRequest>,
     ) -> Result<Response<v1::Reorganized>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let renamed = self.give_team_name(&caller, request.get_ref()).await?;
         Ok(Response::new(renamed))
     }
@@ -263,7 +263,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::MoveResourceRequest>,
     ) -> Result<Response<v1::Reorganized>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let moved = self.move_to_team(&caller, request.get_ref()).await?;
         Ok(Response::new(moved))
     }
@@ -272,7 +272,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::ConnectRepositoryRequest>,
     ) -> Result<Response<v1::ConnectRepositoryResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let connected = self.connect_to_host(&caller, request.into_inner()).await?;
         Ok(Response::new(connected))
     }
@@ -281,7 +281,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::SetSecretRequest>,
     ) -> Result<Response<v1::Secret>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let mut params = request.into_inner();
         self.follow_rename(&caller, &mut params.team);
         if !params.fleet.is_empty() {
@@ -310,7 +310,7 @@ impl Resources for ApiService {
         let write_result = self.write(&caller, id, command).await?;
         self.secrets.finish(prepared, &write_result.answer).await?;
         let view = self.farm.read().await?;
-        secret(&self.secrets, &view, &team, &name)
+        secret_to_proto(&self.secrets, &view, &team, &name)
             .map(Response::new)
             .ok_or_else(|| status::not_found("secret", name))
     }
@@ -319,7 +319,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::DeleteSecretRequest>,
     ) -> Result<Response<v1::DeleteSecretResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let mut params = request.into_inner();
         self.follow_rename(&caller, &mut params.team);
         if !params.fleet.is_empty() {
@@ -342,7 +342,7 @@ impl Resources for ApiService {
         request: tonic::Request<v1::ListUsageRequest>,
     ) -> Result<Response<v1::ListUsageResponse>, Status> {
         let usage = self
-            .team_usage(&caller(&request)?, request.get_ref())
+            .team_usage(&request_caller(&request)?, request.get_ref())
             .await?;
         Ok(Response::new(usage))
     }
@@ -351,7 +351,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::TestNotificationsRequest>,
     ) -> Result<Response<v1::TestNotificationsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let results = self.send_samples(&caller, request.into_inner()).await?;
         Ok(Response::new(results))
     }
@@ -360,7 +360,7 @@ impl Resources for ApiService {
         &self,
         request: tonic::Request<v1::ListSecretsRequest>,
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let mut params = request.into_inner();
         self.follow_rename(&caller, &mut params.team);
         if !params.fleet.is_empty() {
@@ -368,11 +368,12 @@ impl Resources for ApiService {
                 self.list_fleet_secrets(&caller, &params).await?,
             ));
         }
-        let team: TeamName = parse("team", &params.team)?;
+        let team: TeamName = parse_required_field("team", &params.team)?;
         caller.may(AccessVerb::View, Some(&team))?;
         let view = self.read_ledger(&caller).await?;
         let names = view.secrets().keys().filter(|(of, _)| *of == team);
-        let secrets = names.filter_map(|(team, name)| secret(&self.secrets, &view, team, name));
+        let secrets =
+            names.filter_map(|(team, name)| secret_to_proto(&self.secrets, &view, team, name));
         let vaults = view.vaults().iter().filter(|((of, _), _)| *of == team);
         let vaults = vaults.map(|((_, vault), status)| vault_sync(vault, status));
         let fleets = view
@@ -432,7 +433,7 @@ impl ApiService {
             fleet.is_some_and(|fleet| fleet.deleting)
         };
         let deletion = async { while is_deleting() && changes.changed().await.is_ok() {} };
-        let _ = timeout(&**self.farm.clock(), TEARDOWN_WAIT, deletion).await;
+        let _ = with_timeout(&**self.farm.clock(), TEARDOWN_WAIT, deletion).await;
         Ok(())
     }
 
@@ -457,14 +458,14 @@ impl ApiService {
             .farm
             .git_folder()
             .run(&self.tasks, "find-repository", move || place.try_exists());
-        let exists = exists.await?.map_err(|err| status::internal(&err))?;
+        let exists = exists.await?.map_err(|err| status::internal_error(&err))?;
         if !exists || caller.may(AccessVerb::Manage, None).is_ok() {
             return Ok(());
         }
         let message = format!(
             "`farm:{name}` still holds a deleted repository: choose another name, or have a farm administrator apply this file or run `oast resource release repository {name}`"
         );
-        Err(status::error(
+        Err(status::with_reason(
             tonic::Code::PermissionDenied,
             "DENIED",
             message,
@@ -481,7 +482,8 @@ impl ApiService {
         name: String,
     ) -> Result<(), Status> {
         caller.may(AccessVerb::Manage, None)?;
-        scoped::check_scoped(&name).map_err(|why| status::invalid("name", why.to_string()))?;
+        scoped::check_scoped(&name)
+            .map_err(|why| status::invalid_field("name", why.to_string()))?;
         let view = self.farm.read().await?;
         let scoped_kind = match kind {
             RetainedKind::Repository => ScopedKind::HostedRepository,
@@ -506,7 +508,7 @@ impl ApiService {
                 .git_folder()
                 .run(&self.tasks, "release-repository", moving)
                 .await?;
-            moved.map_err(|err| status::internal(&err))?;
+            moved.map_err(|err| status::internal_error(&err))?;
         }
         Ok(())
     }
@@ -522,7 +524,7 @@ fn read_retained_kind(text: &str) -> Option<RetainedKind> {
 }
 
 /// Notes on the parts of a change that do not take effect immediately.
-fn notes(view: &Ledger, desired_resource: &Resource) -> Vec<String> {
+fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<String> {
     let desired_resource = match desired_resource {
         Resource::Fleet(fleet) => fleet,
         Resource::Team(team) => return placement_note(view, team).into_iter().collect(),
@@ -645,8 +647,8 @@ pub(super) fn follower_warnings(view: &Ledger, caller: &ApiCaller, name: &str) -
 }
 
 /// Parses exactly one resource, or returns all of the document's problems.
-pub(super) fn read(document: &str) -> Result<Resource, Status> {
-    let checked = resource::parse(DOCUMENT, document).into_result();
+pub(super) fn parse_one_resource(document: &str) -> Result<Resource, Status> {
+    let checked = resource::parse_resources(DOCUMENT, document).into_result();
     let resources = checked.map_err(|problems| {
         let violations = problems.iter().map(|problem| {
             let mut text = problem.to_string();
@@ -664,7 +666,7 @@ pub(super) fn read(document: &str) -> Result<Resource, Status> {
         Ok([resource]) => Ok(resource),
         Err(several) => {
             let message = format!("expected one resource, found {}", several.len());
-            Err(status::invalid("document", message))
+            Err(status::invalid_field("document", message))
         }
     }
 }
@@ -675,7 +677,10 @@ fn authorize_secret(
     team: &str,
     name: &str,
 ) -> Result<(TeamName, SecretName), Status> {
-    let (team, name) = (parse("team", team)?, parse("name", name)?);
+    let (team, name) = (
+        parse_required_field("team", team)?,
+        parse_required_field("name", name)?,
+    );
     caller.aim_at("secret", &name, &team);
     caller.may(AccessVerb::Manage, Some(&team))?;
     Ok((team, name))
@@ -685,10 +690,10 @@ fn authorize_secret(
 fn read_branches(patterns: Vec<String>) -> Result<Vec<String>, Status> {
     let mut read = Vec::new();
     for text in &patterns {
-        let branch_patterns = rules::patterns(text, PatternSubject::Branches);
+        let branch_patterns = rules::expand_glob(text, PatternSubject::Branches);
         read.extend(
             branch_patterns
-                .map_err(|why| status::invalid("branches", format!("`{text}` {why}")))?,
+                .map_err(|why| status::invalid_field("branches", format!("`{text}` {why}")))?,
         );
     }
     Ok(read)
@@ -701,7 +706,7 @@ fn read_pipelines(
     mut pipelines: v1::SecretPipelines,
 ) -> Result<Vec<String>, Status> {
     for text in &mut pipelines.names {
-        if let (Some(prefix), rest) = scoped::split(text)
+        if let (Some(prefix), rest) = scoped::split_team(text)
             && prefix == team.as_str()
             && rest.contains('/')
         {
@@ -709,7 +714,7 @@ fn read_pipelines(
         }
         if let Err(why) = text.splitn(2, '/').try_for_each(oast_model::names::check) {
             let message = format!("`{text}` is neither NAME nor REPOSITORY/NAME: {why}");
-            return Err(status::invalid("pipelines", message));
+            return Err(status::invalid_field("pipelines", message));
         }
     }
     Ok(pipelines.names)
@@ -724,10 +729,14 @@ pub(super) fn read_kind(text: &str) -> Result<ResourceKind, Status> {
     let resource_kind = kinds
         .into_iter()
         .find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-    resource_kind.ok_or_else(|| status::invalid("kind", "one of Fleet, Repository, Team"))
+    resource_kind.ok_or_else(|| status::invalid_field("kind", "one of Fleet, Repository, Team"))
 }
 
-fn stored(ledger: &Ledger, kind: ResourceKind, name: &str) -> Option<(Resource, u64)> {
+fn find_stored_resource(
+    ledger: &Ledger,
+    kind: ResourceKind,
+    name: &str,
+) -> Option<(Resource, u64)> {
     match kind {
         ResourceKind::Team => {
             let team = ledger.teams().get(name)?;
@@ -762,12 +771,12 @@ fn visible_resources(ledger: &Ledger, caller: &ApiCaller) -> Vec<(Resource, u64)
     teams.chain(repositories).chain(fleets).collect()
 }
 
-fn change(change: resource::FieldChange) -> v1::FieldChange {
+fn field_change_to_proto(change: resource::FieldChange) -> v1::FieldChange {
     // An empty field means that there is no value, and a setting may be empty.
     let is_setting = change.path.starts_with("spec.settings.");
     let format_value = |value: Option<Value>| match value {
         Some(Value::String(text)) if is_setting && text.is_empty() => "\"\"".to_owned(),
-        other => text(other),
+        other => json_to_text(other),
     };
     v1::FieldChange {
         path: change.path,
@@ -776,7 +785,7 @@ fn change(change: resource::FieldChange) -> v1::FieldChange {
     }
 }
 
-fn text(value: Option<Value>) -> String {
+fn json_to_text(value: Option<Value>) -> String {
     match value {
         None => String::new(),
         Some(Value::String(text)) => text,
@@ -797,7 +806,7 @@ fn vault_sync(vault: &str, status: &VaultStatus) -> v1::KeyVaultSync {
     }
 }
 
-fn secret(
+fn secret_to_proto(
     secrets: &SecretStore,
     ledger: &Ledger,
     team: &TeamName,

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::ApiService;
 use super::auth::ApiCaller;
 use super::fleets::find_fleet;
-use super::runs::{parse, reason, request_id, request_id_reused};
+use super::runs::{parse_required_field, request_id, request_id_reused, validate_reason};
 
 impl ApiService {
     /// Starts a restart and returns its rollout.
@@ -18,12 +18,12 @@ impl ApiService {
         request: v1::RestartFleetRequest,
     ) -> Result<v1::Rollout, Status> {
         let id = request_id(&request.request_id)?;
-        let name: FleetName = parse("fleet", &request.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &request.fleet)?;
         let instances = request.instances.iter();
-        let instances = instances.map(|name| parse("instances", name));
+        let instances = instances.map(|name| parse_required_field("instances", name));
         let command = Command::RestartFleet {
             instances: instances.collect::<Result<_, Status>>()?,
-            reason: reason(request.reason)?,
+            reason: validate_reason(request.reason)?,
             fleet: {
                 let view = self.farm.read().await?;
                 find_fleet(&view, &name, caller)?.spec.name.clone()

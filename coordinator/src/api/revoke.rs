@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_model::bake::CachedLayer;
 use oast_model::digest::Digest;
 use oast_model::ledger::{Command, CommandReply, Ledger};
@@ -11,7 +11,7 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::runs::{reason, request_id, request_id_reused};
+use super::runs::{request_id, request_id_reused, validate_reason};
 use super::{ApiService, status};
 use crate::revoked;
 
@@ -30,14 +30,14 @@ impl ApiService {
     ) -> Result<v1::RevokeLayerResponse, Status> {
         caller.may(AccessVerb::Manage, None)?;
         let id = request_id(&request.request_id)?;
-        let reason = reason(request.reason)?;
+        let reason = validate_reason(request.reason)?;
         if reason.trim().is_empty() {
             let why = "give a reason for the revocation";
-            return Err(status::invalid("reason", why));
+            return Err(status::invalid_field("reason", why));
         }
         let view = self.farm.read().await?;
-        let layer = find(&view, &request.layer)?;
-        let description = describe(view.layers().iter().map(|(_, known)| known), layer);
+        let layer = resolve_layer_digest(&view, &request.layer)?;
+        let description = describe_layer(view.layers().iter().map(|(_, known)| known), layer);
         let command = Command::RevokeLayer { layer, reason };
         let answer = match self.write(caller, id, command).await?.answer {
             CommandReply::Revoked {
@@ -54,9 +54,11 @@ impl ApiService {
             _ => return Err(request_id_reused()),
         };
         let (view, store) = (self.farm.read().await?, self.artifacts.clone());
-        let marking = self.on_store("mark-revoked", move || revoked::mark(&store, &view));
+        let marking = self.on_store("mark-revoked", move || {
+            revoked::write_revocation_markers(&store, &view)
+        });
         // The revocation is in force without its markers, and `revoked::run` keeps trying.
-        let marked = timeout(&**self.farm.clock(), MARK_WITHIN, marking).await;
+        let marked = with_timeout(&**self.farm.clock(), MARK_WITHIN, marking).await;
         if !matches!(marked, Ok(Ok(Ok(())))) {
             tracing::warn!(%layer, "A revoked layer has not been marked in the store yet.");
         }
@@ -65,7 +67,7 @@ impl ApiService {
 }
 
 /// The step and both names of the layer with this key or address.
-fn describe<'a>(
+fn describe_layer<'a>(
     mut layers: impl Iterator<Item = &'a CachedLayer>,
     digest: Digest,
 ) -> v1::RevokeLayerResponse {
@@ -81,13 +83,13 @@ fn describe<'a>(
 }
 
 /// Resolves a key, an address, or a prefix of a known one.
-fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
+fn resolve_layer_digest(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
     if let Ok(layer) = text.parse() {
         return Ok(layer);
     }
     if text.len() < PREFIX_MIN || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         let why = format!("a layer's key or address, or at least {PREFIX_MIN} characters of it");
-        return Err(status::invalid("layer", why));
+        return Err(status::invalid_field("layer", why));
     }
     let layer_digests = ledger.layers().iter();
     let layer_digests = layer_digests.flat_map(|(_, layer)| [layer.key, layer.manifest]);
@@ -103,7 +105,7 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         (0, _) => Err(status::not_found("layer", text)),
         (count, _) => {
             let message = format!("{count} layers begin with {text}: enter more characters");
-            Err(status::ambiguous(message))
+            Err(status::ambiguous_name(message))
         }
     }
 }
@@ -127,12 +129,12 @@ mod tests {
             made_at: Timestamp::from_millis(1),
         };
         for name in [layer.key, layer.manifest] {
-            let found = describe(std::iter::once(&layer), name);
+            let found = describe_layer(std::iter::once(&layer), name);
             assert_eq!(found.title, "run make");
             assert_eq!(found.key, layer.key.to_string());
             assert_eq!(found.address, layer.manifest.to_string());
         }
-        let unknown = describe(std::iter::once(&layer), Digest::of(b"other"));
+        let unknown = describe_layer(std::iter::once(&layer), Digest::of(b"other"));
         assert_eq!(unknown.title, "");
     }
 }

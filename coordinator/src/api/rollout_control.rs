@@ -9,13 +9,15 @@ use oast_model::ledger::{
 };
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
-use oast_model::rollout::{RolloutPlan, check, early_deletions, forecast, obstacles, shortage};
+use oast_model::rollout::{
+    RolloutPlan, check, describe_obstacles, describe_shortage, early_deletions, forecast,
+};
 use oast_proto::v1;
 use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
 use super::fleets::find_fleet;
-use super::runs::{parse, reason, request_id};
+use super::runs::{parse_required_field, request_id, validate_reason};
 use super::{ApiService, images, releases, status};
 use crate::archive::{ArchiveError, ArchiveQuery, IndexSelector, RolloutSummary};
 
@@ -30,12 +32,12 @@ impl ApiService {
         request: v1::SteerRolloutRequest,
     ) -> Result<v1::Rollout, Status> {
         let id = request_id(&request.request_id)?;
-        let rollout = parse("rollout", &request.rollout)?;
+        let rollout = parse_required_field("rollout", &request.rollout)?;
         let Some(what) = RolloutControl::read(&request.what) else {
             let expected_values = "one of pause, resume, promote, promote_all, approve, skip_hook";
-            return Err(status::invalid("what", expected_values));
+            return Err(status::invalid_field("what", expected_values));
         };
-        let reason = reason(request.reason)?;
+        let reason = validate_reason(request.reason)?;
         self.rollout_record(rollout, caller).await?;
         let command = Command::SteerRollout {
             rollout,
@@ -54,15 +56,15 @@ impl ApiService {
         request: v1::FreezeRequest,
     ) -> Result<v1::FreezeResponse, Status> {
         let id = request_id(&request.request_id)?;
-        let reason = reason(request.reason)?;
+        let reason = validate_reason(request.reason)?;
         if request.frozen && reason.trim().is_empty() {
             let why = "give a reason for the freeze";
-            return Err(status::invalid("reason", why));
+            return Err(status::invalid_field("reason", why));
         }
         let fleet = match request.fleet.as_str() {
             "" => None,
             name => {
-                let name: FleetName = parse("fleet", name)?;
+                let name: FleetName = parse_required_field("fleet", name)?;
                 let view = self.farm.read().await?;
                 Some(find_fleet(&view, &name, caller)?.spec.name.clone())
             }
@@ -82,7 +84,7 @@ impl ApiService {
         caller: &ApiCaller,
         params: &v1::PlanRolloutRequest,
     ) -> Result<(), Status> {
-        let name: FleetName = parse("fleet", &params.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let (name, team) = (&fleet.spec.name, &fleet.spec.team);
@@ -95,11 +97,11 @@ impl ApiService {
                 PolicyVerdict::Refuse(objection) => (objection, None),
             };
         caller.aim_at("fleet", format!("{name} to {version}"), team);
-        let refusal = status::rejected(&CommandRejection::Policy(Box::new(objection)));
+        let refusal = status::from_rejection(&CommandRejection::Policy(Box::new(objection)));
         Err(match until {
             Some(until) => {
                 let message = format!("{}; try again at {until}", refusal.message());
-                status::error(refusal.code(), "POLICY", message)
+                status::with_reason(refusal.code(), "POLICY", message)
             }
             None => refusal,
         })
@@ -111,7 +113,7 @@ impl ApiService {
         caller: &ApiCaller,
         params: &v1::PlanRolloutRequest,
     ) -> Result<v1::RolloutPlan, Status> {
-        let name: FleetName = parse("fleet", &params.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let (name, team) = (fleet.spec.name.clone(), Some(&fleet.spec.team));
@@ -119,7 +121,7 @@ impl ApiService {
             "" => view.rollback_target(fleet).ok_or_else(|| {
                 let message =
                     format!("fleet `{name}` has no earlier stable version to roll back to");
-                status::error(Code::FailedPrecondition, "WRONG_STATE", message)
+                status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             })?,
             text => images::find_in(&view, team, text, caller)?.version.clone(),
         };
@@ -128,7 +130,7 @@ impl ApiService {
             .filter(|observation| observation.error.is_none())
             .ok_or_else(|| {
                 let message = format!("the instances of fleet `{name}` are not being observed");
-                status::error(Code::Unavailable, "NOT_OBSERVED", message)
+                status::with_reason(Code::Unavailable, "NOT_OBSERVED", message)
             })?;
         let now = self.farm.clock().wall();
         let (by, is_rollback) = (&caller.principal.name, params.version.is_empty());
@@ -155,14 +157,14 @@ impl ApiService {
         let plan =
             forecast(&preview, &observation, &settings.to.of(&version), back).map_err(|why| {
                 let message = format!("this rollout could not finish: {why}");
-                status::error(Code::FailedPrecondition, "WRONG_STATE", message)
+                status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             })?;
         let plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
         let wrong = check(&plan, &preview, &observation);
         if !wrong.is_empty() {
             // Never use a plan that violates the planner's own rules.
             let message = format!("the plan violates a rule: {}", wrong.join("; "));
-            return Err(status::error(Code::Internal, "PLAN", message));
+            return Err(status::with_reason(Code::Internal, "PLAN", message));
         }
         let id = PlanId::of(&view, fleet, &version);
         // A rollback begins whatever the examination of the fleet found.
@@ -181,9 +183,13 @@ impl ApiService {
         };
         let mut all_obstacles = view.release_obstacles(fleet, &request);
         all_obstacles.extend(Some(blocker).filter(|text| !text.is_empty()));
-        all_obstacles.extend(obstacles(&observation).filter(|_| !is_rollback));
+        all_obstacles.extend(describe_obstacles(&observation).filter(|_| !is_rollback));
         if all_obstacles.is_empty() {
-            all_obstacles.extend(shortage(&fleet.spec, &preview.strategy, &observation));
+            all_obstacles.extend(describe_shortage(
+                &fleet.spec,
+                &preview.strategy,
+                &observation,
+            ));
         }
         let problem = releases::list_obstacles(&all_obstacles);
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
@@ -271,7 +277,7 @@ pub(super) fn plan_to_proto(
         from_revision: plan.from.as_ref().map_or(0, |from| from.revision.0),
         to_revision: plan.to.revision.0,
         settings: Vec::new(),
-        hooks: super::convert::hooks(&plan.hooks),
+        hooks: super::convert::hooks_to_proto(&plan.hooks),
         from: plan
             .from
             .map(|from| from.version.to_string())
@@ -320,10 +326,10 @@ pub(super) fn begin_command(
 ) -> Result<Command, Status> {
     let plan = match request.plan.as_str() {
         "" => None,
-        text => Some(parse("plan", text)?),
+        text => Some(parse_required_field("plan", text)?),
     };
-    let override_reason = Some(reason(request.override_reason.clone())?);
-    let mut reason = reason(request.reason.clone())?;
+    let override_reason = Some(validate_reason(request.override_reason.clone())?);
+    let mut reason = validate_reason(request.reason.clone())?;
     // A rollback must also work during an upgrade.
     if !view.has(Feature::ImmediateRollbacks) {
         let target = version.clone().or_else(|| view.rollback_target(fleet));

@@ -17,7 +17,7 @@ use tonic::Status;
 use super::ApiService;
 use super::auth::ApiCaller;
 use super::commits::visible_version;
-use super::runs::parse;
+use super::runs::parse_required_field;
 use crate::ledger_client::{FarmView, ReadConsistency};
 
 /// How long the call waits for the commits. Its callers repeat it while they are shown.
@@ -29,7 +29,7 @@ impl ApiService {
         caller: &ApiCaller,
         request: v1::GetRolloutOverviewRequest,
     ) -> Result<v1::RolloutOverview, Status> {
-        let id: RolloutId = parse("rollout", &request.rollout)?;
+        let id: RolloutId = parse_required_field("rollout", &request.rollout)?;
         let view = self.read_ledger(caller).await?.view;
         let rollout = self.visible_rollout(&view, id, caller)?.rollout;
         let is_open = rollout.ended_at.is_none();

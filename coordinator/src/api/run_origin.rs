@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_model::ledger::{Ledger, RefHead, SubmitRun};
 use oast_model::pipeline::rules::TAG_PREFIX;
 use oast_model::resource::RepositorySpec;
@@ -25,7 +25,7 @@ const FULL_DIGITS: [usize; 2] = [40, 64];
 const TAGS_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The origin that a submission names. A tag's lacks its commit until [`ApiService::resolve_tag`].
-pub(super) fn of(
+pub(super) fn parse_run_origin(
     view: &Ledger,
     spec: &RepositorySpec,
     ref_name: &str,
@@ -57,7 +57,7 @@ fn of_branch(view: &Ledger, spec: &RepositorySpec, branch: &str) -> Result<RunOr
         let message = format!(
             "branch `{branch}` of repository `{name}` was deleted or never seen: push to it or wait for the next poll"
         );
-        return Err(status::error(
+        return Err(status::with_reason(
             Code::FailedPrecondition,
             "BRANCH_NOT_SEEN",
             message,
@@ -77,7 +77,7 @@ fn of_branch(view: &Ledger, spec: &RepositorySpec, branch: &str) -> Result<RunOr
 fn of_commit(view: &Ledger, spec: &RepositorySpec, digits: &str) -> Result<RunOrigin, Status> {
     if digits.len() < DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         let message = format!("a commit ID must have at least {DIGITS_MIN} hex digits");
-        return Err(status::invalid("branch", message));
+        return Err(status::invalid_field("branch", message));
     }
     let default = view.default_branch(&spec.name);
     let heads = view.refs().iter().filter(|((of, branch), head)| {
@@ -89,7 +89,7 @@ fn of_commit(view: &Ledger, spec: &RepositorySpec, digits: &str) -> Result<RunOr
     }
     if !FULL_DIGITS.contains(&digits.len()) {
         let message = format!("no watched branch is at commit {digits}, so specify its full ID");
-        return Err(status::invalid("branch", message));
+        return Err(status::invalid_field("branch", message));
     }
     let head = RefHead {
         commit: digits.to_owned(),
@@ -111,7 +111,7 @@ impl ApiService {
             secrets: &self.secrets,
             folder: self.repositories.folder(),
         };
-        let tags = timeout(
+        let tags = with_timeout(
             &**self.farm.clock(),
             TAGS_DEADLINE,
             reader.tags(&record.spec),
@@ -120,7 +120,7 @@ impl ApiService {
         let tags = tags.unwrap_or_else(|_| Err("no response in time".to_owned()));
         let mut tags = tags.map_err(|why| {
             let message = format!("list the tags of repository `{name}`: {why}");
-            status::error(Code::FailedPrecondition, "WRONG_STATE", message)
+            status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
         let tag_target = tags.remove(tag);
         let tag_target = tag_target.ok_or_else(|| status::not_found("tag", tag))?;

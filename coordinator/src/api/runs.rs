@@ -13,7 +13,7 @@ use oast_proto::v1::runs_client::RunsClient;
 use oast_proto::v1::runs_server::Runs;
 use tonic::{Code, Response, Status, Streaming};
 
-use super::auth::{ApiCaller, CallTarget, caller};
+use super::auth::{ApiCaller, CallTarget, request_caller};
 use super::convert::SchedulerContext;
 use super::filter::RunFilter;
 use super::logs::LogSource;
@@ -36,7 +36,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::SubmitRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let run = self.submit_one(&caller, request.into_inner()).await?;
         Ok(Response::new(run))
     }
@@ -47,7 +47,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<Streaming<v1::SubmitRunsRequest>>,
     ) -> Result<Response<ResponseStream<v1::SubmitRunsResponse>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let answers = self.submit_stream(caller, request.into_inner());
         Ok(Response::new(answers))
     }
@@ -56,7 +56,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::SubmitRunsRequest>,
     ) -> Result<Response<v1::SubmitRunsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let submissions = request.into_inner().submissions;
         let results = self.submit_batch(&caller, submissions).await?;
         Ok(Response::new(v1::SubmitRunsResponse { results }))
@@ -66,8 +66,8 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::GetRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
-        let caller = caller(&request)?;
-        let id = parse("run", &request.get_ref().run)?;
+        let caller = request_caller(&request)?;
+        let id = parse_required_field("run", &request.get_ref().run)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller)?;
         if caller.patience != ReadConsistency::Linearizable {
@@ -84,13 +84,13 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::ReadBakeKeysRequest>,
     ) -> Result<Response<v1::BakeKeys>, Status> {
-        let caller = caller(&request)?;
-        let id = parse("run", &request.get_ref().run)?;
+        let caller = request_caller(&request)?;
+        let id = parse_required_field("run", &request.get_ref().run)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller)?;
         let store = self.artifacts.clone();
         let keys = self.on_store("read-bake-keys", move || {
-            bake_keys(&record, |layer| provenance::parts(&store, layer))
+            bake_keys(&record, |layer| provenance::layer_key_parts(&store, layer))
         });
         Ok(Response::new(keys.await?))
     }
@@ -99,7 +99,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::ListRunsRequest>,
     ) -> Result<Response<v1::ListRunsResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let (view, response) = self.list_runs_locally(&caller, params.clone()).await?;
         let response = self.with_placement_waits(&view, response, params, &caller);
@@ -110,7 +110,9 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::ListPipelinesRequest>,
     ) -> Result<Response<v1::ListPipelinesResponse>, Status> {
-        let response = self.pipelines(caller(&request)?, request.get_ref()).await?;
+        let response = self
+            .pipelines(request_caller(&request)?, request.get_ref())
+            .await?;
         Ok(Response::new(response))
     }
 
@@ -118,10 +120,10 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::PermitRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let run: RunId = parse("run", &params.run)?;
+        let run: RunId = parse_required_field("run", &params.run)?;
         let view = self.farm.read().await?;
         let run_record = self.visible_run(&view, run, &caller)?.run;
         caller.may_on_record(&view, AccessVerb::Run, &run_record.team, run.0)?;
@@ -131,7 +133,7 @@ impl Runs for ApiService {
                 .map(|it| it.to_string())
                 .unwrap_or_default();
             let message = format!("run {run} has already ended: {reason}");
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
                 message,
@@ -147,11 +149,11 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::CancelRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
-        let run = parse("run", &params.run)?;
-        let reason = reason(params.reason)?;
+        let run = parse_required_field("run", &params.run)?;
+        let reason = validate_reason(params.reason)?;
         // Reveal its existence only to callers who may see it.
         self.run_record(run, &caller).await?;
         let command = Command::CancelRun { run, reason };
@@ -164,7 +166,7 @@ impl Runs for ApiService {
                     let phase = convert::run_phase(phase);
                     let message = format!("run {run} has already ended: {phase}");
                     let code = Code::FailedPrecondition;
-                    return Err(status::error(code, "WRONG_STATE", message));
+                    return Err(status::with_reason(code, "WRONG_STATE", message));
                 }
             }
             Err(status) => return Err(status),
@@ -182,7 +184,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::RetryRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let run = self.retry(&caller, request.into_inner()).await?;
         Ok(Response::new(run))
     }
@@ -193,9 +195,9 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::WatchRunRequest>,
     ) -> Result<Response<ResponseStream<v1::Run>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let v1::WatchRunRequest { run, after_seq } = request.into_inner();
-        let id: RunId = parse("run", &run)?;
+        let id: RunId = parse_required_field("run", &run)?;
         // An error in the first read fails the call itself.
         self.run_record(id, &caller).await?;
         let caller = caller.without_deadline();
@@ -218,7 +220,7 @@ impl Runs for ApiService {
                     changes.mark_unchanged();
                     let (run_message, queued) = api.run_in_local_view(id, &caller).await?;
                     let why = match queued {
-                        true => reasons(&run_message),
+                        true => wait_reasons(&run_message),
                         false => String::new(),
                     };
                     let is_ended = run_message.ended;
@@ -249,9 +251,9 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<v1::TailLogsRequest>,
     ) -> Result<Response<ResponseStream<v1::LogLines>>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         let params = request.into_inner();
-        let id: RunId = parse("run", &params.run)?;
+        let id: RunId = parse_required_field("run", &params.run)?;
         self.run_record(id, &caller).await?;
         let source = LogSource::Run(id, optional_name("task", &params.task)?);
         let tail = self.tail(&caller, source, &params.after, params.follow)?;
@@ -262,7 +264,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<Streaming<v1::UploadTreeRequest>>,
     ) -> Result<Response<v1::UploadTreeResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         caller.may_somewhere(AccessVerb::Run)?;
         tokio::select! {
             stored = self.store_upload(&caller, request.into_inner()) => stored.map(Response::new),
@@ -276,7 +278,7 @@ impl Runs for ApiService {
         &self,
         request: tonic::Request<Streaming<v1::ShellInput>>,
     ) -> Result<Response<ResponseStream<v1::ShellOutput>>, Status> {
-        let caller = caller(&request)?.without_deadline();
+        let caller = request_caller(&request)?.without_deadline();
         let shell = self.shell(caller, request.into_inner());
         shell.await.map(Response::new)
     }
@@ -320,7 +322,7 @@ impl ApiService {
         if let Some(team) = &filter.team {
             caller.may(AccessVerb::View, Some(team))?;
         }
-        let size = page::size(request.page_size, page::PAGE, page::PAGE_MAX);
+        let size = page::effective_page_size(request.page_size, page::PAGE, page::PAGE_MAX);
         let page = PageRequest::read(&("runs", &filter), &request.page_token, size)?;
         let look = self.read_ledger(caller).await?;
         let mut warnings = Vec::new();
@@ -473,10 +475,12 @@ impl ApiService {
         record: &RunRecord,
         scheduler: Option<&SchedulerContext<'_>>,
     ) -> v1::Run {
-        let mut run_message = convert::run(record, scheduler);
+        let mut run_message = convert::run_to_proto(record, scheduler);
         if record.run.phase() == RunPhase::RollingOut {
             run_message.waiting = self.rollouts_wait(view, &record.run);
-            run_message.status = Some(convert::summary(self.status_reader(view).run(&record.run)));
+            run_message.status = Some(convert::status_to_proto(
+                self.status_reader(view).run(&record.run),
+            ));
         }
         run_message
     }
@@ -517,7 +521,7 @@ fn has_waiting_task(record: &RunRecord) -> bool {
 }
 
 /// The run's wait reasons. Includes only text that is stable while nothing changes.
-fn reasons(run: &v1::Run) -> String {
+fn wait_reasons(run: &v1::Run) -> String {
     let waiting = run.tasks.iter().map(|task| task.waiting.as_str());
     let waiting = waiting.chain([run.waiting.as_str()]);
     waiting.collect::<Vec<_>>().join("\n")
@@ -527,17 +531,17 @@ fn reasons(run: &v1::Run) -> String {
 /// was reused.
 pub(super) fn request_id_reused() -> Status {
     let message = "this request ID was already used for a different request: choose another";
-    status::error(Code::FailedPrecondition, "REQUEST_ID_REUSED", message)
+    status::with_reason(Code::FailedPrecondition, "REQUEST_ID_REUSED", message)
 }
 
 /// Parses a required field.
-pub(super) fn parse<T>(field: &str, text: &str) -> Result<T, Status>
+pub(super) fn parse_required_field<T>(field: &str, text: &str) -> Result<T, Status>
 where
     T: std::str::FromStr,
     T::Err: std::fmt::Display,
 {
     text.parse()
-        .map_err(|why: T::Err| status::invalid(field, why.to_string()))
+        .map_err(|why: T::Err| status::invalid_field(field, why.to_string()))
 }
 
 /// Parses an optional field.
@@ -548,7 +552,7 @@ where
 {
     match text {
         "" => Ok(None),
-        text => parse(field, text).map(Some),
+        text => parse_required_field(field, text).map(Some),
     }
 }
 
@@ -556,17 +560,17 @@ where
 pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
     if text.len() > REQUEST_ID_MAX || text.chars().any(char::is_control) {
         let message = format!("a request ID can have at most {REQUEST_ID_MAX} plain characters");
-        return Err(status::invalid("request_id", message));
+        return Err(status::invalid_field("request_id", message));
     }
     Ok(Some(text.to_owned()).filter(|text| !text.is_empty()))
 }
 
 /// Validates a user-supplied reason. Its length is limited because it is stored in the replicated
 /// state.
-pub(super) fn reason(text: String) -> Result<String, Status> {
+pub(super) fn validate_reason(text: String) -> Result<String, Status> {
     if text.len() > REASON_MAX {
         let message = format!("a reason can have at most {REASON_MAX} bytes");
-        return Err(status::invalid("reason", message));
+        return Err(status::invalid_field("reason", message));
     }
     Ok(text)
 }

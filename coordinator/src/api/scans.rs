@@ -18,7 +18,7 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let view = self.farm.read().await?;
         sharing::refuse_guest(&view, &request.version, caller)?;
-        let version = images::find(&view, &request.version, caller)?
+        let version = images::resolve_image_version(&view, &request.version, caller)?
             .version
             .clone();
         let response = v1::RescanVersionResponse {

@@ -15,7 +15,7 @@ use oast_proto::v1;
 use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
-use super::runs::{parse, request_id};
+use super::runs::{parse_required_field, request_id};
 use super::{ApiService, convert, images, status};
 
 /// Maximum number of teams in one request.
@@ -51,21 +51,23 @@ fn shared_image<'l>(view: &'l Ledger, text: &str, caller: &ApiCaller) -> Option<
     image.filter(|image| caller.is_guest_of(image))
 }
 
-/// Like [`images::find`], but also finds the versions that other teams share with the caller.
+/// Like [`images::resolve_image_version`], but also finds the versions that other teams share with the caller.
 pub(super) fn find_readable<'l>(
     view: &'l Ledger,
     text: &str,
     caller: &ApiCaller,
 ) -> Result<&'l ImageVersion, Status> {
     let Some(image) = shared_image(view, text, caller) else {
-        return images::find(view, text, caller);
+        return images::resolve_image_version(view, text, caller);
     };
     let number = match text.split_once('@') {
         Some((_, channel)) => {
-            let channel: ChannelName = parse("version", channel)?;
+            let channel: ChannelName = parse_required_field("version", channel)?;
             image.channels.get(&channel).copied()
         }
-        None if text.contains(':') => Some(parse::<VersionRef>("version", text)?.number),
+        None if text.contains(':') => {
+            Some(parse_required_field::<VersionRef>("version", text)?.number)
+        }
         None => Some(image.newest),
     };
     let version = number.and_then(|number| {
@@ -87,7 +89,11 @@ pub(super) fn refuse_guest(view: &Ledger, text: &str, caller: &ApiCaller) -> Res
         image.shared_name(),
         image.team
     );
-    Err(status::error(Code::PermissionDenied, "DENIED", message))
+    Err(status::with_reason(
+        Code::PermissionDenied,
+        "DENIED",
+        message,
+    ))
 }
 
 /// Converts an image and some of its versions to what the caller may see.
@@ -98,7 +104,7 @@ pub(super) fn visible_image<'l>(
     versions: impl Iterator<Item = &'l ImageVersion>,
 ) -> v1::Image {
     let versions = versions.map(|version| visible_version(view, caller, version));
-    let mut message = convert::image(image, view.versions_of(image).count(), versions);
+    let mut message = convert::image_to_proto(image, view.versions_of(image).count(), versions);
     if caller.can_view(&image.team) {
         message.shared_with_all = image.audience.all;
         message.shared_with = team_names(&image.audience);
@@ -115,7 +121,7 @@ pub(super) fn visible_version(
     caller: &ApiCaller,
     version: &ImageVersion,
 ) -> v1::ImageVersion {
-    let full = convert::version(version, view.images().get(&version.version.image));
+    let full = convert::version_to_proto(version, view.images().get(&version.version.image));
     let ancestry = version.image.ancestry.iter();
     let parents = ancestry.flat_map(|ancestry| ancestry.parents());
     let parents = parents.filter_map(|parent| {
@@ -161,7 +167,7 @@ fn find_own<'l>(
     text: &str,
     caller: &ApiCaller,
 ) -> Result<&'l ImageRecord, Status> {
-    let name: ImageName = parse("image", text)?;
+    let name: ImageName = parse_required_field("image", text)?;
     refuse_guest(view, text, caller)?;
     let key = caller.key_of(view, ScopedKind::Image, None, &name)?;
     let image = view.images().get(&key);
@@ -172,9 +178,12 @@ fn find_own<'l>(
 fn requested_change(request: &v1::ShareImageRequest) -> Result<AudienceChange, Status> {
     if request.teams.len() > TEAMS_MAX {
         let message = format!("name at most {TEAMS_MAX} teams, or share with all");
-        return Err(status::invalid("teams", message));
+        return Err(status::invalid_field("teams", message));
     }
-    let teams = request.teams.iter().map(|team| parse("teams", team));
+    let teams = request
+        .teams
+        .iter()
+        .map(|team| parse_required_field("teams", team));
     let teams: BTreeSet<TeamName> = teams.collect::<Result<_, Status>>()?;
     let audience = ImageAudience {
         all: request.all,
@@ -182,7 +191,7 @@ fn requested_change(request: &v1::ShareImageRequest) -> Result<AudienceChange, S
     };
     match (request.withdraw, audience.is_empty()) {
         (false, false) => Ok(AudienceChange::Grant(audience)),
-        (false, true) => Err(status::invalid("teams", "name a team, or set `all`")),
+        (false, true) => Err(status::invalid_field("teams", "name a team, or set `all`")),
         (true, false) => Ok(AudienceChange::Withdraw(audience)),
         (true, true) => Ok(AudienceChange::Clear),
     }
@@ -222,7 +231,7 @@ impl ApiService {
         request: &v1::GetImageUsageRequest,
     ) -> Result<v1::ImageUsage, Status> {
         let view = self.farm.read().await?;
-        let _: ImageName = parse("image", &request.image)?;
+        let _: ImageName = parse_required_field("image", &request.image)?;
         let (image, name) = match shared_image(&view, &request.image, caller) {
             Some(image) => (image, image.shared_name()),
             None => {

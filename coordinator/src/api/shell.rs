@@ -16,8 +16,8 @@ use tracing::info;
 
 use super::auth::ApiCaller;
 use super::forward::forwarded_request;
-use super::relay::{first_message, messages, relay, resize};
-use super::runs::parse;
+use super::relay::{client_messages, first_message, relay_session, resize_message};
+use super::runs::parse_required_field;
 use super::{ApiService, ResponseStream, status};
 use crate::audit;
 
@@ -37,18 +37,21 @@ impl ApiService {
     ) -> Result<ResponseStream<v1::ShellOutput>, Status> {
         let first = first_message(&**self.farm.clock(), &mut input).await?;
         let Some(Input::Open(request)) = first.and_then(|first| first.input) else {
-            return Err(status::invalid("input", "a shell must begin with `open`"));
+            return Err(status::invalid_field(
+                "input",
+                "a shell must begin with `open`",
+            ));
         };
         if let Some(leader) = self.leader_connection(&caller)? {
             let first = v1::ShellInput {
                 input: Some(Input::Open(request)),
             };
-            let all = futures_util::stream::iter([first]).chain(messages(input));
+            let all = futures_util::stream::iter([first]).chain(client_messages(input));
             let mut leader = RunsClient::new(leader);
             let passed = leader.open_shell(forwarded_request(all, &caller)?).await?;
             return Ok(Box::pin(passed.into_inner()));
         }
-        let id: RunId = parse("run", &request.run)?;
+        let id: RunId = parse_required_field("run", &request.run)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller)?;
         caller.may_on_record(&look.view, AccessVerb::Run, &record.run.team, id.0)?;
@@ -66,13 +69,14 @@ impl ApiService {
         let opening = self.live_state.shell(source.order, scope, source.near);
         let end = opening.await?;
         let object = format!("run {id} before step {step}, on worker {}", end.worker);
-        let opened = audit::action(&caller.principal, "opened a shell in", object, Some(team));
+        let opened =
+            audit::action_record(&caller.principal, "opened a shell in", object, Some(team));
         self.notes.add(opened);
-        let size = resize(request.size.unwrap_or_default());
-        let typed = messages(input).filter_map(|message| {
+        let size = resize_message(request.size.unwrap_or_default());
+        let typed = client_messages(input).filter_map(|message| {
             std::future::ready(match message.input {
                 Some(Input::Typed(bytes)) => Some(To::Typed(bytes)),
-                Some(Input::Size(size)) => Some(resize(size)),
+                Some(Input::Size(size)) => Some(resize_message(size)),
                 Some(Input::Open(_)) | None => None,
             })
         });
@@ -85,7 +89,7 @@ impl ApiService {
             script: String::new(),
         };
         Ok(self.stream_to(&caller, "shell", move |sender| {
-            relay(end, input, sender, move |message| {
+            relay_session(end, input, sender, move |message| {
                 for_user(message, &opened)
             })
         }))
@@ -102,7 +106,11 @@ fn for_user(message: From, opened: &v1::ShellOpened) -> Result<Option<v1::ShellO
         From::Exit(code) => Output::Exit(code),
         From::Failed(why) => {
             let message = format!("{} cannot open a shell: {why}", opened.worker);
-            return Err(status::error(Code::FailedPrecondition, "NO_SHELL", message));
+            return Err(status::with_reason(
+                Code::FailedPrecondition,
+                "NO_SHELL",
+                message,
+            ));
         }
         From::Id(_) | From::Stderr(_) | From::Lines(_) | From::Moved(_) => return Ok(None),
     };
@@ -113,7 +121,8 @@ fn for_user(message: From, opened: &v1::ShellOpened) -> Result<Option<v1::ShellO
 
 /// The state before the given step, or by default before the failed step.
 fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<ShellSource, Status> {
-    let wrong = |message: String| status::error(Code::FailedPrecondition, "WRONG_STATE", message);
+    let wrong =
+        |message: String| status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message);
     let run = &record.run;
     let (Some(pipeline), Some(tree)) = (&run.pipeline, run.tree()) else {
         return Err(wrong(format!("run {} has not read its pipeline", run.id)));
@@ -147,7 +156,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     };
     let (Some(below), Some(step)) = (steps.get(below), steps.get(place)) else {
         let most = steps.len().saturating_sub(1);
-        return Err(status::invalid(
+        return Err(status::invalid_field(
             "step",
             format!("the bake has steps 1 to {most}"),
         ));
@@ -172,7 +181,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
             bake: Box::new(pipeline.bake.clone()),
             tree,
             step: u16::try_from(place)
-                .map_err(|_| status::invalid("step", "there is no such step"))?,
+                .map_err(|_| status::invalid_field("step", "there is no such step"))?,
             below: layer.manifest,
         },
     })

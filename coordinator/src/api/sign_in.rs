@@ -13,7 +13,7 @@ use oast_proto::v1;
 use oast_proto::v1::sign_in_server::SignIn;
 use tonic::{Code, Response, Status};
 
-use super::auth::{self, ApiCaller, caller};
+use super::auth::{self, ApiCaller, request_caller};
 use super::{ApiService, status};
 use crate::audit;
 
@@ -67,8 +67,8 @@ impl SignIn for ApiService {
             whole_page: device.whole_page.unwrap_or_default(),
             code: device.code,
             ticket: device.ticket.expose().clone(),
-            expires_in_ms: millis(device.life),
-            interval_ms: millis(device.interval),
+            expires_in_ms: saturating_millis(device.life),
+            interval_ms: saturating_millis(device.interval),
             redirect_uri: String::new(),
         }))
     }
@@ -118,13 +118,13 @@ impl SignIn for ApiService {
         &self,
         request: tonic::Request<v1::SignOutRequest>,
     ) -> Result<Response<v1::SignOutResponse>, Status> {
-        let caller = caller(&request)?;
+        let caller = request_caller(&request)?;
         self.revoke_own_token(caller.token.expose()).await?;
         Ok(Response::new(v1::SignOutResponse {}))
     }
 }
 
-fn millis(time: Duration) -> u64 {
+fn saturating_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -136,7 +136,7 @@ fn identity_error_status(err: &IdentityError) -> Status {
         }
         IdentityError::NotConfigured(_) => (Code::FailedPrecondition, "NO_SIGN_IN"),
     };
-    status::error(code, reason, err.to_string())
+    status::with_reason(code, reason, err.to_string())
 }
 
 /// Lists a user's first groups for a rejection.
@@ -151,7 +151,7 @@ fn describe_groups(groups: &[String]) -> Option<String> {
 }
 
 /// The farm's own identity, for calls made before the user has a token.
-fn farm() -> ApiCaller {
+fn farm_caller() -> ApiCaller {
     ApiCaller::of(Principal::farm(), Secret::new(String::new()))
 }
 
@@ -163,7 +163,7 @@ impl ApiService {
         let target = LoopbackTarget::new(request.port, &request.state);
         let Some(target) = target.filter(|_| loopback::is_value(&request.challenge)) else {
             let form = "a port from 1024, and a state and challenge of 32 bytes in base64url";
-            return Err(status::invalid("browser", form));
+            return Err(status::invalid_field("browser", form));
         };
         // The provider accepts only registered URIs, so the caller's word is enough.
         let base = self.public_url.as_deref().unwrap_or(&request.client_url);
@@ -174,7 +174,7 @@ impl ApiService {
         });
         Ok(v1::BeginSignInResponse {
             page: page.await?,
-            expires_in_ms: millis(BROWSER_PATIENCE),
+            expires_in_ms: saturating_millis(BROWSER_PATIENCE),
             redirect_uri,
             ..v1::BeginSignInResponse::default()
         })
@@ -188,7 +188,7 @@ impl ApiService {
         let Ok(place) = self.asking.clone().try_acquire_owned() else {
             self.sign_ins.unavailable.inc();
             let message = "too many sign-ins are in progress: try again in a few seconds";
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::ResourceExhausted,
                 "OVERLOADED",
                 message,
@@ -239,7 +239,7 @@ impl ApiService {
             warnings,
             groupless,
         } = admission;
-        let token = random::token();
+        let token = random::access_token();
         let id = random::request_id();
         let who = person.name.clone();
         let name = format!("{who} {}", &id[id.len() - 6..]);
@@ -253,7 +253,7 @@ impl ApiService {
             let reasons: Vec<String> = groups.into_iter().chain(warnings).collect();
             let why = reasons.join("; ");
             let message = format!("`{who}` signed in, but no team of this farm lists them; {why}");
-            let status = status::error(Code::PermissionDenied, "NO_TEAM", message);
+            let status = status::with_reason(Code::PermissionDenied, "NO_TEAM", message);
             self.note_denied_entry(Some(&who), "signed in to", &status);
             return Err(status);
         }
@@ -261,14 +261,14 @@ impl ApiService {
             return Err(status::not_found("team", team));
         }
         let command = Command::CreateToken {
-            hash: auth::hash(token.expose()),
+            hash: auth::hash_token(token.expose()),
             name,
             role,
             team,
-            ttl_ms: Some(millis(life)),
+            ttl_ms: Some(saturating_millis(life)),
             person: Some(person),
         };
-        self.write(&farm(), Some(id), command).await?;
+        self.write(&farm_caller(), Some(id), command).await?;
         Ok(v1::SignedIn {
             pending: false,
             token: token.expose().clone(),
@@ -276,20 +276,24 @@ impl ApiService {
             expires_at_ms: (now + life).as_millis(),
             warnings,
             slow_down: false,
-            expires_in_ms: millis(life),
+            expires_in_ms: saturating_millis(life),
         })
     }
 
     /// Revokes a token at its holder's request.
     pub(crate) async fn revoke_own_token(&self, token: &str) -> Result<(), Status> {
         let view = self.farm.read().await?;
-        let token_record = view.token(&auth::hash(token));
+        let token_record = view.token(&auth::hash_token(token));
         let token_record =
             token_record.ok_or_else(|| status::unauthenticated("this token is unknown"))?;
         if token_record.principal.kind != PrincipalKind::User {
             let message =
                 "the workers share this token: revoke it with `oast operator token revoke worker`";
-            return Err(status::error(Code::PermissionDenied, "DENIED", message));
+            return Err(status::with_reason(
+                Code::PermissionDenied,
+                "DENIED",
+                message,
+            ));
         }
         let name = token_record.principal.name.clone();
         let holder = view.holder(token_record);
@@ -299,9 +303,13 @@ impl ApiService {
             token_record.principal.team.clone(),
         );
         let id = Some(random::request_id());
-        self.write(&farm(), id, Command::RevokeToken { name, force: false })
-            .await?;
-        let record = audit::action(&holder, "signed out of", object, team);
+        self.write(
+            &farm_caller(),
+            id,
+            Command::RevokeToken { name, force: false },
+        )
+        .await?;
+        let record = audit::action_record(&holder, "signed out of", object, team);
         self.notes.add(record);
         Ok(())
     }

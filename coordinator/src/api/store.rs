@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::auth::ApiCaller;
 use super::{ApiService, ResponseStream, status};
 use crate::ledger_client::WriteError;
-use crate::operations::store::{has_farm_store, identify, record_command, state_of};
+use crate::operations::store::{has_farm_store, identify_store, record_command, state_of};
 use crate::retention::artifacts::collect_now;
 use crate::shared_folder::{FolderFault, FolderState, take_over_account};
 use crate::store_place::{StorePlace, current_place};
@@ -109,18 +109,21 @@ impl ApiService {
             git_gate.check().await?;
         }
         let (farm, git_dir, target) = (self.farm.clone(), self.git_dir.clone(), place.clone());
-        let stamping = move || identify(&farm, &target, &git_dir);
+        let stamping = move || identify_store(&farm, &target, &git_dir);
         let identity = match place == current {
             true => {
                 let stamping = gate.run_unverified(&self.tasks, "accept-store", stamping);
-                git_gate.unless_hanging(stamping).await??.map_err(refusal)?
+                git_gate
+                    .unless_hanging(stamping)
+                    .await??
+                    .map_err(store_fault_error)?
             }
             // The gates guard the lost store, which may hang.
             false => {
                 let stamped = self.tasks.blocking("accept-store", stamping).await;
                 stamped
-                    .map_err(|lost| status::internal(&lost))?
-                    .map_err(refusal)?
+                    .map_err(|lost| status::internal_error(&lost))?
+                    .map_err(store_fault_error)?
             }
         };
         let id = identity.artifacts.clone();
@@ -142,21 +145,21 @@ impl ApiService {
     ) -> Result<bool, Status> {
         let (StorePlace::Account(url), Some(recorded)) = (place, recorded) else {
             let message = "the farm has no container, and a folder has no owner to replace";
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
                 message,
             ));
         };
         let backend = self.farm.accounts().open(url);
-        let backend = backend.map_err(|err| status::internal(&err))?;
+        let backend = backend.map_err(|err| status::internal_error(&err))?;
         let (id, cluster) = (
             recorded.artifacts.clone(),
             self.farm.handle().cluster().to_owned(),
         );
         let taking = move || take_over_account(&*backend, &id, &cluster);
         let takeover_result = self.blocking("take-over-store", taking).await?;
-        let is_taken = takeover_result.map_err(refusal)?;
+        let is_taken = takeover_result.map_err(store_fault_error)?;
         if is_taken {
             self.note_action(
                 &caller.principal,
@@ -176,7 +179,7 @@ impl ApiService {
         let message = format!(
             "the farm's store is not lost, because member {member} has it: make it available to member {own}"
         );
-        Err(status::error(
+        Err(status::with_reason(
             Code::FailedPrecondition,
             "WRONG_STATE",
             message,
@@ -194,14 +197,14 @@ impl ApiService {
             let state = state_of(&self.farm, member);
             let is_pending = matches!(state, FolderState::Unknown | FolderState::Unrecorded);
             if state.is_wrong() {
-                return Err(unfit(member, state));
+                return Err(unfit_store_error(member, state));
             }
             if !(is_recorded && answers && is_pending) {
                 return self.require_fit_heir(member);
             }
             if clock.monotonic() >= end {
                 let message = format!("member {member} has not checked its store yet: try again");
-                return Err(status::error(
+                return Err(status::with_reason(
                     Code::FailedPrecondition,
                     "NOT_READY",
                     message,
@@ -215,25 +218,25 @@ impl ApiService {
     pub(super) fn require_fit_heir(&self, member: u64) -> Result<(), Status> {
         let state = state_of(&self.farm, member);
         match state.is_unfit() && has_farm_store(&self.farm, self.farm.handle().member()) {
-            true => Err(unfit(member, state)),
+            true => Err(unfit_store_error(member, state)),
             false => Ok(()),
         }
     }
 }
 
 /// No other member would accept a wrong store either, so the client must not retry.
-fn refusal(fault: FolderFault) -> Status {
+fn store_fault_error(fault: FolderFault) -> Status {
     match fault.state.is_wrong() {
-        true => status::error(Code::FailedPrecondition, "WRONG_STATE", fault.message),
+        true => status::with_reason(Code::FailedPrecondition, "WRONG_STATE", fault.message),
         false => fault.into(),
     }
 }
 
-fn unfit(member: u64, state: FolderState) -> Status {
+fn unfit_store_error(member: u64, state: FolderState) -> Status {
     let message = format!(
         "the store of member {member} is {}: give it access to the farm's store; see its \
          `/readyz` for details",
         state.name()
     );
-    status::error(Code::FailedPrecondition, "NOT_READY", message)
+    status::with_reason(Code::FailedPrecondition, "NOT_READY", message)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use oast_artifacts::StoreObject;
 use oast_daemon::task;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::fleet::VersionRef;
 use oast_model::ledger::Ledger;
 use oast_model::principal::AccessVerb;
@@ -60,7 +60,7 @@ impl ApiService {
                         faulty_objects: Vec::new(),
                     }))
                 };
-                let checking = task::holding((), api.findings(depth, Arc::clone(&progress)));
+                let checking = task::run_holding((), api.findings(depth, Arc::clone(&progress)));
                 let mut checking = std::pin::pin!(checking);
                 let (findings, objects) = loop {
                     tokio::select! {
@@ -97,7 +97,7 @@ impl ApiService {
             find_faults(&store, &needs, depth, &progress).map(|faults| (needs, faults))
         };
         let checked = self.on_store("check-objects", checking).await?;
-        let (before, mut faults) = checked.map_err(|err| status::internal(&err))?;
+        let (before, mut faults) = checked.map_err(|err| status::internal_error(&err))?;
         // A mount that has vanished meanwhile looks as if everything were missing.
         self.farm.store().check().await?;
         // What was deleted or replaced meanwhile may have been collected.
@@ -108,7 +108,11 @@ impl ApiService {
             needs.get(user).is_some_and(is_kept)
         });
         let mut findings = fleet_findings(&view, &faults);
-        findings.extend(faults.iter().map(|(user, faults)| finding(user, faults)));
+        findings.extend(
+            faults
+                .iter()
+                .map(|(user, faults)| store_check_finding(user, faults)),
+        );
         if !view.hosts_repositories() {
             findings.extend(self.check_git_folder(&view, depth).await?);
         }
@@ -125,32 +129,35 @@ impl ApiService {
         let (gate, mut findings) = (self.farm.git_folder(), Vec::new());
         for name in view.hosted_with_branches() {
             gate.check().await?;
-            let mut git = process::git(&self.git_dir);
+            let mut git = process::git_command(&self.git_dir);
             git.env("GIT_DIR", repository_path(&self.git_dir, &name));
             let extent = match depth {
                 CheckDepth::Presence => "--connectivity-only",
                 CheckDepth::Bytes => "--full",
             };
             let arguments = ["fsck", "--no-dangling", "--no-progress", extent];
-            match gate.unless_hanging(process::output(git, arguments)).await? {
+            match gate
+                .unless_hanging(process::run_for_output(git, arguments))
+                .await?
+            {
                 Ok(_) => {}
                 Err(err @ GitError::Failed { .. }) => findings.push(StoreCheckFinding {
                     kind: "repository".to_owned(),
                     name,
-                    problem: chain(&err).to_string(),
+                    problem: error_chain(&err).to_string(),
                     fix: "restore its directory from a backup, or delete the directory and push \
                          again"
                         .to_owned(),
                     ..StoreCheckFinding::default()
                 }),
-                Err(err) => return Err(status::internal(&err)),
+                Err(err) => return Err(status::internal_error(&err)),
             }
         }
         Ok(findings)
     }
 }
 
-fn finding(user: &StoreUser, faults: &ObjectFaults) -> StoreCheckFinding {
+fn store_check_finding(user: &StoreUser, faults: &ObjectFaults) -> StoreCheckFinding {
     let count = |kind: ObjectFault| faults.values().filter(|fault| **fault == kind).count() as u64;
     let (missing, damaged) = (count(ObjectFault::Missing), count(ObjectFault::Damaged));
     let fix = match user {

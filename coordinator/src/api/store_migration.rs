@@ -1,6 +1,6 @@
 //! Operator calls that begin, cancel and show the store's migration to an account.
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ledger::{Command, MigrationPhase, PlacementChange};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
@@ -10,7 +10,7 @@ use tonic::{Response, Status};
 use super::auth::ApiCaller;
 use super::runs::request_id;
 use super::{ApiService, status};
-use crate::store_migration::obstacles;
+use crate::store_migration::migration_blockers;
 
 impl ApiService {
     pub(super) async fn begin_migration(
@@ -22,7 +22,8 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         // This refuses a URL with a token, before that can reach the ledger or a log.
         let account = self.farm.accounts().open(&request.url);
-        let account = account.map_err(|err| status::invalid("url", chain(&err).to_string()))?;
+        let account =
+            account.map_err(|err| status::invalid_field("url", error_chain(&err).to_string()))?;
         let url = account.location();
         let begin = Command::PlaceStore(PlacementChange::Begin { url });
         self.write(caller, id, begin).await?;
@@ -83,7 +84,7 @@ impl ApiService {
             verified_objects: figures.verified.objects,
             verified_bytes: figures.verified.bytes,
             damaged_objects: figures.damaged,
-            waiting: obstacles(&self.farm, &*self.live_state, &view, migration),
+            waiting: migration_blockers(&self.farm, &*self.live_state, &view, migration),
             problem: match migration.phase.is_open() {
                 true => figures.problem,
                 false => migration.problem.clone(),

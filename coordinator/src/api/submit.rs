@@ -32,7 +32,7 @@ use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
 use super::auth::ApiCaller;
-use super::runs::{optional_name, parse, request_id, request_id_reused};
+use super::runs::{optional_name, parse_required_field, request_id, request_id_reused};
 use super::{ApiService, ResponseSender, ResponseStream, convert, run_origin, status};
 use crate::leader::reservations::SlotReservation;
 use crate::ledger_client::pipelined::PipelinedWrites;
@@ -102,7 +102,7 @@ impl RecentTrees {
         };
         // Boxed because few submissions take this path.
         let has = Box::pin(api.on_store("find-tree", find)).await?;
-        let has = has.map_err(|err| status::internal(&err))?;
+        let has = has.map_err(|err| status::internal_error(&err))?;
         if has {
             let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             cache.trees.insert(entry);
@@ -139,7 +139,7 @@ impl ApiService {
         request: v1::RetryRunRequest,
     ) -> Result<v1::Run, Status> {
         let id = request_id(&request.request_id)?;
-        let run: RunId = parse("run", &request.run)?;
+        let run: RunId = parse_required_field("run", &request.run)?;
         let view = self.farm.read().await?;
         let record = self.visible_run(&view, run, caller)?;
         caller.may_on_record(&view, AccessVerb::Run, &record.run.team, run.0)?;
@@ -149,16 +149,16 @@ impl ApiService {
         let from = Some(request.from_step.as_str()).filter(|from| !from.is_empty());
         let retry = RetryRun::of(&record, from).map_err(|problem| match problem {
             RetryProblem::NoSteps { .. } | RetryProblem::NoSuchStep { .. } => {
-                status::invalid("from_step", problem.to_string())
+                status::invalid_field("from_step", problem.to_string())
             }
             RetryProblem::Published { .. } if is_revoked => {
                 let message = format!(
                     "the version that run {run} published is revoked and cannot be rolled out: start a new run"
                 );
-                status::error(Code::FailedPrecondition, "WRONG_STATE", message)
+                status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             }
             RetryProblem::Open { .. } | RetryProblem::Published { .. } => {
-                status::error(Code::FailedPrecondition, "WRONG_STATE", problem.to_string())
+                status::with_reason(Code::FailedPrecondition, "WRONG_STATE", problem.to_string())
             }
         })?;
         let command = Command::RetryRun(Box::new(retry));
@@ -192,7 +192,7 @@ impl ApiService {
         }
         // The stored reply to this request id may name a run of a deleted team.
         let record = self.visible_run(&view, run, caller)?;
-        Ok(convert::run(&record, None))
+        Ok(convert::run_to_proto(&record, None))
     }
 
     /// Handles a batch of submissions. The results are in the same order.
@@ -210,7 +210,7 @@ impl ApiService {
         submissions_queue.writes.flush();
         while !submissions_queue.writes.is_empty() {
             for ((place, id), outcome) in submissions_queue.writes.next().await {
-                results[place] = submitted(id, outcome);
+                results[place] = submission_to_proto(id, outcome);
             }
         }
         Ok(results)
@@ -245,7 +245,7 @@ impl ApiService {
                 // Handle results first: they free up the window, and their number is finite.
                 biased;
                 done = submissions_queue.writes.next(), if !submissions_queue.writes.is_empty() => {
-                    results.extend(done.into_iter().map(|((_, id), outcome)| submitted(id, outcome)));
+                    results.extend(done.into_iter().map(|((_, id), outcome)| submission_to_proto(id, outcome)));
                 }
                 message = messages.message(), if open && room => {
                     let Some(message) = message? else {
@@ -340,7 +340,7 @@ impl ApiService {
             path => {
                 TextRule::Source
                     .validate(path)
-                    .map_err(|why| status::invalid("path", why))?;
+                    .map_err(|why| status::invalid_field("path", why))?;
                 Some(path.to_owned())
             }
         };
@@ -361,7 +361,7 @@ impl ApiService {
         let team = team
             .or_else(|| record.map(|record| record.spec.team.clone()))
             .or(own)
-            .ok_or_else(|| status::invalid("team", "specify the team for this run"))?;
+            .ok_or_else(|| status::invalid_field("team", "specify the team for this run"))?;
         caller.may(AccessVerb::Run, Some(&team))?;
         if !view.teams().contains(&team) {
             return Err(status::not_found("team", team));
@@ -371,23 +371,29 @@ impl ApiService {
                 "repository `{}` belongs to team `{}`",
                 record.spec.name, record.spec.team
             );
-            return Err(status::invalid("team", message));
+            return Err(status::invalid_field("team", message));
         }
         if let Some(record) = record
             && view.is_foreign(&team, &record.spec.url)
         {
             let message = format!("`{}` belongs to another team", record.spec.url);
-            return Err(status::error(Code::PermissionDenied, "DENIED", message));
+            return Err(status::with_reason(
+                Code::PermissionDenied,
+                "DENIED",
+                message,
+            ));
         }
         check_submission_size(request)?;
         let origin = match (request.tree.as_str(), record) {
-            ("", Some(record)) => run_origin::of(view, &record.spec, &request.branch)?,
+            ("", Some(record)) => {
+                run_origin::parse_run_origin(view, &record.spec, &request.branch)?
+            }
             ("", None) => {
                 let message = "specify what to run: a repository and branch, or an uploaded tree";
-                return Err(status::invalid("repository", message));
+                return Err(status::invalid_field("repository", message));
             }
             (tree, _) => {
-                let tree: Digest = parse("tree", tree)?;
+                let tree: Digest = parse_required_field("tree", tree)?;
                 RunOrigin::Upload {
                     tree,
                     commit: Some(request.commit.clone()).filter(|commit| !commit.is_empty()),
@@ -468,7 +474,7 @@ impl<'a> SubmissionQueue<'a> {
         let id = request_id(&request.request_id)?;
         if id.is_none() {
             let message = "each submission in a batch needs its own ID";
-            return Err(status::invalid("request_id", message));
+            return Err(status::invalid_field("request_id", message));
         }
         let submit = self
             .api
@@ -482,7 +488,10 @@ impl<'a> SubmissionQueue<'a> {
     }
 }
 
-fn submitted(request_id: String, outcome: Result<AppliedWrite, WriteError>) -> v1::Submitted {
+fn submission_to_proto(
+    request_id: String,
+    outcome: Result<AppliedWrite, WriteError>,
+) -> v1::Submitted {
     match outcome {
         Ok(AppliedWrite {
             seq,
@@ -508,7 +517,7 @@ fn rejected_submission(request_id: String, status: &Status) -> v1::Submitted {
         request_id,
         error: Some(v1::SubmitError {
             code: status.code().into(),
-            reason: fault::reason(status).unwrap_or_default(),
+            reason: fault::stable_reason(status).unwrap_or_default(),
             message: status.message().to_owned(),
             field: field.unwrap_or_default(),
             retry_after_ms: u32::try_from(after.as_millis()).unwrap_or(u32::MAX),
@@ -520,7 +529,7 @@ fn rejected_submission(request_id: String, status: &Status) -> v1::Submitted {
 fn check_batch_size(count: usize) -> Result<(), Status> {
     if count > SUBMISSIONS_MAX {
         let message = format!("at most {SUBMISSIONS_MAX} are allowed at once, found {count}");
-        return Err(status::invalid("submissions", message));
+        return Err(status::invalid_field("submissions", message));
     }
     Ok(())
 }
@@ -529,12 +538,12 @@ fn check_submission_size(request: &v1::SubmitRunRequest) -> Result<(), Status> {
     if request.branch.len() > BRANCH_BYTES_MAX || request.branch.chars().any(char::is_control) {
         let message =
             format!("a branch can have at most {BRANCH_BYTES_MAX} bytes, all of them printable");
-        return Err(status::invalid("branch", message));
+        return Err(status::invalid_field("branch", message));
     }
     let hex = request.commit.bytes().all(|b| b.is_ascii_hexdigit());
     if request.commit.len() > COMMIT_MAX || !hex {
         let message = format!("a commit can have at most {COMMIT_MAX} hex digits");
-        return Err(status::invalid("commit", message));
+        return Err(status::invalid_field("commit", message));
     }
     let bytes: usize = request.inputs.iter().map(|(k, v)| k.len() + v.len()).sum();
     if request.inputs.len() > INPUTS_MAX || bytes > INPUTS_BYTES {
@@ -542,7 +551,7 @@ fn check_submission_size(request: &v1::SubmitRunRequest) -> Result<(), Status> {
             "at most {INPUTS_MAX} inputs with {INPUTS_BYTES} bytes in total are allowed, found {} with {bytes}",
             request.inputs.len()
         );
-        return Err(status::invalid("inputs", message));
+        return Err(status::invalid_field("inputs", message));
     }
     Ok(())
 }

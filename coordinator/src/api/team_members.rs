@@ -61,7 +61,7 @@ impl ApiService {
         if request.validate_only {
             check_version(&view, &command)?;
             let tried = view.dry_run(self.farm.clock().wall(), &caller.principal, command);
-            tried.map_err(|rejection| status::rejected(&rejection))?;
+            tried.map_err(|rejection| status::from_rejection(&rejection))?;
             return Ok(response);
         }
         drop(view);
@@ -71,7 +71,10 @@ impl ApiService {
 }
 
 /// The users whom a declaration removes from a team, if they leave tokens behind.
-pub(super) fn departing(view: &Ledger, desired_resource: &Resource) -> Vec<v1::DepartingUser> {
+pub(super) fn departing_users(
+    view: &Ledger,
+    desired_resource: &Resource,
+) -> Vec<v1::DepartingUser> {
     let Resource::Team(spec) = desired_resource else {
         return Vec::new();
     };
@@ -91,7 +94,7 @@ pub(super) fn check_version(view: &Ledger, command: &Command) -> Result<(), Stat
     let message = format!(
         "this needs cluster version {needed}, and the farm has {actual}: see `oast operator version show`"
     );
-    Err(status::error(
+    Err(status::with_reason(
         Code::FailedPrecondition,
         "CLUSTER_VERSION",
         message,
@@ -110,7 +113,7 @@ fn read_member(request: &v1::ChangeTeamMemberRequest) -> Result<MemberName, Stat
     match (request.user.as_str(), request.group.as_str()) {
         (user, "") if !user.is_empty() && fits(user) => Ok(MemberName::User(user.to_owned())),
         ("", group) if !group.is_empty() && fits(group) => Ok(MemberName::Group(group.to_owned())),
-        _ => Err(status::invalid(
+        _ => Err(status::invalid_field(
             "user",
             format!("name one user or one group, in at most {NAME_MAX} bytes"),
         )),
@@ -125,7 +128,7 @@ fn read_action(request: &v1::ChangeTeamMemberRequest) -> Result<MemberAction, St
         (None, true, false) if request.role.is_empty() => Ok(MemberAction::Remove),
         (None, true, true) if request.role.is_empty() => Ok(MemberAction::RemoveAndRevoke),
         (None, false, true) if request.role.is_empty() => Ok(MemberAction::Revoke),
-        _ => Err(status::invalid(
+        _ => Err(status::invalid_field(
             "role",
             "one of viewer, operator, admin; or empty, with `remove` or `revoke_tokens`",
         )),
@@ -138,9 +141,9 @@ fn check_declarable(team: &TeamName, member: &MemberName, role: TeamRole) -> Res
         members: vec![member.with_role(role)],
         ..TeamSpec::new(team.clone())
     });
-    let checked = resource::parse("member", &file::to_yaml(&alone)).into_result();
+    let checked = resource::parse_resources("member", &file::to_yaml(&alone)).into_result();
     checked.map(drop).map_err(|problems| {
         let messages: Vec<&str> = problems.iter().map(|it| it.message.as_str()).collect();
-        status::invalid("user", messages.join("; "))
+        status::invalid_field("user", messages.join("; "))
     })
 }

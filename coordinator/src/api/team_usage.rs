@@ -24,7 +24,7 @@ impl ApiService {
         }
         let now = self.farm.clock().wall();
         let current = UsageMonth::of(now);
-        let (first, last) = period(request, current)?;
+        let (first, last) = requested_months(request, current)?;
         let view = self.read_ledger(caller).await?.view;
         let needed = Feature::UsageRecords.cluster_version();
         let supported = self.farm.check_cluster_version(needed);
@@ -78,7 +78,7 @@ impl ApiService {
 }
 
 /// The first and last month of a request.
-fn period(
+fn requested_months(
     request: &v1::ListUsageRequest,
     current: UsageMonth,
 ) -> Result<(UsageMonth, UsageMonth), Status> {
@@ -86,11 +86,11 @@ fn period(
     let oldest = current.earlier(MONTHS_KEPT - 1);
     if !(oldest..=current).contains(&last) {
         let why = format!("the farm has usage data from {oldest} to {current}");
-        return Err(status::invalid("month", why));
+        return Err(status::invalid_field("month", why));
     }
     if request.months > MONTHS_KEPT {
         let why = format!("the farm keeps usage data for {MONTHS_KEPT} months");
-        return Err(status::invalid("months", why));
+        return Err(status::invalid_field("months", why));
     }
     Ok((last.earlier(request.months.saturating_sub(1)), last))
 }

@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use oast_artifacts::ArtifactStore;
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
@@ -186,7 +186,7 @@ impl Member {
                 let own = status.leader == Some(status.member);
                 status.leader.is_some() && (!own || status.role == RaftRole::Leader)
             });
-            let led = timeout(&SystemClock, PATIENCE, led).await;
+            let led = with_timeout(&SystemClock, PATIENCE, led).await;
             led.expect("somebody leads soon").unwrap();
         }
         members
@@ -217,7 +217,7 @@ impl Member {
             clock: clock.clone(),
             halt: HaltPolicy::report(|reason| panic!("the member stopped: {reason}")),
         };
-        let open = driver::open::<LedgerMachine>(setup).unwrap();
+        let open = driver::open_member::<LedgerMachine>(setup).unwrap();
         let handle = open.handle();
         network.join(handle.clone());
         let running = open.start(network.clone()).unwrap();
@@ -250,7 +250,7 @@ impl Member {
         let secrets = secrets.unwrap();
         secrets.create_key_file().unwrap();
         let provenance_signer = ProvenanceSigner::new(Arc::new(secrets.clone()), artifacts.clone());
-        let noting = audit::run(
+        let noting = audit::run_audit_writer(
             farm.clone(),
             notes.clone(),
             provenance_signer.clone(),
@@ -372,8 +372,8 @@ impl Member {
         let asked = v1::InitFarmRequest {
             name: "test".into(),
             bootstrap: bootstrap.into(),
-            admin_hash: auth::hash(ADMIN),
-            worker_hash: auth::hash(WORKER),
+            admin_hash: auth::hash_token(ADMIN),
+            worker_hash: auth::hash_token(WORKER),
         };
         let answer = self.operator("").init_farm(asked).await?;
         Ok(answer.into_inner())
@@ -552,8 +552,8 @@ async fn a_farm_begins_once_and_only_with_the_bootstrap_secret() {
     let asked = v1::InitFarmRequest {
         name: "other".into(),
         bootstrap: BOOTSTRAP.into(),
-        admin_hash: auth::hash("x"),
-        worker_hash: auth::hash("y"),
+        admin_hash: auth::hash_token("x"),
+        worker_hash: auth::hash_token("y"),
     };
     assert_eq!(
         refusal(member.operator("").init_farm(asked).await),

@@ -11,7 +11,7 @@ use oast_artifacts::{FileSource, InvalidPath, SourceFile, TreeError, normal_path
 use oast_daemon::random;
 use oast_daemon::task::TaskRegistry;
 use oast_model::names::TeamName;
-use oast_model::principal::{AccessVerb, authorize};
+use oast_model::principal::{AccessVerb, authorize_access};
 use oast_proto::v1;
 use oast_proto::v1::upload_tree_request::Message;
 use tokio::io::AsyncWriteExt as _;
@@ -99,12 +99,12 @@ impl ApiService {
             }
             match message.message {
                 Some(Message::File(file)) => {
-                    finish(open.take(), &mut files).await?;
-                    check(&file, files.len())?;
+                    finish_open_file(open.take(), &mut files).await?;
+                    validate_upload_file(&file, files.len())?;
                     total = total.saturating_add(file.size);
                     if total > TREE_MAX {
                         let message = format!("a tree can have at most {TREE_MAX} bytes");
-                        return Err(status::invalid("file", message));
+                        return Err(status::invalid_field("file", message));
                     }
                     if !file.symlink.is_empty() {
                         let source = FileSource::Symlink {
@@ -123,12 +123,12 @@ impl ApiService {
                     } else {
                         tokio::fs::create_dir_all(&place)
                             .await
-                            .map_err(|err| status::internal(&err))?;
+                            .map_err(|err| status::internal_error(&err))?;
                         let path = place.join(files.len().to_string());
                         let file_result = tokio::fs::File::create_new(&path).await;
                         UploadLocation::Disk(
                             path,
-                            file_result.map_err(|err| status::internal(&err))?,
+                            file_result.map_err(|err| status::internal_error(&err))?,
                         )
                     };
                     open = Some(OpenFile {
@@ -140,14 +140,17 @@ impl ApiService {
                 }
                 Some(Message::Chunk(chunk)) => {
                     let Some(file) = &mut open else {
-                        return Err(status::invalid("chunk", "it does not belong to a file"));
+                        return Err(status::invalid_field(
+                            "chunk",
+                            "it does not belong to a file",
+                        ));
                     };
                     file.append_chunk(&chunk).await?;
                 }
-                None => return Err(status::invalid("message", "it is empty")),
+                None => return Err(status::invalid_field("message", "it is empty")),
             }
         }
-        finish(open, &mut files).await?;
+        finish_open_file(open, &mut files).await?;
         let count = files.len();
         // This member may not have applied the team's creation yet.
         let view = self.farm.read().await?;
@@ -181,7 +184,8 @@ fn teams_of_upload(caller: &ApiCaller, named_team: Option<TeamName>) -> Vec<Opti
         return vec![named_team];
     }
     let teams = caller.principal.grants().map(|(_, team)| team);
-    let teams = teams.filter(|team| authorize(&caller.principal, AccessVerb::Run, *team).is_ok());
+    let teams =
+        teams.filter(|team| authorize_access(&caller.principal, AccessVerb::Run, *team).is_ok());
     teams.map(|team| team.cloned()).collect()
 }
 
@@ -190,34 +194,37 @@ impl OpenFile {
         let left = self.left.checked_sub(chunk.len() as u64);
         let Some(left) = left else {
             let message = format!("{} has more bytes than declared", self.path);
-            return Err(status::invalid("chunk", message));
+            return Err(status::invalid_field("chunk", message));
         };
         self.left = left;
         match &mut self.place {
             UploadLocation::Memory(bytes) => bytes.extend_from_slice(chunk),
             UploadLocation::Disk(_, file) => {
                 let write_result = file.write_all(chunk).await;
-                write_result.map_err(|err| status::internal(&err))?;
+                write_result.map_err(|err| status::internal_error(&err))?;
             }
         }
         Ok(())
     }
 }
 
-async fn finish(open: Option<OpenFile>, files: &mut Vec<SourceFile>) -> Result<(), Status> {
+async fn finish_open_file(
+    open: Option<OpenFile>,
+    files: &mut Vec<SourceFile>,
+) -> Result<(), Status> {
     let Some(open) = open else {
         return Ok(());
     };
     if open.left > 0 {
         let message = format!("{} is {} bytes shorter than declared", open.path, open.left);
-        return Err(status::invalid("chunk", message));
+        return Err(status::invalid_field("chunk", message));
     }
     let executable = open.executable;
     let source = match open.place {
         UploadLocation::Memory(bytes) => FileSource::Bytes { bytes, executable },
         UploadLocation::Disk(path, mut file) => {
             let flushed = file.flush().await;
-            flushed.map_err(|err| status::internal(&err))?;
+            flushed.map_err(|err| status::internal_error(&err))?;
             FileSource::OnDisk { path, executable }
         }
     };
@@ -228,26 +235,26 @@ async fn finish(open: Option<OpenFile>, files: &mut Vec<SourceFile>) -> Result<(
     Ok(())
 }
 
-fn check(file: &v1::UploadFile, before: usize) -> Result<(), Status> {
+fn validate_upload_file(file: &v1::UploadFile, before: usize) -> Result<(), Status> {
     if before >= FILES_MAX {
         let message = format!("a tree can have at most {FILES_MAX} files");
-        return Err(status::invalid("file", message));
+        return Err(status::invalid_field("file", message));
     }
     if file.path.len() > PATH_MAX || file.symlink.len() > PATH_MAX {
-        return Err(status::invalid("file.path", "the path is too long"));
+        return Err(status::invalid_field("file.path", "the path is too long"));
     }
-    let wrong = |err: InvalidPath| status::invalid("file.path", err.to_string());
+    let wrong = |err: InvalidPath| status::invalid_field("file.path", err.to_string());
     normal_path(&file.path).map_err(wrong)
 }
 
 fn tree_error_status(err: TreeError) -> Status {
     match err {
         TreeError::Path(_) | TreeError::Twice { .. } | TreeError::UnderFile { .. } => {
-            status::invalid("file.path", err.to_string())
+            status::invalid_field("file.path", err.to_string())
         }
         TreeError::Store(oast_artifacts::StoreError::NoSpace { .. }) => {
-            status::error(Code::ResourceExhausted, "NO_SPACE", err.to_string())
+            status::with_reason(Code::ResourceExhausted, "NO_SPACE", err.to_string())
         }
-        err => status::internal(&err),
+        err => status::internal_error(&err),
     }
 }

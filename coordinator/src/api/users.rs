@@ -37,7 +37,7 @@ impl ApiService {
         let (id, name) = (request_id(&request.request_id)?, request.name);
         if name.is_empty() || name.len() > NAME_MAX {
             let message = format!("a user's name must have 1 to {NAME_MAX} bytes");
-            return Err(status::invalid("name", message));
+            return Err(status::invalid_field("name", message));
         }
         self.write(caller, id, Command::ReleaseUser { name })
             .await?;

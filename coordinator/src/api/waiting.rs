@@ -27,12 +27,14 @@ impl ApiService {
 
     /// Converts a rollout for a response.
     pub(super) fn rollout(&self, view: &Ledger, record: &RolloutRecord) -> v1::Rollout {
-        let mut rollout_message = convert::rollout(record);
+        let mut rollout_message = convert::rollout_to_proto(record);
         if !rollout_message.ended {
             let rollout = &record.rollout;
             let wait = self.status_reader(view).wait(rollout);
-            rollout_message.status =
-                Some(convert::summary(status::of_rollout(rollout, wait.as_ref())));
+            rollout_message.status = Some(convert::status_to_proto(status::of_rollout(
+                rollout,
+                wait.as_ref(),
+            )));
             rollout_message.waiting = wait.map(|wait| wait_to_proto(view, rollout, &wait));
         }
         rollout_message
@@ -65,7 +67,7 @@ impl ApiService {
 }
 
 fn wait_to_proto(view: &Ledger, rollout: &Rollout, wait: &RolloutWait) -> v1::Waiting {
-    let mut waiting = convert::waiting(rollout, wait);
+    let mut waiting = convert::wait_to_proto(rollout, wait);
     if matches!(wait, RolloutWait::Frozen(_)) && !offers::has_own_freeze(view, rollout) {
         "oast rollout unfreeze --all".clone_into(&mut waiting.way);
     }

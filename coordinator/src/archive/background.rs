@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
-use oast_replication::consensus::chain;
+use oast_replication::consensus::format_error_chain;
 use oast_replication::store::space::SpaceLevel;
 
 use super::{ArchiveError, HistoryArchive};
@@ -29,7 +29,7 @@ impl HistoryArchive {
             match indexing.await {
                 Ok(Ok(number)) => indexed = number,
                 Ok(Err(error)) => {
-                    tracing::warn!(error = %chain(&error), "Failed to index finished work; will retry.");
+                    tracing::warn!(error = %format_error_chain(&error), "Failed to index finished work; will retry.");
                     clock.sleep(RETRY_INTERVAL).await;
                 }
                 Err(_) => return,

@@ -22,11 +22,11 @@ use oast_model::names::{FleetName, TeamName};
 use oast_model::status::RolloutOutcome;
 use oast_model::task::{EndStatus, RunOrigin};
 use oast_model::time::Timestamp;
-use oast_replication::consensus::chain;
+use oast_replication::consensus::format_error_chain;
 use oast_replication::store::batch::TreeBatch;
 use oast_replication::store::disk;
 use oast_replication::store::state::shutdown_marker::{ShutdownMarker, StateTrust};
-use oast_replication::store::state::{is_tombstone, tombstone};
+use oast_replication::store::state::{is_tombstone, tombstone_of};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -163,8 +163,8 @@ impl RunSummary {
         RunSummary {
             number,
             team: run.team.clone(),
-            pipeline: text(run.pipeline.as_ref().map(|pipeline| &pipeline.name)),
-            repository: text(run.repository.as_ref()),
+            pipeline: string_or_empty(run.pipeline.as_ref().map(|pipeline| &pipeline.name)),
+            repository: string_or_empty(run.repository.as_ref()),
             branch,
             commit: run.origin.commit().unwrap_or_default().to_owned(),
             ending: match run.phase() {
@@ -181,7 +181,7 @@ impl RunSummary {
     }
 }
 
-fn text(value: Option<&impl ToString>) -> String {
+fn string_or_empty(value: Option<&impl ToString>) -> String {
     value.map(ToString::to_string).unwrap_or_default()
 }
 
@@ -337,11 +337,11 @@ struct StoredSummary {
 }
 
 /// A hash that distinguishes histories. A record and its tombstone have the same hash.
-pub(super) fn hash(record: &[u8]) -> Digest {
+pub(super) fn record_hash(record: &[u8]) -> Digest {
     if is_tombstone(record) {
         Digest::of(record)
     } else {
-        Digest::of(&tombstone(record))
+        Digest::of(&tombstone_of(record))
     }
 }
 
@@ -375,7 +375,7 @@ impl ArchiveIndex {
                 ?trust,
                 "The index of finished runs cannot be trusted; rebuilding it."
             );
-            disk::remove(folder).map_err(ArchiveError::Folder)?;
+            disk::remove_if_exists(folder).map_err(ArchiveError::Folder)?;
         }
         let open = || {
             disk::make_dir(folder)
@@ -391,12 +391,12 @@ impl ArchiveIndex {
         let db = match open() {
             Ok(db) => db,
             Err(error) => {
-                let error = chain(&error);
+                let error = format_error_chain(&error);
                 tracing::warn!(
                     error,
                     "The index of finished runs cannot be opened; rebuilding it."
                 );
-                disk::remove(folder).map_err(ArchiveError::Folder)?;
+                disk::remove_if_exists(folder).map_err(ArchiveError::Folder)?;
                 open()?
             }
         };
@@ -431,7 +431,7 @@ impl ArchiveIndex {
     }
 
     pub(super) fn summary<S: ArchiveSummary>(&self, id: Seq) -> Result<Option<S>, ArchiveError> {
-        let key = key(&[S::TAG], id);
+        let key = index_key(&[S::TAG], id);
         let bytes = self.db.get(key).map_err(ArchiveError::Index)?;
         let summary = bytes.map(|bytes| codec::decode(&bytes)).transpose();
         summary.map_err(ArchiveError::Entry)
@@ -455,8 +455,8 @@ impl ArchiveIndex {
         before: Option<Seq>,
     ) -> impl Iterator<Item = Result<Seq, sled::Error>> + use<S> {
         let prefix = by.prefix::<S>();
-        let first = key(&prefix, Seq::ZERO);
-        let end = key(&prefix, before.unwrap_or(Seq::from_u64(u64::MAX)));
+        let first = index_key(&prefix, Seq::ZERO);
+        let end = index_key(&prefix, before.unwrap_or(Seq::from_u64(u64::MAX)));
         let range = self.db.range(first..end).rev();
         range.map(move |item| item.map(|(key, _)| id_of(&key)))
     }
@@ -522,10 +522,10 @@ impl IndexBatch<'_> {
             prefixes.insert(by.prefix::<S>());
         }
         for prefix in prefixes {
-            self.batch.insert(key(&prefix, id), &[]);
+            self.batch.insert(index_key(&prefix, id), &[]);
         }
         self.batch
-            .insert(key(&[S::TAG], id), codec::encode(summary));
+            .insert(index_key(&[S::TAG], id), codec::encode(summary));
     }
 
     /// Removes the entries of records pruned from the start of the history.
@@ -533,8 +533,8 @@ impl IndexBatch<'_> {
         &mut self,
         last: Seq,
     ) -> Result<(), ArchiveError> {
-        let first = key(&[S::TAG], Seq::ZERO);
-        for entry in self.index.db.range(first..=key(&[S::TAG], last)) {
+        let first = index_key(&[S::TAG], Seq::ZERO);
+        for entry in self.index.db.range(first..=index_key(&[S::TAG], last)) {
             let (entry_key, summary) = entry.map_err(ArchiveError::Index)?;
             let summary: S = codec::decode(&summary).map_err(ArchiveError::Entry)?;
             remove_from_batch(&mut self.batch, id_of(&entry_key), &summary);
@@ -551,7 +551,7 @@ impl IndexBatch<'_> {
             layout: LAYOUT,
             number: indexed_state.number,
             epoch: indexed_state.epoch,
-            hash: hash(last),
+            hash: record_hash(last),
         };
         self.batch.insert(KEY_SEEN, codec::encode(&stored));
         self.batch.apply(&self.index.db)
@@ -560,12 +560,12 @@ impl IndexBatch<'_> {
 
 fn remove_from_batch<S: ArchiveSummary>(batch: &mut TreeBatch, id: Seq, summary: &S) {
     for by in summary.values() {
-        batch.remove(key(&by.prefix::<S>(), id));
+        batch.remove(index_key(&by.prefix::<S>(), id));
     }
-    batch.remove(key(&[S::TAG], id));
+    batch.remove(index_key(&[S::TAG], id));
 }
 
-fn key(prefix: &[u8], id: Seq) -> Vec<u8> {
+fn index_key(prefix: &[u8], id: Seq) -> Vec<u8> {
     [prefix, &id.as_u64().to_be_bytes()].concat()
 }
 
@@ -698,8 +698,8 @@ mod tests {
         drop(index);
         let index = ArchiveIndex::open(&folder.path().join("index")).unwrap();
         let (seen, last) = index.indexed_position().unwrap().unwrap();
-        assert_eq!((seen.number, last), (9, hash(b"nine")));
-        assert_eq!(hash(&tombstone(b"nine")), last);
+        assert_eq!((seen.number, last), (9, record_hash(b"nine")));
+        assert_eq!(record_hash(&tombstone_of(b"nine")), last);
         let found: RunSummary = index.summary(Seq::from_u64(35)).unwrap().unwrap();
         assert_eq!((found.number, found.ending), (5, EndStatus::Failed));
         index.remove_entries(Seq::from_u64(35), &found).unwrap();

@@ -27,7 +27,7 @@ pub(super) fn may_read(view: &Ledger, worker: &CertificateName, now: Timestamp) 
 }
 
 /// The artifacts of a worker's leases and debug shells.
-pub(super) fn readable(
+pub(super) fn readable_artifacts(
     view: &Ledger,
     archive: &HistoryArchive,
     worker: &CertificateName,

@@ -51,10 +51,12 @@ impl CacheCall {
     ) -> Result<CacheCall, Status> {
         let region = request.region;
         if !region.is_empty() {
-            names::check(&region).map_err(|why| status::invalid("region", why.to_string()))?;
+            names::check(&region)
+                .map_err(|why| status::invalid_field("region", why.to_string()))?;
         }
         let address = request.address.parse::<SocketAddr>();
-        let mut address = address.map_err(|_| status::invalid("address", "it must be IP:PORT"))?;
+        let mut address =
+            address.map_err(|_| status::invalid_field("address", "it must be IP:PORT"))?;
         if let Some(from) = from.filter(|_| address.ip().is_unspecified()) {
             address.set_ip(from.to_canonical());
         }
@@ -64,18 +66,22 @@ impl CacheCall {
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
         if is_link_local {
-            return Err(status::invalid("address", "it must not be link-local"));
+            return Err(status::invalid_field(
+                "address",
+                "it must not be link-local",
+            ));
         }
         let chunks = |field: &'static str, bytes: &[u8]| {
             let chunks = unpack_digests(bytes).filter(|chunks| chunks.len() <= CALL_CHUNKS_MAX);
             let rule = || format!("at most {CALL_CHUNKS_MAX} digests of 32 bytes");
-            chunks.ok_or_else(|| status::invalid(field, rule()))
+            chunks.ok_or_else(|| status::invalid_field(field, rule()))
         };
         let secret = CacheSecret::from_bytes(&request.secret);
         Ok(CacheCall {
             group: CacheGroup { region, teams },
             address,
-            secret: secret.ok_or_else(|| status::invalid("secret", "it must have 32 bytes"))?,
+            secret: secret
+                .ok_or_else(|| status::invalid_field("secret", "it must have 32 bytes"))?,
             wanted: chunks("wanted", &request.wanted)?,
             held: chunks("held", &request.held)?,
             ends_list: request.ends_list,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use oast_artifacts::{
     ArtifactContents, ArtifactStore, ContentsError, StoreError, StoreObject, TreeError,
 };
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::artifact::ArtifactRef;
 use tracing::debug;
 
@@ -106,7 +106,7 @@ impl ContentsCache {
             ) => return Err(err),
             // The ledger may still list a layer that has left the store.
             Err(error) => {
-                debug!(?artifact, error = %chain(&error), "Cannot list an artifact's objects.");
+                debug!(?artifact, error = %error_chain(&error), "Cannot list an artifact's objects.");
                 return Ok(None);
             }
         };

@@ -19,7 +19,7 @@ use super::directory::{BackupSummary, WritableBackups};
 use super::error::FarmBackupError;
 use super::index::{BackupArea, BackupEntry, BackupGap, BackupIndex};
 use super::progress::BackupProgress;
-use crate::operations::inspect::inspect;
+use crate::operations::inspect::inspect_backup;
 
 /// The most snapshots that one backup takes.
 const ROUNDS_MAX: usize = 6;
@@ -97,7 +97,7 @@ pub fn create(
             ));
         }
         index.state_only = options.state_only;
-        let contents = inspect(&state)?;
+        let contents = inspect_backup(&state)?;
         backups.claim(&contents.header.farm, &index.store_id)?;
         // A damaged file that the farm could not replace is still in the pool, and must not be trusted.
         let is_doubted =
@@ -166,7 +166,7 @@ fn fetch_all(
             progress.advance(entry.size);
             return Ok(());
         }
-        let problem = fetch(backups, source, entry, progress)?;
+        let problem = fetch_into_pool(backups, source, entry, progress)?;
         let mut outcome = outcome.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(problem) = problem else {
             outcome.fetched_bytes += entry.size;
@@ -185,7 +185,7 @@ fn fetch_all(
 }
 
 /// Adds one file to the pool, or returns why the farm's copy is of no use.
-fn fetch(
+fn fetch_into_pool(
     backups: &WritableBackups,
     source: &dyn BackupSource,
     entry: &BackupEntry,

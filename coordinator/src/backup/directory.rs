@@ -19,15 +19,15 @@ use std::path::{Path, PathBuf};
 use oast_artifacts::Digest;
 use oast_daemon::clock::Clock;
 use oast_daemon::lock::{DirLock, LockError};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::time::Timestamp;
-use oast_replication::store::disk::{self, at};
+use oast_replication::store::disk::{self, io_error_at};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::error::FarmBackupError;
 use super::index::{BackupArea, BackupIndex};
-use super::pool::{ObjectPool, children, key_of};
+use super::pool::{ObjectPool, key_of, sorted_child_paths};
 use crate::operations::inspect::BackupContents;
 
 /// The format that is written, and the highest one that is read.
@@ -184,7 +184,7 @@ impl BackupDirectory {
         let Some(text) = disk::read_text(&path)? else {
             return Ok(None);
         };
-        let label: DirectoryLabel = parse(&path, text.as_bytes())?;
+        let label: DirectoryLabel = parse_json(&path, text.as_bytes())?;
         if label.format > FORMAT {
             return Err(FarmBackupError::Refused(format!(
                 "{} has format {}, and this binary reads up to {FORMAT}: use a newer `oast`",
@@ -200,7 +200,7 @@ impl BackupDirectory {
     /// # Errors
     /// The directory cannot be listed.
     pub fn ids(&self) -> Result<Vec<String>, FarmBackupError> {
-        let paths = children(&self.root.join(BACKUPS))?;
+        let paths = sorted_child_paths(&self.root.join(BACKUPS))?;
         let folders = paths.iter().filter(|path| path.is_dir());
         let names = folders.filter_map(|path| path.file_name()?.to_str());
         Ok(names.map(str::to_owned).collect())
@@ -231,13 +231,13 @@ impl BackupDirectory {
     /// Its summary is missing or damaged.
     pub fn summary(&self, id: &str) -> Result<BackupSummary, FarmBackupError> {
         let path = self.summary_path(id);
-        parse(&path, &fs::read(&path).map_err(at("read", &path))?)
+        parse_json(&path, &fs::read(&path).map_err(io_error_at("read", &path))?)
     }
 
     /// A backup's index, which must be the one that its summary names.
     pub(super) fn index(&self, id: &str) -> Result<BackupIndex, FarmBackupError> {
         let path = self.index_path(id);
-        let json = fs::read(&path).map_err(at("read", &path))?;
+        let json = fs::read(&path).map_err(io_error_at("read", &path))?;
         let parsed = match Digest::of(&json) == self.summary(id)?.index_checksum {
             true => BackupIndex::parse(&json),
             false => Err(format!("its checksum does not match {SUMMARY}")),
@@ -288,10 +288,10 @@ impl WritableBackups {
         if let Err(err) = DirBuilder::new().mode(PRIVATE).create(root)
             && !root.is_dir()
         {
-            return Err(at("create the backup directory", root)(err).into());
+            return Err(io_error_at("create the backup directory", root)(err).into());
         }
         // Listed first, because another process may write the label and more at any moment.
-        let mut entries = children(root)?;
+        let mut entries = sorted_child_paths(root)?;
         entries.retain(|path| !BEFORE_LABEL.iter().any(|name| path.ends_with(name)));
         if let (None, Some(other)) = (directory.label()?, entries.first()) {
             return Err(FarmBackupError::Refused(format!(
@@ -316,7 +316,7 @@ impl WritableBackups {
 
     /// Discards the unfinished files of an earlier backup, and returns the place for the snapshot.
     pub(super) fn begin(&self) -> Result<PathBuf, FarmBackupError> {
-        disk::remove(&self.scratch())?;
+        disk::remove_if_exists(&self.scratch())?;
         make_private(&self.scratch())?;
         Ok(self.scratch().join(STATE))
     }
@@ -330,7 +330,7 @@ impl WritableBackups {
             store_id: store_id.to_owned(),
         };
         match self.directory.label()? {
-            None => disk::replace(&root.join(LABEL), &pretty(&own))?,
+            None => disk::replace_file(&root.join(LABEL), &to_pretty_json(&own))?,
             Some(found) if found == own => {}
             Some(found) => {
                 return Err(FarmBackupError::Refused(format!(
@@ -353,14 +353,14 @@ impl WritableBackups {
     ) -> Result<BackupSummary, FarmBackupError> {
         let (scratch, json) = (self.scratch(), index.to_json());
         let summary = BackupSummary::of(state, index, Digest::of(&json));
-        for (name, bytes) in [(INDEX, json), (SUMMARY, pretty(&summary))] {
+        for (name, bytes) in [(INDEX, json), (SUMMARY, to_pretty_json(&summary))] {
             let path = scratch.join(name);
-            fs::write(&path, bytes).map_err(at("write", &path))?;
+            fs::write(&path, bytes).map_err(io_error_at("write", &path))?;
         }
         self.directory.pool().sync()?;
         disk::sync_tree(&scratch)?;
         let folder = self.directory.folder(&summary.id);
-        fs::rename(&scratch, &folder).map_err(at("move into place", &folder))?;
+        fs::rename(&scratch, &folder).map_err(io_error_at("move into place", &folder))?;
         disk::sync_dir(&self.directory.root.join(BACKUPS))?;
         Ok(summary)
     }
@@ -380,7 +380,7 @@ impl WritableBackups {
         for id in ids.into_iter().rev() {
             // Without its description, the files that a backup needs are unknown.
             let unknown = |err: FarmBackupError| {
-                let (cause, folder) = (chain(&err), directory.folder(&id));
+                let (cause, folder) = (error_chain(&err), directory.folder(&id));
                 FarmBackupError::Refused(format!(
                     "no backup is removed until you repair or delete {}: {cause}",
                     folder.display()
@@ -398,9 +398,9 @@ impl WritableBackups {
         }
         for id in &removed {
             let (folder, scratch) = (directory.folder(id), self.scratch());
-            fs::rename(&folder, &scratch).map_err(at("remove", &folder))?;
+            fs::rename(&folder, &scratch).map_err(io_error_at("remove", &folder))?;
             disk::sync_dir(&directory.root.join(BACKUPS))?;
-            disk::remove(&scratch)?;
+            disk::remove_if_exists(&scratch)?;
         }
         directory.pool().sweep(&referenced_keys)?;
         Ok(removed)
@@ -414,13 +414,13 @@ fn make_private(folder: &Path) -> Result<(), FarmBackupError> {
     Ok(())
 }
 
-fn pretty<T: Serialize>(value: &T) -> Vec<u8> {
+fn to_pretty_json<T: Serialize>(value: &T) -> Vec<u8> {
     let mut json = serde_json::to_vec_pretty(value).expect("it has only strings and numbers");
     json.push(b'\n');
     json
 }
 
-fn parse<T: DeserializeOwned>(path: &Path, json: &[u8]) -> Result<T, FarmBackupError> {
+fn parse_json<T: DeserializeOwned>(path: &Path, json: &[u8]) -> Result<T, FarmBackupError> {
     serde_json::from_slice(json).map_err(|err| FarmBackupError::Damaged {
         path: path.to_owned(),
         problem: err.to_string(),

@@ -15,10 +15,10 @@ use oast_artifacts::{
 use oast_model::ledger::Ledger;
 
 use super::index::{BackupArea, BackupEntry, BackupGap, LOGS, is_relative_name};
-use crate::retention::artifacts::referenced;
+use crate::retention::artifacts::referenced_addresses;
 use crate::store_check::{
     CheckDepth, CheckProgress, ObjectFault, ObjectFaults, StoreCheckError, StoreUser,
-    needed_artifacts, survey,
+    needed_artifacts, survey_store,
 };
 
 /// Who may run an uploaded tree. The objects are empty.
@@ -32,10 +32,11 @@ pub(super) fn of_store(
     ledger: &Ledger,
 ) -> Result<(Vec<BackupEntry>, Vec<BackupGap>), StoreCheckError> {
     let (needs, progress) = (needed_artifacts(ledger), CheckProgress::default());
-    let (faults, whole) = survey(store, &needs, CheckDepth::Presence, &progress)?;
-    let mut objects = store.reachable(referenced(ledger))?;
+    let (faults, whole) = survey_store(store, &needs, CheckDepth::Presence, &progress)?;
+    let mut objects = store.reachable(referenced_addresses(ledger))?;
     objects.extend(&whole);
-    let (mut entries, absent) = sized(&*store.backend(), objects).map_err(StoreError::from)?;
+    let (mut entries, absent) =
+        partition_existing(&*store.backend(), objects).map_err(StoreError::from)?;
     // The survey has examined what is needed. Damage to anything else only excludes it.
     entries.retain(|entry| {
         entry.object().is_none_or(|object| {
@@ -44,8 +45,8 @@ pub(super) fn of_store(
     });
     // These were collected after the survey, so a newer snapshot does not need them.
     let collected = whole.into_iter().filter(|object| absent.contains(object));
-    let mut gaps = gaps(faults);
-    gaps.extend(collected.map(|object| gap(object, ObjectFault::Missing)));
+    let mut gaps = gaps_for_faults(faults);
+    gaps.extend(collected.map(|object| gap_for_fault(object, ObjectFault::Missing)));
     entries.extend(logs_and_records(&*store.backend(), ledger).map_err(StoreError::from)?);
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     Ok((entries, gaps))
@@ -84,7 +85,7 @@ fn logs_and_records(
     Ok(entries)
 }
 
-fn gap(object: StoreObject, fault: ObjectFault) -> BackupGap {
+fn gap_for_fault(object: StoreObject, fault: ObjectFault) -> BackupGap {
     BackupEntry::new(BackupArea::Store, object.name(), 0).gap(match fault {
         ObjectFault::Missing => "is missing from the farm",
         ObjectFault::Damaged => "is damaged in the farm",
@@ -92,14 +93,16 @@ fn gap(object: StoreObject, fault: ObjectFault) -> BackupGap {
 }
 
 /// The faulty objects with their users. A cached layer is none, because a bake makes it again.
-fn gaps(faults: BTreeMap<StoreUser, ObjectFaults>) -> Vec<BackupGap> {
+fn gaps_for_faults(faults: BTreeMap<StoreUser, ObjectFaults>) -> Vec<BackupGap> {
     let mut gaps: BTreeMap<StoreObject, BackupGap> = BTreeMap::new();
     for (user, own) in faults {
         if matches!(user, StoreUser::Layer(_)) {
             continue;
         }
         for (object, fault) in own {
-            let gap = gaps.entry(object).or_insert_with(|| gap(object, fault));
+            let gap = gaps
+                .entry(object)
+                .or_insert_with(|| gap_for_fault(object, fault));
             gap.users.push(user.to_string());
         }
     }
@@ -107,7 +110,7 @@ fn gaps(faults: BTreeMap<StoreUser, ObjectFaults>) -> Vec<BackupGap> {
 }
 
 /// The entries of those objects that exist, and the other objects.
-fn sized(
+fn partition_existing(
     backend: &dyn StoreBackend,
     mut objects: BTreeSet<StoreObject>,
 ) -> Result<(Vec<BackupEntry>, BTreeSet<StoreObject>), BackendError> {

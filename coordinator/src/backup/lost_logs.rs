@@ -25,7 +25,7 @@ pub(super) enum LogSearchError {
 /// The names of the logs that `entries` lacks, for the open runs of `ledger` and the history up to
 /// record `last`. Retention removes a run before its logs, so the history must be at least as new as
 /// the listing. Blocks.
-pub(super) fn find(
+pub(super) fn find_lost_logs(
     ledger: &Ledger,
     history: &dyn HistoryReader,
     last: u64,

@@ -13,7 +13,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use oast_artifacts::Digest;
-use oast_replication::store::disk::{self, FileIoError, at};
+use oast_replication::store::disk::{self, FileIoError, io_error_at};
 
 use super::error::FarmBackupError;
 use super::index::BackupEntry;
@@ -69,7 +69,7 @@ impl ObjectPool {
     ) -> Result<PoolDraft, FileIoError> {
         let path = scratch.join(key_of(entry).to_string());
         Ok(PoolDraft {
-            file: File::create(&path).map_err(at("create", &path))?,
+            file: File::create(&path).map_err(io_error_at("create", &path))?,
             path,
             target: self.path(entry),
             checksum: begin_checksum(entry),
@@ -122,7 +122,7 @@ impl ObjectPool {
 
     /// Makes the names of all added files durable.
     pub(super) fn sync(&self) -> Result<(), FileIoError> {
-        for shard in children(&self.0)? {
+        for shard in sorted_child_paths(&self.0)? {
             disk::sync_dir(&shard)?;
         }
         disk::sync_dir(&self.0)
@@ -130,13 +130,16 @@ impl ObjectPool {
 
     /// Removes the files whose keys are not in `referenced_keys`.
     pub(super) fn sweep(&self, referenced_keys: &HashSet<Digest>) -> Result<(), FileIoError> {
-        for shard in children(&self.0)?.iter().filter(|path| path.is_dir()) {
-            for path in children(shard)? {
+        for shard in sorted_child_paths(&self.0)?
+            .iter()
+            .filter(|path| path.is_dir())
+        {
+            for path in sorted_child_paths(shard)? {
                 let key = path
                     .file_name()
                     .and_then(|name| name.to_str()?.parse().ok());
                 if key.is_some_and(|key: Digest| !referenced_keys.contains(&key)) {
-                    fs::remove_file(&path).map_err(at("remove", &path))?;
+                    fs::remove_file(&path).map_err(io_error_at("remove", &path))?;
                 }
             }
         }
@@ -147,17 +150,19 @@ impl ObjectPool {
 impl PoolDraft {
     pub(super) fn write(&mut self, piece: &[u8]) -> Result<(), FileIoError> {
         self.checksum.update(piece);
-        self.file.write_all(piece).map_err(at("write", &self.path))
+        self.file
+            .write_all(piece)
+            .map_err(io_error_at("write", &self.path))
     }
 
     pub(super) fn commit(mut self) -> Result<(), FileIoError> {
         self.file
             .write_all(self.checksum.finalize().as_bytes())
             .and_then(|()| self.file.sync_data())
-            .map_err(at("write", &self.path))?;
+            .map_err(io_error_at("write", &self.path))?;
         let shard = self.target.parent().expect("a pooled file is in a shard");
-        fs::create_dir_all(shard).map_err(at("make", shard))?;
-        fs::rename(&self.path, &self.target).map_err(at("move into place", &self.target))
+        fs::create_dir_all(shard).map_err(io_error_at("make", shard))?;
+        fs::rename(&self.path, &self.target).map_err(io_error_at("move into place", &self.target))
     }
 }
 
@@ -169,14 +174,14 @@ impl Drop for PoolDraft {
 }
 
 /// The paths in a folder, sorted. A folder that does not exist has none.
-pub(super) fn children(folder: &Path) -> Result<Vec<PathBuf>, FileIoError> {
+pub(super) fn sorted_child_paths(folder: &Path) -> Result<Vec<PathBuf>, FileIoError> {
     let entries = match fs::read_dir(folder) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(at("list", folder))?,
+        entries => entries.map_err(io_error_at("list", folder))?,
     };
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
     let paths: io::Result<Vec<PathBuf>> = paths.collect();
-    let mut paths = paths.map_err(at("list", folder))?;
+    let mut paths = paths.map_err(io_error_at("list", folder))?;
     paths.sort();
     Ok(paths)
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use oast_artifacts::{
     BlobManifest, StoreBackend, StoreError, StoreObject, WriteCondition, for_each_parallel,
 };
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 
 use super::directory::BackupDirectory;
 use super::error::FarmBackupError;
@@ -71,7 +71,7 @@ pub fn repair(
                 let sized = |entry: &BackupEntry| Some((entry.object()?, entry.size));
                 held_entries.extend(index.pooled().filter_map(sized));
             }
-            Err(err) => outcome.unread.push(chain(&err).to_string()),
+            Err(err) => outcome.unread.push(error_chain(&err).to_string()),
         }
     }
     let work = StoreRepair {
@@ -84,7 +84,10 @@ pub fn repair(
     };
     loop {
         progress.begin(&[]);
-        let (before, faulty) = (locked(&work.outcome).objects, target.faulty_objects()?);
+        let (before, faulty) = (
+            lock_ignoring_poison(&work.outcome).objects,
+            target.faulty_objects()?,
+        );
         let entries: Vec<BackupEntry> = faulty
             .iter()
             .filter_map(|one| work.entries(*one).next())
@@ -98,7 +101,7 @@ pub fn repair(
         for manifest in manifests {
             work.put_manifest(manifest)?;
         }
-        let mut outcome = locked(&work.outcome);
+        let mut outcome = lock_ignoring_poison(&work.outcome);
         if outcome.objects == before {
             outcome.gaps.sort_by(|a, b| a.path.cmp(&b.path));
             return Ok(outcome.clone());
@@ -152,7 +155,7 @@ impl StoreRepair<'_> {
 
     /// The bytes of an object that was not tried before, if the directory has them intact.
     fn take(&self, object: StoreObject) -> Result<Option<Vec<u8>>, FarmBackupError> {
-        if !locked(&self.tried).insert(object) {
+        if !lock_ignoring_poison(&self.tried).insert(object) {
             return Ok(None);
         }
         let mut problem = "is not in any backup".to_owned();
@@ -180,7 +183,7 @@ impl StoreRepair<'_> {
     fn send(&self, object: StoreObject, file: &[u8]) -> Result<Vec<StoreObject>, FarmBackupError> {
         let lacking = self.target.put(object, file)?;
         if lacking.is_empty() {
-            let mut outcome = locked(&self.outcome);
+            let mut outcome = lock_ignoring_poison(&self.outcome);
             outcome.objects += 1;
             outcome.bytes += file.len() as u64;
         }
@@ -189,11 +192,11 @@ impl StoreRepair<'_> {
 
     fn give_up(&self, object: StoreObject, problem: String) {
         let gap = BackupEntry::new(BackupArea::Store, object.name(), 0).gap(problem);
-        locked(&self.outcome).gaps.push(gap);
+        lock_ignoring_poison(&self.outcome).gaps.push(gap);
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -212,7 +215,7 @@ pub(super) fn put_back(
     let lacking = Mutex::new(Vec::new());
     for_each_parallel(&Vec::from_iter(chunks), |chunk| -> Result<(), StoreError> {
         if store.stat(&chunk.name())?.is_none() {
-            locked(&lacking).push(*chunk);
+            lock_ignoring_poison(&lacking).push(*chunk);
         }
         Ok(())
     })?;

@@ -13,11 +13,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use oast_replication::store::disk::{self, FileIoError, at};
+use oast_replication::store::disk::{self, FileIoError, io_error_at};
 
 use super::error::FarmBackupError;
 use super::index::{BackupArea, BackupEntry};
-use super::pool::{PieceSink, children};
+use super::pool::{PieceSink, sorted_child_paths};
 
 /// A directory is a repository once it has this file.
 pub(super) const HEAD: &str = "HEAD";
@@ -25,12 +25,12 @@ pub(super) const HEAD: &str = "HEAD";
 const SKELETON: [&str; 4] = ["refs/heads", "refs/tags", "objects/info", "objects/pack"];
 
 /// Lists every repository, including those that were set aside when their name was released.
-pub(super) fn list(folder: &Path) -> Result<Vec<BackupEntry>, FileIoError> {
+pub(super) fn list_repositories(folder: &Path) -> Result<Vec<BackupEntry>, FileIoError> {
     let mut listing = RepositoryListing {
         folder,
         entries: Vec::new(),
     };
-    for repository in children(folder)? {
+    for repository in sorted_child_paths(folder)? {
         let is_draft = file_name(&repository).starts_with('.');
         if !is_draft && repository.join(HEAD).is_file() {
             listing.add_repository(&repository)?;
@@ -59,12 +59,12 @@ impl RepositoryListing<'_> {
             }
         }
         let objects = repository.join("objects");
-        for shard in children(&objects)? {
+        for shard in sorted_child_paths(&objects)? {
             if is_hash(file_name(&shard)) {
                 self.add_hashed(&shard)?;
             }
         }
-        for path in children(&objects.join("pack"))? {
+        for path in sorted_child_paths(&objects.join("pack"))? {
             if is_pack(file_name(&path)) && !path.is_symlink() {
                 self.add(&path)?;
             }
@@ -93,7 +93,7 @@ impl RepositoryListing<'_> {
     fn name(&self, path: &Path) -> Result<String, FileIoError> {
         let name = path.strip_prefix(self.folder).ok().and_then(Path::to_str);
         let unnamed = || io::Error::other("its name is not UTF-8; rename or delete that ref");
-        let name = name.ok_or_else(|| at("back up", path)(unnamed()))?;
+        let name = name.ok_or_else(|| io_error_at("back up", path)(unnamed()))?;
         Ok(name.to_owned())
     }
 }
@@ -120,14 +120,14 @@ fn is_hash(name: &str) -> bool {
 fn unless_gone<T>(result: io::Result<T>, path: &Path) -> Result<Option<T>, FileIoError> {
     match result {
         Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some).map_err(at("read", path)),
+        result => result.map(Some).map_err(io_error_at("read", path)),
     }
 }
 
 /// The regular files below a folder. It follows no symbolic link.
 fn files_below(folder: &Path) -> Result<Vec<PathBuf>, FileIoError> {
     let mut files = Vec::new();
-    for path in children(folder)? {
+    for path in sorted_child_paths(folder)? {
         match unless_gone(fs::symlink_metadata(&path), &path)? {
             Some(found) if found.is_dir() => files.extend(files_below(&path)?),
             Some(found) if found.is_file() => files.push(path),
@@ -151,25 +151,26 @@ pub(super) fn write_file(
     make_private(path.parent().expect("a restored file is in a folder"))?;
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(path).map_err(at("create", path))?;
-    let problem = fill(&mut |piece| Ok(file.write_all(piece).map_err(at("write", path))?))?;
+    let mut file = options.open(path).map_err(io_error_at("create", path))?;
+    let problem =
+        fill(&mut |piece| Ok(file.write_all(piece).map_err(io_error_at("write", path))?))?;
     if problem.is_some() {
-        disk::remove(path)?;
+        disk::remove_if_exists(path)?;
     }
     Ok(problem)
 }
 
 /// Completes a repository that was written to `draft`, and gives it its name.
-pub(super) fn publish(draft: &Path, repository: &Path) -> Result<(), FileIoError> {
+pub(super) fn publish_repository(draft: &Path, repository: &Path) -> Result<(), FileIoError> {
     for folder in SKELETON {
         make_private(&draft.join(folder))?;
     }
     disk::sync_tree(draft)?;
-    fs::rename(draft, repository).map_err(at("move into place", repository))?;
+    fs::rename(draft, repository).map_err(io_error_at("move into place", repository))?;
     disk::sync_dir(repository.parent().expect("a repository is in a folder"))
 }
 
 fn make_private(folder: &Path) -> Result<(), FileIoError> {
     let create_result = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    create_result.map_err(at("make", folder))
+    create_result.map_err(io_error_at("make", folder))
 }

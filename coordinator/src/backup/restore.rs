@@ -94,7 +94,7 @@ impl BackupRestore {
         if !choices.without_key {
             let keys = SealingKeys::load(config);
             let keys =
-                keys.map_err(|err| Refused(oast_daemon::telemetry::chain(&err).to_string()))?;
+                keys.map_err(|err| Refused(oast_daemon::telemetry::error_chain(&err).to_string()))?;
             require_key(summary, &keys)?;
         }
         let addresses = match choices.members.is_empty() {
@@ -109,7 +109,7 @@ impl BackupRestore {
             addresses,
             cluster: None,
         };
-        restore::check(&plan)?;
+        restore::check_restore_plan(&plan)?;
         let account = store.folder().is_none().then(|| store.location());
         let needs_folder = |entry: &BackupEntry| {
             entry.area == BackupArea::Git || entry.name.starts_with(CLEANUP_RECORDS)
@@ -196,7 +196,7 @@ impl BackupRestore {
                 .is_ok_and(|found| found.is_none())
             {
                 disk::make_dir(folder)?;
-                disk::replace(&folder.join(GIT_ID), id.as_bytes())?;
+                disk::replace_file(&folder.join(GIT_ID), id.as_bytes())?;
             }
         }
         // It would send a local cloud to the account that the farm had moved to.
@@ -245,10 +245,10 @@ impl BackupRestore {
         };
         match FolderKind::Git
             .read_id(folder)
-            .map_err(disk::at("read", folder))?
+            .map_err(disk::io_error_at("read", folder))?
         {
             Some(id) if id != self.identity().git => {
-                Err(foreign(&folder.display().to_string(), &id))
+                Err(other_farm_error(&folder.display().to_string(), &id))
             }
             _ => Ok(()),
         }
@@ -386,7 +386,7 @@ impl BackupRestore {
         progress: &BackupProgress,
     ) -> Result<Vec<BackupGap>, FarmBackupError> {
         let drafts = folder.join(".restore");
-        disk::remove(&drafts)?;
+        disk::remove_if_exists(&drafts)?;
         gaps.extend(find_gaps(entries, |entry| {
             let path = drafts.join(&entry.name);
             repositories::write_file(&path, |take| self.read(entry, progress, take))
@@ -394,9 +394,9 @@ impl BackupRestore {
         let gaps = self.accept(gaps)?;
         let names: BTreeSet<&str> = entries.iter().map(|entry| repository_of(entry)).collect();
         for name in names {
-            repositories::publish(&drafts.join(name), &folder.join(name))?;
+            repositories::publish_repository(&drafts.join(name), &folder.join(name))?;
         }
-        disk::remove(&drafts)?;
+        disk::remove_if_exists(&drafts)?;
         Ok(gaps)
     }
 
@@ -405,7 +405,7 @@ impl BackupRestore {
         if self.backup.index.account.is_none() || self.pending()?.is_some() {
             return Ok(());
         }
-        let (_, machine) = inspect::read(&self.plan.file)?;
+        let (_, machine) = inspect::read_backup(&self.plan.file)?;
         for (name, text) in machine.ledger().cleanup_records() {
             let (name, text) = (format!("{CLEANUP_RECORDS}{name}.json"), text.to_owned());
             self.store.put(&name, text.into(), WriteCondition::Always)?;
@@ -452,12 +452,14 @@ fn own_id(
 /// Whether a store has this id. Another id is an error.
 fn has_id(store: &dyn StoreBackend, expected_id: &str) -> Result<bool, FarmBackupError> {
     match StoreLabel::read(store)? {
-        Some(found) if found.id != expected_id => Err(foreign(&store.location(), &found.id)),
+        Some(found) if found.id != expected_id => {
+            Err(other_farm_error(&store.location(), &found.id))
+        }
         found => Ok(found.is_some()),
     }
 }
 
-fn foreign(place: &str, id: &str) -> FarmBackupError {
+fn other_farm_error(place: &str, id: &str) -> FarmBackupError {
     Refused(format!(
         "{place} belongs to another farm, with the ID {id}: restore into an empty location"
     ))

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use oast_daemon::metrics::Metric;
 use oast_daemon::task::TaskPolicy;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;
-use oast_replication::store::disk::at;
+use oast_replication::store::disk::io_error_at;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -37,19 +37,19 @@ const REFRESH: Duration = Duration::from_secs(15 * 60);
 const REFRESH_RETRY: Duration = Duration::from_secs(60);
 
 /// Starts the member's tasks.
-pub(crate) fn spawn(service: &BackupService, config: Option<BackupConfig>) {
+pub(crate) fn spawn_backup_tasks(service: &BackupService, config: Option<BackupConfig>) {
     let tasks = &service.tasks;
     tasks.spawn(
         "backup-metrics",
         TaskPolicy::WATCHER,
-        refresh(service.clone()),
+        refresh_backup_gauges(service.clone()),
     );
     if let Some(config) = config {
         service.memory().is_scheduled = true;
         tasks.spawn(
             "backup-schedule",
             TaskPolicy::WATCHER,
-            run(service.clone(), config),
+            run_scheduled_backups(service.clone(), config),
         );
     }
 }
@@ -61,7 +61,7 @@ async fn until_ready(service: &BackupService) {
     }
 }
 
-async fn refresh(service: BackupService) {
+async fn refresh_backup_gauges(service: BackupService) {
     // The series exist from the start, so that a farm without any backup shows zero.
     for metric in [Metric::CompleteBackupTime, Metric::CompleteBackupBytes] {
         service.metrics.gauge(metric).set(0);
@@ -77,7 +77,7 @@ async fn refresh(service: BackupService) {
     }
 }
 
-async fn run(service: BackupService, config: BackupConfig) {
+async fn run_scheduled_backups(service: BackupService, config: BackupConfig) {
     let failures = service.metrics.counter(Metric::BackupFailures);
     let retry = RETRY.min(config.every.duration());
     loop {
@@ -111,7 +111,7 @@ async fn turn_on_thread(
     let outcome = outcome
         .await
         .map_err(|_| "its thread panicked".to_owned())?;
-    outcome.map_err(|err| chain(&err).to_string())
+    outcome.map_err(|err| error_chain(&err).to_string())
 }
 
 /// This member, as the source of a backup on another thread.
@@ -194,10 +194,10 @@ impl MemberSource {
 impl BackupSource for MemberSource {
     fn plan(&self, state: &Path) -> Result<BackupIndex, FarmBackupError> {
         self.wait(self.service.admit())?;
-        let file = BufWriter::new(File::create(state).map_err(at("create", state))?);
+        let file = BufWriter::new(File::create(state).map_err(io_error_at("create", state))?);
         let (file, index) = self.wait(self.service.plan(&Principal::farm(), file))?;
         let flushed = file.into_inner().map_err(|err| err.into_error());
-        flushed.map_err(at("write", state))?;
+        flushed.map_err(io_error_at("write", state))?;
         Ok(index)
     }
 

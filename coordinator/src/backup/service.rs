@@ -27,7 +27,7 @@ use super::index::{BackupArea, BackupIndex, is_relative_name};
 use super::{inventory, lost_logs, repair, repositories};
 use crate::audit::{self, AuditQueue};
 use crate::ledger_client::{LedgerClient, WriteError};
-use crate::operations::save::{BackupOrigin, save};
+use crate::operations::save::{BackupOrigin, save_backup};
 use crate::status;
 use crate::store_check::StoreCheckError;
 
@@ -118,7 +118,7 @@ impl BackupService {
         if let Some(why) = why_not_ready(&view) {
             let message =
                 format!("a complete backup is not possible yet: {why}; see `oast doctor`");
-            return Err(status::error(
+            return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
                 message,
@@ -147,21 +147,25 @@ impl BackupService {
                 status: &status,
                 now_ms,
             };
-            save(&state, &*handle.history(), &maker, out)
+            save_backup(&state, &*handle.history(), &maker, out)
         });
-        let out = saving.await.map_err(|lost| status::internal(&lost))??;
+        let out = saving
+            .await
+            .map_err(|lost| status::internal_error(&lost))??;
 
-        let mut index = describe(&published.view);
+        let mut index = empty_backup_index(&published.view);
         // Refs are read after the snapshot, so they include every commit that it names.
         let mut hosted = Vec::new();
         if !published.view.hosts_repositories() {
             let folder = self.git_dir.clone();
-            let listing = move || repositories::list(&folder);
+            let listing = move || repositories::list_repositories(&folder);
             let listing_task =
                 self.farm
                     .git_folder()
                     .run(&self.tasks, "list-repositories", listing);
-            hosted = listing_task.await?.map_err(|err| status::internal(&err))?;
+            hosted = listing_task
+                .await?
+                .map_err(|err| status::internal_error(&err))?;
         }
         let (store, state) = (self.artifacts.clone(), Arc::clone(&published));
         let listing = move || inventory::of_store(&store, &state.view);
@@ -180,11 +184,14 @@ impl BackupService {
         let history = self.farm.handle().history();
         let searching = self.tasks.blocking("find-lost-logs", move || {
             let last = published.history.last;
-            let lost_result = lost_logs::find(&published.view, &*history, last, &index.entries);
+            let lost_result =
+                lost_logs::find_lost_logs(&published.view, &*history, last, &index.entries);
             lost_result.map(|lost_logs| BackupIndex { lost_logs, ..index })
         });
-        let searched = searching.await.map_err(|lost| status::internal(&lost))?;
-        Ok((out, searched.map_err(|err| status::internal(&err))?))
+        let searched = searching
+            .await
+            .map_err(|lost| status::internal_error(&lost))?;
+        Ok((out, searched.map_err(|err| status::internal_error(&err))?))
     }
 
     /// Checks that a caller may ask for this name, and records that it reads the farm's files.
@@ -200,7 +207,11 @@ impl BackupService {
         };
         if !is_relative_name(name) || !is_listed {
             let message = "no backup file has this name".to_owned();
-            return Err(status::error(Code::InvalidArgument, "INVALID", message));
+            return Err(status::with_reason(
+                Code::InvalidArgument,
+                "INVALID",
+                message,
+            ));
         }
         self.note_once(who, "downloaded", "files for a backup");
         Ok(())
@@ -215,7 +226,7 @@ impl BackupService {
     ) -> Result<Vec<StoreObject>, Status> {
         let object = StoreObject::from_name(name);
         let object = object.ok_or_else(|| {
-            status::invalid("name", "it does not name a chunk or manifest".to_owned())
+            status::invalid_field("name", "it does not name a chunk or manifest".to_owned())
         })?;
         let gate = self.farm.store();
         gate.require_room()?;
@@ -223,8 +234,9 @@ impl BackupService {
         let store = self.artifacts.pinned();
         let putting = move || {
             let verified = object.verify(&file);
-            verified
-                .map_err(|why| status::invalid("data", format!("it is not {object}: {why}")))?;
+            verified.map_err(|why| {
+                status::invalid_field("data", format!("it is not {object}: {why}"))
+            })?;
             let put = repair::put_back(&*store.backend(), object, file);
             put.map_err(|err| store_status(&err))
         };
@@ -254,7 +266,7 @@ impl BackupService {
                     .farm
                     .git_folder()
                     .run(&self.tasks, "read-for-backup", reading);
-                read.await?.map_err(|err| status::internal(&err))
+                read.await?.map_err(|err| status::internal_error(&err))
             }
         }
     }
@@ -341,7 +353,8 @@ impl BackupService {
     }
 
     fn note(&self, who: &Principal, what: &str, object: String) {
-        self.notes.add(audit::action(who, what, object, None));
+        self.notes
+            .add(audit::action_record(who, what, object, None));
     }
 }
 
@@ -355,7 +368,7 @@ pub(super) fn why_not_ready(ledger: &Ledger) -> Option<&'static str> {
 }
 
 /// An index without files.
-fn describe(ledger: &Ledger) -> BackupIndex {
+fn empty_backup_index(ledger: &Ledger) -> BackupIndex {
     let keyring = ledger.keyring();
     let identity = ledger.farm().store.as_ref();
     BackupIndex {
@@ -373,10 +386,10 @@ fn describe(ledger: &Ledger) -> BackupIndex {
 fn store_status(err: &StoreError) -> Status {
     match err.is_unreachable() {
         true => {
-            let message = oast_daemon::telemetry::chain(err).to_string();
-            status::error(Code::Unavailable, "STORE_UNAVAILABLE", message)
+            let message = oast_daemon::telemetry::error_chain(err).to_string();
+            status::with_reason(Code::Unavailable, "STORE_UNAVAILABLE", message)
         }
-        false => status::internal(err),
+        false => status::internal_error(err),
     }
 }
 

@@ -15,7 +15,7 @@ use oast_replication::store::backup::{BackupHeader, BackupWriter};
 use oast_replication::store::state::HistoryTail;
 use tonic::Status;
 
-use super::pool::children;
+use super::pool::sorted_child_paths;
 use super::*;
 use crate::operations::inspect::{self, BackupContents};
 use crate::state_machine::LedgerMachine;
@@ -43,7 +43,7 @@ struct FakeState {
 /// Any farm's state will do.
 fn recorded() -> (BackupContents, LedgerMachine) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/ledger/farm-1.oast");
-    inspect::read(&file).unwrap()
+    inspect::read_backup(&file).unwrap()
 }
 
 /// A valid object of the store: the manifest of a blob of zeros.
@@ -144,10 +144,10 @@ fn problems(dir: &Path) -> Vec<String> {
 }
 
 fn pooled(dir: &Path) -> Vec<PathBuf> {
-    let shards = children(&dir.join("objects")).unwrap();
+    let shards = sorted_child_paths(&dir.join("objects")).unwrap();
     shards
         .iter()
-        .flat_map(|shard| children(shard).unwrap())
+        .flat_map(|shard| sorted_child_paths(shard).unwrap())
         .collect()
 }
 
@@ -403,7 +403,7 @@ fn a_repository_is_listed_without_locks_drafts_and_links() {
         fs::write(path, "x").unwrap();
     }
     std::os::unix::fs::symlink("../members/1", dir.path().join("site.git/config")).unwrap();
-    let entries = repositories::list(dir.path()).unwrap();
+    let entries = repositories::list_repositories(dir.path()).unwrap();
     let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
     assert_eq!(names, listed);
     for entry in &entries {

@@ -10,7 +10,7 @@ use super::error::FarmBackupError;
 use super::index::{BackupEntry, BackupGap, BackupIndex};
 use super::inventory::each_object;
 use super::progress::BackupProgress;
-use crate::operations::inspect::{BackupContents, inspect};
+use crate::operations::inspect::{BackupContents, inspect_backup};
 use crate::secrets::seal::SealingKeys;
 
 /// A backup whose snapshot, index and summary are intact and belong together.
@@ -36,7 +36,7 @@ impl OpenedBackup {
     ) -> Result<OpenedBackup, FarmBackupError> {
         let id = directory.select(id)?;
         let (summary, index) = (directory.summary(&id)?, directory.index(&id)?);
-        let state = inspect(&directory.state_path(&id))?;
+        let state = inspect_backup(&directory.state_path(&id))?;
         if summary != BackupSummary::of(&state, &index, summary.index_checksum()) {
             return Err(FarmBackupError::Damaged {
                 path: directory.summary_path(&id),

@@ -13,7 +13,7 @@ pub struct BackupConfig {
     /// otherwise each keeps its own backups.
     pub dir: PathBuf,
     /// The age of the directory's newest backup at which the next is made. Default 1d; at least 1s.
-    #[serde(default = "daily")]
+    #[serde(default = "default_backup_interval")]
     pub every: TimeSpan,
     /// Backups to keep. Default 7; at least 1.
     #[serde(default = "a_week")]
@@ -23,7 +23,7 @@ pub struct BackupConfig {
     pub state_only: bool,
 }
 
-fn daily() -> TimeSpan {
+fn default_backup_interval() -> TimeSpan {
     TimeSpan::from_secs(24 * 60 * 60)
 }
 

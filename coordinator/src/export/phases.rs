@@ -45,7 +45,9 @@ impl PhaseBacklog {
     pub(super) async fn run(self, api: ApiService, data_dir: PathBuf, shutdown: CancellationToken) {
         let (clock, file) = (api.farm.clock(), data_dir.join(FILE));
         let source = file.clone();
-        let loaded = api.tasks.blocking("load-phases", move || load(&source));
+        let loaded = api
+            .tasks
+            .blocking("load-phases", move || load_phase_queue(&source));
         let loaded = loaded.await.unwrap_or_default();
         *self.lock() = loaded;
         let (mut is_saved, mut next_save) = (true, Duration::ZERO);
@@ -87,7 +89,7 @@ impl PhaseBacklog {
         let queue = self.lock().clone();
         let saving = api
             .tasks
-            .blocking("save-phases", move || save(&file, &queue));
+            .blocking("save-phases", move || save_phase_queue(&file, &queue));
         match saving.await {
             Ok(Ok(())) => true,
             Ok(Err(error)) => {
@@ -99,7 +101,7 @@ impl PhaseBacklog {
     }
 }
 
-fn load(file: &Path) -> PhaseQueue {
+fn load_phase_queue(file: &Path) -> PhaseQueue {
     let read = fs::read(file).and_then(|bytes| codec::decode(&bytes).map_err(io::Error::other));
     read.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
@@ -109,7 +111,7 @@ fn load(file: &Path) -> PhaseQueue {
     })
 }
 
-fn save(file: &Path, queue: &PhaseQueue) -> io::Result<()> {
+fn save_phase_queue(file: &Path, queue: &PhaseQueue) -> io::Result<()> {
     let draft = file.with_extension("new");
     fs::write(&draft, codec::encode(queue))?;
     fs::File::open(&draft)?.sync_all()?;

@@ -10,7 +10,7 @@ use super::status::{LabelledValues, ObjectGauges};
 use crate::ledger_client::LedgerClient;
 
 /// Registers the gauges.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient) {
+pub(super) fn register_gauges(metrics: &MetricsRegistry, farm: LedgerClient) {
     let gauges = [
         Metric::CommandOutcome,
         Metric::CommandLastSuccess,
@@ -18,15 +18,15 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient) {
     ];
     let gauges = gauges.map(|metric| ObjectGauges::new(metrics, metric));
     metrics.on_scrape(move || {
-        let values = farm.leading().map(|_| series(&farm.view()));
+        let values = farm.leading().map(|_| command_series(&farm.view()));
         for (gauges, values) in gauges.iter().zip(values.unwrap_or_default()) {
             gauges.replace(values);
         }
     });
 }
 
-/// The series of the gauges in [`publish`], in their order.
-fn series(ledger: &Ledger) -> [LabelledValues; 3] {
+/// The series of the gauges in [`register_gauges`], in their order.
+fn command_series(ledger: &Ledger) -> [LabelledValues; 3] {
     let [mut outcomes, mut successes, mut instances] = <[LabelledValues; 3]>::default();
     for (name, fleet) in ledger.fleets().iter() {
         let labels = |more: &[&str]| -> Vec<String> {

@@ -147,7 +147,7 @@ impl OutcomeMetrics {
 }
 
 /// Counts until shutdown.
-pub fn count(
+pub fn count_ended_work(
     metrics: &MetricsRegistry,
     farm: LedgerClient,
     tasks: TaskRegistry,

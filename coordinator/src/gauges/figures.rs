@@ -67,7 +67,7 @@ impl MirroredCounters {
 }
 
 /// Returns the function that shows exactly the given series.
-fn exporter(metrics: &MetricsRegistry) -> impl Fn(SeriesByMetric) + Send + Sync + use<> {
+fn series_exporter(metrics: &MetricsRegistry) -> impl Fn(SeriesByMetric) + Send + Sync + use<> {
     let gauges = GAUGES.map(|metric| (metric, ObjectGauges::new(metrics, metric)));
     let counters = COUNTERS.map(|(metric, per_unit)| {
         let counters = MirroredCounters {
@@ -88,8 +88,12 @@ fn exporter(metrics: &MetricsRegistry) -> impl Fn(SeriesByMetric) + Send + Sync 
 }
 
 /// Registers the metrics. Only the leader has series.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc<LeaderService>) {
-    let export = exporter(metrics);
+pub(super) fn register_gauges(
+    metrics: &MetricsRegistry,
+    farm: LedgerClient,
+    leader: Arc<LeaderService>,
+) {
+    let export = series_exporter(metrics);
     metrics.on_scrape(move || {
         let view = farm.view();
         let leads = farm.leading().is_some();
@@ -152,12 +156,12 @@ mod tests {
 
     #[test]
     fn a_release_is_exported_until_its_worker_forgets_it() {
-        let parsed = resource::parse("farm.yaml", FLEET).value;
+        let parsed = resource::parse_resources("farm.yaml", FLEET).value;
         let Some(Resource::Fleet(fleet)) = parsed.and_then(|mut all| all.pop()) else {
             panic!("no fleet");
         };
         let metrics = MetricsRegistry::new();
-        let export = exporter(&metrics);
+        let export = series_exporter(&metrics);
         let cpu_series = |release: &str, cpu_ms: u64| -> Vec<String> {
             let sums = ReleaseFigures {
                 release: release.to_owned(),

@@ -90,7 +90,7 @@ impl RaftStopwatch for RaftTimer {
 }
 
 /// Registers the Raft metrics.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: &LedgerClient) {
+pub(super) fn register_gauges(metrics: &MetricsRegistry, farm: &LedgerClient) {
     let counters = farm.handle().counters();
     counters.install(Box::new(RaftTimer {
         clock: farm.clock().clone(),
@@ -130,7 +130,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: &LedgerClient) {
         members.with(&["voter"]).set(status.voters.len() as u64);
         members.with(&["learner"]).set(status.learners.len() as u64);
         let leads = status.role == RaftRole::Leader;
-        let behind: BTreeMap<u64, u64> = behind(&status).collect();
+        let behind: BTreeMap<u64, u64> = peer_lag(&status).collect();
         for member in status.members.keys().filter(|id| **id != status.member) {
             let name = member.to_string();
             // Only the leader knows this. Reset the values that a deposed leader exported.
@@ -139,12 +139,12 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: &LedgerClient) {
             let has_answered = !leads || status.answered.contains(member);
             answers.with(&[&name]).set(u64::from(has_answered));
         }
-        skew.set_f64(seconds(status.skew_ms.unwrap_or(0)));
+        skew.set_f64(ms_to_seconds(status.skew_ms.unwrap_or(0)));
         barred_gauge.set(u64::from(status.barred));
     });
 }
 
-fn behind(status: &ReplicaStatus) -> impl Iterator<Item = (u64, u64)> {
+fn peer_lag(status: &ReplicaStatus) -> impl Iterator<Item = (u64, u64)> {
     let peers = status.peers.iter();
     peers.map(|peer| (peer.member, status.last.saturating_sub(peer.matched)))
 }
@@ -153,7 +153,7 @@ fn behind(status: &ReplicaStatus) -> impl Iterator<Item = (u64, u64)> {
     clippy::cast_precision_loss,
     reason = "milliseconds of skew are far below 2^53"
 )]
-fn seconds(ms: i64) -> f64 {
+fn ms_to_seconds(ms: i64) -> f64 {
     ms as f64 / 1000.0
 }
 

@@ -8,19 +8,19 @@ use super::status::{LabelledValues, ObjectGauges};
 use crate::ledger_client::LedgerClient;
 
 /// Registers the gauges.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient) {
+pub(super) fn register_gauges(metrics: &MetricsRegistry, farm: LedgerClient) {
     let gauges = [Metric::OutboxMessages, Metric::DeliveryProblems];
     let gauges = gauges.map(|metric| ObjectGauges::new(metrics, metric));
     metrics.on_scrape(move || {
-        let values = farm.leading().map(|_| series(&farm.view()));
+        let values = farm.leading().map(|_| outbox_series(&farm.view()));
         for (gauges, values) in gauges.iter().zip(values.unwrap_or_default()) {
             gauges.replace(values);
         }
     });
 }
 
-/// The series of the gauges in [`publish`], in their order.
-fn series(ledger: &Ledger) -> [LabelledValues; 2] {
+/// The series of the gauges in [`register_gauges`], in their order.
+fn outbox_series(ledger: &Ledger) -> [LabelledValues; 2] {
     let add = |values: &mut LabelledValues, destination: &OutboxDestination, count: u64| {
         if let Some(spec) = ledger.destination_spec(destination) {
             let labels = vec![spec.team().to_string(), destination.kind().to_owned()];

@@ -61,7 +61,11 @@ fn status_series(team: &str, name: &str, status: &StatusSummary) -> (Vec<String>
 }
 
 /// Registers the gauges of fleets and rollouts.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc<LeaderService>) {
+pub(super) fn register_gauges(
+    metrics: &MetricsRegistry,
+    farm: LedgerClient,
+    leader: Arc<LeaderService>,
+) {
     let gauges = [
         Metric::FleetStatus,
         Metric::RolloutStatus,
@@ -85,7 +89,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
     });
 }
 
-/// The series of the gauges in [`publish`], in their order.
+/// The series of the gauges in [`register_gauges`], in their order.
 fn fleet_series(reader: StatusReader<'_>) -> [LabelledValues; 6] {
     let [
         mut fleets,

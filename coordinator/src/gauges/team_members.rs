@@ -7,16 +7,16 @@ use oast_model::principal::TeamRole;
 use super::status::{LabelledValues, ObjectGauges};
 use crate::ledger_client::LedgerClient;
 
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient) {
+pub(super) fn register_gauges(metrics: &MetricsRegistry, farm: LedgerClient) {
     let gauges = ObjectGauges::new(metrics, Metric::TeamMembers);
     metrics.on_scrape(move || {
-        let values = farm.leading().map(|_| series(&farm.view()));
+        let values = farm.leading().map(|_| member_count_series(&farm.view()));
         gauges.replace(values.unwrap_or_default());
     });
 }
 
 /// Every team has every role, so that a team without an administrator shows as 0.
-fn series(view: &Ledger) -> LabelledValues {
+fn member_count_series(view: &Ledger) -> LabelledValues {
     let mut values = LabelledValues::new();
     for (name, team) in view.teams().iter() {
         for role in [TeamRole::Viewer, TeamRole::Operator, TeamRole::Admin] {

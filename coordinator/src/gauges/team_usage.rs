@@ -15,7 +15,11 @@ use crate::leader::live_state::LeaderSight;
 use crate::ledger_client::LedgerClient;
 
 /// Registers the gauges.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc<LeaderService>) {
+pub(super) fn register_gauges(
+    metrics: &MetricsRegistry,
+    farm: LedgerClient,
+    leader: Arc<LeaderService>,
+) {
     let create = |metric| ObjectGauges::new(metrics, metric);
     let monthly = [
         Metric::TeamSlotSeconds,

@@ -48,7 +48,11 @@ impl GaugeSeries {
 
 /// Registers the metrics. Each scrape reads the active rollouts, the fleets, the versions and the
 /// queue heads. Only a farm with a gallery also reads the kind of each task.
-pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc<LeaderService>) {
+pub(super) fn register_gauges(
+    metrics: &MetricsRegistry,
+    farm: LedgerClient,
+    leader: Arc<LeaderService>,
+) {
     let workers = metrics.gauges(Metric::Workers).with(&["connected"]);
     let open = metrics.gauge(Metric::RunsOpen);
     let oldest = metrics.gauge(Metric::RunsOldest);
@@ -73,7 +77,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
         open.set(ledger.runs().len() as u64);
         let age = oldest_run_start(ledger).map(|start| now.since(start));
         oldest.set_f64(age.unwrap_or_default().as_secs_f64());
-        let lanes = queues(ledger, now);
+        let lanes = queue_stats_by_band(ledger, now);
         queue.set_all(&lanes.iter().map(|(band, (n, _))| ([*band], *n)).collect());
         let seconds = |wait: &Duration| wait.as_secs_f64();
         waits.set_all(&lanes.iter().map(|(b, (_, w))| ([*b], seconds(w))).collect());
@@ -82,8 +86,10 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
         scans.set_all(&image_scans(ledger));
         removals.set_all(&gallery_removals(ledger));
         shared.set_all(&shared_image_fleets(ledger));
-        rollouts.set_all(&phases(ledger));
-        instances.set_all(&states(ledger, |fleet| leader.observation(fleet)));
+        rollouts.set_all(&count_rollouts_by_phase(ledger));
+        instances.set_all(&count_instances_by_state(ledger, |fleet| {
+            leader.observation(fleet)
+        }));
         agents.set_all(&log_agents(ledger, &leader));
         ages.set_all(&image_ages(ledger, now));
     });
@@ -102,7 +108,7 @@ pub(crate) fn oldest_run_start(ledger: &Ledger) -> Option<Timestamp> {
 
 /// The number of waiting tasks in each band, and how long the first has waited. There are few lanes
 /// even when there are many tasks.
-fn queues(ledger: &Ledger, now: Timestamp) -> BTreeMap<&'static str, (f64, Duration)> {
+fn queue_stats_by_band(ledger: &Ledger, now: Timestamp) -> BTreeMap<&'static str, (f64, Duration)> {
     let index = ledger.index();
     let waited = |task| match ledger.tasks().get(&task)?.phase {
         TaskPhase::Ready { not_before } => Some(now.since(not_before)),
@@ -112,7 +118,7 @@ fn queues(ledger: &Ledger, now: Timestamp) -> BTreeMap<&'static str, (f64, Durat
         let mut tasks = 0.0;
         let mut longest = Duration::ZERO;
         for (_, turns) in index.lanes(band) {
-            tasks += count(turns.len());
+            tasks += count_to_f64(turns.len());
             let first = turns.get_min().and_then(|turn| waited(turn.task));
             longest = longest.max(first.unwrap_or_default());
         }
@@ -183,7 +189,7 @@ fn gallery_removals(ledger: &Ledger) -> BTreeMap<[&str; 2], f64> {
     counts
 }
 
-fn phases(ledger: &Ledger) -> BTreeMap<[&'static str; 1], f64> {
+fn count_rollouts_by_phase(ledger: &Ledger) -> BTreeMap<[&'static str; 1], f64> {
     let mut phases = BTreeMap::new();
     for (_, rollout) in ledger.rollouts().iter() {
         let phase = status::rollout_phase_name(status::shown_phase(rollout));
@@ -193,7 +199,7 @@ fn phases(ledger: &Ledger) -> BTreeMap<[&'static str; 1], f64> {
 }
 
 /// Counts each team's instances by state. Unobserved instances do not count as healthy.
-fn states(
+fn count_instances_by_state(
     ledger: &Ledger,
     observation: impl Fn(&FleetName) -> Option<ObservedFleet>,
 ) -> BTreeMap<[&str; 2], f64> {
@@ -263,7 +269,7 @@ fn image_ages(ledger: &Ledger, now: Timestamp) -> BTreeMap<[&str; 1], f64> {
     clippy::cast_precision_loss,
     reason = "far fewer than 2^53 tasks fit into a ledger"
 )]
-fn count(tasks: usize) -> f64 {
+fn count_to_f64(tasks: usize) -> f64 {
     tasks as f64
 }
 
@@ -284,7 +290,7 @@ mod tests {
             admin: "a".into(),
             worker: "w".into(),
         };
-        let declared = [TEAM, FLEET].map(|text| resource::parse("farm.yaml", text).value);
+        let declared = [TEAM, FLEET].map(|text| resource::parse_resources("farm.yaml", text).value);
         let declared = declared.into_iter().flatten().flatten();
         let apply = |resource| Command::ApplyResource {
             resource: Box::new(resource),
@@ -304,10 +310,10 @@ mod tests {
             ..ObservedFleet::default()
         };
         for seen in [None, Some(silent)] {
-            let states = states(&ledger, |_| seen.clone());
+            let states = count_instances_by_state(&ledger, |_| seen.clone());
             assert_eq!(states, BTreeMap::from([(["payments", "unknown"], 3.0)]));
         }
-        let empty = states(&ledger, |_| Some(ObservedFleet::default()));
+        let empty = count_instances_by_state(&ledger, |_| Some(ObservedFleet::default()));
         assert!(empty.is_empty());
     }
 

@@ -10,7 +10,7 @@ use oast_model::ids::Seq;
 use oast_model::names::scoped::external_name;
 use tracing::warn;
 
-use super::process::{GitError, git, output, parse_heads, parse_tags};
+use super::process::{GitError, git_command, parse_heads, parse_tags, run_for_output};
 pub(crate) use crate::shared_folder::repository_path as place;
 
 /// Git holds a lock only while it writes one small file. A lock older than this was left by a dead
@@ -21,14 +21,17 @@ const LOCKED_MAX: Duration = Duration::from_secs(10 * 60);
 ///
 /// # Errors
 /// [`GitError`].
-pub(super) async fn heads(folder: &Path, name: &str) -> Result<BTreeMap<String, String>, GitError> {
+pub(super) async fn list_branch_heads(
+    folder: &Path,
+    name: &str,
+) -> Result<BTreeMap<String, String>, GitError> {
     let place = place(folder, name);
     if !in_place(|| is_complete_repository(&place)) {
         return Ok(BTreeMap::new());
     }
-    let mut command = git(folder);
+    let mut command = git_command(folder);
     command.arg("--git-dir").arg(&place);
-    let lines = output(
+    let lines = run_for_output(
         command,
         [
             "for-each-ref",
@@ -41,15 +44,18 @@ pub(super) async fn heads(folder: &Path, name: &str) -> Result<BTreeMap<String, 
 }
 
 /// The tags of a hosted repository, each with its commit.
-pub(super) async fn tags(folder: &Path, name: &str) -> Result<BTreeMap<String, String>, GitError> {
+pub(super) async fn list_tags(
+    folder: &Path,
+    name: &str,
+) -> Result<BTreeMap<String, String>, GitError> {
     let place = place(folder, name);
     if !in_place(|| is_complete_repository(&place)) {
         return Ok(BTreeMap::new());
     }
-    let mut command = git(folder);
+    let mut command = git_command(folder);
     command.arg("--git-dir").arg(&place);
     let format = "--format=%(objectname) %(refname)%0a%(*objectname) %(refname)^{}";
-    let lines = output(command, ["for-each-ref", format, "refs/tags"]).await?;
+    let lines = run_for_output(command, ["for-each-ref", format, "refs/tags"]).await?;
     Ok(parse_tags(&lines))
 }
 
@@ -88,7 +94,7 @@ pub(super) async fn create_repository(folder: PathBuf, place: PathBuf) -> Result
         "--shared=0600",
     ];
     let arguments = arguments.map(std::ffi::OsStr::new).into_iter();
-    output(git(&folder), arguments.chain([path.as_os_str()])).await?;
+    run_for_output(git_command(&folder), arguments.chain([path.as_os_str()])).await?;
     if *path == draft && in_place(|| std::fs::rename(&draft, &place)).is_err() {
         // Another member created it first.
         let _ = in_place(|| std::fs::remove_dir_all(&draft));
@@ -141,7 +147,13 @@ mod tests {
                 std::fs::write(place.join("HEAD"), "ref: refs/heads/main\n").unwrap();
             }
             assert!(!is_complete_repository(&place));
-            assert_eq!(heads(folder.path(), "site").await.unwrap().len(), 0);
+            assert_eq!(
+                list_branch_heads(folder.path(), "site")
+                    .await
+                    .unwrap()
+                    .len(),
+                0
+            );
             create_repository(folder.path().to_owned(), place.clone())
                 .await
                 .unwrap();
@@ -149,7 +161,13 @@ mod tests {
                 is_complete_repository(&place),
                 "half of it was there: {half}"
             );
-            assert_eq!(heads(folder.path(), "site").await.unwrap().len(), 0);
+            assert_eq!(
+                list_branch_heads(folder.path(), "site")
+                    .await
+                    .unwrap()
+                    .len(),
+                0
+            );
             let entries = std::fs::read_dir(folder.path()).unwrap();
             assert_eq!(entries.count(), 1, "no draft stays");
             std::fs::remove_dir_all(&place).unwrap();

@@ -7,7 +7,7 @@ use axum::body::Body;
 use futures_util::StreamExt as _;
 use oast_daemon::secret::Secret;
 use oast_model::names::RepositoryName;
-use oast_model::principal::{AccessVerb, Principal, authorize};
+use oast_model::principal::{AccessVerb, Principal, authorize_access};
 
 use crate::ledger_client::LedgerClient;
 use crate::tokens::{self, KNOWN_FOR};
@@ -71,12 +71,12 @@ impl TransferGuard {
 
     fn is_accepted(&self) -> bool {
         let (view, now) = (self.farm.view(), self.farm.clock().wall());
-        let Some(holder) = tokens::holder(&view, self.token.expose(), now) else {
+        let Some(holder) = tokens::token_principal(&view, self.token.expose(), now) else {
             return false;
         };
         let record = view.repositories().get(&self.repository);
         let team = record.map(|record| &record.spec.team);
         holder.covers(&self.principal)
-            && team.is_none_or(|team| authorize(&holder, self.verb, Some(team)).is_ok())
+            && team.is_none_or(|team| authorize_access(&holder, self.verb, Some(team)).is_ok())
     }
 }

@@ -11,7 +11,7 @@ use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;
 use tracing::warn;
 
-use super::process::{git, output};
+use super::process::{git_command, run_for_output};
 use crate::ledger_client::LedgerClient;
 
 /// The usual names of a default branch, in order. Only `defaultBranch` moves `HEAD` from one of
@@ -20,7 +20,7 @@ const USUAL: [&str; 4] = ["main", "master", "trunk", "develop"];
 
 /// The `defaultBranch` of a remote's Repositories. None unless all of them name that branch, because
 /// moving `HEAD` would move the schedules of one that names none.
-pub(super) fn declared(view: &Ledger, url: &str) -> Option<String> {
+pub(super) fn declared_default_branch(view: &Ledger, url: &str) -> Option<String> {
     let all = view.repositories().iter().map(|(_, record)| &record.spec);
     let all: Vec<&RepositorySpec> = all.filter(|spec| spec.url == url).collect();
     let branch = all.iter().find_map(|spec| spec.default_branch.as_deref())?;
@@ -29,8 +29,8 @@ pub(super) fn declared(view: &Ledger, url: &str) -> Option<String> {
 }
 
 /// Returns the default branch of the repository at `place`, and makes `HEAD` name it. `named_branch` is the
-/// branch that the scanned Repository names, and `declared` is the result of [`declared`].
-pub(super) async fn settle(
+/// branch that the scanned Repository names, and `declared` is the result of [`declared_default_branch`].
+pub(super) async fn update_default_branch(
     folder: &Path,
     place: &Path,
     refs: &BTreeMap<String, String>,
@@ -39,12 +39,12 @@ pub(super) async fn settle(
 ) -> Option<String> {
     let head = tokio::fs::read_to_string(place.join("HEAD")).await.ok()?;
     let current = head.trim_end().strip_prefix("ref: refs/heads/")?;
-    let chosen = decide(current, refs, named_branch, declared)?;
+    let chosen = decide_default_branch(current, refs, named_branch, declared)?;
     if chosen != current {
-        let mut command = git(folder);
+        let mut command = git_command(folder);
         command.arg("--git-dir").arg(place);
         let target = format!("refs/heads/{chosen}");
-        if let Err(error) = output(command, ["symbolic-ref", "HEAD", &target]).await {
+        if let Err(error) = run_for_output(command, ["symbolic-ref", "HEAD", &target]).await {
             // The next scan tries again.
             warn!(path = %place.display(), %error, "Failed to set a repository's default branch.");
         }
@@ -52,15 +52,15 @@ pub(super) async fn settle(
     Some(chosen.to_owned())
 }
 
-/// As [`settle`], for a repository in the ledger, whose `HEAD` names `current`.
+/// As [`update_default_branch`], for a repository in the ledger, whose `HEAD` names `current`.
 pub(super) async fn settle_in_ledger(
     farm: &LedgerClient,
     repository: &RepositorySpec,
     current: &str,
     refs: &BTreeMap<String, String>,
 ) -> Option<String> {
-    let declared = declared(&farm.view(), &repository.url);
-    let chosen = decide(
+    let declared = declared_default_branch(&farm.view(), &repository.url);
+    let chosen = decide_default_branch(
         current,
         refs,
         repository.named_branch(),
@@ -85,18 +85,18 @@ pub(super) async fn settle_in_ledger(
     Some(chosen.to_owned())
 }
 
-fn decide<'a>(
+fn decide_default_branch<'a>(
     current: &'a str,
     refs: &'a BTreeMap<String, String>,
     named_branch: Option<&'a str>,
     declared: Option<&'a str>,
 ) -> Option<&'a str> {
     let declared = declared.filter(|branch| refs.contains_key(*branch));
-    declared.or_else(|| choose(current, refs, named_branch))
+    declared.or_else(|| guess_default_branch(current, refs, named_branch))
 }
 
 /// The choice only moves toward a usual name, so Repositories that share a remote do not alternate.
-fn choose<'a>(
+fn guess_default_branch<'a>(
     current: &'a str,
     refs: &'a BTreeMap<String, String>,
     named_branch: Option<&'a str>,
@@ -130,7 +130,11 @@ mod tests {
         ] {
             let refs = branches.split(' ').map(|it| (it.to_owned(), String::new()));
             let refs: BTreeMap<String, String> = refs.collect();
-            assert_eq!(choose(current, &refs, named), expected, "{branches}");
+            assert_eq!(
+                guess_default_branch(current, &refs, named),
+                expected,
+                "{branches}"
+            );
         }
     }
 }

@@ -6,7 +6,7 @@ use oast_model::time::Timestamp;
 
 use super::folder::place;
 use super::hosted::{HostedError, HostedRepositories};
-use super::process::{GitError, git, output};
+use super::process::{GitError, git_command, run_for_output};
 
 /// Maximum number of commits that one comparison reads.
 pub(crate) const COMMITS_MAX: usize = 1000;
@@ -53,7 +53,7 @@ async fn read_log(
     from: &str,
     to: &str,
 ) -> Result<Vec<LoggedCommit>, GitError> {
-    let mut command = git(home);
+    let mut command = git_command(home);
     command.arg("--git-dir").arg(repository);
     let (limit, range) = (
         format!("--max-count={COMMITS_MAX}"),
@@ -70,7 +70,7 @@ async fn read_log(
         range.as_str(),
         "--",
     ];
-    let printed = output(command, arguments).await?;
+    let printed = run_for_output(command, arguments).await?;
     let printed = String::from_utf8_lossy(&printed);
     Ok(printed.lines().filter_map(parse_commit).collect())
 }
@@ -99,10 +99,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let home = folder.path();
         let run_git = async |words: &[&str]| {
-            let mut command = git(home);
+            let mut command = git_command(home);
             command.current_dir(home);
             command.args(["-c", "user.name=Ann", "-c", "user.email=ann@example.com"]);
-            let printed = output(command, words.iter().copied()).await.unwrap();
+            let printed = run_for_output(command, words.iter().copied())
+                .await
+                .unwrap();
             String::from_utf8(printed).unwrap().trim().to_owned()
         };
         let commit = async |subject: &str| {

@@ -24,9 +24,9 @@ use oast_model::principal::AccessVerb;
 use tokio::sync::oneshot;
 
 pub(super) use admit::{AdmittedRequest, RepositoryPlace};
-use refusal::refuse;
+use refusal::refusal_response;
 pub(super) use refusal::status_of;
-use relay::{advertise, exchange};
+use relay::{advertise_refs, serve_git_service};
 
 use super::hosted::HostedRepositories;
 use super::path::RepositoryPath;
@@ -83,8 +83,8 @@ pub fn routes(host: GitHost) -> Router {
     let mut router = Router::new();
     for base in RepositoryPath::routes("/git/{repository}") {
         router = router
-            .route(&format!("{base}/info/refs"), get(advertise))
-            .route(&format!("{base}/{{service}}"), post(exchange))
+            .route(&format!("{base}/info/refs"), get(advertise_refs))
+            .route(&format!("{base}/{{service}}"), post(serve_git_service))
             .merge(super::lfs::routes(&base));
     }
     router.with_state(host)
@@ -103,7 +103,7 @@ async fn run_to_completion<T: Send + 'static>(
     });
     receiver.await.map_err(|_| {
         let why = "this member is stopping; try again";
-        refuse(StatusCode::SERVICE_UNAVAILABLE, why)
+        refusal_response(StatusCode::SERVICE_UNAVAILABLE, why)
     })
 }
 

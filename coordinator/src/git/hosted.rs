@@ -181,7 +181,7 @@ impl HostedRepositories {
         // It comes from a TOML file.
         let folder = Utf8Path::new(&*setup.data_dir.to_string_lossy()).to_owned();
         let work = folder.join(WORK_FOLDER);
-        if let Err(error) = oast_daemon::staging::remove(&work) {
+        if let Err(error) = oast_daemon::staging::remove_if_exists(&work) {
             tracing::warn!(path = %work, %error, "Failed to remove old Git workspaces.");
         }
         let pushes = metrics.counters(Metric::GitPushes);

@@ -26,7 +26,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use oast_daemon::clock::Clock;
 use oast_daemon::random;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -56,8 +56,11 @@ const TORN: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) fn routes(repository: &str) -> Router<GitHost> {
     let path = |rest: &str| format!("{repository}/info/lfs/{rest}");
     Router::new()
-        .route(&path("objects/batch"), post(batch))
-        .route(&path("objects/{oid}"), get(download).put(upload))
+        .route(&path("objects/batch"), post(handle_batch))
+        .route(
+            &path("objects/{oid}"),
+            get(handle_download).put(handle_upload),
+        )
         .route(&path("locks"), any(locks_not_implemented))
         .route(&path("locks/{*rest}"), any(locks_not_implemented))
 }
@@ -74,7 +77,7 @@ fn object_path(repository: &Path, oid: &str) -> Option<PathBuf> {
 }
 
 /// Tells a worker that an object was never pushed. Workers recognize these words.
-pub(super) fn lacks(repository: &str, oid: &str) -> String {
+pub(super) fn missing_object_message(repository: &str, oid: &str) -> String {
     format!("the farm's repository {repository} has no object {oid}")
 }
 
@@ -83,7 +86,7 @@ pub(super) fn lacks(repository: &str, oid: &str) -> String {
 ///
 /// # Errors
 /// A one-sentence explanation of why the object is unavailable.
-pub(super) async fn read<Taken: Future<Output = bool>>(
+pub(super) async fn stream_object<Taken: Future<Output = bool>>(
     folder: &Path,
     repository: &str,
     oid: &str,
@@ -91,7 +94,7 @@ pub(super) async fn read<Taken: Future<Output = bool>>(
 ) -> Result<(), String> {
     let is_valid_name = oast_model::names::scoped::check_scoped(repository).is_ok();
     let path = is_valid_name.then(|| object_path(&place(folder, repository), oid));
-    let lacks = || lacks(repository, oid);
+    let lacks = || missing_object_message(repository, oid);
     let path = path.flatten().ok_or_else(lacks)?;
     let mut file = match File::open(&path).await {
         Ok(file) => file,
@@ -137,7 +140,7 @@ fn lfs_response(status: StatusCode, message: impl Into<String>) -> Response {
     (status, [(CONTENT_TYPE, JSON)], message.to_string()).into_response()
 }
 
-async fn batch(
+async fn handle_batch(
     State(host): State<GitHost>,
     UrlPath(path): UrlPath<RepositoryPath>,
     request: Request,
@@ -183,7 +186,7 @@ async fn batch(
             objects.push(json!({ "oid": object.oid, "size": object.size, "error": error }));
             continue;
         }
-        let stored = presence(&host, &admitted, &object.oid, question.operation).await;
+        let stored = object_presence(&host, &admitted, &object.oid, question.operation).await;
         let mut header = serde_json::Map::new();
         // Reuse this request's credentials for the transfer, or git-lfs would look for another
         // login.
@@ -198,7 +201,10 @@ async fn batch(
                 answer["actions"] = json!({ "download": action })
             }
             (LfsOperation::Download, ObjectPresence::Unreadable(error)) => {
-                let (code, message) = (host::status_of(&error).as_u16(), chain(&error).to_string());
+                let (code, message) = (
+                    host::status_of(&error).as_u16(),
+                    error_chain(&error).to_string(),
+                );
                 answer["error"] = json!({ "code": code, "message": message });
             }
             (LfsOperation::Download, ObjectPresence::NeverPushed) => {
@@ -235,7 +241,7 @@ fn check_upload(
         return Ok(());
     };
     let has_room = host.repositories.require_room(object.size);
-    has_room.map_err(|error| chain(&error).to_string())?;
+    has_room.map_err(|error| error_chain(&error).to_string())?;
     if view.lfs_object(admitted.key(), &object.oid).is_some() {
         return Ok(());
     }
@@ -252,7 +258,7 @@ enum ObjectPresence {
     Unreadable(HostedError),
 }
 
-async fn presence(
+async fn object_presence(
     host: &GitHost,
     admitted: &AdmittedRequest,
     oid: &str,
@@ -280,12 +286,12 @@ async fn presence(
 }
 
 fn hosted_failure(error: &HostedError) -> Response {
-    let text = chain(error).to_string();
+    let text = error_chain(error).to_string();
     warn!(error = %text, "Failed to transfer a Git LFS object.");
     lfs_response(host::status_of(error), text)
 }
 
-async fn download(
+async fn handle_download(
     State(host): State<GitHost>,
     UrlPath(path): UrlPath<RepositoryPath>,
     UrlPath(ObjectPath { oid }): UrlPath<ObjectPath>,
@@ -334,7 +340,7 @@ async fn download(
     }
 }
 
-async fn upload(
+async fn handle_upload(
     State(host): State<GitHost>,
     UrlPath(path): UrlPath<RepositoryPath>,
     UrlPath(ObjectPath { oid }): UrlPath<ObjectPath>,
@@ -350,7 +356,7 @@ async fn upload(
     };
     let body = admitted.guard.wrap(request.into_body());
     let stored = match &admitted.place {
-        RepositoryPlace::Folder(place) => store(&host, place, &oid, body).await,
+        RepositoryPlace::Folder(place) => store_object(&host, place, &oid, body).await,
         RepositoryPlace::Ledger(_) => store_as_artifact(&host, &admitted, &oid, body).await,
     };
     match stored {
@@ -413,12 +419,17 @@ async fn store_as_artifact(
     let part = workspace.path().join("upload");
     // Other uploads use the same disk, so the room at the start says too little.
     let require_room = |bytes: u64| repositories.require_room(bytes);
-    let mut file = receive(part.as_std_path(), oid, body, require_room).await?;
+    let mut file = receive_and_verify(part.as_std_path(), oid, body, require_room).await?;
     file.flush().await?;
     Ok(repositories.add_lfs_object(write, oid, &part).await?)
 }
 
-async fn store(host: &GitHost, place: &Path, oid: &str, body: Body) -> Result<(), UploadRejection> {
+async fn store_object(
+    host: &GitHost,
+    place: &Path,
+    oid: &str,
+    body: Body,
+) -> Result<(), UploadRejection> {
     let target = object_path(place, oid);
     let target =
         target.ok_or_else(|| UploadRejection::Content(format!("{oid} is not a SHA-256")))?;
@@ -427,7 +438,7 @@ async fn store(host: &GitHost, place: &Path, oid: &str, body: Body) -> Result<()
     tokio::fs::create_dir_all(&parts).await?;
     remove_stale_uploads(host.farm.clock().as_ref(), &parts).await;
     let part = PartialUpload(parts.join(format!("{:016x}", random::number())));
-    let file = receive(&part.0, oid, body, |_| Ok(())).await?;
+    let file = receive_and_verify(&part.0, oid, body, |_| Ok(())).await?;
     // A push that refers to this object is acknowledged later, so the object must survive a power
     // loss.
     file.sync_all().await?;
@@ -438,7 +449,7 @@ async fn store(host: &GitHost, place: &Path, oid: &str, body: Body) -> Result<()
 }
 
 /// Writes an upload to a new file, and verifies it. `require_room` is asked before each piece.
-async fn receive(
+async fn receive_and_verify(
     path: &Path,
     oid: &str,
     body: Body,
@@ -460,7 +471,7 @@ async fn receive(
         hasher.update(&piece);
         file.write_all(&piece).await?;
     }
-    let actual_oid = hex(&hasher.finalize());
+    let actual_oid = to_hex(&hasher.finalize());
     if actual_oid != oid {
         let why = format!("its SHA-256 is {actual_oid}, not {oid}");
         return Err(UploadRejection::Content(why));
@@ -494,7 +505,7 @@ async fn locks_not_implemented() -> Response {
     )
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::new(), |mut text, byte| {
         // Writing to a String does not fail.
@@ -533,7 +544,8 @@ mod tests {
             true => Err(HostedError::NoRoom(bytes)),
             false => Ok(()),
         };
-        let received = receive(&folder.path().join("part"), OID, body, require_room).await;
+        let received =
+            receive_and_verify(&folder.path().join("part"), OID, body, require_room).await;
         assert!(matches!(
             received,
             Err(UploadRejection::Hosted(HostedError::NoRoom(3)))
@@ -552,10 +564,10 @@ mod tests {
             taken.lock().expect("no panic").extend_from_slice(&piece);
             std::future::ready(true)
         };
-        assert_eq!(read(folder.path(), "web", OID, take).await, Ok(()));
+        assert_eq!(stream_object(folder.path(), "web", OID, take).await, Ok(()));
         assert_eq!(*taken.lock().expect("no panic"), content);
         for (repository, oid) in [("web", OID.replace('4', "5")), ("../web", OID.to_owned())] {
-            let why = read(folder.path(), repository, &oid, take).await;
+            let why = stream_object(folder.path(), repository, &oid, take).await;
             assert!(why.is_err_and(|why| why.contains("has no object")));
         }
     }

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oast_daemon::clock::timeout;
-use oast_daemon::secret::redact;
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::with_timeout;
+use oast_daemon::secret::redact_urls;
+use oast_daemon::telemetry::error_chain;
 use oast_git_host::OpenPullRequest;
 use oast_model::ids::{RunId, Seq};
 use oast_model::ledger::{
@@ -95,21 +95,21 @@ impl OtherRefsScanner<'_> {
             if receivers.is_empty() {
                 break;
             }
-            let listing_result = timeout(&**self.farm.clock(), LIST_DEADLINE, list()).await;
-            let scan = match listing_result
-                .unwrap_or_else(|_| Err("no response in time".to_owned()))
-            {
-                Ok(scan) => scan,
-                Err(why) => {
-                    let what = match self.kind {
-                        RefKind::Tags => "tags",
-                        RefKind::PullRequests => "pull requests",
-                    };
-                    let is_own = self.kind.is_watched_by(self.repository);
-                    outcome.problem = is_own.then(|| format!("list the {what}: {}", redact(&why)));
-                    break;
-                }
-            };
+            let listing_result = with_timeout(&**self.farm.clock(), LIST_DEADLINE, list()).await;
+            let scan =
+                match listing_result.unwrap_or_else(|_| Err("no response in time".to_owned())) {
+                    Ok(scan) => scan,
+                    Err(why) => {
+                        let what = match self.kind {
+                            RefKind::Tags => "tags",
+                            RefKind::PullRequests => "pull requests",
+                        };
+                        let is_own = self.kind.is_watched_by(self.repository);
+                        outcome.problem =
+                            is_own.then(|| format!("list the {what}: {}", redact_urls(&why)));
+                        break;
+                    }
+                };
             outcome.problem = scan.problem(self.repository);
             branches.clone().await;
             let reports = receivers.iter().map(|name| self.report(name, &scan, since));
@@ -179,11 +179,11 @@ pub(super) async fn hosted_tags(
         return Ok(tags.collect());
     }
     let list = async {
-        let listing_result = folder::tags(folder, key).await;
+        let listing_result = folder::list_tags(folder, key).await;
         listing_result.map_err(ListRefsError::Git)
     };
     let listing_result = look_in_folder(farm, &repository.name, list).await;
-    listing_result.map_err(|error| chain(&error).to_string())
+    listing_result.map_err(|error| error_chain(&error).to_string())
 }
 
 impl RefReader<'_> {
@@ -201,7 +201,7 @@ impl RefReader<'_> {
         let list = self.list_remote(repository, &["refs/tags/*"]);
         match look_in_folder(self.farm, &repository.name, list).await {
             Ok(lines) => Ok(parse_tags(&lines)),
-            Err(error) => Err(redact(&chain(&error).to_string()).into_owned()),
+            Err(error) => Err(redact_urls(&error_chain(&error).to_string()).into_owned()),
         }
     }
 
@@ -234,12 +234,12 @@ impl RefReader<'_> {
         let open = client.pull_requests().await;
         let open = open.map_err(|error| error.to_string())?;
         Ok(OtherRefsScan::PullRequests(
-            open.into_iter().map(stored).collect(),
+            open.into_iter().map(to_pull_request_head).collect(),
         ))
     }
 }
 
-fn stored(pull: OpenPullRequest) -> (PullRequestHead, String) {
+fn to_pull_request_head(pull: OpenPullRequest) -> (PullRequestHead, String) {
     let short = |text: &str| text.chars().take(TEXT_MAX).collect::<String>();
     let head = PullRequestHead {
         number: pull.number,

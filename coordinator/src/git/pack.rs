@@ -5,14 +5,14 @@ use std::process::Stdio;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Status;
 
 use super::folder::place;
 use super::hosted::{HostedError, HostedRepositories};
 use super::lfs;
-use super::process::{GitError, git, output};
+use super::process::{GitError, git_command, run_for_output};
 use crate::store_switch::current_view;
 
 /// Bytes that are read from git at once.
@@ -34,7 +34,7 @@ pub(crate) enum SourcePart<'a> {
 /// # Errors
 /// `FailedPrecondition` if it does not exist or git failed, and another code if this member cannot
 /// reach it.
-pub(crate) async fn send<Taken: Future<Output = bool>>(
+pub(crate) async fn stream_source_part<Taken: Future<Output = bool>>(
     repositories: &HostedRepositories,
     repository: &str,
     part: SourcePart<'_>,
@@ -55,24 +55,28 @@ pub(crate) async fn send<Taken: Future<Output = bool>>(
         Some(error) => Status::unavailable(format!("this member may be behind the farm: {error}")),
         None => Status::failed_precondition(why),
     };
-    let unavailable = |error: HostedError| Status::unavailable(chain(&error).to_string());
+    let unavailable = |error: HostedError| Status::unavailable(error_chain(&error).to_string());
     let sent = match (part, view.hosts_repositories()) {
         (SourcePart::Commit { id, have }, false) => {
-            let packed = commit(folder, &place(folder, repository), id, have, take).await;
+            let packed =
+                stream_commit_pack(folder, &place(folder, repository), id, have, take).await;
             packed.map_err(|error| error.to_string())
         }
-        (SourcePart::LfsObject(oid), false) => lfs::read(folder, repository, oid, take).await,
+        (SourcePart::LfsObject(oid), false) => {
+            lfs::stream_object(folder, repository, oid, take).await
+        }
         (SourcePart::Commit { id, have }, true) => {
             let opened = repositories.open(repository, view).await;
             let workspace = opened.map_err(unavailable)?;
-            let packed = commit(folder, workspace.path().as_std_path(), id, have, take).await;
+            let packed =
+                stream_commit_pack(folder, workspace.path().as_std_path(), id, have, take).await;
             if packed.is_err() {
                 repositories.distrust(&workspace).await;
             }
             packed.map_err(|error| error.to_string())
         }
         (SourcePart::LfsObject(oid), true) => {
-            let lacks = || missing(lfs::lacks(repository, oid));
+            let lacks = || missing(lfs::missing_object_message(repository, oid));
             let object = view.lfs_object(repository, oid).ok_or_else(lacks)?;
             let pieces = repositories.read_lfs_object(oid, object).await;
             let mut pieces = pieces.map_err(unavailable)?;
@@ -92,7 +96,7 @@ pub(crate) async fn send<Taken: Future<Output = bool>>(
 ///
 /// # Errors
 /// There is no such repository or commit, or git failed.
-async fn commit<Taken: Future<Output = bool>>(
+async fn stream_commit_pack<Taken: Future<Output = bool>>(
     folder: &Path,
     place: &Path,
     commit: &str,
@@ -109,18 +113,18 @@ async fn commit<Taken: Future<Output = bool>>(
         return Err(failed("pack-objects", message));
     }
     let in_place = || {
-        let mut command = git(folder);
+        let mut command = git_command(folder);
         command.arg("--git-dir").arg(place);
         command
     };
     // This fails with git's explanation if the commit does not exist.
-    output(in_place(), ["rev-list", "--no-walk", commit, "--"]).await?;
+    run_for_output(in_place(), ["rev-list", "--no-walk", commit, "--"]).await?;
     let have = have.iter().map(String::as_str).take(HAVE_MAX);
     let have: Vec<&str> = have.filter(|id| is_id(id) && *id != commit).collect();
     let mut common_commits = Vec::new();
     if !have.is_empty() {
         let words = ["rev-list", "--no-walk", "--ignore-missing"].into_iter();
-        common_commits = output(in_place(), words.chain(have).chain(["--"])).await?;
+        common_commits = run_for_output(in_place(), words.chain(have).chain(["--"])).await?;
     }
     // With every commit marked as shallow, git compares their trees and ignores their history.
     let common_commits = String::from_utf8_lossy(&common_commits);
@@ -166,10 +170,10 @@ mod tests {
     use super::*;
 
     async fn run(folder: &Path, words: &[&str]) -> String {
-        let mut command = git(folder);
+        let mut command = git_command(folder);
         command.current_dir(folder);
         command.args(["-c", "user.name=a", "-c", "user.email=a@example.com"]);
-        let printed = output(command, words).await.unwrap();
+        let printed = run_for_output(command, words).await.unwrap();
         String::from_utf8(printed).unwrap().trim().to_owned()
     }
 
@@ -201,7 +205,7 @@ mod tests {
                 pieces.lock().unwrap().extend_from_slice(&piece);
                 std::future::ready(true)
             };
-            commit(folder, &place(folder, "web"), wanted, have, take)
+            stream_commit_pack(folder, &place(folder, "web"), wanted, have, take)
                 .await
                 .unwrap();
             pieces.into_inner().unwrap()
@@ -220,11 +224,11 @@ mod tests {
             for bytes in [whole, thin] {
                 let file = folder.join("received");
                 std::fs::write(&file, bytes).unwrap();
-                let mut indexing = git(folder);
+                let mut indexing = git_command(folder);
                 indexing.current_dir(cache.path());
                 indexing.stdin(std::fs::File::open(&file).unwrap());
                 let words = ["index-pack", "--stdin", "--fix-thin"];
-                output(indexing, words).await.unwrap();
+                run_for_output(indexing, words).await.unwrap();
             }
             let page = format!("{}:page", commits[second]);
             let page = run(cache.path(), &["cat-file", "blob", &page]).await;

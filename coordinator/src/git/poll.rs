@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use oast_daemon::clock::timeout;
-use oast_daemon::secret::redact;
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::with_timeout;
+use oast_daemon::secret::redact_urls;
+use oast_daemon::telemetry::error_chain;
 use oast_model::feature::Feature;
 use oast_model::ids::RunId;
 use oast_model::ledger::{
@@ -77,7 +77,7 @@ pub async fn run(
                 warned = log_new_warnings(&view, clock.wall(), &warned);
                 next_warning = now + WARNING_INTERVAL;
             }
-            for repository in due(&view, &started, now) {
+            for repository in due_repositories(&view, &started, now) {
                 if polls.len() < POLLS_MAX && busy.insert(repository.url.clone()) {
                     started.insert(repository.name.clone(), (now, repository.clone()));
                     let repository = repository.clone();
@@ -88,7 +88,7 @@ pub async fn run(
                     };
                     polls.push(async move {
                         // A failure is logged and recorded.
-                        let _ = poll(ref_reader, &repository, None).await;
+                        let _ = poll_repository(ref_reader, &repository, None).await;
                         repository.url
                     });
                 }
@@ -139,7 +139,11 @@ fn is_due(
 }
 
 /// The repositories that were changed or whose interval has passed, least recently polled first.
-fn due<'a>(view: &'a Ledger, started: &PollStarts, now: Duration) -> Vec<&'a RepositorySpec> {
+fn due_repositories<'a>(
+    view: &'a Ledger,
+    started: &PollStarts,
+    now: Duration,
+) -> Vec<&'a RepositorySpec> {
     let all = view.repositories().iter();
     let mut due: Vec<&RepositorySpec> = all
         .filter(|(name, record)| is_due(record, started.get(*name), now))
@@ -160,7 +164,7 @@ pub(crate) enum PollFailure {
 }
 
 /// Scans all of a repository's refs and records any problem. Returns the runs that started.
-pub(crate) async fn poll(
+pub(crate) async fn poll_repository(
     ref_reader: RefReader<'_>,
     repository: &RepositorySpec,
     trace: Option<TraceSpan>,
@@ -170,7 +174,7 @@ pub(crate) async fn poll(
     let ignored = OnceLock::new();
     let look = || async {
         let looking = ref_reader.heads(repository, None);
-        let lookup_result = timeout(&**farm.clock(), LOOK_DEADLINE, looking).await;
+        let lookup_result = with_timeout(&**farm.clock(), LOOK_DEADLINE, looking).await;
         let heads =
             lookup_result.map_err(|_| ListRefsError::Git(GitError::Slow("ls-remote".into())))??;
         ignored.get_or_init(|| farm.view().scan_problem(name, &heads.scan));
@@ -207,13 +211,13 @@ pub(crate) async fn poll(
             for (repository, run) in &runs {
                 info!(%repository, run_id = %run, "A scan started a run.");
             }
-            record(farm, repository, shorten(&problem)).await;
+            record_poll_problem(farm, repository, shorten(&problem)).await;
             Ok(runs)
         }
         Err(RefSyncError::Look(error)) => {
-            let error = shorten(&redact(&chain(&error).to_string()));
+            let error = shorten(&redact_urls(&error_chain(&error).to_string()));
             warn!(repository = %name, %error, "Failed to poll a repository.");
-            record(farm, repository, error.clone()).await;
+            record_poll_problem(farm, repository, error.clone()).await;
             Err(PollFailure::Remote(error))
         }
         Err(RefSyncError::Write(error)) => {
@@ -224,7 +228,7 @@ pub(crate) async fn poll(
 }
 
 /// Stores a poll's problem, or its absence, if it has changed.
-async fn record(farm: &LedgerClient, repository: &RepositorySpec, problem: String) {
+async fn record_poll_problem(farm: &LedgerClient, repository: &RepositorySpec, problem: String) {
     let view = farm.view();
     let current = view.repositories().get(&repository.name);
     let Some(current) = current.filter(|current| current.spec == *repository) else {
@@ -264,7 +268,9 @@ mod tests {
         let document = format!(
             "apiVersion: oast/v1\nkind: Repository\nname: web\nspec: {{ team: shop, {keys} }}"
         );
-        let parsed = resource::parse("test", &document).into_result().unwrap();
+        let parsed = resource::parse_resources("test", &document)
+            .into_result()
+            .unwrap();
         let Some(Resource::Repository(spec)) = parsed.first() else {
             panic!("no repository");
         };

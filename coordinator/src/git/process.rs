@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 /// A git command with an empty home. The child dies with the future that drives it.
-pub fn git(home: &Path) -> Command {
+pub fn git_command(home: &Path) -> Command {
     let mut command = Command::new("git");
     command
         // Other machines may write to the directory of hosted repositories, so never run hooks from
@@ -22,7 +22,7 @@ pub fn git(home: &Path) -> Command {
         .env("GIT_TERMINAL_PROMPT", "0")
         .env("GIT_OPTIONAL_LOCKS", "0")
         .env("LC_ALL", "C.UTF-8")
-        .envs(oast_daemon::git::environment())
+        .envs(oast_daemon::git::inherited_environment())
         .stdin(Stdio::null())
         .kill_on_drop(true);
     command
@@ -61,7 +61,7 @@ impl Drop for ProcessGroup {
 }
 
 /// Runs git to completion and returns its output.
-pub async fn output<I, S>(mut command: Command, arguments: I) -> Result<Vec<u8>, GitError>
+pub async fn run_for_output<I, S>(mut command: Command, arguments: I) -> Result<Vec<u8>, GitError>
 where
     I: IntoIterator<Item = S>,
     S: AsRef<OsStr>,

@@ -25,14 +25,14 @@ impl BranchPushers {
     /// The user who moved a branch to the commit that the scan has found.
     pub(super) async fn of(&self, branch: &str, commit: &str) -> Option<String> {
         match self {
-            BranchPushers::Reflogs(repository) => of(repository, branch, commit).await,
+            BranchPushers::Reflogs(repository) => find_pusher(repository, branch, commit).await,
             BranchPushers::Listed(users) => users.get(branch).cloned(),
         }
     }
 }
 
 /// Makes `git receive-pack` record this user. Must precede the subcommand's name.
-pub(super) fn record(git: &mut Command, user: &str) {
+pub(super) fn record_pusher(git: &mut Command, user: &str) {
     git.args(["-c", "core.logAllRefUpdates=true"])
         .env("GIT_COMMITTER_NAME", "oast")
         // Git removes some characters from identities.
@@ -40,7 +40,7 @@ pub(super) fn record(git: &mut Command, user: &str) {
 }
 
 /// The user who moved a branch to this commit; None if no push through a member did.
-pub(super) async fn of(repository: &Path, branch: &str, commit: &str) -> Option<String> {
+pub(super) async fn find_pusher(repository: &Path, branch: &str, commit: &str) -> Option<String> {
     let reflog = repository.join("logs/refs/heads").join(branch);
     let reflog = tokio::fs::read_to_string(reflog).await.ok()?;
     reflog.lines().rev().find_map(|line| {
@@ -52,7 +52,7 @@ pub(super) async fn of(repository: &Path, branch: &str, commit: &str) -> Option<
 }
 
 /// The references that a push report lists as updated.
-pub(super) fn updated(report: &[u8]) -> Vec<String> {
+pub(super) fn updated_refs(report: &[u8]) -> Vec<String> {
     let report = String::from_utf8_lossy(report);
     let lines = report
         .lines()
@@ -61,8 +61,8 @@ pub(super) fn updated(report: &[u8]) -> Vec<String> {
 }
 
 /// The branches among those references.
-pub(super) fn branches(report: &[u8]) -> BTreeSet<String> {
-    let refs = updated(report);
+pub(super) fn updated_branches(report: &[u8]) -> BTreeSet<String> {
+    let refs = updated_refs(report);
     let branches = refs.iter().filter_map(|it| it.strip_prefix("refs/heads/"));
     branches.map(str::to_owned).collect()
 }

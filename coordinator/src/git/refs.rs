@@ -26,7 +26,7 @@ use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;
 use oast_model::trace::TraceSpan;
 
-use super::process::{GitError, git, output, parse_default_branch, parse_heads};
+use super::process::{GitError, git_command, parse_default_branch, parse_heads, run_for_output};
 use super::pusher::BranchPushers;
 use super::{folder, head};
 use crate::ledger_client::{LedgerClient, WriteError};
@@ -120,7 +120,7 @@ impl RefReader<'_> {
         patterns: &[&str],
     ) -> Result<Vec<u8>, ListRefsError> {
         let credentials = self.credentials(repository).await?;
-        let mut command = git(self.folder);
+        let mut command = git_command(self.folder);
         command.env("GIT_ALLOW_PROTOCOL", "http:https:ssh");
         if let Some(credentials) = &credentials {
             let home = self.folder.join("home");
@@ -131,7 +131,7 @@ impl RefReader<'_> {
         }
         let url = repository.url.as_str();
         let words = [&["ls-remote", "--symref", "--", url][..], patterns].concat();
-        let lines = output(command, words).await;
+        let lines = run_for_output(command, words).await;
         if lines.is_err()
             && let Ok(client) = self.secrets.host_client(repository)
         {
@@ -194,13 +194,20 @@ pub(super) async fn hosted_heads(
         return Ok(heads_in_ledger(farm, repository).await);
     }
     let hosted = repository.hosted().unwrap_or_default();
-    let refs = folder::heads(folder, hosted).await;
+    let refs = folder::list_branch_heads(folder, hosted).await;
     let refs = refs.map_err(ListRefsError::Git)?;
     let place = folder::place(folder, hosted);
     let named_branch = repository.named_branch();
-    let declared = head::declared(&farm.view(), &repository.url);
+    let declared = head::declared_default_branch(&farm.view(), &repository.url);
     let scan = BranchScan {
-        default: head::settle(folder, &place, &refs, named_branch, declared.as_deref()).await,
+        default: head::update_default_branch(
+            folder,
+            &place,
+            &refs,
+            named_branch,
+            declared.as_deref(),
+        )
+        .await,
         refs,
         ..BranchScan::default()
     };
@@ -246,7 +253,7 @@ where
             trace,
             end,
         };
-        let reported = report(farm, &same, observed_refs).await;
+        let reported = record_branch_heads(farm, &same, observed_refs).await;
         let (runs, overtaken) = reported.map_err(RefSyncError::Write)?;
         began.extend(runs);
         if !overtaken {
@@ -281,7 +288,7 @@ pub(super) async fn look_in_folder<T>(
 
 /// Records branch heads for several repositories at once. Returns the runs that began, and whether
 /// another scan has moved a branch in the meantime.
-pub(crate) async fn report(
+pub(crate) async fn record_branch_heads(
     farm: &LedgerClient,
     repositories: &[(RepositoryName, RepositorySpec)],
     observed_refs: ObservedRefs<'_>,

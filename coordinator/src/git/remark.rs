@@ -42,7 +42,7 @@ fn with_lines(report: Vec<u8>, lines: impl Iterator<Item = String>) -> Vec<u8> {
 }
 
 /// The base URL of the farm's pages, as seen by this request's client.
-pub(super) fn farm(headers: &http::HeaderMap, uri: &http::Uri, own: &str) -> String {
+pub(super) fn farm_base_url(headers: &http::HeaderMap, uri: &http::Uri, own: &str) -> String {
     // HTTP/2 has no `Host` header.
     let authority = uri.authority().map(ToString::to_string);
     let reached = ports::reached_at(own, headers, authority);
@@ -74,19 +74,22 @@ mod tests {
         let mut headers = http::HeaderMap::new();
         let http2 = http::Uri::from_static("https://farm.example:7443/git/web.git");
         assert_eq!(
-            farm(&headers, &http2, "https://0.0.0.0:7443"),
+            farm_base_url(&headers, &http2, "https://0.0.0.0:7443"),
             "https://farm.example:7443"
         );
         let path = http::Uri::from_static("/git/web.git");
-        assert_eq!(farm(&headers, &path, "https://m1:7443"), "https://m1:7443");
+        assert_eq!(
+            farm_base_url(&headers, &path, "https://m1:7443"),
+            "https://m1:7443"
+        );
         headers.insert("host", "farm.example".parse().expect("a value"));
         assert_eq!(
-            farm(&headers, &path, "http://m1:7443"),
+            farm_base_url(&headers, &path, "http://m1:7443"),
             "http://farm.example"
         );
         headers.insert("x-forwarded-proto", "https".parse().expect("a value"));
         assert_eq!(
-            farm(&headers, &path, "http://m1:7443"),
+            farm_base_url(&headers, &path, "http://m1:7443"),
             "https://farm.example"
         );
     }

@@ -17,11 +17,11 @@ pub(super) struct PushRefusal {
 
 /// The report with every accepted ref refused. None if the client has asked for no report, or it
 /// is incomplete.
-pub(super) fn refused(report: &[u8], refusal: &PushRefusal) -> Option<Vec<u8>> {
+pub(super) fn with_refs_refused(report: &[u8], refusal: &PushRefusal) -> Option<Vec<u8>> {
     let has_bands = matches!(report.get(4), Some(1..=3));
     let (mut status, mut messages) = (Vec::new(), Vec::new());
     if has_bands {
-        for packet in packets(report)? {
+        for packet in packets_before_flush(report)? {
             match packet.split_first()? {
                 (&DATA_BAND, data) => status.extend_from_slice(data),
                 (_, text) => messages.extend_from_slice(text),
@@ -29,11 +29,11 @@ pub(super) fn refused(report: &[u8], refusal: &PushRefusal) -> Option<Vec<u8>> {
         }
     }
     let mut changed = Vec::new();
-    for line in packets(if has_bands { &status } else { report })? {
+    for line in packets_before_flush(if has_bands { &status } else { report })? {
         let summary = refusal.summary.as_bytes();
         match line.strip_prefix(b"ok ").map(<[u8]>::trim_ascii_end) {
-            Some(name) => put(&mut changed, &[b"ng ", name, b" ", summary, b"\n"]),
-            None => put(&mut changed, &[line]),
+            Some(name) => append_packet(&mut changed, &[b"ng ", name, b" ", summary, b"\n"]),
+            None => append_packet(&mut changed, &[line]),
         }
     }
     changed.extend_from_slice(FLUSH);
@@ -44,7 +44,7 @@ pub(super) fn refused(report: &[u8], refusal: &PushRefusal) -> Option<Vec<u8>> {
     let mut banded = Vec::new();
     for (band, bytes) in [(MESSAGE_BAND, messages), (DATA_BAND, changed)] {
         for piece in bytes.chunks(TEXT_MAX) {
-            put(&mut banded, &[&[band], piece]);
+            append_packet(&mut banded, &[&[band], piece]);
         }
     }
     banded.extend_from_slice(FLUSH);
@@ -52,7 +52,7 @@ pub(super) fn refused(report: &[u8], refusal: &PushRefusal) -> Option<Vec<u8>> {
 }
 
 /// The contents of the packets before the first flush; None if there is none.
-fn packets(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
+fn packets_before_flush(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let mut packets = Vec::new();
     while !bytes.starts_with(FLUSH) {
         let digits = str::from_utf8(bytes.get(..4)?).ok()?;
@@ -63,7 +63,7 @@ fn packets(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
     Some(packets)
 }
 
-fn put(stream: &mut Vec<u8>, parts: &[&[u8]]) {
+fn append_packet(stream: &mut Vec<u8>, parts: &[&[u8]]) {
     let content = parts.concat();
     stream.extend_from_slice(format!("{:04x}", content.len() + 4).as_bytes());
     stream.extend_from_slice(&content);
@@ -80,7 +80,7 @@ mod tests {
             cause: "why".to_owned(),
         };
         let text = |report: &str| {
-            let changed = refused(report.as_bytes(), &refusal)?;
+            let changed = with_refs_refused(report.as_bytes(), &refusal)?;
             String::from_utf8(changed).ok()
         };
         let status = "000eunpack ok\n000eok refs/a\n0011ng refs/b no\n0000";

@@ -68,7 +68,7 @@ mod tests {
     use oast_model::bake::CachedLayer;
     use oast_model::ids::RunId;
     use oast_model::ledger::{Command, CommandReply, CommandRequest, SubmitRun};
-    use oast_model::pipeline::parse;
+    use oast_model::pipeline::parse_pipeline;
     use oast_model::principal::Principal;
     use oast_model::resource::{Resource, TeamSpec};
     use oast_model::task::{AttemptOutcome, RunOrigin, SourceOutput, TaskReport, WorkOutput};
@@ -167,7 +167,7 @@ mod tests {
             let token = self.lease(run, worker);
             let source = SourceOutput {
                 tree: Digest::of(b"tree"),
-                pipeline: parse("oast.yaml", PIPELINE).value.expect("good"),
+                pipeline: parse_pipeline("oast.yaml", PIPELINE).value.expect("good"),
                 subject: None,
                 author: None,
                 doubts: Vec::new(),

@@ -66,7 +66,7 @@ impl LeaderService {
 
 #[cfg(test)]
 mod tests {
-    use oast_daemon::clock::{SystemClock, timeout};
+    use oast_daemon::clock::{SystemClock, with_timeout};
     use oast_daemon::metrics::MetricsRegistry;
     use oast_daemon::task::TaskRegistry;
     use tokio::sync::mpsc;
@@ -105,7 +105,7 @@ mod tests {
         let (leader, mut worker) = leader(&member);
         leader.reply_to_heartbeat(1, 7);
         leader.reply_to_heartbeat(1, 8);
-        let heard = timeout(&SystemClock, PATIENCE, worker.recv()).await;
+        let heard = with_timeout(&SystemClock, PATIENCE, worker.recv()).await;
         let answer = Message::Alive(wire::Alive {
             number: 8,
             members: leader.farm.addresses(),
@@ -128,7 +128,7 @@ mod tests {
         leader.reply_to_heartbeat(1, 9);
         let mut leadership = members[0].farm.leadership();
         let over = leadership.wait_for(|now| now.role != RaftRole::Leader);
-        timeout(&SystemClock, PATIENCE, over)
+        with_timeout(&SystemClock, PATIENCE, over)
             .await
             .expect("it gives up")
             .unwrap();

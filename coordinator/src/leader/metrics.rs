@@ -36,7 +36,7 @@ pub(super) fn ready_task(ledger: &Ledger, task: TaskId) -> Option<ReadyTask> {
 pub(super) type Replacements = (&'static str, usize);
 
 /// The replacements of a proposed command, if it has any.
-pub(super) fn replacements(ledger: &Ledger, command: &Command) -> Option<Replacements> {
+pub(super) fn replacements_in_command(ledger: &Ledger, command: &Command) -> Option<Replacements> {
     let Command::BeginBatch(batch) = command else {
         return None;
     };

@@ -18,12 +18,12 @@ impl TermBudget {
         if self.0.as_ref().is_none_or(|(known, _)| *known != term) {
             self.0 = None;
         }
-        let new_budget = || (term, CallBudget::drained_at(ms(now)));
+        let new_budget = || (term, CallBudget::drained_at(duration_to_ms(now)));
         &mut self.0.get_or_insert_with(new_budget).1
     }
 }
 
 /// Converts to milliseconds, the unit of budgets.
-pub(super) fn ms(time: Duration) -> u64 {
+pub(super) fn duration_to_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

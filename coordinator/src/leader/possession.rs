@@ -4,7 +4,7 @@
 //! this check, a team's own worker could obtain another team's tree, layer or disk by its address.
 
 use bytes::Bytes;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::names::WorkerName;
 use oast_model::task::AttemptOutcome;
 use tracing::warn;
@@ -38,8 +38,8 @@ impl LeaderService {
         {
             Ok(Ok(wanted)) if proof[..] == wanted.as_bytes()[..] => return,
             Ok(Ok(_)) => "its proof is missing or wrong".to_owned(),
-            Ok(Err(error)) => chain(&error).to_string(),
-            Err(lost) => chain(&lost).to_string(),
+            Ok(Err(error)) => error_chain(&error).to_string(),
+            Err(lost) => error_chain(&lost).to_string(),
         };
         // Only the log has the cause, because it can describe another team's artifact.
         warn!(worker_id = %worker, lease_token = %token, problem, "Rejected a reserved worker's report.");

@@ -207,7 +207,7 @@ impl SessionReports {
         if let Some(outcomes) = &mut self.outcomes {
             let count = outcomes.recv_many(&mut settled, GROUP_MAX).await;
             if count == 0 {
-                return Err(unrecorded(ProposeError::Stopped));
+                return Err(propose_error_status(ProposeError::Stopped));
             }
             self.missing -= count;
         }
@@ -216,7 +216,7 @@ impl SessionReports {
         }
         let settle_outcome = |(place, outcome): BatchedOutcome<LedgerMachine>| {
             let (number, token) = self.proposed[usize::try_from(place).unwrap_or(usize::MAX)];
-            let answer = outcome.map_err(unrecorded)?.answer;
+            let answer = outcome.map_err(propose_error_status)?.answer;
             let refused = match answer.result {
                 Ok(_) => None,
                 Err(rejected) => {
@@ -238,6 +238,6 @@ impl SessionReports {
     }
 }
 
-fn unrecorded(error: ProposeError) -> Status {
+fn propose_error_status(error: ProposeError) -> Status {
     Status::unavailable(error.to_string())
 }

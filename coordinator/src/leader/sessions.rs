@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_daemon::build_info::BuildInfo;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::task::TaskPolicy;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::bake::BakedImage;
 use oast_model::budget::{CallerRank, LimitFeedback, PermitDecision, RateLimit};
 use oast_model::codec::Packed as _;
@@ -32,7 +32,7 @@ use tonic::{Response, Status, Streaming};
 use tracing::{info, warn};
 
 use super::LeaderService;
-use super::permits::ms;
+use super::permits::duration_to_ms;
 use super::reconciler::WorkerHeartbeat;
 use super::reports::{DecodedReport, SessionReports};
 use super::term_state::{ConnectedWorker, SessionId};
@@ -71,7 +71,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<Streaming<wire::FromWorker>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
         let (to, outbox) = mpsc::channel(OUTBOX);
         let leader = Arc::clone(&self.leader);
         let incoming = request.into_inner();
@@ -90,7 +90,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::FindLayersRequest>,
     ) -> Result<Response<wire::FindLayersResponse>, Status> {
-        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
         let wire::FindLayersRequest {
             keys,
             token,
@@ -120,7 +120,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::IssueTicketRequest>,
     ) -> Result<Response<wire::IssueTicketResponse>, Status> {
-        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
         let issued = self
             .leader
             .issue_ticket(certificate_name.as_ref(), request.get_ref());
@@ -132,7 +132,7 @@ impl Workers for WorkerService {
         request: tonic::Request<wire::CheckMetricsTokenRequest>,
     ) -> Result<Response<wire::CheckMetricsTokenResponse>, Status> {
         let farm = &self.leader.farm;
-        peer_auth::worker(farm, &request)?;
+        peer_auth::identify_worker(farm, &request)?;
         let (hash, now) = (&request.get_ref().hash, farm.clock().wall());
         let allowed = peer_auth::may_read_metrics(&farm.view(), hash, now);
         Ok(Response::new(wire::CheckMetricsTokenResponse { allowed }))
@@ -142,7 +142,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::ReserveCallRequest>,
     ) -> Result<Response<wire::ReserveCallResponse>, Status> {
-        peer_auth::worker(&self.leader.farm, &request)?;
+        peer_auth::identify_worker(&self.leader.farm, &request)?;
         let params = request.into_inner();
         let unreadable = |_| Status::invalid_argument("a limit cannot be read");
         let limits = params.limits.iter().map(|limit| RateLimit::unpack(limit));
@@ -166,8 +166,8 @@ impl Workers for WorkerService {
             let budget = calls.of_term(term, now);
             feedback
                 .iter()
-                .for_each(|feedback| budget.apply_feedback(feedback, ms(now)));
-            budget.request_permit(&limits, rank, ms(now), params.within_ms)
+                .for_each(|feedback| budget.apply_feedback(feedback, duration_to_ms(now)));
+            budget.request_permit(&limits, rank, duration_to_ms(now), params.within_ms)
         };
         let (reserved, again, wait_ms) = match turn {
             Ok(PermitDecision::Send(wait)) => (true, false, wait),
@@ -187,7 +187,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<Streaming<wire::ShellFromWorker>>,
     ) -> Result<Response<Self::ShellStream>, Status> {
-        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
         let hears = self
             .leader
             .take_shell(certificate_name.as_ref(), request.into_inner());
@@ -198,7 +198,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::ClaimLayerRequest>,
     ) -> Result<Response<wire::ClaimLayerResponse>, Status> {
-        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
         let params = request.into_inner();
         let key = params.key.parse();
         let key = key.map_err(|_| Status::invalid_argument("the key is not a digest"))?;
@@ -248,7 +248,7 @@ impl LeaderService {
             let leader = self.farm.leader_address().unwrap_or_default();
             return send_message(to, To::Redirect(wire::Redirect { leader })).await;
         };
-        let hello = match timeout(&*self.clock, HELLO_DEADLINE, incoming.next()).await {
+        let hello = match with_timeout(&*self.clock, HELLO_DEADLINE, incoming.next()).await {
             Ok(Some(Ok(wire::FromWorker {
                 message: Some(From::Hello(hello)),
             }))) => hello,
@@ -336,8 +336,8 @@ impl LeaderService {
             let welcome = wire::Welcome {
                 term,
                 applied: self.farm.view().seq().as_u64(),
-                heartbeat_ms: millis(self.options.heartbeat),
-                lease_ttl_ms: millis(self.options.lease_ttl),
+                heartbeat_ms: saturating_millis(self.options.heartbeat),
+                lease_ttl_ms: saturating_millis(self.options.lease_ttl),
                 leave_folder: self.farm.is_folder_closed(),
             };
             // Do this under the reconciler's lock, so that no turn finds the session without its
@@ -487,8 +487,8 @@ impl LeaderService {
             });
             let signed = match signing.await {
                 Ok(Ok(address)) => Ok(address),
-                Ok(Err(err)) => Err(chain(&err).to_string()),
-                Err(lost) => Err(chain(&lost).to_string()),
+                Ok(Err(err)) => Err(error_chain(&err).to_string()),
+                Err(lost) => Err(error_chain(&lost).to_string()),
             };
             match signed {
                 Ok(address) => image.provenance = Some(address),
@@ -535,6 +535,6 @@ async fn send_message(to: &SessionOutbox, message: To) -> Result<(), Status> {
     .map_err(|_| Status::cancelled("the worker disconnected"))
 }
 
-fn millis(duration: Duration) -> u32 {
+fn saturating_millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_model::codec::Packed as _;
 use oast_model::digest::Digest;
 use oast_model::feature::{Feature, UsesFeatures};
@@ -105,7 +105,7 @@ impl LeaderService {
             if !placement.is_anywhere() {
                 message = format!("{message}; its placement requires {placement}");
             }
-            status::error(Code::Unavailable, "NO_WORKER", message)
+            status::with_reason(Code::Unavailable, "NO_WORKER", message)
         })?;
         if has_grants {
             let (worker, run) = (worker.clone(), order.run);
@@ -130,7 +130,7 @@ impl LeaderService {
         let watcher = self.reconciler().term_state().watcher(&fleet);
         let (session, worker) = watcher.ok_or_else(|| {
             let message = format!("no worker is watching fleet `{fleet}`");
-            status::error(Code::Unavailable, "NO_WORKER", message)
+            status::with_reason(Code::Unavailable, "NO_WORKER", message)
         })?;
         let request = wire::OpenShell {
             diagnosis: Some(order),
@@ -150,13 +150,13 @@ impl LeaderService {
         let (id, answer) = self.shells.expect(now, worker.as_str());
         let sent = self.send(session, Message::Shell(wire::OpenShell { id, ..request }));
         let answer = match sent {
-            true => timeout(&*self.clock, ANSWER, answer).await.ok(),
+            true => with_timeout(&*self.clock, ANSWER, answer).await.ok(),
             false => None,
         };
         self.shells.waiting().by_id.remove(&id);
         answer.and_then(Result::ok).ok_or_else(|| {
             let message = format!("{worker} did not respond in time; it may be an older version");
-            status::error(Code::Unavailable, "NO_WORKER", message)
+            status::with_reason(Code::Unavailable, "NO_WORKER", message)
         })
     }
 
@@ -166,7 +166,7 @@ impl LeaderService {
         certificate_name: Option<&CertificateName>,
         mut from: Streaming<wire::ShellFromWorker>,
     ) -> Result<mpsc::Receiver<Result<wire::ShellToWorker, Status>>, Status> {
-        let first = timeout(&*self.clock, ANSWER, from.message()).await;
+        let first = with_timeout(&*self.clock, ANSWER, from.message()).await;
         let Ok(Ok(Some(wire::ShellFromWorker {
             message: Some(FromMessage::Id(id)),
         }))) = first

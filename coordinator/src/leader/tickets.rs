@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::{GuestPublicKey, GuestRight, GuestTicket, InstanceIdentity};
 use oast_model::feature::Feature;
 use oast_model::ids::Seq;
@@ -13,7 +13,7 @@ use oast_tls::CertificateName;
 use tonic::Status;
 
 use super::LeaderService;
-use super::permits::ms;
+use super::permits::duration_to_ms;
 use super::term_state::TermState;
 
 /// The life of a ticket. Workers renew it after a third, and the rest allows for instances' clocks.
@@ -53,34 +53,35 @@ impl LeaderService {
         let worker = certificate_name.map_or(request.worker.as_str(), |certificate_name| {
             certificate_name.name()
         });
-        let granted_access = entitlement(&view, self.reconciler().term_state(), worker, request);
+        let granted_access = entitled_fleet(&view, self.reconciler().term_state(), worker, request);
         let Some((fleet, purpose)) = granted_access else {
             return Err(Status::permission_denied(format!(
                 "worker `{worker}` neither watches that fleet nor holds a lease on it"
             )));
         };
         let authority = self.secrets.instance_authority().await;
-        let authority = authority.map_err(|err| Status::unavailable(chain(&err).to_string()))?;
+        let authority =
+            authority.map_err(|err| Status::unavailable(error_chain(&err).to_string()))?;
         let identity = InstanceIdentity {
             authorities: vec![authority.public()],
             fleet: view.fleet_key(fleet),
         };
         let ticket = GuestTicket {
             fleet: identity.fleet.clone(),
-            rights: rights(purpose).to_vec(),
+            rights: rights_for_purpose(purpose).to_vec(),
             holder,
             expires: (self.clock.wall() + TICKET_LIFE).as_millis() / 1000,
         };
         Ok(wire::IssueTicketResponse {
             ticket: ticket.sign(&authority),
-            valid_ms: ms(TICKET_LIFE),
+            valid_ms: duration_to_ms(TICKET_LIFE),
             identity: identity.to_json(),
         })
     }
 }
 
 /// The fleet of a request, if the worker has the role that it claims there.
-pub(super) fn entitlement<'v>(
+pub(super) fn entitled_fleet<'v>(
     view: &'v Ledger,
     term_state: &TermState,
     worker: &str,
@@ -100,7 +101,7 @@ pub(super) fn entitlement<'v>(
     (is_own && *leased == fleet.name).then_some((fleet, purpose))
 }
 
-fn rights(purpose: TicketPurpose) -> &'static [GuestRight] {
+fn rights_for_purpose(purpose: TicketPurpose) -> &'static [GuestRight] {
     use GuestRight as Right;
     match purpose {
         TicketPurpose::Watch => &[Right::Status, Right::Logs, Right::Exec],

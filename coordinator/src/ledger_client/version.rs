@@ -25,7 +25,7 @@ pub struct TooNew {
 ///
 /// # Errors
 /// [`TooNew`].
-pub fn check(
+pub fn check_members_support(
     ledger: &Ledger,
     member_versions: impl Fn() -> BTreeMap<u64, u32>,
     needed: u32,

@@ -9,7 +9,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use oast_model::ledger::{VERSION, table_name};
-use oast_replication::consensus::chain;
+use oast_replication::consensus::format_error_chain;
 use oast_replication::consensus::machine::{StateMachine as _, StateView as _};
 use oast_replication::store::backup::{BackupError, BackupHeader, BackupReader};
 use oast_replication::store::state::{HistoryTail, is_tombstone};
@@ -76,15 +76,15 @@ pub enum InspectError {
     },
 }
 
-pub(super) fn open(path: &Path) -> Result<BackupReader<BufReader<File>>, InspectError> {
+pub(super) fn open_backup(path: &Path) -> Result<BackupReader<BufReader<File>>, InspectError> {
     let file = File::open(path).map_err(|source| InspectError::Open {
         path: path.to_owned(),
         source,
     })?;
-    BackupReader::new(BufReader::with_capacity(BUFFER, file)).map_err(at(path))
+    BackupReader::new(BufReader::with_capacity(BUFFER, file)).map_err(backup_error_at(path))
 }
 
-pub(super) fn at(path: &Path) -> impl Fn(BackupError) -> InspectError + use<> {
+pub(super) fn backup_error_at(path: &Path) -> impl Fn(BackupError) -> InspectError + use<> {
     let path = path.to_owned();
     move |source| InspectError::Backup {
         path: path.clone(),
@@ -96,19 +96,19 @@ pub(super) fn at(path: &Path) -> impl Fn(BackupError) -> InspectError + use<> {
 ///
 /// # Errors
 /// [`InspectError`], which describes the problem.
-pub fn inspect(path: &Path) -> Result<BackupContents, InspectError> {
-    read(path).map(|(contents, _)| contents)
+pub fn inspect_backup(path: &Path) -> Result<BackupContents, InspectError> {
+    read_backup(path).map(|(contents, _)| contents)
 }
 
-/// Like [`inspect`], but also returns the backup's ledger.
-pub(crate) fn read(path: &Path) -> Result<(BackupContents, LedgerMachine), InspectError> {
+/// Like [`inspect_backup`], but also returns the backup's ledger.
+pub(crate) fn read_backup(path: &Path) -> Result<(BackupContents, LedgerMachine), InspectError> {
     let wrong = |problem: String| InspectError::Content {
         path: path.to_owned(),
         problem,
     };
     // Verify the checksum of the whole file before using any of it.
-    let (checksum, length) = open(path)?.finish().map_err(at(path))?;
-    let mut reader = open(path)?;
+    let (checksum, length) = open_backup(path)?.finish().map_err(backup_error_at(path))?;
+    let mut reader = open_backup(path)?;
     let header = reader.header().clone();
     if header.cluster_version > VERSION {
         return Err(InspectError::NewerVersion {
@@ -135,9 +135,9 @@ pub(crate) fn read(path: &Path) -> Result<(BackupContents, LedgerMachine), Inspe
     });
     let loaded = LedgerMachine::load(&mut records);
     if let Some(error) = failed {
-        return Err(at(path)(error));
+        return Err(backup_error_at(path)(error));
     }
-    let machine = loaded.map_err(|error| wrong(chain(&error)))?;
+    let machine = loaded.map_err(|error| wrong(format_error_chain(&error)))?;
     let ledger = machine.view();
     let farm = ledger.farm();
     if ledger.digest() != header.digest {
@@ -149,10 +149,14 @@ pub(crate) fn read(path: &Path) -> Result<(BackupContents, LedgerMachine), Inspe
         ));
     }
     let mut history = HistoryTail::default();
-    while let Some(record) = reader.history().map_err(at(path))? {
+    while let Some(record) = reader.history().map_err(backup_error_at(path))? {
         if !is_tombstone(&record) {
             let _ = ArchivedRecord::unpack(&record).map_err(|error| {
-                wrong(format!("record {}: {}", history.last + 1, chain(&error)))
+                wrong(format!(
+                    "record {}: {}",
+                    history.last + 1,
+                    format_error_chain(&error)
+                ))
             })?;
         }
         history = history.then(&record);

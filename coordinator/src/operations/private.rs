@@ -76,7 +76,7 @@ pub fn move_to(
             if !is_empty(&target) {
                 return Err(PrivateError::Both { from, to: target });
             }
-            disk::remove(&target)?;
+            disk::remove_if_exists(&target)?;
             match fs::rename(&from, &target) {
                 Err(err) if err.kind() == io::ErrorKind::CrossesDevices => {}
                 renamed => {
@@ -87,14 +87,14 @@ pub fn move_to(
                 }
             }
             let draft = to.join(format!(".{name}-moving"));
-            disk::remove(&draft)?;
-            copy(&from, &draft).map_err(at)?;
+            disk::remove_if_exists(&draft)?;
+            copy_recursively(&from, &draft).map_err(at)?;
             disk::sync_tree(&draft)?;
             fs::rename(&draft, &copied).map_err(at)?;
             disk::sync_dir(to)?;
         }
-        disk::remove(&from)?;
-        disk::remove(&target)?;
+        disk::remove_if_exists(&from)?;
+        disk::remove_if_exists(&target)?;
         fs::rename(&copied, &target).map_err(at)?;
         disk::sync_dir(to)?;
         moved.push(target);
@@ -107,7 +107,7 @@ fn is_empty(folder: &Path) -> bool {
 }
 
 /// Copies files and directories with their modes. These directories contain no other file types.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_recursively(from: &Path, to: &Path) -> io::Result<()> {
     let mode = fs::metadata(from)?.permissions();
     if !from.is_dir() {
         // This also copies the mode.
@@ -116,7 +116,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        copy(&entry.path(), &to.join(entry.file_name()))?;
+        copy_recursively(&entry.path(), &to.join(entry.file_name()))?;
     }
     fs::set_permissions(to, mode)
 }
@@ -190,7 +190,7 @@ mod tests {
         };
         secret(&from.join("deep/key"), 0o600);
         secret(&from.join("deep"), 0o700);
-        copy(&from, &to).expect("copied");
+        copy_recursively(&from, &to).expect("copied");
         let mode = |path: &str| {
             let found = fs::metadata(to.join(path)).expect("there");
             found.permissions().mode() & 0o777

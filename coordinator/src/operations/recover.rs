@@ -139,7 +139,10 @@ pub fn inspect_survivor(
 ///
 /// # Errors
 /// [`RecoverError`]. The member is unchanged until the log is written.
-pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, RecoverError> {
+pub fn recover_member(
+    directory: &Path,
+    clock: &dyn Clock,
+) -> Result<RecoveredMember, RecoverError> {
     let (_lock, mut log) = open_log(directory, clock)?;
     let survivor = survivor_state(&log)?;
     let root = TreeRoot::new(directory.to_owned(), TreeOptions::default());
@@ -151,7 +154,7 @@ pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, R
             .map_err(RecoverError::Open)?;
 
     let mut replayed = StateChanges::default();
-    let now_ms = replay(&log, old.mark(), &mut machine, &mut replayed)?;
+    let now_ms = replay_log(&log, old.mark(), &mut machine, &mut replayed)?;
     if machine.view().farm().name.is_empty() {
         return Err(RecoverError::Empty {
             member: survivor.member,
@@ -258,7 +261,7 @@ fn open_log(directory: &Path, clock: &dyn Clock) -> Result<(DirLock, EngineLog),
     MemberIdentity::read(directory).map_err(RecoverError::Identity)?;
     let log = EngineLog::open(&directory.join("raft"), &EngineLogOptions::default())
         .map_err(RecoverError::Log)?;
-    log::validate(&log).map_err(RecoverError::Log)?;
+    log::validate_log(&log).map_err(RecoverError::Log)?;
     if log.meta().is_none() {
         return Err(none());
     }
@@ -285,7 +288,7 @@ fn survivor_state(log: &EngineLog) -> Result<SurvivorState, RecoverError> {
 }
 
 /// Applies all entries after `mark`. Returns the leader's timestamp of the last entry.
-fn replay(
+fn replay_log(
     log: &EngineLog,
     mark: AppliedMark,
     machine: &mut LedgerMachine,
@@ -299,7 +302,7 @@ fn replay(
             .map_err(RecoverError::Log)?;
         for entry in entries {
             next = entry.index + 1;
-            now_ms = apply(machine, entry, now_ms)?;
+            now_ms = apply_entry(machine, entry, now_ms)?;
         }
         let mut changes = machine.take_changes();
         replayed.history.append(&mut changes.history);
@@ -308,7 +311,11 @@ fn replay(
     Ok(now_ms)
 }
 
-fn apply(machine: &mut LedgerMachine, entry: Entry, now_ms: u64) -> Result<u64, RecoverError> {
+fn apply_entry(
+    machine: &mut LedgerMachine,
+    entry: Entry,
+    now_ms: u64,
+) -> Result<u64, RecoverError> {
     // Skip configuration changes: the new configuration has only this member.
     if entry.get_entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
         return Ok(now_ms);

@@ -126,26 +126,29 @@ pub enum RestoreError {
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn restore(plan: &RestorePlan, clock: &dyn Clock) -> Result<RestoredMember, RestoreError> {
+pub fn restore_member(
+    plan: &RestorePlan,
+    clock: &dyn Clock,
+) -> Result<RestoredMember, RestoreError> {
     restore_with(plan, clock, |_| {})
 }
 
 /// Checks the members and the directory.
-pub(crate) fn check(plan: &RestorePlan) -> Result<(), RestoreError> {
+pub(crate) fn check_restore_plan(plan: &RestorePlan) -> Result<(), RestoreError> {
     check_members(plan)?;
     check_empty(&plan.directory)
 }
 
-/// Like [`restore`], with a change of the state that every member must make alike.
+/// Like [`restore_member`], with a change of the state that every member must make alike.
 pub(crate) fn restore_with(
     plan: &RestorePlan,
     clock: &dyn Clock,
     change: impl FnOnce(&mut LedgerMachine),
 ) -> Result<RestoredMember, RestoreError> {
-    check(plan)?;
-    let (contents, mut machine) = inspect::read(&plan.file).map_err(RestoreError::File)?;
+    check_restore_plan(plan)?;
+    let (contents, mut machine) = inspect::read_backup(&plan.file).map_err(RestoreError::File)?;
     let kept_seq = Seq::from_u64(contents.header.seq);
-    let cluster = cluster(plan, &contents, kept_seq, clock)?;
+    let cluster = restored_cluster_id(plan, &contents, kept_seq, clock)?;
     machine.begin_epoch(cluster.epoch);
     change(&mut machine);
     // Brings the digest up to date; the whole state is written anyway.
@@ -153,13 +156,13 @@ pub(crate) fn restore_with(
     let first_seq = machine.view().seq();
     let new = !plan.directory.exists();
     let staging = plan.directory.join(STAGING);
-    let built = disk::remove(&staging)
+    let built = disk::remove_if_exists(&staging)
         .and_then(|()| disk::make_dir(&staging))
         .map_err(RestoreError::Disk)
-        .and_then(|()| build(plan, &contents, &machine, &cluster, &staging));
+        .and_then(|()| build_data_directory(plan, &contents, &machine, &cluster, &staging));
     if let Err(error) = built {
         // Ignore cleanup errors, because the original error matters more.
-        let _ = disk::remove(&staging);
+        let _ = disk::remove_if_exists(&staging);
         if new {
             let _ = fs::remove_dir(&plan.directory);
         }
@@ -195,12 +198,14 @@ fn check_empty(directory: &Path) -> Result<(), RestoreError> {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => {
-            return Err(RestoreError::Disk(disk::at("list", directory)(error)));
+            return Err(RestoreError::Disk(disk::io_error_at("list", directory)(
+                error,
+            )));
         }
     };
     for entry in entries {
         let name = entry
-            .map_err(disk::at("list", directory))
+            .map_err(disk::io_error_at("list", directory))
             .map_err(RestoreError::Disk)?
             .file_name();
         // A new file system has `lost+found`, and a restore that was killed early leaves the
@@ -223,7 +228,7 @@ pub(crate) fn new_cluster(header: &BackupHeader, clock: &dyn Clock) -> ClusterId
     }
 }
 
-fn cluster(
+fn restored_cluster_id(
     plan: &RestorePlan,
     contents: &BackupContents,
     kept_seq: Seq,
@@ -248,7 +253,7 @@ fn cluster(
     })
 }
 
-fn build(
+fn build_data_directory(
     plan: &RestorePlan,
     contents: &BackupContents,
     machine: &LedgerMachine,
@@ -351,8 +356,8 @@ pub(super) fn first_record(
 /// Reads the file a second time to load its history, and checks it against the hash from the first
 /// pass.
 fn load_history(plan: &RestorePlan, state: &mut TreeState) -> Result<(), RestoreError> {
-    let mut reader = inspect::open(&plan.file).map_err(RestoreError::File)?;
-    let wrong = inspect::at(&plan.file);
+    let mut reader = inspect::open_backup(&plan.file).map_err(RestoreError::File)?;
+    let wrong = inspect::backup_error_at(&plan.file);
     let mut batch = Vec::new();
     let (mut bytes, mut next) = (0, 1);
     loop {
@@ -388,7 +393,7 @@ fn load_history(plan: &RestorePlan, state: &mut TreeState) -> Result<(), Restore
 /// Moves the staged files to where a member expects them.
 fn move_into_place(staging: &Path, directory: &Path) -> Result<(), FileIoError> {
     let mut parts: Vec<_> = fs::read_dir(staging)
-        .map_err(disk::at("list", staging))?
+        .map_err(disk::io_error_at("list", staging))?
         .flatten()
         .map(|entry| entry.file_name())
         .collect();
@@ -399,9 +404,9 @@ fn move_into_place(staging: &Path, directory: &Path) -> Result<(), FileIoError> 
     });
     for part in parts {
         let to = directory.join(&part);
-        fs::rename(staging.join(&part), &to).map_err(disk::at("move into place", &to))?;
+        fs::rename(staging.join(&part), &to).map_err(disk::io_error_at("move into place", &to))?;
         disk::sync_dir(directory)?;
     }
-    disk::remove(staging)?;
+    disk::remove_if_exists(staging)?;
     disk::sync_dir(directory)
 }

@@ -61,7 +61,7 @@ pub struct BackupOrigin<'a> {
 ///
 /// # Errors
 /// [`SaveError`]. The partial output has no trailer, so every reader rejects it.
-pub fn save<W: Write>(
+pub fn save_backup<W: Write>(
     published: &PublishedState<LedgerView>,
     history: &dyn HistoryReader,
     maker: &BackupOrigin<'_>,

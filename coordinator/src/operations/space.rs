@@ -49,7 +49,7 @@ impl SpaceMonitor {
     pub fn begin(directory: &Path, reserve: u64) -> Result<SpaceMonitor, FileIoError> {
         // If the disk has become read-only, the lock's error suggests a fix.
         if !directory.is_dir() {
-            fs::create_dir_all(directory).map_err(disk::at("make", directory))?;
+            fs::create_dir_all(directory).map_err(disk::io_error_at("make", directory))?;
         }
         let watch = SpaceMonitor {
             directory: directory.to_owned(),
@@ -64,7 +64,7 @@ impl SpaceMonitor {
                 reserve,
                 "The disk is full; releasing the reserved space."
             );
-            disk::remove(&watch.file())?;
+            disk::remove_if_exists(&watch.file())?;
         }
         Ok(watch)
     }
@@ -81,8 +81,9 @@ impl SpaceMonitor {
 
     /// Bytes available to this process.
     fn free(&self) -> Result<u64, FileIoError> {
-        let stats = statvfs(&self.directory)
-            .map_err(|errno| disk::at("check the free space in", &self.directory)(errno.into()))?;
+        let stats = statvfs(&self.directory).map_err(|errno| {
+            disk::io_error_at("check the free space in", &self.directory)(errno.into())
+        })?;
         Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
@@ -101,7 +102,7 @@ impl SpaceMonitor {
             // space.
             let _ = fs::remove_file(&path);
         }
-        create_result.map_err(disk::at("reserve space in", &path))
+        create_result.map_err(disk::io_error_at("reserve space in", &path))
     }
 
     /// Checks the free space until shutdown.
@@ -128,7 +129,7 @@ impl SpaceMonitor {
                         && let Err(error) = self.create_ballast(free)
                         && !std::mem::replace(&mut unset, true)
                     {
-                        let error = oast_daemon::telemetry::chain(&error).to_string();
+                        let error = oast_daemon::telemetry::error_chain(&error).to_string();
                         tracing::warn!(
                             error,
                             "No space is reserved for starting with a full disk."
@@ -136,7 +137,7 @@ impl SpaceMonitor {
                     }
                 }
                 Err(error) => {
-                    let error = oast_daemon::telemetry::chain(&error).to_string();
+                    let error = oast_daemon::telemetry::error_chain(&error).to_string();
                     tracing::warn!(error, "Failed to check free disk space.");
                 }
             }

@@ -32,8 +32,8 @@ use tracing::{error, info, warn};
 use self::account::AccountSigns;
 pub use self::account::{AccountEvidence, check_account};
 use self::check::{FolderCheck, FolderFinding};
-use self::identity::adopt;
-pub(crate) use self::identity::{identify, record_command};
+use self::identity::adopt_leader_store;
+pub(crate) use self::identity::{identify_store, record_command};
 pub use self::identity::{read_account_copy, read_identity_copy};
 use super::shared::peers_with_markers;
 use crate::ledger_client::LedgerClient;
@@ -284,7 +284,9 @@ impl StoreMonitor {
                 folder.publish(report, now);
             }
             let state = folder.gate.report().state;
-            let pause = signs.map_or(PAUSE, |signs| account::pause(state, self.signs, signs));
+            let pause = signs.map_or(PAUSE, |signs| {
+                account::check_interval(state, self.signs, signs)
+            });
             let is_due = folder.began.is_none_or(|began| now >= began + pause);
             if is_due && folder.running.is_none() {
                 self.signs = signs.unwrap_or_default();
@@ -394,7 +396,8 @@ impl StoreMonitor {
         let is_fit = matches!(state, FolderState::Unrecorded | FolderState::Full);
         if may_adopt && is_shared && is_fit && now >= self.next_adoption {
             self.next_adoption = now + HANG;
-            let adopting = adopt(self.farm.clone(), self.tasks.clone(), self.location.clone());
+            let adopting =
+                adopt_leader_store(self.farm.clone(), self.tasks.clone(), self.location.clone());
             self.tasks
                 .spawn("record-store", TaskPolicy::BACKGROUND, adopting);
         }

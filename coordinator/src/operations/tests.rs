@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_model::digest::Digest;
 use oast_model::ids::{RunId, Seq};
 use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest, SubmitRun};
@@ -27,7 +27,7 @@ use oast_replication::consensus::options::RaftOptions;
 use oast_replication::consensus::replica::{ProposeError, RaftRole};
 use oast_replication::consensus::transport::memory::MemoryNetwork;
 
-use crate::operations::save::{BackupOrigin, save};
+use crate::operations::save::{BackupOrigin, save_backup};
 use crate::state_machine::LedgerMachine;
 
 /// Longer than anything here takes on a busy machine.
@@ -98,14 +98,14 @@ impl Group {
     /// A process that another test starts holds copies of our locks until it runs its own program.
     fn open(&self, member: u64) -> Result<DiskMember<LedgerMachine>, MemberOpenError> {
         for _ in 0..200 {
-            match driver::open::<LedgerMachine>(self.setup(member)) {
+            match driver::open_member::<LedgerMachine>(self.setup(member)) {
                 Err(err) if format!("{err:?}").contains("Failed to lock file") => {
                     std::thread::sleep(Duration::from_millis(10));
                 }
                 opened => return opened,
             }
         }
-        driver::open::<LedgerMachine>(self.setup(member))
+        driver::open_member::<LedgerMachine>(self.setup(member))
     }
 
     fn stop(&mut self, member: u64) {
@@ -132,7 +132,7 @@ impl Group {
             let mut status = handle.status();
             Box::pin(async move {
                 let leads = status.wait_for(|status| status.role == RaftRole::Leader);
-                let led = timeout(&SystemClock, PATIENCE, leads).await;
+                let led = with_timeout(&SystemClock, PATIENCE, leads).await;
                 assert!(led.is_ok(), "member {member} does not lead");
                 *member
             })
@@ -219,7 +219,7 @@ impl Group {
         let mut digests = Vec::new();
         for (handle, _) in self.members.values() {
             loop {
-                let read = timeout(&SystemClock, PATIENCE, handle.read_barrier()).await;
+                let read = with_timeout(&SystemClock, PATIENCE, handle.read_barrier()).await;
                 if read.unwrap().is_ok() {
                     break;
                 }
@@ -238,7 +238,7 @@ impl Group {
             status: &status,
             now_ms: 7,
         };
-        let bytes = save(&handle.view(), &*handle.history(), &maker, Vec::new()).unwrap();
+        let bytes = save_backup(&handle.view(), &*handle.history(), &maker, Vec::new()).unwrap();
         std::fs::write(file, bytes).unwrap();
     }
 }

@@ -34,7 +34,7 @@ fn supported_by_member(
 }
 
 /// The highest version that all members support; 0 while any member's version is unknown.
-pub fn reachable(members: &BTreeMap<u64, Option<u32>>) -> u32 {
+pub fn highest_common_version(members: &BTreeMap<u64, Option<u32>>) -> u32 {
     let lowest = members.values().map(|supported| supported.unwrap_or(0));
     lowest.min().unwrap_or(0)
 }
@@ -50,11 +50,12 @@ pub async fn run(farm: LedgerClient, supported: u32, stop: CancellationToken) {
         let is_new = view.farm().name.is_empty();
         let version = view.farm().version;
         if version > supported {
-            farm.handle().halt(outgrown(version, supported));
+            farm.handle()
+                .halt(binary_too_old_message(version, supported));
             return;
         }
         if farm.leading().is_some() && !is_new && !view.farm().version_held {
-            let to = reachable(&members(&farm)).min(supported);
+            let to = highest_common_version(&members(&farm)).min(supported);
             if to > version {
                 match farm.write_as_leader(Command::RaiseVersion { to }).await {
                     Ok(_) => tracing::info!(version = to, "Raising the cluster version."),
@@ -75,7 +76,7 @@ pub async fn run(farm: LedgerClient, supported: u32, stop: CancellationToken) {
 }
 
 /// The error message of a member whose binary is too old for the farm.
-pub fn outgrown(version: u32, supported: u32) -> String {
+pub fn binary_too_old_message(version: u32, supported: u32) -> String {
     format!(
         "the farm has cluster version {version}, but this member supports up to {supported}: start it with a newer binary"
     )
@@ -94,13 +95,13 @@ mod tests {
         };
         let mut heard = BTreeMap::from([(1, 3), (2, 2), (9, 1)]);
         assert_eq!(
-            reachable(&supported_by_member(&status, &heard)),
+            highest_common_version(&supported_by_member(&status, &heard)),
             0,
             "3 was not heard of"
         );
         heard.insert(3, 4);
         assert_eq!(
-            reachable(&supported_by_member(&status, &heard)),
+            highest_common_version(&supported_by_member(&status, &heard)),
             2,
             "9 is no member"
         );

@@ -15,7 +15,7 @@ use oast_model::terminal;
 use super::AttemptFailure;
 
 /// Returns the number of requests that created content. Links start with `base_url`.
-pub(super) async fn post(
+pub(super) async fn post_to_git_host(
     client: &GitHostClient,
     planned: &PlannedDelivery,
     base_url: &str,
@@ -32,20 +32,22 @@ pub(super) async fn post(
                 pull_request: run.pull_request,
             };
             if matches!(planned.key.destination, OutboxDestination::Checks(_)) {
-                client.post_check(&check(run, status)).await
+                client.post_check(&check_report(run, status)).await
             } else {
                 client.post_status(&status).await
             }
         }
         (_, OutboxMessage::Rollout(rollout)) => {
-            client.post_deployment(&deployment(rollout, base_url)).await
+            client
+                .post_deployment(&deployment_report(rollout, base_url))
+                .await
         }
         _ => Ok(0),
     };
-    posted.map_err(classify)
+    posted.map_err(classify_host_error)
 }
 
-fn classify(error: GitHostError) -> AttemptFailure {
+fn classify_host_error(error: GitHostError) -> AttemptFailure {
     let failure = match error.kind {
         HostFailure::Retry { after: Some(wait) } => {
             DeliveryFailure::Throttled(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
@@ -72,15 +74,19 @@ fn commit_state(run: &ReportedRun) -> CommitState {
     }
 }
 
-fn check(run: &ReportedRun, status: CommitStatus) -> CheckReport {
-    let source_annotations = delivery::annotations(run).into_iter();
+fn check_report(run: &ReportedRun, status: CommitStatus) -> CheckReport {
+    let source_annotations = delivery::failure_annotations(run).into_iter();
     let annotations = source_annotations.map(|it| CheckAnnotation {
         path: it.path,
         line: it.line,
         title: status.context.clone(),
         message: it.message,
     });
-    let lines: Vec<String> = run.details.iter().map(|it| terminal::plain(it)).collect();
+    let lines: Vec<String> = run
+        .details
+        .iter()
+        .map(|it| terminal::plain_text(it))
+        .collect();
     CheckReport {
         annotations: annotations.collect(),
         external_id: run.run.to_string(),
@@ -90,7 +96,7 @@ fn check(run: &ReportedRun, status: CommitStatus) -> CheckReport {
     }
 }
 
-fn deployment(rollout: &ReportedRollout, base_url: &str) -> DeploymentReport {
+fn deployment_report(rollout: &ReportedRollout, base_url: &str) -> DeploymentReport {
     DeploymentReport {
         id: rollout.rollout.to_string(),
         commit: rollout.commit.clone(),

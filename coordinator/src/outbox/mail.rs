@@ -7,11 +7,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use mail_builder::MessageBuilder;
 use mail_builder::headers::raw::Raw;
 use oast_daemon::secret::Secret;
-use oast_http::{HttpDialer, HttpStream, ProxyDestination, TrustStore, printable};
+use oast_http::{HttpDialer, HttpStream, ProxyDestination, TrustStore, printable_line};
 use oast_model::ledger::DeliveryFailure;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-use super::notifier::misconfigured;
+use super::notifier::misconfigured_failure;
 use super::{AttemptFailure, OutgoingNotice};
 use crate::config::{MailConfig, MailSecurity, is_mail_address};
 
@@ -56,7 +56,7 @@ impl Mailer {
         if !(1..=RECIPIENTS_MAX).contains(&count)
             || !recipients.iter().all(|it| is_mail_address(it))
         {
-            return Err(misconfigured(format!(
+            return Err(misconfigured_failure(format!(
                 "the rule's secret must hold 1 to {RECIPIENTS_MAX} addresses such as ops@example.com, separated by commas"
             )));
         }
@@ -75,10 +75,10 @@ impl Mailer {
             }
         }
         if refusals.len() == count {
-            return Err(misconfigured(refusals.remove(0)));
+            return Err(misconfigured_failure(refusals.remove(0)));
         }
         session.ask("DATA").await?.require(354, "the message")?;
-        let message = compose(&self.config.from, &recipients, outgoing, link);
+        let message = compose_mail(&self.config.from, &recipients, outgoing, link);
         let reply = session.ask(&format!("{message}.")).await?;
         let accepted = reply.without_text().require(250, "the message");
         // The message is sent or refused, whatever becomes of the connection.
@@ -94,7 +94,7 @@ impl Mailer {
     /// Connects, secures the connection and signs in.
     async fn open(&self) -> Result<SmtpSession, AttemptFailure> {
         let server = self.config.server.parse::<ProxyDestination>();
-        let server = server.map_err(|error| misconfigured(error.to_string()))?;
+        let server = server.map_err(|error| misconfigured_failure(error.to_string()))?;
         let failed = |error: oast_http::HttpDialError| {
             let message = format!("cannot connect to the mail server {server}: {error}");
             (DeliveryFailure::Unavailable, message)
@@ -130,7 +130,7 @@ impl Mailer {
             return Ok(());
         };
         let password = tokio::fs::read_to_string(file).await.map_err(|error| {
-            misconfigured(format!(
+            misconfigured_failure(format!(
                 "cannot read `notifications.mail.password_file`: {error}"
             ))
         })?;
@@ -161,7 +161,7 @@ impl Mailer {
 
 impl SmtpSession {
     async fn ask(&mut self, line: &str) -> Result<SmtpReply, AttemptFailure> {
-        self.write(line).await.map_err(broken)?;
+        self.write(line).await.map_err(connection_lost_failure)?;
         self.read().await
     }
 
@@ -178,11 +178,12 @@ impl SmtpSession {
             limited
                 .read_until(b'\n', &mut bytes)
                 .await
-                .map_err(broken)?;
+                .map_err(connection_lost_failure)?;
             let line = String::from_utf8_lossy(&bytes);
             let code = line.get(..3).and_then(|code| code.parse().ok());
             let code = code.filter(|_| line.ends_with('\n'));
-            let code = code.ok_or_else(|| broken("it did not send an SMTP reply"))?;
+            let code =
+                code.ok_or_else(|| connection_lost_failure("it did not send an SMTP reply"))?;
             lines.push(line.get(4..).unwrap_or_default().trim_end().to_owned());
             if line.get(3..4) != Some("-") {
                 return Ok(SmtpReply { code, lines });
@@ -207,13 +208,13 @@ impl SmtpReply {
             5 => DeliveryFailure::Misconfigured,
             _ => DeliveryFailure::Unavailable,
         };
-        let text = printable(&self.lines.join(" "));
+        let text = printable_line(&self.lines.join(" "));
         let message = format!("the mail server refused {what} with {} {text}", self.code);
         Err((failure, message.trim_end().to_owned()))
     }
 }
 
-fn broken(cause: impl std::fmt::Display) -> AttemptFailure {
+fn connection_lost_failure(cause: impl std::fmt::Display) -> AttemptFailure {
     let message = format!("the connection to the mail server was lost: {cause}");
     (DeliveryFailure::Unavailable, message)
 }
@@ -223,7 +224,7 @@ fn domain_of(address: &str) -> &str {
 }
 
 /// The message as `DATA` takes it, without the final dot.
-pub(super) fn compose(
+pub(super) fn compose_mail(
     from: &str,
     recipients: &[&str],
     outgoing: &OutgoingNotice<'_>,

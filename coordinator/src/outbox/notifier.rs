@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse, retry_after};
 use oast_model::delivery::NoticeText;
 use oast_model::ledger::{DeliveryFailure, TeamNotice};
@@ -73,7 +73,8 @@ impl Notifier {
     ) -> Result<(), AttemptFailure> {
         let read = |name: &SecretName| read_secret(secrets, outgoing.team, name);
         let target = outgoing.rule.target();
-        let (medium, name) = target.ok_or_else(|| misconfigured("the rule has no address"))?;
+        let (medium, name) =
+            target.ok_or_else(|| misconfigured_failure("the rule has no address"))?;
         let key = outgoing.rule.signing_key.as_ref();
         let key = key.map(|key| read(&key.secret)).transpose()?;
         self.send_to(medium, &read(name)?, key.as_ref(), outgoing, now)
@@ -90,12 +91,12 @@ impl Notifier {
     ) -> Result<(), AttemptFailure> {
         let link = format!("{}{}", self.base_url, outgoing.text.path);
         let body = match medium {
-            NotificationMedium::Slack => payloads::slack(&outgoing.text, &link),
-            NotificationMedium::Teams => payloads::teams(&outgoing.text, &link),
-            NotificationMedium::Webhook => payloads::webhook(outgoing, &link),
+            NotificationMedium::Slack => payloads::slack_payload(&outgoing.text, &link),
+            NotificationMedium::Teams => payloads::teams_payload(&outgoing.text, &link),
+            NotificationMedium::Webhook => payloads::webhook_payload(outgoing, &link),
             NotificationMedium::Email => {
                 let mailer = self.mailer.as_ref().ok_or_else(|| {
-                    misconfigured("the farm has no mail server: an operator must set `[notifications.mail]` on every member")
+                    misconfigured_failure("the farm has no mail server: an operator must set `[notifications.mail]` on every member")
                 })?;
                 return mailer.send(address.expose(), outgoing, &link).await;
             }
@@ -106,13 +107,17 @@ impl Notifier {
         for (name, value) in signed.into_iter().flatten() {
             request = request.and_then(|request| request.header(name, &value));
         }
-        let request = request.map_err(|error| unsent(&error))?;
+        let request = request.map_err(|error| classify_send_error(&error))?;
         let response = self.http.send(&request).await;
-        check(response.map_err(|error| unsent(&error))?, medium).await
+        classify_response(
+            response.map_err(|error| classify_send_error(&error))?,
+            medium,
+        )
+        .await
     }
 }
 
-pub(super) fn misconfigured(message: impl Into<String>) -> AttemptFailure {
+pub(super) fn misconfigured_failure(message: impl Into<String>) -> AttemptFailure {
     (DeliveryFailure::Misconfigured, message.into())
 }
 
@@ -122,21 +127,21 @@ fn read_secret(
     name: &SecretName,
 ) -> Result<Secret<String>, AttemptFailure> {
     let value = secrets.get(team, name);
-    let value = value.map_err(|error| misconfigured(chain(&error).to_string()))?;
+    let value = value.map_err(|error| misconfigured_failure(error_chain(&error).to_string()))?;
     let value = value.ok_or_else(|| {
-        misconfigured(format!(
+        misconfigured_failure(format!(
             "secret `{name}` has no value: set it with `oast secret set {name} --team {team}`"
         ))
     })?;
     let text = std::str::from_utf8(value.expose());
-    let text = text.map_err(|_| misconfigured(format!("secret `{name}` is not text")))?;
+    let text = text.map_err(|_| misconfigured_failure(format!("secret `{name}` is not text")))?;
     Ok(Secret::new(text.trim().to_owned()))
 }
 
-fn unsent(error: &HttpError) -> AttemptFailure {
+fn classify_send_error(error: &HttpError) -> AttemptFailure {
     match error {
         // The reason might quote the secret.
-        HttpError::InvalidRequest { .. } => misconfigured(
+        HttpError::InvalidRequest { .. } => misconfigured_failure(
             "the rule's secret must hold one URL that starts with https:// or http://",
         ),
         _ => (DeliveryFailure::Unavailable, error.to_string()),
@@ -145,7 +150,7 @@ fn unsent(error: &HttpError) -> AttemptFailure {
 
 /// Classifies a response. Its body is not quoted, because a team could otherwise read services that
 /// only the members reach. Slack's error codes are the exception.
-async fn check(
+async fn classify_response(
     mut response: HttpResponse,
     medium: NotificationMedium,
 ) -> Result<(), AttemptFailure> {

@@ -18,7 +18,7 @@ const LINK_TEXT: &str = "Open in Oast";
 const ENCODED_KEY: &str = "whsec_";
 
 /// One block per line keeps each below Slack's limit of 3,000 characters, even when escaped.
-pub(super) fn slack(text: &NoticeText, link: &str) -> Value {
+pub(super) fn slack_payload(text: &NoticeText, link: &str) -> Value {
     let escape = |text: &str| {
         let text = text.replace('&', "&amp;");
         text.replace('<', "&lt;").replace('>', "&gt;")
@@ -37,7 +37,7 @@ pub(super) fn slack(text: &NoticeText, link: &str) -> Value {
 }
 
 /// An Adaptive Card. Unlike a `TextBlock`, a `TextRun` has no Markdown.
-pub(super) fn teams(text: &NoticeText, link: &str) -> Value {
+pub(super) fn teams_payload(text: &NoticeText, link: &str) -> Value {
     let block = |line: &str, weight: &str| {
         // Cards expand `{{DATE(...)}}` and `{{TIME(...)}}` in any text.
         let line = line.replace("{{", "{\u{200b}{");
@@ -62,7 +62,7 @@ pub(super) fn teams(text: &NoticeText, link: &str) -> Value {
 }
 
 /// The event as docs/guides/notifications.md describes it.
-pub(super) fn webhook(outgoing: &OutgoingNotice<'_>, link: &str) -> Value {
+pub(super) fn webhook_payload(outgoing: &OutgoingNotice<'_>, link: &str) -> Value {
     fn shown(value: Option<&impl ToString>) -> Value {
         value.map(ToString::to_string).into()
     }

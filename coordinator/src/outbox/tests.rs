@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use oast_daemon::config::parse;
+use oast_daemon::config::parse_config;
 use oast_daemon::secret::Secret;
 use oast_http::testing::ScriptedServer;
 use oast_model::ledger::TeamNotice;
@@ -141,12 +141,17 @@ fn the_longest_texts_fit_the_limits_of_slack_teams_and_mail() {
     for letter in ["&", "\u{1f600}", "\"", "a"] {
         let (notice, rule) = (notice(&letter.repeat(10_000)), rule());
         let outgoing = outgoing(&notice, &rule);
-        let slack = payloads::slack(&outgoing.text, "https://oast.example.com");
+        let slack = payloads::slack_payload(&outgoing.text, "https://oast.example.com");
         let blocks = slack["blocks"].as_array().unwrap();
         let length = |block: &Value| block["text"]["text"].as_str().unwrap().chars().count();
         assert!(blocks.len() <= 50 && blocks.iter().all(|block| length(block) <= 3_000));
-        assert!(payloads::teams(&outgoing.text, "").to_string().len() <= 28_000);
-        let message = mail::compose("a@example.com", &["b@example.com"], &outgoing, "");
+        assert!(
+            payloads::teams_payload(&outgoing.text, "")
+                .to_string()
+                .len()
+                <= 28_000
+        );
+        let message = mail::compose_mail("a@example.com", &["b@example.com"], &outgoing, "");
         assert!(message.is_ascii() && message.lines().all(|line| line.len() <= 998));
     }
 }
@@ -325,7 +330,7 @@ fn the_operators_settings_are_checked_and_give_the_links_their_start() {
     let read = |more: &str| {
         let text =
             format!("farm = 'acme'\nmember = 1\npeers = {{ 1 = 'm1.example.com:7444' }}\n{more}");
-        parse::<CoordinatorConfig>(&text, "c.toml", &[], &|_| None)
+        parse_config::<CoordinatorConfig>(&text, "c.toml", &[], &|_| None)
     };
     for (more, expected) in [
         ("", "https://0.0.0.0:7443"),

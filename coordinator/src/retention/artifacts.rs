@@ -14,10 +14,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use oast_artifacts::{ArtifactStore, CollectionStats, Digest, PurgeStats, StoreError, addresses};
+use oast_artifacts::{
+    ArtifactStore, CollectionStats, Digest, PurgeStats, StoreError, find_addresses,
+};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ledger::{Command, CommandRequest, FORGET_MAX, Ledger};
 use oast_model::principal::Principal;
 use oast_model::retention::{oldest_store_user, unpublished_layers, unused_layers};
@@ -106,7 +108,7 @@ impl ArtifactCollector {
                     "Garbage-collected unreferenced artifacts."
                 ),
                 Err(error) => warn!(
-                    error = %chain(&error),
+                    error = %error_chain(&error),
                     "Artifacts were not collected; will retry."
                 ),
             }
@@ -132,7 +134,7 @@ impl ArtifactCollector {
         let now = system_time(self.clock.wall());
         let collecting = move || {
             store.sweep(now, TORN)?;
-            store.collect(referenced(&view), now, keep)
+            store.collect(referenced_addresses(&view), now, keep)
         };
         let gate = self.farm.store();
         Ok(gate
@@ -152,7 +154,7 @@ pub async fn collect_now(
     if farm.read().await?.is_store_migrating() {
         let message =
             "the store is migrating: wait for that, or run `oast operator store migrate --cancel`";
-        return Err(status::error(
+        return Err(status::with_reason(
             Code::FailedPrecondition,
             "WRONG_STATE",
             message,
@@ -181,7 +183,9 @@ pub async fn collect_now(
         match no_space {
             // On a full disk even the trash cannot grow, but each purge makes room for more.
             Some(_) if purged.removed.files > 0 => {}
-            Some(err) if total == PurgeStats::default() => return Err(status::internal(&err)),
+            Some(err) if total == PurgeStats::default() => {
+                return Err(status::internal_error(&err));
+            }
             _ => return Ok(total),
         }
     }
@@ -199,7 +203,7 @@ async fn trash_and_purge(
     let (view, folder) = (farm.read().await?, store.clone());
     let trashing = move || {
         folder.sweep(now, TORN)?;
-        folder.collect(referenced(&view), now, keep)
+        folder.collect(referenced_addresses(&view), now, keep)
     };
     let trashed = farm
         .store()
@@ -208,25 +212,25 @@ async fn trash_and_purge(
     let (expired, no_space) = match trashed {
         Ok(collected) => (collected.removed, None),
         Err(err @ StoreError::NoSpace { .. }) => (CollectionStats::default().removed, Some(err)),
-        Err(err) => return Err(status::internal(&err)),
+        Err(err) => return Err(status::internal_error(&err)),
     };
     // Another cluster may have taken the store over meanwhile.
     farm.store().recheck().await?;
     // Tasks may have reported trashed objects meanwhile, so read the ledger again.
     let (view, folder) = (farm.read().await?, store.clone());
     let busy_since = oldest_store_user(&view).map(system_time);
-    let purging = move || folder.purge(referenced(&view), since, busy_since);
+    let purging = move || folder.purge(referenced_addresses(&view), since, busy_since);
     let purged = farm.store().run(tasks, "purge-artifacts", purging).await?;
-    let mut purged = purged.map_err(|err| status::internal(&err))?;
+    let mut purged = purged.map_err(|err| status::internal_error(&err))?;
     purged.removed.files += expired.files;
     purged.removed.bytes += expired.bytes;
     Ok((purged, no_space))
 }
 
 /// Every address in every record.
-pub(crate) fn referenced(ledger: &Ledger) -> impl Iterator<Item = Digest> {
+pub(crate) fn referenced_addresses(ledger: &Ledger) -> impl Iterator<Item = Digest> {
     let records = ledger.records();
-    records.flat_map(|(_, record)| addresses(&record).collect::<Vec<Digest>>())
+    records.flat_map(|(_, record)| find_addresses(&record).collect::<Vec<Digest>>())
 }
 
 fn system_time(time: Timestamp) -> SystemTime {

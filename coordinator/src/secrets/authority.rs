@@ -2,7 +2,7 @@
 
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::GuestKeyPair;
 use oast_model::ledger::{CommandReply, InstanceAuthority, Ledger, SecretUpkeep};
 use tracing::{info, warn};
@@ -39,7 +39,7 @@ impl SecretStore {
             && self.farm.leading().is_some()
             && let Err(error) = self.instance_authority().await
         {
-            warn!(error = %chain(&error), "The instance authority was not created; will retry.");
+            warn!(error = %error_chain(&error), "The instance authority was not created; will retry.");
         }
     }
 

@@ -9,7 +9,7 @@ use oast_model::names::SecretName;
 use oast_model::resource::SettingValue;
 use oast_model::task::TaskAssignment;
 
-use super::{SECRET_MAX, SecretError, SecretStore, delivery_record, describe, scoped_place};
+use super::{SECRET_MAX, SecretError, SecretStore, delivery_record, scoped_place, secret_label};
 
 impl SecretStore {
     /// Returns the command that stores the next version of a fleet's secret.
@@ -54,7 +54,7 @@ impl SecretStore {
         }
         let opened = self.keys.decrypt(&scoped_place(&scope, &id.name), value);
         opened.map_err(|why| SecretError::Decrypt {
-            what: describe(id),
+            what: secret_label(id),
             why,
         })
     }
@@ -82,7 +82,7 @@ impl SecretStore {
                     let text = String::from_utf8_lossy(value.expose()).into_owned();
                     assignment.secrets.insert(id.name.to_string(), text);
                     self.notes.add(AuditRecord {
-                        object: describe(&id),
+                        object: secret_label(&id),
                         ..delivery_record(view, assignment, &id.name)
                     });
                 }

@@ -86,7 +86,7 @@ impl SecretFolder {
         value: &[u8],
         sealed: bool,
     ) -> Result<StagedSecret, SecretError> {
-        let encrypted = sealed.then(|| self.keys.seal(&place(team, name), value));
+        let encrypted = sealed.then(|| self.keys.seal(&associated_data(team, name), value));
         let encrypted = encrypted.flatten();
         let target = self.file(team, name, encrypted.is_some());
         Ok(StagedSecret {
@@ -101,7 +101,10 @@ impl SecretFolder {
         let Some(plain) = read_file(self.file(team, name, false), false)? else {
             return Ok(false);
         };
-        let Some(sealed) = self.keys.seal(&place(team, name), plain.bytes.expose()) else {
+        let Some(sealed) = self
+            .keys
+            .seal(&associated_data(team, name), plain.bytes.expose())
+        else {
             return Ok(false);
         };
         create_once(&self.file(team, name, true), &sealed)?;
@@ -134,7 +137,9 @@ impl SecretFolder {
         if !file.is_sealed {
             return Ok(file.bytes);
         }
-        let opened = self.keys.open(&place(team, name), file.bytes.expose());
+        let opened = self
+            .keys
+            .open(&associated_data(team, name), file.bytes.expose());
         opened.map_err(|why| SecretError::Decrypt {
             what: file.path.display().to_string(),
             why,
@@ -149,7 +154,7 @@ impl SecretFolder {
 }
 
 /// What the authentication tag of a file covers.
-fn place(team: &TeamName, name: &SecretName) -> String {
+fn associated_data(team: &TeamName, name: &SecretName) -> String {
     format!("{team}/{name}")
 }
 
@@ -173,7 +178,10 @@ fn write_draft(target: &Path, bytes: &[u8]) -> Result<PathBuf, SecretError> {
     let draft = target.with_file_name(format!(".draft-{:016x}", random::number()));
     let write = || {
         let mut folders = fs::DirBuilder::new();
-        folders.recursive(true).mode(0o700).create(parent(target))?;
+        folders
+            .recursive(true)
+            .mode(0o700)
+            .create(parent_directory(target))?;
         let mut file = fs::OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -191,12 +199,12 @@ fn write_draft(target: &Path, bytes: &[u8]) -> Result<PathBuf, SecretError> {
     Ok(draft)
 }
 
-fn parent(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     path.parent().unwrap_or_else(|| Path::new("."))
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    fs::File::open(parent(path))?.sync_all()
+    fs::File::open(parent_directory(path))?.sync_all()
 }
 
 fn read_file(path: PathBuf, is_sealed: bool) -> Result<Option<SecretFile>, SecretError> {
@@ -290,6 +298,6 @@ mod tests {
             create_once(&path, text.as_bytes()).unwrap();
         }
         assert_eq!(fs::read(&path).unwrap(), b"first");
-        assert_eq!(fs::read_dir(parent(&path)).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(parent_directory(&path)).unwrap().count(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! Signs in to the Git host of a Repository with its secrets.
 
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_git_host::{GitHostClient, GitHostError, HostApi, HostLogin, HostProject};
 use oast_model::ledger::Ledger;
 use oast_model::names::{SecretName, TeamName};
@@ -73,7 +73,7 @@ impl SecretStore {
         name: &SecretName,
     ) -> Result<Secret<String>, GitHostError> {
         let value = self.get(team, name);
-        let value = value.map_err(|error| GitHostError::retry(chain(&error).to_string()))?;
+        let value = value.map_err(|error| GitHostError::retry(error_chain(&error).to_string()))?;
         let value = value.ok_or_else(|| {
             GitHostError::permission(format!(
                 "secret `{name}` of team `{team}` has no value: `oast secret set {name} --team {team}`"

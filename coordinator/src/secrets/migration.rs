@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use oast_attest::dsse;
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::feature::Feature;
 use oast_model::ids::Seq;
 use oast_model::ledger::{
@@ -27,7 +27,7 @@ use tracing::{info, warn};
 
 use super::seal::key_of;
 use super::signing::{PLACE, PrivateKeyFile};
-use super::{SecretError, SecretStore, place, vault};
+use super::{SecretError, SecretStore, associated_data, vault};
 use crate::archive::AuditSummary;
 use crate::provenance::SBOM_MAX;
 
@@ -123,7 +123,8 @@ impl SecretStore {
             (Some(key), Some(envelopes)) => {
                 let public = [key.key.public()];
                 let matching = envelopes.iter();
-                let matching = matching.filter(|signed| dsse::signer(signed, &public).is_some());
+                let matching =
+                    matching.filter(|signed| dsse::find_signer(signed, &public).is_some());
                 let count = SignatureCount {
                     readable: envelopes.len(),
                     matching: matching.count(),
@@ -220,7 +221,9 @@ impl SecretStore {
             };
             let attach = SecretUpkeep::Attach {
                 id: SecretVersionId::of_team(&team, &name, version),
-                value: self.encrypt(&place(&team, &name), value.expose()).await?,
+                value: self
+                    .encrypt(&associated_data(&team, &name), value.expose())
+                    .await?,
                 replace: false,
             };
             if self.maintain(attach).await?.answer == CommandReply::Done {
@@ -256,7 +259,7 @@ impl SecretStore {
     /// Encrypts a secret's plain-text file, if it has one. Blocks.
     fn seal_file(&self, team: &TeamName, name: &SecretName) {
         if let Err(error) = self.folder.seal(team, name) {
-            warn!(error = %chain(&error), "A secret's file stays unencrypted.");
+            warn!(error = %error_chain(&error), "A secret's file stays unencrypted.");
         }
     }
 
@@ -303,7 +306,7 @@ impl SecretStore {
                 };
                 // A lost leader says nothing about the directory.
                 if !matches!(outcome, Err(SecretError::Ledger(_))) {
-                    self.set_folder_problem(outcome.err().map(|err| chain(&err).to_string()));
+                    self.set_folder_problem(outcome.err().map(|err| error_chain(&err).to_string()));
                 }
                 next_attempt = clock.monotonic() + RETRY;
             }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::migration::needs_import;
-use super::{SecretError, SecretStore, describe};
+use super::{SecretError, SecretStore, secret_label};
 use crate::operations::space::best_successor;
 
 /// Interval between checks.
@@ -76,7 +76,7 @@ impl SecretStore {
             if self.keys.has(&value.key) {
                 uses_old_key |= value.key != preferred;
             } else if findings.encryption_key.is_none() {
-                let secret = describe(id);
+                let secret = secret_label(id);
                 findings.encryption_key = Some(format!(
                     "this member lacks key {}, which encrypted {secret}: list its file in `old_secrets_key_files`, or set the secret again",
                     value.key
@@ -148,7 +148,7 @@ impl SecretStore {
                 vault_problems.with(&[team, "skipped"]).set(skipped);
             }
             if findings != logged || now >= next_warning {
-                log(&findings, &logged);
+                log_secret_findings(&findings, &logged);
                 (logged, next_warning) = (findings, now + AGAIN);
             }
             if self.missing_farm_key(&view).is_some() && now >= next_transfer && self.step_down() {
@@ -200,7 +200,7 @@ fn count_vault_problems(view: &Ledger) -> BTreeMap<String, (u64, u64)> {
     counts
 }
 
-fn log(findings: &SecretFindings, before: &SecretFindings) {
+fn log_secret_findings(findings: &SecretFindings, before: &SecretFindings) {
     let problems = findings.problems();
     if problems.is_empty() && !before.problems().is_empty() {
         info!("Secrets and the signing key can be used again.");

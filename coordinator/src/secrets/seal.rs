@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use oast_attest::hash::hex;
+use oast_attest::hash::to_hex;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_model::ledger::Ciphertext;
@@ -92,7 +92,10 @@ impl SealingKeys {
 
     /// The id of the key that this member is configured to encrypt with.
     pub fn preferred(&self) -> String {
-        self.0.first().map(|key| hex(&key.id)).unwrap_or_default()
+        self.0
+            .first()
+            .map(|key| to_hex(&key.id))
+            .unwrap_or_default()
     }
 
     /// Whether this member has the key with this id.
@@ -101,7 +104,7 @@ impl SealingKeys {
     }
 
     fn find(&self, id: &str) -> Option<&SealingKey> {
-        self.0.iter().find(|key| hex(&key.id) == id)
+        self.0.iter().find(|key| to_hex(&key.id) == id)
     }
 
     /// Encrypts a value for the ledger; none if this member lacks the key with this id.
@@ -138,7 +141,7 @@ impl SealingKeys {
 
 /// The id of the key that encrypted a file.
 pub(super) fn key_of(stored: &[u8]) -> Option<String> {
-    stored.strip_prefix(MARK)?.get(..ID_LEN).map(hex)
+    stored.strip_prefix(MARK)?.get(..ID_LEN).map(to_hex)
 }
 
 impl SealingKey {

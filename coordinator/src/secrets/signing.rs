@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use oast_attest::key::{SigningKey, VerifyingKey};
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::feature::Feature;
 use oast_model::ledger::{
     Ciphertext, Command, KeyChangeCause, Ledger, SecretUpkeep, SigningKeyChange,
@@ -87,7 +87,7 @@ impl SigningKeySource for SecretStore {
         let current_key = self.current_key(&self.farm.view());
         current_key
             .map(|current_key| current_key.key)
-            .map_err(|err| chain(&err).to_string())
+            .map_err(|err| error_chain(&err).to_string())
     }
 }
 

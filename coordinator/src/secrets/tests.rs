@@ -71,7 +71,7 @@ async fn released_farm() -> Member {
     member.secret("plain", b"of version 2").await;
     raise(&member, 3).await;
     member.secret("sealed", b"of version 3").await;
-    assert!(audit::seal(&member.farm, &member.signer).await);
+    assert!(audit::seal_audit_log(&member.farm, &member.signer).await);
     member.farm.read().await.unwrap();
     member
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskPolicy;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::feature::Feature;
 use oast_model::ledger::{
     AuditRecord, Command, CommandReply, CommandRequest, Ledger, SecretRecord, SecretUpkeep,
@@ -128,7 +128,11 @@ impl TeamVault {
 }
 
 /// Starts one task per vault, and one that removes the status of vaults that are not configured.
-pub fn spawn(secrets: &SecretStore, vaults: Vec<TeamVault>, shutdown: &CancellationToken) {
+pub fn spawn_vault_tasks(
+    secrets: &SecretStore,
+    vaults: Vec<TeamVault>,
+    shutdown: &CancellationToken,
+) {
     let configured = vaults.iter();
     let configured = configured.map(|vault| (vault.team.clone(), vault.host.clone()));
     let pruning = prune_statuses(secrets.clone(), configured.collect(), shutdown.clone());
@@ -249,11 +253,11 @@ impl VaultSync {
             }
             Err(why) => {
                 warn!(%vault, %why, "Secrets could not be copied; steps get the last known values.");
-                Some(shorten(why))
+                Some(truncate_cause(why))
             }
         };
         if let Err(error) = self.report(error).await {
-            warn!(%vault, error = %chain(&error), "The status of a key vault was not recorded.");
+            warn!(%vault, error = %error_chain(&error), "The status of a key vault was not recorded.");
         }
     }
 
@@ -283,7 +287,7 @@ impl VaultSync {
         }
         for (name, record) in withdrawn {
             if let Err(err) = self.withdraw(name, record).await {
-                let why = format!("its copy could not be removed: {}", chain(&err));
+                let why = format!("its copy could not be removed: {}", error_chain(&err));
                 skipped.insert(name.to_string(), why);
             }
         }
@@ -297,7 +301,7 @@ impl VaultSync {
     }
 
     async fn copy(&self, name: &SecretName, entry: &VaultEntry) -> Result<(), String> {
-        let describe = |err: SecretError| chain(&err).to_string();
+        let describe = |err: SecretError| error_chain(&err).to_string();
         let (view, team) = (self.secrets.farm.view(), &self.vault.team);
         let record = view.secrets().get(&(team.clone(), name.clone()));
         let is_replicated = view.has(Feature::ReplicatedSecrets);
@@ -426,7 +430,7 @@ impl VaultSync {
             synced_at: self.synced_at.max(before.and_then(|known| known.synced_at)),
             error,
             skipped: skipped
-                .map(|(name, why)| (name.clone(), shorten(why.clone())))
+                .map(|(name, why)| (name.clone(), truncate_cause(why.clone())))
                 .collect(),
             skipped_count: self.skipped.len() as u64,
         };
@@ -456,7 +460,7 @@ fn is_current(recorded: &VaultStatus, present: &VaultStatus) -> bool {
         && time(present).since(time(recorded)) < REPORT_EVERY
 }
 
-fn shorten(mut cause: String) -> String {
+fn truncate_cause(mut cause: String) -> String {
     cause.truncate(cause.floor_char_boundary(CAUSE_MAX));
     cause
 }

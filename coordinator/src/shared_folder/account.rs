@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use oast_artifacts::{BackendError, BackendErrorKind, StoreBackend, WriteCondition};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 
 use super::{FolderFault, FolderState, new_id, printable_id};
 
@@ -89,10 +89,14 @@ impl FolderFault {
         match err.kind {
             BackendErrorKind::Full => {
                 let advice = "have its limit raised, or run `oast operator store collect`";
-                let advice = format!("{}; {advice}", chain(&err.err));
+                let advice = format!("{}; {advice}", error_chain(&err.err));
                 FolderFault::of_account(FolderState::Full, &url, &advice)
             }
-            _ => FolderFault::of_account(FolderState::Failing, &url, &chain(&err.err).to_string()),
+            _ => FolderFault::of_account(
+                FolderState::Failing,
+                &url,
+                &error_chain(&err.err).to_string(),
+            ),
         }
     }
 }

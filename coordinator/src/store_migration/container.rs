@@ -9,7 +9,7 @@ use crate::shared_folder::StoreLabel;
 
 /// Succeeds if the container is empty or this cluster's, and this member may list, read, write and
 /// delete there. Writes nothing to any other container. Blocks.
-pub(super) fn claim(
+pub(super) fn claim_container(
     account: &dyn StoreBackend,
     id: &str,
     cluster: &str,
@@ -28,7 +28,7 @@ pub(super) fn claim(
         None => drop(StoreLabel::owned(id, cluster).write_first(account)?),
         Some(object) if StoreLabel::read(account)?.is_none() => {
             let cause = format!("holds other data, such as {:?}", object.name);
-            return Err(occupied(account, cause));
+            return Err(occupied_error(account, cause));
         }
         Some(_) => {}
     }
@@ -54,10 +54,10 @@ pub(super) fn require_own(
             None => "is being filled by a restore".to_owned(),
         },
     };
-    Err(occupied(account, cause))
+    Err(occupied_error(account, cause))
 }
 
-fn occupied(account: &dyn StoreBackend, cause: String) -> MigrationError {
+fn occupied_error(account: &dyn StoreBackend, cause: String) -> MigrationError {
     let url = account.location();
     MigrationError::Occupied { url, cause }
 }

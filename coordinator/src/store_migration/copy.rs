@@ -25,7 +25,7 @@ const COMPARISONS: usize = 3;
 
 /// The prefixes of everything that moves. Chunks precede the manifests that list them. The rest of
 /// the folder, such as its secrets, must not reach the account.
-pub(super) fn sections() -> Vec<String> {
+pub(super) fn prefixes_to_copy() -> Vec<String> {
     let chunks = (0..16).map(|shard| format!("chunks/{shard:x}/"));
     let others = ["manifests/"].into_iter().chain(NAMED).chain(REWRITTEN);
     chunks.chain(others.map(str::to_owned)).collect()
@@ -53,7 +53,7 @@ impl StoreCopier {
     /// What the folder has in a section.
     pub(super) fn count(&self, section: &str) -> Result<ObjectTally, MigrationError> {
         let objects = self.list(&*self.folder, section)?;
-        Ok(tally(objects.values()))
+        Ok(tally_objects(objects.values()))
     }
 
     /// Makes a section of the account equal to the folder's. Returns what the folder has there.
@@ -90,7 +90,7 @@ impl StoreCopier {
             }
             Ok(())
         })?;
-        Ok(tally(originals.values()))
+        Ok(tally_objects(originals.values()))
     }
 
     /// Removes what an earlier attempt copied and the farm has deleted since.
@@ -168,7 +168,7 @@ impl StoreCopier {
     }
 }
 
-fn tally<'a>(objects: impl Iterator<Item = &'a ObjectInfo>) -> ObjectTally {
+fn tally_objects<'a>(objects: impl Iterator<Item = &'a ObjectInfo>) -> ObjectTally {
     let mut tally = ObjectTally::default();
     for object in objects {
         tally.add(1, object.size);

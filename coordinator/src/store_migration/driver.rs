@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use oast_artifacts::StoreBackend;
 use oast_daemon::task;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ledger::{Command, MigrationPhase, PlacementChange, StoreMigration};
 use tracing::{info, warn};
 
 use super::copy::{self, CopyPass, StoreCopier};
 use super::{
     MigrationError, MigrationFigures, MigrationParts, MigrationProgress, ObjectTally, RETRY,
-    container, current_step, expected_label, obstacles, until,
+    container, current_step, expected_label, migration_blockers, wait_until,
 };
 use crate::leader::live_state::LeaderSight;
 use crate::operations::version;
@@ -27,12 +27,12 @@ impl MigrationDriver {
         let farm = &self.parts.farm;
         loop {
             let is_due = || farm.leading().is_some() && farm.view().is_store_migrating();
-            until(farm, is_due).await;
+            wait_until(farm, is_due).await;
             let (term, step) = (farm.leading(), current_step(farm));
             let is_over = || farm.leading() != term || current_step(farm) != step;
             let working = async {
                 while let Err(error) = self.complete_phase().await {
-                    let problem = chain(&error).to_string();
+                    let problem = error_chain(&error).to_string();
                     warn!(
                         problem,
                         "A step of the store's migration failed; will retry."
@@ -43,9 +43,9 @@ impl MigrationDriver {
             };
             tokio::select! {
                 biased;
-                () = until(farm, is_over) => {}
+                () = wait_until(farm, is_over) => {}
                 // When this is dropped, its threads stop after their current object.
-                () = task::holding((), working) => {}
+                () = task::run_holding((), working) => {}
             }
         }
     }
@@ -67,7 +67,7 @@ impl MigrationDriver {
         }
         // A member that joins meanwhile may write before it mirrors, so the work is then repeated.
         let members = version::members(farm).into_keys().collect::<Vec<u64>>();
-        until(farm, || self.is_confirmed()).await;
+        wait_until(farm, || self.is_confirmed()).await;
         match migration.phase {
             MigrationPhase::Checking => self.parts.repositories.check_import().await?,
             MigrationPhase::Copying => self.copy(&migration).await?,
@@ -119,7 +119,7 @@ impl MigrationDriver {
     fn is_unobstructed(&self) -> bool {
         let (farm, view) = (&self.parts.farm, self.parts.farm.view());
         let last = view.last_store_migration();
-        last.is_some_and(|last| obstacles(farm, &*self.leader, &view, last).is_empty())
+        last.is_some_and(|last| migration_blockers(farm, &*self.leader, &view, last).is_empty())
     }
 
     /// Returns when the account has everything that the folder has, and only members write to it.
@@ -129,13 +129,13 @@ impl MigrationDriver {
             folder: Arc::clone(&self.parts.folder),
             account: farm.accounts().open(&migration.url)?,
             progress: self.progress.clone(),
-            stop: task::stop(),
+            stop: task::current_stop_token(),
         };
         let mut verified = ObjectTally::default();
         for (objects, bytes) in migration.verified.values() {
             verified.add(*objects, *bytes);
         }
-        let mut left = copy::sections();
+        let mut left = copy::prefixes_to_copy();
         left.retain(|section| !migration.verified.contains_key(section));
         let mut total = verified;
         for section in &left {
@@ -159,9 +159,9 @@ impl MigrationDriver {
             self.progress.lock().problem.clear();
         }
         loop {
-            until(farm, || self.is_unobstructed()).await;
+            wait_until(farm, || self.is_unobstructed()).await;
             self.progress.lock().damaged = 0;
-            for section in copy::sections() {
+            for section in copy::prefixes_to_copy() {
                 let pass = |copier: &StoreCopier, name: &str| copier.copy(name, CopyPass::Rest);
                 self.in_folder(&copier, &section, pass).await?;
             }

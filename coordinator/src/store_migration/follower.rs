@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_artifacts::{MirrorBackend, ReplacedBackend, StoreBackend, WriteCondition};
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
 use oast_daemon::task::TaskPolicy;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ids::Seq;
 use oast_model::ledger::{
     Command, CommandRejection, CommandRequest, MigrationPhase, PlacementChange, StoreMigration,
@@ -17,7 +17,7 @@ use oast_model::principal::Principal;
 use tracing::{info, warn};
 
 use super::{
-    MigrationError, MigrationParts, RETRY, container, current_step, expected_label, until,
+    MigrationError, MigrationParts, RETRY, container, current_step, expected_label, wait_until,
 };
 use crate::ledger_client::WriteError;
 use crate::store_place::MOVED_TO;
@@ -61,14 +61,14 @@ impl MigrationFollower {
                 while let Some(migration) = &migration
                     && let Err(error) = self.follow(migration).await
                 {
-                    warn!(error = %chain(&error), "Failed to follow the store's migration; will retry.");
+                    warn!(error = %error_chain(&error), "Failed to follow the store's migration; will retry.");
                     farm.clock().sleep(RETRY).await;
                 }
                 std::future::pending::<()>().await;
             };
             tokio::select! {
                 biased;
-                () = until(&farm, || current_step(&farm) != step) => {}
+                () = wait_until(&farm, || current_step(&farm) != step) => {}
                 () = following => {}
             }
         }
@@ -85,7 +85,7 @@ impl MigrationFollower {
         if phase == MigrationPhase::Checking
             && let Err(error) = self.check(migration).await
         {
-            let problem = format!("member {member}: {}", chain(&error));
+            let problem = format!("member {member}: {}", error_chain(&error));
             warn!(problem, "The store cannot be migrated.");
             let migration = migration.id;
             return self
@@ -97,14 +97,14 @@ impl MigrationFollower {
         }
         if phase == MigrationPhase::Done {
             self.mark_folder(&migration.url).await;
-            until(&farm, || farm.store().account().is_some()).await;
+            wait_until(&farm, || farm.store().account().is_some()).await;
         }
         let replaced = &mut self.replaced;
         let is_drained = || {
             replaced.retain(ReplacedBackend::is_in_use);
             replaced.is_empty()
         };
-        until(&farm, is_drained).await;
+        wait_until(&farm, is_drained).await;
         let confirmation = PlacementChange::Confirm {
             migration: migration.id,
             phase,
@@ -144,7 +144,7 @@ impl MigrationFollower {
         farm.git_folder().check().await?;
         let account = farm.accounts().open(&migration.url)?;
         let ((id, cluster), member) = (expected_label(farm), farm.handle().member());
-        let claiming = move || container::claim(&*account, &id, &cluster, member);
+        let claiming = move || container::claim_container(&*account, &id, &cluster, member);
         tasks.blocking("claim-container", claiming).await?
     }
 
@@ -165,7 +165,7 @@ impl MigrationFollower {
         };
         // The folder may hang, and neither the confirmation nor a shutdown must wait for that.
         match tasks.thread("mark-moved-store", TaskPolicy::BACKGROUND, marking) {
-            Ok(thread) => drop(timeout(&**farm.clock(), MARK_WITHIN, thread.join()).await),
+            Ok(thread) => drop(with_timeout(&**farm.clock(), MARK_WITHIN, thread.join()).await),
             Err(error) => warn!(%error, "The folder was not marked as moved."),
         }
     }

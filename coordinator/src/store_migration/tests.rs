@@ -7,8 +7,8 @@ use oast_artifacts::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::container::claim;
-use super::copy::{CopyPass, StoreCopier, sections};
+use super::container::claim_container;
+use super::copy::{CopyPass, StoreCopier, prefixes_to_copy};
 use super::*;
 
 const LOG: &str = "logs/r-1/t-1-0/00000000000000000002.log";
@@ -68,7 +68,7 @@ impl CopiedStore {
 
     fn pass(&self, pass: CopyPass) -> Result<(), MigrationError> {
         let copy = |section: &String| self.copier.copy(section, pass).map(drop);
-        sections().iter().try_for_each(copy)
+        prefixes_to_copy().iter().try_for_each(copy)
     }
 
     fn assert_equal(&self) {
@@ -88,23 +88,27 @@ impl CopiedStore {
 fn only_an_empty_container_or_the_farms_own_is_claimed() {
     let own = MemoryBackend::default();
     for member in [1, 2] {
-        claim(&own, "1f", "demo", member).unwrap();
+        claim_container(&own, "1f", "demo", member).unwrap();
     }
     assert_eq!(names(&own), ["store-id"]);
-    let refused = claim(&own, "2e", "demo", 1).unwrap_err().to_string();
+    let refused = claim_container(&own, "2e", "demo", 1)
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("another farm's store, 1f"), "{refused}");
-    let restored = claim(&own, "1f", "demo.7.0000002a", 1).unwrap_err();
+    let restored = claim_container(&own, "1f", "demo.7.0000002a", 1).unwrap_err();
     let restored = restored.to_string();
     assert!(restored.contains("to the cluster demo,"), "{restored}");
 
     let used = MemoryBackend::default();
     put(&used, "photos/cat.jpg", "a cat");
-    let refused = claim(&used, "1f", "demo", 1).unwrap_err().to_string();
+    let refused = claim_container(&used, "1f", "demo", 1)
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("photos/cat.jpg"), "{refused}");
     assert_eq!(names(&used), ["photos/cat.jpg"]);
 
     own.fail_with(Some(BackendErrorKind::Denied));
-    assert!(claim(&own, "1f", "demo", 1).is_err());
+    assert!(claim_container(&own, "1f", "demo", 1).is_err());
 }
 
 #[test]

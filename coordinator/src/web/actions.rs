@@ -136,7 +136,7 @@ impl PageAction {
 }
 
 /// A button that opens a confirmation form. `seq` is the state that the visitor sees.
-pub(super) fn button(visitor: &PageVisitor, act: PageAction, on: &str, seq: u64) -> Markup {
+pub(super) fn action_button(visitor: &PageVisitor, act: PageAction, on: &str, seq: u64) -> Markup {
     confirmation_form(visitor, act, on, seq, &html! { p { (act.meaning()) } }, "")
 }
 
@@ -146,14 +146,14 @@ pub(super) fn promote_version(visitor: &PageVisitor, fleet: &v1::Fleet) -> Marku
     let target = view.fleets().get(fleet.name.as_str());
     match target.and_then(|target| view.next_promotion(target)) {
         Some((from, version)) => {
-            promotion(visitor, fleet, from.spec.name.as_str(), version, &html! {})
+            promotion_button(visitor, fleet, from.spec.name.as_str(), version, &html! {})
         }
         None => html! {},
     }
 }
 
 /// The button that rolls out a version which the fleet `from` runs.
-pub(super) fn promotion(
+pub(super) fn promotion_button(
     visitor: &PageVisitor,
     fleet: &v1::Fleet,
     from: &str,
@@ -164,8 +164,8 @@ pub(super) fn promotion(
     let target = view.fleets().get(fleet.name.as_str());
     let (act, to) = (PageAction::PromoteVersion, version.to_string());
     let question = html! {
-        p { "Rolls out " (words::version(&to)) ", which fleet " (from) " runs, to "
-            (words::count(fleet.total as usize, "instance")) ". " (act.meaning()) }
+        p { "Rolls out " (words::version_link(&to)) ", which fleet " (from) " runs, to "
+            (words::format_count(fleet.total as usize, "instance")) ". " (act.meaning()) }
         (changes)
         @for warning in view.rejection_warnings(version, target) { p.note { "Warning: " (warning) } }
         input type="hidden" name="version" value=(to);
@@ -174,7 +174,7 @@ pub(super) fn promotion(
 }
 
 /// The form that approves at once, for a page that shows the effect; `None` if it would be refused.
-pub(super) fn approve(visitor: &PageVisitor, rollout: &v1::Rollout) -> Option<Markup> {
+pub(super) fn approve_form(visitor: &PageVisitor, rollout: &v1::Rollout) -> Option<Markup> {
     let (act, id) = (PageAction::Approve, &rollout.id);
     let comment = html! {
         input name="reason" maxlength="200" autocomplete="off" aria-label="Comment" placeholder="Comment";
@@ -184,7 +184,7 @@ pub(super) fn approve(visitor: &PageVisitor, rollout: &v1::Rollout) -> Option<Ma
 }
 
 /// The button that aborts a rollout instead of approving it.
-pub(super) fn reject(visitor: &PageVisitor, rollout: &v1::Rollout, effect: &str) -> Markup {
+pub(super) fn reject_button(visitor: &PageVisitor, rollout: &v1::Rollout, effect: &str) -> Markup {
     let (act, id) = (PageAction::AbortRollout, &rollout.id);
     if !offers::is_offered(visitor, act, id, "") {
         return html! {};
@@ -192,7 +192,7 @@ pub(super) fn reject(visitor: &PageVisitor, rollout: &v1::Rollout, effect: &str)
     let fields = html! { p { (effect) } (reason_field()) };
     let submit = format!("Reject {}", rollout.new_release());
     let form = action_form(visitor, act, (id, rollout.seq), &fields, &submit);
-    dialog(&format!("act-reject-{id}"), "Reject", form)
+    dialog_button(&format!("act-reject-{id}"), "Reject", form)
 }
 
 fn confirmation_form(
@@ -212,7 +212,7 @@ fn confirmation_form(
         version => format!("{} {version} to {on}", act.label()),
     };
     let form = action_form(visitor, act, (on, seq), &fields, &submit);
-    dialog(&format!("act-{}-{on}", act.name()), act.label(), form)
+    dialog_button(&format!("act-{}-{on}", act.name()), act.label(), form)
 }
 
 fn reason_field() -> Markup {
@@ -240,7 +240,7 @@ pub(super) fn action_form(
 
 /// A button that opens a form in the middle of the screen. A popover needs no script to open, and
 /// closes on Escape or a click elsewhere.
-pub(super) fn dialog(id: &str, label: &str, form: Markup) -> Markup {
+pub(super) fn dialog_button(id: &str, label: &str, form: Markup) -> Markup {
     html! {
         button type="button" popovertarget=(id) { (label) " …" }
         dialog.act id=(id) popover aria-label=(label) {
@@ -265,7 +265,7 @@ struct ActionForm {
     version: String,
 }
 
-pub(super) async fn act(
+pub(super) async fn handle_action(
     State(api): State<ApiService>,
     Extension(visitor): Extension<PageVisitor>,
     Path(what): Path<String>,
@@ -281,7 +281,7 @@ pub(super) async fn act(
         Ok(place) => redirect_local(&place),
         Err(status) => {
             api.audit_denial(&visitor.caller, &format!("pressed {what} on"), &status);
-            page::failed(&api, &visitor, &status)
+            page::error_page(&api, &visitor, &status)
         }
     }
 }
@@ -297,7 +297,7 @@ async fn perform_action(
     if body.len() > FORM_MAX {
         return Err(Status::new(Code::InvalidArgument, "this form is too long"));
     }
-    let sent: ActionForm = session::read(body)?;
+    let sent: ActionForm = session::parse_form(body)?;
     let form = &sent.form;
     visitor.check_form(form, is_foreign)?;
     let (on, seq, version) = (&sent.on, sent.seq, &sent.version);

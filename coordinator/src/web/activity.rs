@@ -1,7 +1,7 @@
 //! `/activity`: who did what, newest first: runs, rollouts, versions, revocations.
 
 use maud::{Markup, html};
-use oast_model::wording::reword;
+use oast_model::wording::reword_stored_text;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
@@ -28,7 +28,10 @@ struct ActivityEvent {
     why: String,
 }
 
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
+pub(super) async fn load_page(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<PageContent, Status> {
     let request = v1::ListRunsRequest {
         page_size: LOOKED,
         ..v1::ListRunsRequest::default()
@@ -46,9 +49,9 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
         .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
-    let images = image::all(api, visitor).await?;
-    let events = events(&runs, &rollouts.rollouts, &images);
-    let page = PageContent::new("Activity", "/activity").with("events", list(&events));
+    let images = image::load_images(api, visitor).await?;
+    let events = activity_events(&runs, &rollouts.rollouts, &images);
+    let page = PageContent::new("Activity", "/activity").with("events", event_list(&events));
     match api
         .audit(visitor.caller.clone(), v1::ListAuditRequest::default())
         .await
@@ -66,25 +69,29 @@ fn audit_log(records: &[v1::AuditRecord]) -> Markup {
         p { "The newest records. " code { "oast audit" } " lists older ones." }
         ol.events { @for record in records {
             @let denied = !record.refused.is_empty();
-            @let (mark, class) = words::mark(if denied { "failed" } else { "done" });
+            @let (mark, class) = words::phase_symbol_and_class(if denied { "failed" } else { "done" });
             li {
                 span.state.(class) aria-hidden="true" { (mark) }
-                (words::moment(record.at_ms))
+                (words::past_time(record.at_ms))
                 b { (record.who) }
                 div.what {
                     (record.what) " " (record.object)
-                    @if denied { p.reason { "Denied: " (reword(&record.refused)) } }
-                    @if !record.reason.is_empty() { p.reason { (reword(&record.reason)) } }
+                    @if denied { p.reason { "Denied: " (reword_stored_text(&record.refused)) } }
+                    @if !record.reason.is_empty() { p.reason { (reword_stored_text(&record.reason)) } }
                 }
             }
         } }
     }
 }
 
-fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> Vec<ActivityEvent> {
+fn activity_events(
+    runs: &[v1::Run],
+    rollouts: &[v1::Rollout],
+    images: &[v1::Image],
+) -> Vec<ActivityEvent> {
     let mut events = Vec::new();
     for run in runs {
-        let (page, name) = (format!("/runs/{}", run.id), runs::title(run));
+        let (page, name) = (format!("/runs/{}", run.id), runs::run_title(run));
         events.push(ActivityEvent {
             at: run.started_at_ms,
             who: run.started_by.clone(),
@@ -98,7 +105,7 @@ fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> V
                 at: run.ended_at_ms,
                 who: "farm".into(),
                 mark: static_phase(&run.phase),
-                what: format!("{} {}: {name}", run.id, words::plain(&run.phase)),
+                what: format!("{} {}: {name}", run.id, words::phase_text(&run.phase)),
                 page,
                 why: run.reason.clone(),
             });
@@ -121,7 +128,7 @@ fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> V
                 at: signed.at_ms,
                 who: signed.by.clone(),
                 mark: "done",
-                what: format!("{} {id}: {to}", words::plain(&said.what)),
+                what: format!("{} {id}: {to}", words::phase_text(&said.what)),
                 page: page.clone(),
                 why: signed.reason.clone(),
             });
@@ -142,7 +149,7 @@ fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> V
                 at: rollout.ended_at_ms,
                 who: "farm".into(),
                 mark: static_phase(&rollout.phase),
-                what: format!("{id} {}: {to}", words::plain(&rollout.phase)),
+                what: format!("{id} {}: {to}", words::phase_text(&rollout.phase)),
                 page,
                 why: rollout.reason.clone(),
             });
@@ -192,15 +199,15 @@ fn static_phase(phase: &str) -> &'static str {
         .unwrap_or("failed")
 }
 
-fn list(events: &[ActivityEvent]) -> Markup {
+fn event_list(events: &[ActivityEvent]) -> Markup {
     html! {
         h1 { "Activity" }
         @if events.is_empty() { p.empty { "Nothing has happened yet." } }
         ol.events { @for event in events {
-            @let (mark, class) = words::mark(event.mark);
+            @let (mark, class) = words::phase_symbol_and_class(event.mark);
             li {
                 span.state.(class) aria-hidden="true" { (mark) }
-                (words::moment(event.at))
+                (words::past_time(event.at))
                 b { (event.who) }
                 div.what { a.row href=(event.page) { (event.what) }
                     @if !event.why.is_empty() { p.reason { (event.why) } } }
@@ -230,7 +237,7 @@ mod tests {
             began_at_ms: 20,
             ..v1::Rollout::default()
         };
-        let events = events(&[run], &[rollout], &[]);
+        let events = activity_events(&[run], &[rollout], &[]);
         let said: Vec<_> = events.iter().map(|event| event.who.as_str()).collect();
         assert_eq!(said, ["farm", "bob", "ada"]);
         assert!(events[0].what.starts_with("r-1 failed"));
@@ -248,7 +255,7 @@ mod tests {
             ended_at_ms: 9,
             ..v1::Rollout::default()
         };
-        let events = events(&[], &[rollout], &[]);
+        let events = activity_events(&[], &[rollout], &[]);
         assert_eq!(
             events[0].what,
             "ro-2 rolled back: cart from cart:2 to cart:1"

@@ -18,7 +18,7 @@ struct TextStyle {
 }
 
 /// Renders a line with its colours.
-pub(super) fn line(text: &[u8]) -> Markup {
+pub(super) fn render_coloured_line(text: &[u8]) -> Markup {
     let text = String::from_utf8_lossy(text);
     let mut out = String::with_capacity(text.len() + 16);
     for_each_span(&text, |look, part| {
@@ -43,14 +43,14 @@ pub(super) fn line(text: &[u8]) -> Markup {
 }
 
 /// The line without its colours.
-pub(super) fn plain(text: &[u8]) -> String {
-    terminal::plain(&String::from_utf8_lossy(text))
+pub(super) fn strip_colours(text: &[u8]) -> String {
+    terminal::plain_text(&String::from_utf8_lossy(text))
 }
 
 /// Splits a line wherever its style changes.
 fn for_each_span(text: &str, mut with: impl FnMut(TextStyle, &str)) {
     let mut look = TextStyle::default();
-    for piece in terminal::pieces(text) {
+    for piece in terminal::split_pieces(text) {
         match piece {
             LinePiece::Text(text) => with(look, text),
             LinePiece::Look(codes) => look.change(codes),
@@ -77,8 +77,8 @@ impl TextStyle {
                 40..=47 => self.back = Some((code - 40) as u8),
                 90..=97 => self.front = Some((code - 82) as u8),
                 100..=107 => self.back = Some((code - 92) as u8),
-                38 => self.front = wide(&mut codes),
-                48 => self.back = wide(&mut codes),
+                38 => self.front = nearest_basic_colour(&mut codes),
+                48 => self.back = nearest_basic_colour(&mut codes),
                 39 => self.front = None,
                 49 => self.back = None,
                 _ => {}
@@ -109,7 +109,7 @@ impl TextStyle {
 }
 
 /// Maps a 256-colour or true-colour code to the nearest of the sixteen colours.
-fn wide(codes: &mut impl Iterator<Item = u16>) -> Option<u8> {
+fn nearest_basic_colour(codes: &mut impl Iterator<Item = u16>) -> Option<u8> {
     let near = |red: u16, green: u16, blue: u16| {
         let most = red.max(green).max(blue);
         // A component far weaker than the strongest one does not affect the hue.
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn colours_become_classes_and_text_stays_text() {
-        let shown = |text: &str| line(text.as_bytes()).into_string();
+        let shown = |text: &str| render_coloured_line(text.as_bytes()).into_string();
         assert_eq!(
             shown("\x1b[1;32mok\x1b[0m <b> & done"),
             "<span class=\"bold f2\">ok</span> &lt;b&gt; &amp; done"
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn plain_text_has_neither_colours_nor_control_characters() {
-        assert_eq!(plain(b"\x1b[1;32mok\x1b[0m\tdone\r"), "ok\tdone");
-        assert_eq!(plain(b"a\x07b\x1b"), "ab");
-        assert_eq!(plain(b"a\x1b[31"), "a");
-        assert_eq!(plain(b"\xff"), "\u{fffd}");
+        assert_eq!(strip_colours(b"\x1b[1;32mok\x1b[0m\tdone\r"), "ok\tdone");
+        assert_eq!(strip_colours(b"a\x07b\x1b"), "ab");
+        assert_eq!(strip_colours(b"a\x1b[31"), "a");
+        assert_eq!(strip_colours(b"\xff"), "\u{fffd}");
     }
 }

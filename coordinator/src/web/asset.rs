@@ -13,7 +13,7 @@ const LOG: &str = include_str!("assets/log.js");
 const SIGN_IN: &str = include_str!("assets/sign-in.js");
 const ICON: &str = include_str!("assets/oast.svg");
 
-pub(super) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
+pub(super) async fn serve_asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let (kind, content) = match name.as_str() {
         "oast.css" => ("text/css; charset=utf-8", STYLE),
         "insights.css" => ("text/css; charset=utf-8", INSIGHTS_STYLE),

@@ -18,7 +18,7 @@ use crate::api::ApiService;
 const FAILURES_MAX: usize = 20;
 
 /// The status, if a user must act on it.
-fn urgent(status: Option<&v1::StatusSummary>) -> Option<&v1::StatusSummary> {
+fn status_if_urgent(status: Option<&v1::StatusSummary>) -> Option<&v1::StatusSummary> {
     status.filter(|status| ["warning", "critical"].contains(&status.level.as_str()))
 }
 
@@ -28,14 +28,14 @@ fn is_critical(status: Option<&v1::StatusSummary>) -> bool {
 
 /// Renders the section: critical fleets first, then other fleets, default branches and other
 /// branches. Within each group, the newest comes first.
-pub(super) async fn load(
+pub(super) async fn load_section(
     api: &ApiService,
     visitor: &PageVisitor,
     fleets: &[v1::Fleet],
     rollouts: &[v1::Rollout],
     pipelines: &[v1::Pipeline],
 ) -> Result<Markup, Status> {
-    let is_urgent = |fleet: &&v1::Fleet| urgent(fleet.status.as_ref()).is_some();
+    let is_urgent = |fleet: &&v1::Fleet| status_if_urgent(fleet.status.as_ref()).is_some();
     let mut fleets: Vec<&v1::Fleet> = fleets.iter().filter(is_urgent).collect();
     fleets.sort_by_key(|fleet| Reverse((is_critical(fleet.status.as_ref()), fleet.seq)));
     let mut items = Vec::new();
@@ -43,7 +43,7 @@ pub(super) async fn load(
         let active = rollouts.iter().find(|one| one.id == fleet.active_rollout);
         let roll_back = match fleet.revoked.is_empty() {
             true => html! {},
-            false => rollback::dialog(visitor, fleet).await,
+            false => rollback::rollback_dialog(visitor, fleet).await,
         };
         items.push(fleet_item(visitor, fleet, active, &roll_back));
     }
@@ -130,25 +130,25 @@ fn fleet_item(
     let Some(status) = &fleet.status else {
         return html! {};
     };
-    let active = active.filter(|one| urgent(one.status.as_ref()).is_some());
+    let active = active.filter(|one| status_if_urgent(one.status.as_ref()).is_some());
     html! {
-        li.(words::level(status).1) {
+        li.(words::status_symbol_and_class(status).1) {
             div.title {
                 @match active {
                     Some(one) => { a.row href={ "/rollouts/" (one.id) } { (one.new_release()) " to " (fleet.name) } }
                     None => { a.row href={ "/fleets/" (fleet.name) } { (fleet.name) } }
                 }
-                (words::status(status))
+                (words::status_label(status))
                 div.acts {
                     @match active {
                         Some(one) if release::needs_approval(one) => { (release::review_link(one)) }
-                        Some(one) => { (rollout::acts(visitor, one)) }
+                        Some(one) => { (rollout::action_buttons(visitor, one)) }
                         None => {}
                     }
                     (roll_back)
                 }
             }
-            p.quiet { (words::message(&status.reason)) }
+            p.quiet { (words::render_message(&status.reason)) }
         }
     }
 }
@@ -161,18 +161,18 @@ fn failure_item(
     html! {
         li.bad {
             div.title {
-                @if let Some(run) = run { a.row href={ "/runs/" (run.id) } { (runs::title(run)) } }
+                @if let Some(run) = run { a.row href={ "/runs/" (run.id) } { (runs::run_title(run)) } }
                 @else { b { (branch.run) } }
-                @if let Some(status) = &branch.status { (words::status(status)) }
-                @if let Some(run) = run { span.count { (words::moment(run.ended_at_ms)) } }
+                @if let Some(status) = &branch.status { (words::status_label(status)) }
+                @if let Some(run) = run { span.count { (words::past_time(run.ended_at_ms)) } }
             }
             p.quiet {
                 (pipeline.name)
                 @if !branch.branch.is_empty() { " " span.branch { (branch.branch) } }
-                @if let Some(run) = run { ": " (words::message(&run.reason)) }
+                @if let Some(run) = run { ": " (words::render_message(&run.reason)) }
             }
             @if let Some(error) = run.and_then(|run| excerpt::error_line(&run.details)) {
-                pre.details.log tabindex="0" { (ansi::line(error.as_bytes())) }
+                pre.details.log tabindex="0" { (ansi::render_coloured_line(error.as_bytes())) }
             }
         }
     }

@@ -24,7 +24,7 @@ pub(super) struct BoardData<'a> {
 /// Draws the Promote button of a fleet, given the fleet before it.
 type PromoteButton<'a> = &'a dyn Fn(&v1::BoardCell, &v1::Fleet, &v1::Fleet) -> Markup;
 
-pub(super) fn section(visitor: &PageVisitor, data: BoardData<'_>) -> Markup {
+pub(super) fn board_section(visitor: &PageVisitor, data: BoardData<'_>) -> Markup {
     draw_board(data, &|cell, fleet, previous| {
         promote_button(visitor, cell, fleet, previous)
     })
@@ -51,7 +51,7 @@ fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>) -> Markup {
                     li { @for cell in turn { @if let Some(fleet) = fleets.get(cell.fleet.as_str()) {
                         div.stage {
                             @if let Some(previous) = fleets.get(cell.previous_fleet.as_str()) {
-                                div.gap { (distance(cell, previous)) (promote(cell, fleet, previous)) }
+                                div.gap { (fleet_lead_label(cell, previous)) (promote(cell, fleet, previous)) }
                             }
                             (fleet_cell(cell, fleet))
                         }
@@ -76,14 +76,14 @@ fn service_heading(service: &v1::BoardService, pipeline: Option<&v1::Pipeline>) 
             }
             p.quiet { (service.team) }
             @if let Some(branch) = newest { @if let Some(status) = branch.status.as_ref().filter(is_own) {
-                a.last-run href={ "/runs/" (branch.run) } title="Newest run" { (words::status(status)) }
+                a.last-run href={ "/runs/" (branch.run) } title="Newest run" { (words::status_label(status)) }
             } }
         }
     }
 }
 
 /// How far the fleet before a cell is ahead of it.
-fn distance(cell: &v1::BoardCell, previous: &v1::Fleet) -> Markup {
+fn fleet_lead_label(cell: &v1::BoardCell, previous: &v1::Fleet) -> Markup {
     let text = match &cell.distance {
         Some(range) if range.added_count > 0 && range.removed_count == 0 => {
             format!("{} ahead", range.describe_count(range.added_count))
@@ -121,23 +121,26 @@ fn promote_button(
         return html! {};
     }
     let changes = html! { @if let Some(range) = &cell.distance {
-        (commits::side(&range.added, range.added_count, PROMOTED_COMMITS))
+        (commits::commit_list(&range.added, range.added_count, PROMOTED_COMMITS))
     } };
-    actions::promotion(visitor, fleet, &previous.name, &version, &changes)
+    actions::promotion_button(visitor, fleet, &previous.name, &version, &changes)
 }
 
 fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet) -> Markup {
-    let class = fleet.status.as_ref().map(|status| words::level(status).1);
+    let class = fleet
+        .status
+        .as_ref()
+        .map(|status| words::status_symbol_and_class(status).1);
     let has_changes = !fleet.previous_good.is_empty() && fleet.previous_good != cell.version;
     html! {
         div.cell data-level=[class] data-fleet=(fleet.name) {
             div.title {
                 h4 { a.row href={ "/fleets/" (fleet.name) } { (fleet.name) } }
-                @if let Some(status) = &fleet.status { (words::status(status)) }
+                @if let Some(status) = &fleet.status { (words::status_label(status)) }
             }
             @if let Some(commit) = &cell.commit {
                 div.headline {
-                    p.subject title=(commit.subject) { (commits::title(commit)) }
+                    p.subject title=(commit.subject) { (commits::commit_title(commit)) }
                     @if has_changes {
                         a href=(words::compare_path(&fleet.previous_good, &cell.version)) { "Changes" }
                     }
@@ -146,20 +149,20 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet) -> Markup {
             @if cell.version.is_empty() { p.quiet { "No stable release yet" } }
             @else {
                 p.meta {
-                    (words::release(&cell.version, cell.revision))
-                    @if let Some(commit) = &cell.commit { span { (commits::byline(commit)) } }
-                    @if cell.since_ms > 0 { (words::moment(cell.since_ms)) }
+                    (words::release_link(&cell.version, cell.revision))
+                    @if let Some(commit) = &cell.commit { span { (commits::commit_byline(commit)) } }
+                    @if cell.since_ms > 0 { (words::past_time(cell.since_ms)) }
                 }
             }
             @if !fleet.active_rollout.is_empty() {
                 a.incoming href={ "/rollouts/" (fleet.active_rollout) } {
                     @match &cell.incoming_commit {
-                        Some(commit) => { "Deploying: " (commits::title(commit)) }
+                        Some(commit) => { "Deploying: " (commits::commit_title(commit)) }
                         None => { "Rollout " (fleet.active_rollout) }
                     }
                 }
             }
-            (grid::compact(fleet))
+            (grid::compact_grid(fleet))
         }
     }
 }

@@ -8,13 +8,13 @@ use super::words;
 /// The scale ends this far beyond the highest value, so that a limit is never at its edge.
 const HEADROOM: f64 = 1.1;
 
-pub(super) fn gate(chart: &v1::GateChart) -> Markup {
+pub(super) fn gate_chart(chart: &v1::GateChart) -> Markup {
     html! {
         div.gate {
             div.title {
                 h3 { (chart.gate + 1) ". " (chart.kind) }
                 @if chart.measured.is_empty() { span.quiet { "not measured" } }
-                @else { (words::phase(&chart.outcome)) }
+                @else { (words::phase_label(&chart.outcome)) }
             }
             @if !chart.figures.is_empty() {
                 div.figures { @for figure in &chart.figures { (bar_chart(figure)) } }
@@ -46,7 +46,7 @@ fn bar_chart(figure: &v1::GateFigure) -> Markup {
             figcaption {
                 (figure.name)
                 @for (name, limit) in limits { @if let Some(limit) = limit {
-                    " " span.quiet { (name) " " (quantity(limit, &figure.unit)) }
+                    " " span.quiet { (name) " " (format_quantity(limit, &figure.unit)) }
                 } }
             }
             @for (name, value, class) in bars { @if let Some(value) = value {
@@ -60,14 +60,14 @@ fn bar_chart(figure: &v1::GateFigure) -> Markup {
                         line x1=(x) x2=(x) y1="0" y2="14" {}
                     } }
                 }
-                span.number { (quantity(value, &figure.unit)) }
+                span.number { (format_quantity(value, &figure.unit)) }
             } }
         }
     }
 }
 
 /// A value with three significant digits, or with all digits before its decimal point.
-fn quantity(value: f64, unit: &str) -> String {
+fn format_quantity(value: f64, unit: &str) -> String {
     let scales = [100.0, 10.0, 1.0, 0.1, 0.01, 0.001, 0.0001];
     let decimals = scales.iter().take_while(|one| value.abs() < **one).count();
     let text = format!("{value:.decimals$}");
@@ -86,10 +86,10 @@ mod tests {
     fn quantities_have_three_significant_digits() {
         let values = [0.0, 0.001_234, 0.5, 12.34, 1200.4, -2.0];
         assert_eq!(
-            values.map(|value| quantity(value, "")),
+            values.map(|value| format_quantity(value, "")),
             ["0", "0.00123", "0.5", "12.3", "1200", "-2"]
         );
-        assert_eq!(quantity(100.0, "MiB"), "100 MiB");
+        assert_eq!(format_quantity(100.0, "MiB"), "100 MiB");
     }
 
     #[test]

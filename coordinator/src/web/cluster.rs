@@ -16,7 +16,10 @@ use crate::api::ApiService;
 /// A member that lags by this many entries is highlighted.
 const BEHIND: u64 = 1000;
 
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
+pub(super) async fn load_page(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<PageContent, Status> {
     let request = v1::GetRaftStatusRequest {};
     let own = api
         .get_raft_status(visitor.api_request(request))
@@ -33,12 +36,12 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
     let version = version.map(tonic::Response::into_inner).unwrap_or_default();
     let store = api.get_store_status(visitor.api_request(v1::GetStoreStatusRequest {}));
     let store = store.await?.into_inner();
-    let content = html! { (members(&own, &peers, &version)) (shared_folders(&store)) };
+    let content = html! { (member_table(&own, &peers, &version)) (shared_folders(&store)) };
     let page = PageContent::new("Cluster", "/cluster").with("members", content);
     if visitor.caller.may(AccessVerb::Manage, None).is_err() {
         return Ok(page);
     }
-    Ok(page.with("data", data::load(api, visitor).await))
+    Ok(page.with("data", data::load_section(api, visitor).await))
 }
 
 fn shared_folders(store: &v1::StoreStatus) -> Markup {
@@ -58,7 +61,7 @@ fn shared_folders(store: &v1::StoreStatus) -> Markup {
     }
 }
 
-fn members(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) -> Markup {
+fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) -> Markup {
     let answer = peers
         .iter()
         .filter(|peer| peer.voter && peer.answers)
@@ -79,7 +82,7 @@ fn members(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) 
                 th { "State" } th { "Member" } th { "Address" } th.number { "Behind" } th.number { "Clock" }
                 th.number { "Version" }
             } }
-            tbody { @for peer in peers { (member(peer, version)) } }
+            tbody { @for peer in peers { (member_row(peer, version)) } }
         }
         h2 { "This member" }
         dl.facts {
@@ -98,7 +101,7 @@ fn members(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) 
     }
 }
 
-fn member(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
+fn member_row(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
     let supported = version
         .members
         .iter()
@@ -110,11 +113,11 @@ fn member(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
                 @if !peer.answers && !leads { span.state.bad { "✖ silent" } }
                 @else if peer.snapshot { span.state.busy { "● catching up" } }
                 @else if leads { span.state.good { "★ leads" } }
-                @else { span.state.good { "✔ " (words::plain(&peer.role)) } }
+                @else { span.state.good { "✔ " (words::phase_text(&peer.role)) } }
             }
             th scope="row" { "member " (peer.id) @if !peer.voter { " " span.tag { "does not vote" } } }
             td { code { (peer.address) } }
-            td.number.bad[peer.lag > BEHIND] { (words::count(usize::try_from(peer.lag).unwrap_or(usize::MAX), "entry")) }
+            td.number.bad[peer.lag > BEHIND] { (words::format_count(usize::try_from(peer.lag).unwrap_or(usize::MAX), "entry")) }
             td.number { @match peer.clock_ms { Some(ms) => { (ms) " ms" } None => { "–" } } }
             td.number { @match supported { Some(found) if found.supported > 0 => { (found.supported) } _ => { "–" } } }
         }
@@ -127,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_group_without_a_leader_says_what_that_means() {
-        let text = members(&v1::RaftStatus::default(), &[], &v1::FarmVersion::default());
+        let text = member_table(&v1::RaftStatus::default(), &[], &v1::FarmVersion::default());
         assert!(text.into_string().contains("nothing can change"));
     }
 
@@ -156,7 +159,7 @@ mod tests {
             voter: true,
             ..v1::Peer::default()
         };
-        let text = member(&peer, &v1::FarmVersion::default()).into_string();
+        let text = member_row(&peer, &v1::FarmVersion::default()).into_string();
         assert!(text.contains("✖ silent"), "{text}");
     }
 }

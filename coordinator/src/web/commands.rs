@@ -10,14 +10,14 @@ use super::{log, words};
 const EXECUTIONS: usize = 20;
 
 /// The hooks of a rollout; nothing if it has none.
-pub(super) fn hooks(rollout: &v1::Rollout) -> Markup {
+pub(super) fn hooks_section(rollout: &v1::Rollout) -> Markup {
     html! { @if !rollout.hooks.is_empty() {
         // The script follows the log while this id is present.
         h2 id=[(!rollout.ended).then_some("hooks-open")] { "Hooks" }
         table.rows {
             thead { tr { th { "State" } th { "Command" } th { "When" } } }
             tbody { @for hook in &rollout.hooks { tr {
-                td { (words::phase(&hook.state)) }
+                td { (words::phase_label(&hook.state)) }
                 td.wide {
                     code { (hook.command) } " " span.quiet { (hook.execution) }
                     @if hook.irreversible { " " span.tag { "irreversible" } }
@@ -30,7 +30,7 @@ pub(super) fn hooks(rollout: &v1::Rollout) -> Markup {
 }
 
 /// The jobs and recent executions of a fleet; nothing if it has neither.
-pub(super) fn history(response: &v1::ListCommandsResponse) -> Markup {
+pub(super) fn history_section(response: &v1::ListCommandsResponse) -> Markup {
     html! {
         @if !(response.jobs.is_empty() && response.executions.is_empty()) { h2 { "Commands" } }
         @for job in &response.jobs {
@@ -46,17 +46,17 @@ pub(super) fn history(response: &v1::ListCommandsResponse) -> Markup {
                     th { "State" } th { "Command" } th { "Release" } th { "Cause" } th { "Began" }
                     th.number { "Took" }
                 } }
-                tbody { @for one in response.executions.iter().take(EXECUTIONS) { (execution(one)) } }
+                tbody { @for one in response.executions.iter().take(EXECUTIONS) { (execution_row(one)) } }
             }
         }
     }
 }
 
-fn execution(one: &v1::CommandExecution) -> Markup {
+fn execution_row(one: &v1::CommandExecution) -> Markup {
     html! { tr {
-        td { (words::phase(&one.state)) }
+        td { (words::phase_label(&one.state)) }
         td.wide {
-            a href=(log::address(&one.id)) { code { (one.command) } " " span.quiet { (one.id) } }
+            a href=(log::log_path(&one.id)) { code { (one.command) } " " span.quiet { (one.id) } }
             @for text in [&one.reason, &one.note] { @if !text.is_empty() { p.reason { (text) } } }
         }
         td { (one.release) }
@@ -65,8 +65,8 @@ fn execution(one: &v1::CommandExecution) -> Markup {
                 (one.cause) " " a href={ "/rollouts/" (one.rollout) } { (one.rollout) }
             } @else if !one.requested_by.is_empty() { (one.requested_by) } @else { (one.cause) }
         }
-        td { (words::moment(one.created_at_ms)) }
-        td.number { (words::lasted(one.created_at_ms, one.ended_at_ms)) }
+        td { (words::past_time(one.created_at_ms)) }
+        td.number { (words::elapsed_time(one.created_at_ms, one.ended_at_ms)) }
     } }
 }
 
@@ -86,11 +86,11 @@ mod tests {
             }],
             jobs: Vec::new(),
         };
-        let text = history(&found).into_string();
+        let text = history_section(&found).into_string();
         for part in ["href=\"/commands/cmd-7/log\"", "&lt;b&gt;no table"] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        let nothing = history(&v1::ListCommandsResponse::default());
+        let nothing = history_section(&v1::ListCommandsResponse::default());
         assert_eq!(nothing.into_string(), "");
     }
 }

@@ -6,45 +6,45 @@ use oast_proto::v1;
 use super::words;
 
 /// The subject, or what stands in for it.
-pub(super) fn title(commit: &v1::Commit) -> String {
+pub(super) fn commit_title(commit: &v1::Commit) -> String {
     match (commit.subject.as_str(), commit.id.as_str()) {
         ("", "") => "Uploaded files".to_owned(),
-        ("", id) => format!("Commit {}", words::short(id)),
+        ("", id) => format!("Commit {}", words::short_hash(id)),
         (subject, _) => subject.to_owned(),
     }
 }
 
 /// The short ID and the author.
-pub(super) fn byline(commit: &v1::Commit) -> Markup {
+pub(super) fn commit_byline(commit: &v1::Commit) -> Markup {
     html! {
-        (words::source(&commit.id, "", commit.dirty))
+        (words::source_label(&commit.id, "", commit.dirty))
         @if !commit.author.is_empty() { " by " span title=(commit.author) { (commit.author_name()) } }
     }
 }
 
 /// Both sides of a range.
-pub(super) fn list(range: &v1::CommitRange) -> Markup {
+pub(super) fn commit_range_list(range: &v1::CommitRange) -> Markup {
     html! {
         @if range.is_empty() { p.quiet { "Both were built from the same commit." } }
-        (side(&range.added, range.added_count, usize::MAX))
+        (commit_list(&range.added, range.added_count, usize::MAX))
         @if range.removed_count > 0 {
             p.note { "Removes " (range.describe_count(range.removed_count)) ":" }
-            (side(&range.removed, range.removed_count, usize::MAX))
+            (commit_list(&range.removed, range.removed_count, usize::MAX))
         }
         @if !range.complete { p.quiet { "This list may be incomplete." } }
     }
 }
 
 /// At most `limit` commits of a side that has `count`.
-pub(super) fn side(commits: &[v1::Commit], count: u32, limit: usize) -> Markup {
+pub(super) fn commit_list(commits: &[v1::Commit], count: u32, limit: usize) -> Markup {
     let visible_commits = &commits[..commits.len().min(limit)];
     let more = (count as usize).saturating_sub(visible_commits.len());
     html! {
         @if !visible_commits.is_empty() {
             ol.commits {
                 @for commit in visible_commits { li {
-                    b { (title(commit)) }
-                    span.quiet { (byline(commit)) @if commit.at_ms > 0 { ", " (words::moment(commit.at_ms)) } }
+                    b { (commit_title(commit)) }
+                    span.quiet { (commit_byline(commit)) @if commit.at_ms > 0 { ", " (words::past_time(commit.at_ms)) } }
                 } }
                 @if more > 0 { li.quiet { "and " (more) " more" } }
             }
@@ -71,7 +71,7 @@ mod tests {
             removed_count: 1,
             complete: true,
         };
-        let text = list(&range).into_string();
+        let text = commit_range_list(&range).into_string();
         for part in [
             "Add &lt;b&gt;",
             ">Ann<",

@@ -23,14 +23,15 @@ pub(super) struct ReleasePair {
 }
 
 /// A comparison does not change, so live updates load nothing.
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     pair: &ReleasePair,
     whole: bool,
 ) -> Result<PageContent, Status> {
     // An unescaped plus sign in a URL arrives as a space.
-    let name = |text: &str, revision| release::name(&text.trim().replace(' ', "+"), revision);
+    let name =
+        |text: &str, revision| release::release_name(&text.trim().replace(' ', "+"), revision);
     let request = v1::CompareReleasesRequest {
         from: name(&pair.from, pair.from_revision),
         to: name(&pair.to, pair.to_revision),
@@ -45,7 +46,7 @@ pub(super) async fn load(
         // Keep the form, so that a mistake can be corrected.
         Err(status) if is_mistake(&status) => {
             let problem =
-                html! { p.problem role="alert" { "✖ " (words::message(status.message())) } };
+                html! { p.problem role="alert" { "✖ " (words::render_message(status.message())) } };
             return Ok(page.with_still("problem", problem));
         }
         Err(status) => return Err(status),
@@ -88,12 +89,12 @@ fn release_cards(comparison: &v1::ReleaseComparison) -> Markup {
         div.cards { @for (label, side) in [("From", &comparison.from), ("To", &comparison.to)] {
             @if let Some(side) = side { div.card {
                 p {
-                    span.quiet { (label) } " " (words::release(&side.version, side.revision))
+                    span.quiet { (label) } " " (words::release_link(&side.version, side.revision))
                     @if !side.fleet.is_empty() { " in " a href={ "/fleets/" (side.fleet) } { (side.fleet) } }
-                    span.quiet { ", disk of " (words::size(side.disk_size)) }
+                    span.quiet { ", disk of " (words::format_bytes(side.disk_size)) }
                 }
                 @if let Some(commit) = &side.commit {
-                    p { b { (commits::title(commit)) } " " span.quiet { (commits::byline(commit)) } }
+                    p { b { (commits::commit_title(commit)) } " " span.quiet { (commits::commit_byline(commit)) } }
                 }
             } }
         } }
@@ -104,7 +105,7 @@ fn commit_section(comparison: &v1::ReleaseComparison) -> Markup {
     html! {
         h2 { "Commits" @if let Some(range) = &comparison.commits { " " span.count { (range.summary()) } } }
         @match &comparison.commits {
-            Some(range) => { (commits::list(range)) }
+            Some(range) => { (commits::commit_range_list(range)) }
             None => { p.quiet { (comparison.commits_note) } }
         }
     }
@@ -113,7 +114,7 @@ fn commit_section(comparison: &v1::ReleaseComparison) -> Markup {
 /// A part's heading, and its note or the statement that nothing differs.
 fn section_heading(title: &str, count: usize, note: &str) -> Markup {
     html! {
-        h2 { (title) @if count > 0 { " " span.count { (words::count(count, "change")) } } }
+        h2 { (title) @if count > 0 { " " span.count { (words::format_count(count, "change")) } } }
         @if !note.is_empty() { p.quiet { (note) } } @else if count == 0 { p.quiet { "No changes." } }
     }
 }
@@ -177,9 +178,13 @@ fn size_change(file: &v1::FileDifference) -> String {
     match (file.change.as_str(), file.from_size, file.to_size) {
         (_, 0, 0) => String::new(),
         ("changed", from, to) if from != to => {
-            format!("{} → {}", words::size(from), words::size(to))
+            format!(
+                "{} → {}",
+                words::format_bytes(from),
+                words::format_bytes(to)
+            )
         }
-        (_, from, to) => words::size(from.max(to)),
+        (_, from, to) => words::format_bytes(from.max(to)),
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) struct PeriodQuery {
     days: u32,
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     period: &PeriodQuery,

@@ -43,7 +43,7 @@ pub(super) async fn of_rollouts(
         }
     }
     let all: Vec<&v1::InstanceEvidence> = all.iter().flat_map(|found| found.iter()).collect();
-    evidence(&all)
+    evidence_section(&all)
 }
 
 /// A fleet's usage, and its newest failed instances. Both are empty without the guest daemon.
@@ -61,28 +61,28 @@ pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &st
         @if !failed.is_empty() {
             h2 { "Failed instances" }
             ul.troubled { @for one in failed.iter() {
-                li { (headline(one)) " " span.quiet { (one.reason) } }
+                li { (evidence_headline(one)) " " span.quiet { (one.reason) } }
             } }
         }
     };
-    [usage(&fleet_usage.unwrap_or_default()), failures]
+    [usage_section(&fleet_usage.unwrap_or_default()), failures]
 }
 
-fn link(fleet: &str, instance: &str) -> Markup {
+fn instance_link(fleet: &str, instance: &str) -> Markup {
     html! { a href={ "/fleets/" (fleet) "/instances/" (instance) } { (instance) } }
 }
 
 /// A release, linked to its version.
-pub(super) fn release(release: &str) -> Markup {
+pub(super) fn release_link(release: &str) -> Markup {
     let (version, revision) = release.split_once('+').unwrap_or((release, ""));
     html! {
-        (words::version(version))
+        (words::version_link(version))
         @if !revision.is_empty() { span.quiet title="settings revision" { "+" (revision) } }
     }
 }
 
 /// An instance's condition or a unit's state.
-pub(super) fn state(word: &str) -> Markup {
+pub(super) fn state_label(word: &str) -> Markup {
     let (mark, class) = match word {
         "serving" | "active" => ("✔", "good"),
         "unhealthy" | "failed" | "restarting" => ("✖", "bad"),
@@ -92,17 +92,17 @@ pub(super) fn state(word: &str) -> Markup {
     html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (word) } }
 }
 
-/// The names of the figures, in the order of [`figures`].
+/// The names of the figures, in the order of [`usage_cells`].
 pub(super) const FIGURES: [&str; 5] = ["CPU", "Memory", "Restarts", "OOM kills", "Error lines"];
 
 /// CPU is a percentage of one core.
-pub(super) fn figures(figures: Option<v1::UsageFigures>) -> [String; 5] {
+pub(super) fn usage_cells(figures: Option<v1::UsageFigures>) -> [String; 5] {
     let Some(all) = figures else {
         return ["–"; 5].map(str::to_owned);
     };
     let (used, limit) = (
-        words::size(all.memory_bytes),
-        words::size(all.memory_limit_bytes),
+        words::format_bytes(all.memory_bytes),
+        words::format_bytes(all.memory_limit_bytes),
     );
     let percent = |cpu: u64| format!("{}.{} %", cpu / 10, cpu % 10);
     [
@@ -114,11 +114,11 @@ pub(super) fn figures(figures: Option<v1::UsageFigures>) -> [String; 5] {
     ]
 }
 
-pub(super) fn modified() -> Markup {
+pub(super) fn modified_tag() -> Markup {
     html! { span.tag title="A user has run a command in it." { "modified" } }
 }
 
-fn usage(usage: &v1::FleetUsage) -> Markup {
+fn usage_section(usage: &v1::FleetUsage) -> Markup {
     let mut rows: Vec<&v1::InstanceUsage> = usage.instances.iter().collect();
     if rows.len() > ROWS {
         rows.sort_by_key(|one| {
@@ -127,14 +127,14 @@ fn usage(usage: &v1::FleetUsage) -> Markup {
         rows.truncate(ROWS);
     }
     let heads = html! { @for name in FIGURES { th.number { (name) } } };
-    let cells = |all| html! { @for cell in figures(all) { td.number { (cell) } } };
+    let cells = |all| html! { @for cell in usage_cells(all) { td.number { (cell) } } };
     html! {
         @if !rows.is_empty() {
             h2 { "Services" }
             table.rows {
                 thead { tr { th { "Release" } th { "In service" } (heads) } }
                 tbody { @for one in &usage.releases { tr {
-                    th scope="row" { (release(&one.release)) }
+                    th scope="row" { (release_link(&one.release)) }
                     td.wide { (one.serving) " of " (one.instances) }
                     (cells(one.figures))
                 } "\n" } }
@@ -143,11 +143,11 @@ fn usage(usage: &v1::FleetUsage) -> Markup {
                 thead { tr { th { "Instance" } th { "Release" } th { "State" } (heads) } }
                 // One line per instance, so that a live page sends only those that changed.
                 tbody { @for one in &rows { tr {
-                    th scope="row" { (link(&usage.fleet, &one.name)) }
-                    td { (release(&one.release)) }
+                    th scope="row" { (instance_link(&usage.fleet, &one.name)) }
+                    td { (release_link(&one.release)) }
                     td.wide {
-                        (state(&one.condition))
-                        @if one.modified { " " (modified()) }
+                        (state_label(&one.condition))
+                        @if one.modified { " " (modified_tag()) }
                         @if !one.unreachable.is_empty() { p.reason { "unreachable: " (one.unreachable) } }
                     }
                     (cells(one.figures))
@@ -160,7 +160,7 @@ fn usage(usage: &v1::FleetUsage) -> Markup {
     }
 }
 
-pub(super) fn units(units: &[v1::UnitStatus]) -> Markup {
+pub(super) fn unit_table(units: &[v1::UnitStatus]) -> Markup {
     html! {
         table.rows {
             thead { tr {
@@ -169,10 +169,10 @@ pub(super) fn units(units: &[v1::UnitStatus]) -> Markup {
             } }
             tbody { @for unit in units { tr {
                 th scope="row" { (unit.name) }
-                td { (state(&unit.state)) }
+                td { (state_label(&unit.state)) }
                 td.wide {
                     (unit.last_exit)
-                    @if !unit.last_error.is_empty() { p.reason { code { (ansi::line(unit.last_error.as_bytes())) } } }
+                    @if !unit.last_error.is_empty() { p.reason { code { (ansi::render_coloured_line(unit.last_error.as_bytes())) } } }
                 }
                 td.number { (unit.restarts) }
                 td.number { (unit.oom_kills) }
@@ -182,12 +182,12 @@ pub(super) fn units(units: &[v1::UnitStatus]) -> Markup {
 }
 
 /// Log lines, each after its time of day in UTC and its unit.
-pub(super) fn lines(lines: &[v1::FleetLogLine]) -> Markup {
+pub(super) fn log_line_block(lines: &[v1::FleetLogLine]) -> Markup {
     html! {
         pre.details.log.journal tabindex="0" { code {
             @for line in lines { @for part in line.text.trim_end_matches('\n').split('\n') {
                 span.err[line.error].farm[line.system] {
-                    i { (words::clock(line.at_us / 1000)) " " (line.unit) } (ansi::line(part.as_bytes()))
+                    i { (words::format_time_of_day(line.at_us / 1000)) " " (line.unit) } (ansi::render_coloured_line(part.as_bytes()))
                 }
                 "\n"
             } }
@@ -195,37 +195,37 @@ pub(super) fn lines(lines: &[v1::FleetLogLine]) -> Markup {
     }
 }
 
-fn headline(one: &v1::InstanceEvidence) -> Markup {
+fn evidence_headline(one: &v1::InstanceEvidence) -> Markup {
     html! {
-        b { (link(&one.fleet, &one.instance)) } " " (release(&one.release)) " "
+        b { (instance_link(&one.fleet, &one.instance)) } " " (release_link(&one.release)) " "
         @match one.cause.as_str() {
             "rolled_back" => { "was replaced after its batch failed" }
             "unhealthy" => { "was replaced as unhealthy" }
             _ => { "failed" }
         }
-        " " span.count { (words::moment(one.at_ms)) }
+        " " span.count { (words::past_time(one.at_ms)) }
     }
 }
 
 /// What was stored about failed instances. Only the first one's last lines are unfolded.
-pub(super) fn evidence(all: &[&v1::InstanceEvidence]) -> Markup {
+pub(super) fn evidence_section(all: &[&v1::InstanceEvidence]) -> Markup {
     html! {
         @if !all.is_empty() {
             h2 { "Failed instances" }
             ol.batches.evidence { @for (place, one) in all.iter().enumerate() { li.bad {
-                div.title { (headline(one)) }
+                div.title { (evidence_headline(one)) }
                 @if !one.reason.is_empty() { p.problem { (one.reason) } }
-                @if !one.units.is_empty() { (units(&one.units)) }
+                @if !one.units.is_empty() { (unit_table(&one.units)) }
                 @if !one.problem.is_empty() { p.note { "Incomplete: " (one.problem) } }
                 @let shown = if place == 0 { EXCERPT_LINES } else { 0 };
                 @let (folded, last) = one.lines.split_at(one.lines.len().saturating_sub(shown));
                 @if !folded.is_empty() {
                     details {
-                        summary { (words::count(folded.len(), if last.is_empty() { "log line" } else { "earlier line" })) }
-                        (lines(folded))
+                        summary { (words::format_count(folded.len(), if last.is_empty() { "log line" } else { "earlier line" })) }
+                        (log_line_block(folded))
                     }
                 }
-                @if !last.is_empty() { (lines(last)) }
+                @if !last.is_empty() { (log_line_block(last)) }
             } } }
         }
     }
@@ -257,10 +257,10 @@ mod tests {
             ],
             ..Default::default()
         };
-        let text = evidence(&[&one]).into_string();
+        let text = evidence_section(&[&one]).into_string();
         assert!(!text.contains("<img") && text.contains("&lt;img src=x&gt;"));
         assert!(text.contains("1 earlier line"), "{text}");
-        assert_eq!(evidence(&[]).into_string(), "");
+        assert_eq!(evidence_section(&[]).into_string(), "");
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
             modified: number == 149,
             ..Default::default()
         });
-        let text = usage(&v1::FleetUsage {
+        let text = usage_section(&v1::FleetUsage {
             fleet: "web".into(),
             instances: instances.collect(),
             releases: Vec::new(),

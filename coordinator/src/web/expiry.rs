@@ -10,7 +10,11 @@ use crate::api::ApiService;
 
 /// One image's expiry, or all unfinished deletions if the name is empty. The pages work without a
 /// leader, so an error only leaves this part empty.
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor, image: &str) -> v1::Expiry {
+pub(super) async fn load_expiry(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    image: &str,
+) -> v1::Expiry {
     let request = v1::GetExpiryRequest {
         image: image.to_owned(),
         keep: 0,
@@ -21,7 +25,7 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor, image: &str) -
         .unwrap_or_default()
 }
 
-pub(super) fn section(expiry: &v1::Expiry) -> Markup {
+pub(super) fn expiry_section(expiry: &v1::Expiry) -> Markup {
     html! {
         @if expiry.keep > 0 {
             h2 { "Expiry" }
@@ -29,7 +33,7 @@ pub(super) fn section(expiry: &v1::Expiry) -> Markup {
             table.rows {
                 thead { tr { th { "Version" } th { "Kept because" } } }
                 tbody { @for one in &expiry.versions { tr {
-                    th scope="row" { (words::version(&one.version)) }
+                    th scope="row" { (words::version_link(&one.version)) }
                     td.wide { @if one.expires { span.state.quiet { "○ expires" } } @else { (one.reason) } }
                 } } }
             }
@@ -42,7 +46,7 @@ pub(super) fn section(expiry: &v1::Expiry) -> Markup {
                 thead { tr { th { "Version" } th { "Deleted" } th { "State" } th { "Reason" } } }
                 tbody { @for one in &expiry.removals { tr {
                     th scope="row" { (one.version) }
-                    td { (words::moment(one.since_ms)) }
+                    td { (words::past_time(one.since_ms)) }
                     td {
                         @if one.state == "failing" { span.state.bad { "✖ failing" } }
                         @else { span.state.busy { "● " (one.state) } }
@@ -76,10 +80,10 @@ mod tests {
                 ..v1::GalleryRemoval::default()
             }],
         };
-        let text = section(&expiry).into_string();
+        let text = expiry_section(&expiry).into_string();
         for part in ["channel stable points", "✖ failing", "&lt;b&gt;locked"] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert_eq!(section(&v1::Expiry::default()).into_string(), "");
+        assert_eq!(expiry_section(&v1::Expiry::default()).into_string(), "");
     }
 }

@@ -6,7 +6,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ledger::Ledger;
 use oast_model::terminal;
 
-/// How [`super::words::version`] starts and ends a label.
+/// How [`super::words::version_link`] starts and ends a label.
 const LABEL: (&str, &str) = ("<a class=\"version ", "</a>");
 const REVOKED: &str = " <span class=\"state bad\">✖ revoked</span>";
 
@@ -22,7 +22,7 @@ pub(super) fn without_controls(html: &str) -> String {
             continue;
         }
         let text = piece.trim_end_matches(BOUNDARIES);
-        clean.push_str(&terminal::plain(text));
+        clean.push_str(&terminal::plain_text(text));
         clean.push_str(&piece[text.len()..].replace('\r', " "));
     }
     clean
@@ -76,7 +76,7 @@ mod tests {
         let labels = ["web:1", "pay/web:2", "web:3"];
         let page = html! {
             a href="/" { "web:2" } "<a class=\"version v2\">web:2</a>"
-            @for label in labels { (words::version(label)) }
+            @for label in labels { (words::version_link(label)) }
         };
         let marked = mark_labels(&page.into_string(), |version| version.number == 2);
         assert_eq!(marked.matches(REVOKED).count(), 1, "{marked}");

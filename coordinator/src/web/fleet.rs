@@ -6,7 +6,7 @@ use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
 
-use super::actions::{PageAction, button, promote_version};
+use super::actions::{PageAction, action_button, promote_version};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{commands, diagnosis, grid, log_links, rollback, rollout, words};
@@ -17,7 +17,10 @@ const TROUBLED: usize = 20;
 
 /// Every fleet that the visitor may see. Without a leader, fleets are shown as declared and their
 /// instances as unobserved.
-pub(super) async fn all(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<v1::Fleet>, Status> {
+pub(super) async fn load_visible_fleets(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<Vec<v1::Fleet>, Status> {
     let request = v1::ListFleetsRequest::default();
     match api.list_fleets(visitor.api_request(request)).await {
         Ok(fleets) => Ok(fleets.into_inner().fleets),
@@ -35,18 +38,18 @@ pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
 ) -> Result<PageContent, Status> {
-    let fleets = all(api, visitor).await?;
+    let fleets = load_visible_fleets(api, visitor).await?;
     let body = html! {
         div.title { h1 { "Fleets" } a.count href="/delivery" { "Delivery metrics" } }
         @if fleets.is_empty() {
             p.empty { "No fleets yet. " code { "oast apply -f fleet.yaml" } " creates one." }
         }
-        div.cards { @for fleet in &fleets { (card(fleet)) } }
+        div.cards { @for fleet in &fleets { (fleet_card(fleet)) } }
     };
     Ok(PageContent::new("Fleets", "/fleets").with("fleets", body))
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     name: &str,
@@ -75,24 +78,24 @@ pub(super) async fn load(
     };
     let roll_back = match rollouts.rollouts.iter().any(is_rolling_back) {
         true => html! {},
-        false => rollback::dialog(visitor, &fleet).await,
+        false => rollback::rollback_dialog(visitor, &fleet).await,
     };
     let acts = html! {
         @if may { (promote_version(visitor, &fleet)) }
         (roll_back)
-        @if may { (button(visitor, PageAction::Restart, &fleet.name, fleet.seq)) }
-        @if may { (button(visitor, freeze, &fleet.name, fleet.seq)) }
+        @if may { (action_button(visitor, PageAction::Restart, &fleet.name, fleet.seq)) }
+        @if may { (action_button(visitor, freeze, &fleet.name, fleet.seq)) }
     };
     let [usage, failures] = diagnosis::of_fleet(api, visitor, &fleet.name).await;
-    let content = page(&fleet, &rollouts.rollouts, &acts)
+    let content = fleet_page(&fleet, &rollouts.rollouts, &acts)
         .with_after("instances", "usage", usage)
         .with_after("usage", "failures", failures);
     let request = v1::ListCommandsRequest {
         fleet: name.to_owned(),
     };
     let executions = api.list_commands(visitor.api_request(request)).await?;
-    let content = content.with("commands", commands::history(executions.get_ref()));
-    Ok(match log_links::options(api, &fleet) {
+    let content = content.with("commands", commands::history_section(executions.get_ref()));
+    Ok(match log_links::azure_log_options(api, &fleet) {
         Some(logs) => content.with("logs", log_links::of_fleet(&logs, &fleet)),
         None => content,
     })
@@ -103,36 +106,36 @@ fn is_rolling_back(rollout: &v1::Rollout) -> bool {
     !rollout.ended && (rollout.back || rollout.phase == "rolling_back")
 }
 
-fn page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> PageContent {
+fn fleet_page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> PageContent {
     let about = html! {
         p.crumb { a href="/fleets" { "Fleets" } " / " (fleet.name) }
         div.title { h1 { (fleet.name) } div.acts { (acts) } }
-        (rollback::banner(rollouts.first()))
-        (facts(fleet))
+        (rollback::rollback_banner(rollouts.first()))
+        (fleet_facts(fleet))
     };
     let history = html! {
         h2 { "Rollouts" }
-        @if rollouts.is_empty() { p.empty { "None yet." } } @else { (rollout::table(rollouts)) }
+        @if rollouts.is_empty() { p.empty { "None yet." } } @else { (rollout::rollout_table(rollouts)) }
     };
     PageContent::new(&fleet.name, "/fleets")
         .with("about", about)
-        .with("instances", instances(fleet))
-        .with("scaling", super::scaling::section(fleet))
+        .with("instances", instances_section(fleet))
+        .with("scaling", super::scaling::scaling_section(fleet))
         .with("history", history)
 }
 
-fn facts(fleet: &v1::Fleet) -> Markup {
+fn fleet_facts(fleet: &v1::Fleet) -> Markup {
     html! {
         dl.facts {
             @if let Some(status) = &fleet.status {
-                dt { "Status" } dd { (words::status(status)) " " span.quiet { (words::message(&status.reason)) } }
+                dt { "Status" } dd { (words::status_label(status)) " " span.quiet { (words::render_message(&status.reason)) } }
             }
-            @if !fleet.target.is_empty() { dt { "Target" } dd { (words::release(&fleet.target, fleet.target_revision)) } }
+            @if !fleet.target.is_empty() { dt { "Target" } dd { (words::release_link(&fleet.target, fleet.target_revision)) } }
             @if !fleet.good.is_empty() && (fleet.good != fleet.target || fleet.good_revision != fleet.target_revision) {
-                dt { "Stable version" } dd { (words::release(&fleet.good, fleet.good_revision)) }
+                dt { "Stable version" } dd { (words::release_link(&fleet.good, fleet.good_revision)) }
             }
             @if !fleet.barred.is_empty() {
-                dt { "Blocked versions" } dd { @for barred in &fleet.barred { (words::version(barred)) " " } }
+                dt { "Blocked versions" } dd { @for barred in &fleet.barred { (words::version_link(barred)) " " } }
             }
             @if !fleet.blocked_revisions.is_empty() {
                 dt { "Blocked settings" } dd { @for revision in &fleet.blocked_revisions { "+" (revision) " " } }
@@ -149,13 +152,13 @@ fn facts(fleet: &v1::Fleet) -> Markup {
                 dt { "Rollout" }
                 dd {
                     a href={ "/rollouts/" (fleet.active_rollout) } { (fleet.active_rollout) }
-                    @if let Some(status) = &fleet.rollout_status { " " (words::status(status)) }
+                    @if let Some(status) = &fleet.rollout_status { " " (words::status_label(status)) }
                 }
             } @else if !fleet.last_rollout.is_empty() {
                 dt { "Last rollout" }
                 dd {
                     a href={ "/rollouts/" (fleet.last_rollout) } { (fleet.last_rollout) } " "
-                    (words::phase(&fleet.last_phase))
+                    (words::phase_label(&fleet.last_phase))
                 }
             }
             @if !fleet.policy.is_empty() { dt { "Policy" } dd { (fleet.policy.join(" · ")) } }
@@ -166,14 +169,14 @@ fn facts(fleet: &v1::Fleet) -> Markup {
             p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batch starts." }
         }
         @if !fleet.requested.is_empty() { p.quiet { "Next: " (fleet.requested) } }
-        @if !fleet.dropped.is_empty() { p.note { "Request dropped: " (words::message(&fleet.dropped)) } }
+        @if !fleet.dropped.is_empty() { p.note { "Request dropped: " (words::render_message(&fleet.dropped)) } }
         // If the rollout is waiting, its wait reason is shown instead.
-        @if !fleet.note.is_empty() && fleet.waiting.is_none() { p.note { (words::message(&fleet.note)) } }
+        @if !fleet.note.is_empty() && fleet.waiting.is_none() { p.note { (words::render_message(&fleet.note)) } }
     }
 }
 
 /// A fleet's card in a list of fleets.
-pub(super) fn card(fleet: &v1::Fleet) -> Markup {
+pub(super) fn fleet_card(fleet: &v1::Fleet) -> Markup {
     html! {
         article.card {
             div.title {
@@ -181,25 +184,26 @@ pub(super) fn card(fleet: &v1::Fleet) -> Markup {
                 span.quiet { (fleet.team) }
                 @if fleet.observed { span.count { (fleet.serving) " of " (fleet.total) " in service" } }
             }
-            (grid::full(fleet))
-            (facts(fleet))
+            (grid::full_grid(fleet))
+            (fleet_facts(fleet))
         }
     }
 }
 
 /// The grid with its summary, and the instances that have problems.
-pub(super) fn instances(fleet: &v1::Fleet) -> Markup {
+pub(super) fn instances_section(fleet: &v1::Fleet) -> Markup {
     let fine = ["serving", "creating", "drained", "missing"];
     let troubled = fleet.instances.iter();
-    let troubled = troubled.filter(|instance| !fine.contains(&grid::condition(instance).1));
+    let troubled =
+        troubled.filter(|instance| !fine.contains(&grid::condition_symbol_and_label(instance).1));
     let troubled: Vec<_> = troubled.take(TROUBLED).collect();
     html! {
         h2 { "Instances" @if fleet.observed { " " span.count { (fleet.serving) " of " (fleet.total) " in service" } } }
-        (grid::full(fleet))
+        (grid::full_grid(fleet))
         @if !troubled.is_empty() {
             ul.troubled { @for instance in troubled { li {
-                b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } data-panel { (instance.name) } } " " (grid::condition(instance).1) " "
-                (words::release(&instance.version, instance.settings_revision)) " " span.quiet { (instance.note) }
+                b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } data-panel { (instance.name) } } " " (grid::condition_symbol_and_label(instance).1) " "
+                (words::release_link(&instance.version, instance.settings_revision)) " " span.quiet { (instance.note) }
             } } }
         }
     }

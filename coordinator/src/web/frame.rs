@@ -37,11 +37,11 @@ impl PageFrame {
             let since = match before {
                 Some(before) if before.html == part.html => before.since,
                 Some(before) => {
-                    step.push_str(&change(part.id, &before.html, &part.html));
+                    step.push_str(&fragment_change_event(part.id, &before.html, &part.html));
                     number
                 }
                 None => {
-                    step.push_str(&event(part.id, &part.html));
+                    step.push_str(&format_sse_event(part.id, &part.html));
                     number
                 }
             };
@@ -65,11 +65,13 @@ impl PageFrame {
             return self.step.clone();
         }
         let missed = self.parts.iter().filter(|part| part.since > number);
-        missed.map(|part| event(part.id, &part.html)).collect()
+        missed
+            .map(|part| format_sse_event(part.id, &part.html))
+            .collect()
     }
 }
 
-fn change(id: &str, before: &str, after: &str) -> String {
+fn fragment_change_event(id: &str, before: &str, after: &str) -> String {
     let same = before.split('\n').count() == after.split('\n').count();
     let lines = before.split('\n').zip(after.split('\n')).enumerate();
     let changed = lines.filter(|(_, (before, after))| before != after);
@@ -78,13 +80,13 @@ fn change(id: &str, before: &str, after: &str) -> String {
         .collect();
     let length: usize = changed.iter().map(|(_, text)| text.len()).sum();
     if same && length < after.len() / 2 {
-        event(id, &changed)
+        format_sse_event(id, &changed)
     } else {
-        event(id, after)
+        format_sse_event(id, after)
     }
 }
 
-fn event(id: &str, change: impl serde::Serialize) -> String {
+fn format_sse_event(id: &str, change: impl serde::Serialize) -> String {
     // Compact JSON contains no line breaks, which would end the event.
     let data = serde_json::to_string(&(id, change)).expect("texts and numbers");
     format!("data: {data}\n\n")
@@ -114,7 +116,7 @@ mod tests {
         assert_eq!(second.since(2), "");
         let third = scene(&second, &[("a", "two"), ("b", &long("2"))]).unwrap();
         assert_eq!(third.since(2), "data: [\"a\",\"two\"]\n\n");
-        let whole = event("b", long("2"));
+        let whole = format_sse_event("b", long("2"));
         assert_eq!(third.since(1), format!("data: [\"a\",\"two\"]\n\n{whole}"));
         // Another number of lines is another text.
         let fourth = scene(&third, &[("a", "two"), ("b", "<b>\n</b>")]).unwrap();

@@ -15,7 +15,7 @@ const LARGE_MAX: usize = 60;
 const COMPACT_MAX: usize = 12;
 
 /// The symbol and label of an instance's condition.
-pub(super) fn condition(instance: &v1::Instance) -> (&'static str, &str) {
+pub(super) fn condition_symbol_and_label(instance: &v1::Instance) -> (&'static str, &str) {
     let mark = match instance.condition.as_str() {
         "serving" => "",
         "drained" => "⇣",
@@ -31,25 +31,25 @@ pub(super) fn condition(instance: &v1::Instance) -> (&'static str, &str) {
 }
 
 /// All instances, with a summary.
-pub(super) fn full(fleet: &v1::Fleet) -> Markup {
+pub(super) fn full_grid(fleet: &v1::Fleet) -> Markup {
     if !fleet.observed {
-        return html! { p.empty { (unobserved(fleet)) } };
+        return html! { p.empty { (unobserved_summary(fleet)) } };
     }
     let is_large = fleet.instances.len() <= LARGE_MAX;
-    let summary = summarize(&fleet.instances);
+    let summary = summarize_instances(&fleet.instances);
     html! {
         div.grid.small[!is_large] role=(if is_large { "group" } else { "img" }) aria-label=(summary) {
             // One line per instance, so that a live page sends only those that changed.
-            @for instance in &fleet.instances { (square(fleet, instance, is_large)) "\n" }
+            @for instance in &fleet.instances { (instance_square(fleet, instance, is_large)) "\n" }
         }
         p.legend { (summary) }
     }
 }
 
 /// A few instances, and in a larger fleet first those that do not serve.
-pub(super) fn compact(fleet: &v1::Fleet) -> Markup {
+pub(super) fn compact_grid(fleet: &v1::Fleet) -> Markup {
     if !fleet.observed {
-        return html! { p.legend { (unobserved(fleet)) } };
+        return html! { p.legend { (unobserved_summary(fleet)) } };
     }
     let mut visible_instances: Vec<&v1::Instance> = fleet.instances.iter().collect();
     let more = visible_instances.len().saturating_sub(COMPACT_MAX);
@@ -60,19 +60,19 @@ pub(super) fn compact(fleet: &v1::Fleet) -> Markup {
     }
     html! {
         div.grid.compact {
-            @for instance in &visible_instances { (square(fleet, instance, true)) }
+            @for instance in &visible_instances { (instance_square(fleet, instance, true)) }
             p.legend { @if more > 0 { "+" (more) ", " } (fleet.serving) " of " (fleet.total) " in service" }
         }
     }
 }
 
-fn unobserved(fleet: &v1::Fleet) -> String {
-    let instances = words::count(fleet.total as usize, "instance");
+fn unobserved_summary(fleet: &v1::Fleet) -> String {
+    let instances = words::format_count(fleet.total as usize, "instance");
     format!("{instances}, not currently observed")
 }
 
-fn square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
-    let (mark, word) = condition(instance);
+fn instance_square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
+    let (mark, word) = condition_symbol_and_label(instance);
     let release = instance.release_name();
     let version = match release.as_str() {
         "" => "no version",
@@ -82,7 +82,7 @@ fn square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
     let revoked = if is_revoked { ", revoked" } else { "" };
     let label = format!("{}: {version}, {word}{revoked}", instance.name);
     let number = instance.version.rsplit(':').next().unwrap_or_default();
-    let colour = words::colour(&release);
+    let colour = words::version_colour_class(&release);
     html! {
         @if is_link {
             a.(word).(colour).revoked[is_revoked] href={ "/fleets/" (fleet.name) "/instances/" (instance.name) }
@@ -94,14 +94,14 @@ fn square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
 }
 
 /// `4 on web:3, 2 on web:2; 1 drained`.
-fn summarize(instances: &[v1::Instance]) -> String {
+fn summarize_instances(instances: &[v1::Instance]) -> String {
     let mut versions: BTreeMap<String, usize> = BTreeMap::new();
     let mut states: BTreeMap<&str, usize> = BTreeMap::new();
     for instance in instances {
         if !instance.version.is_empty() {
             *versions.entry(instance.release_name()).or_default() += 1;
         }
-        let word = condition(instance).1;
+        let word = condition_symbol_and_label(instance).1;
         if word != "serving" {
             *states.entry(word).or_default() += 1;
         }
@@ -144,7 +144,7 @@ mod tests {
             ],
             ..v1::Fleet::default()
         };
-        let text = full(&fleet).into_string();
+        let text = full_grid(&fleet).into_string();
         for part in [
             "1 on web:2, 1 on web:3; 1 missing, 1 unhealthy",
             "href=\"/fleets/web/instances/a-1\"",
@@ -168,7 +168,7 @@ mod tests {
             instances: instances.collect(),
             ..v1::Fleet::default()
         };
-        let text = compact(&fleet).into_string();
+        let text = compact_grid(&fleet).into_string();
         assert_eq!(text.matches("data-panel").count(), COMPACT_MAX);
         assert!(text.contains("a-99: web:1, stopped") && text.contains("+88, 99 of 100"));
     }
@@ -179,7 +179,7 @@ mod tests {
             total: 6,
             ..v1::Fleet::default()
         };
-        for text in [full(&fleet), compact(&fleet)].map(Markup::into_string) {
+        for text in [full_grid(&fleet), compact_grid(&fleet)].map(Markup::into_string) {
             assert!(
                 text.contains("6 instances, not currently observed"),
                 "{text}"

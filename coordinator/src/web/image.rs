@@ -18,7 +18,10 @@ const VERSIONS: u32 = 100;
 const RECENT: u32 = 20;
 
 /// Images with their newest versions.
-pub(super) async fn all(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<v1::Image>, Status> {
+pub(super) async fn load_images(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<Vec<v1::Image>, Status> {
     let request = v1::ListImagesRequest {
         page_size: 500,
         versions: RECENT,
@@ -34,7 +37,7 @@ pub(super) async fn all(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<v
 /// How many instances of which fleet run each version.
 pub(super) type RunningCounts = BTreeMap<String, BTreeMap<String, usize>>;
 
-pub(super) fn running(fleets: &[v1::Fleet]) -> RunningCounts {
+pub(super) fn count_running_instances(fleets: &[v1::Fleet]) -> RunningCounts {
     let mut running = RunningCounts::new();
     for fleet in fleets {
         for instance in fleet.instances.iter().filter(|one| !one.version.is_empty()) {
@@ -58,15 +61,15 @@ pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
 ) -> Result<PageContent, Status> {
-    let images = all(api, visitor).await?;
-    let running = running(&fleet::all(api, visitor).await?);
-    let removals = expiry::load(api, visitor, "").await;
+    let images = load_images(api, visitor).await?;
+    let running = count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
+    let removals = expiry::load_expiry(api, visitor, "").await;
     Ok(PageContent::new("Images", "/images")
-        .with("images", list(&images, &running))
-        .with("expiry", expiry::section(&removals)))
+        .with("images", image_table(&images, &running))
+        .with("expiry", expiry::expiry_section(&removals)))
 }
 
-fn list(images: &[v1::Image], running: &RunningCounts) -> Markup {
+fn image_table(images: &[v1::Image], running: &RunningCounts) -> Markup {
     html! {
         h1 { "Images" }
         @if images.is_empty() { p.empty { "No images yet. The first successful run publishes one." } }
@@ -76,21 +79,21 @@ fn list(images: &[v1::Image], running: &RunningCounts) -> Markup {
                 th { "Published" } th.number { "Versions" }
             } }
             tbody { @for image in images { @if let Some(newest) = image.versions.first() { tr {
-                th scope="row" { a.row href={ "/images/" (image.name) } { (image.name) } " " span.quiet { (image.team) } " " (sharing::tag(image)) }
-                td { (words::version(&newest.version)) }
-                td { (base(&newest.base)) }
-                td { (channels(image)) }
+                th scope="row" { a.row href={ "/images/" (image.name) } { (image.name) } " " span.quiet { (image.team) } " " (sharing::sharing_tag(image)) }
+                td { (words::version_link(&newest.version)) }
+                td { (base_image_label(&newest.base)) }
+                td { (channel_tags(image)) }
                 td { @for version in image.versions.iter().filter(|one| running.contains_key(&one.version)) {
-                    p { (words::version(&version.version)) " " (runs_on(running, &version.version)) }
+                    p { (words::version_link(&version.version)) " " (runs_on(running, &version.version)) }
                 } }
-                td { (words::moment(newest.published_at_ms)) }
+                td { (words::past_time(newest.published_at_ms)) }
                 td.number { (image.version_count) }
             } } } }
         } }
     }
 }
 
-fn channels(image: &v1::Image) -> Markup {
+fn channel_tags(image: &v1::Image) -> Markup {
     let mut channels: Vec<_> = image.channels.iter().collect();
     channels.sort();
     html! { @for (channel, number) in channels {
@@ -99,11 +102,11 @@ fn channels(image: &v1::Image) -> Markup {
 }
 
 /// An image's base: another of the farm's images, or an external one.
-pub(super) fn base(base: &str) -> Markup {
-    html! { @if base.contains(':') && !base.contains('/') { (words::version(base)) } @else { (base) } }
+pub(super) fn base_image_label(base: &str) -> Markup {
+    html! { @if base.contains(':') && !base.contains('/') { (words::version_link(base)) } @else { (base) } }
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     name: &str,
@@ -121,24 +124,24 @@ pub(super) async fn load(
         let message = format!("there is no image `{name}`");
         return Err(Status::new(Code::NotFound, message));
     };
-    let images = all(api, visitor).await?;
-    let fleets = fleet::all(api, visitor).await?;
-    let expiry_report = expiry::load(api, visitor, name).await;
-    let usage = sharing::load(api, visitor, name).await;
-    Ok(page(&image, &images, &fleets)
-        .with("usage", sharing::section(&usage, &fleets))
-        .with("expiry", expiry::section(&expiry_report)))
+    let images = load_images(api, visitor).await?;
+    let fleets = fleet::load_visible_fleets(api, visitor).await?;
+    let expiry_report = expiry::load_expiry(api, visitor, name).await;
+    let usage = sharing::load_image_usage(api, visitor, name).await;
+    Ok(image_page(&image, &images, &fleets)
+        .with("usage", sharing::image_usage_section(&usage, &fleets))
+        .with("expiry", expiry::expiry_section(&expiry_report)))
 }
 
 /// Fleets that rolled this version back and now block it.
-fn barred<'f>(fleets: &'f [v1::Fleet], version: &str) -> Vec<&'f str> {
+fn fleets_blocking_version<'f>(fleets: &'f [v1::Fleet], version: &str) -> Vec<&'f str> {
     let bars = |fleet: &&v1::Fleet| fleet.barred.iter().any(|barred| barred == version);
     let fleets = fleets.iter().filter(bars);
     fleets.map(|fleet| fleet.name.as_str()).collect()
 }
 
 /// Images whose newest version is built on this image, each with its base version.
-fn children<'i>(of: &str, images: &'i [v1::Image]) -> Vec<(&'i str, &'i str)> {
+fn child_images<'i>(of: &str, images: &'i [v1::Image]) -> Vec<(&'i str, &'i str)> {
     let newest = images.iter().filter_map(|image| image.versions.first());
     let is_of = |name: &&String| name.split_once(':').is_some_and(|(image, _)| image == of);
     let on = newest.filter_map(|version| {
@@ -148,19 +151,19 @@ fn children<'i>(of: &str, images: &'i [v1::Image]) -> Vec<(&'i str, &'i str)> {
     on.collect()
 }
 
-fn page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageContent {
-    let running = running(fleets);
-    let children = children(&image.name, images);
+fn image_page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageContent {
+    let running = count_running_instances(fleets);
+    let children = child_images(&image.name, images);
     let parent = image.versions.first().map(|newest| newest.base.as_str());
     let about = html! {
         p.crumb { a href="/images" { "Images" } " / " (image.name) }
         h1 { (image.name) }
-        p.facts { span { "team " (image.team) } (sharing::tag(image)) " " (channels(image)) }
+        p.facts { span { "team " (image.team) } (sharing::sharing_tag(image)) " " (channel_tags(image)) }
         ol.lineage aria-label="Base images and derived images" {
-            @if let Some(parent) = parent { li { (base(parent)) } }
+            @if let Some(parent) = parent { li { (base_image_label(parent)) } }
             li { strong { (image.name) } }
             @if !children.is_empty() {
-                li { ul { @for (child, on) in &children { li { (words::version(child)) " " span.quiet { "on " (on) } } } } }
+                li { ul { @for (child, on) in &children { li { (words::version_link(child)) " " span.quiet { "on " (on) } } } } }
             }
         }
     };
@@ -172,17 +175,17 @@ fn page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageCo
                 th { "Published" } th.number { "Packages" } th.number { "Disk" }
             } }
             tbody { @for version in &image.versions { tr {
-                th scope="row" { (words::version(&version.version))
-                    @for fleet in barred(fleets, &version.version) {
+                th scope="row" { (words::version_link(&version.version))
+                    @for fleet in fleets_blocking_version(fleets, &version.version) {
                         " " span.state.bad { "✖ rolled back on " (fleet) }
                     } }
                 td { @for channel in &version.channels { span.tag { (channel) } " " } }
                 td { (runs_on(&running, &version.version)) }
                 td { @if !version.read_only { a.row href={ "/runs/" (version.run) } { (version.run) } } }
-                td { code title=(version.commit) { (words::short(&version.commit)) } }
-                td { (words::moment(version.published_at_ms)) }
+                td { code title=(version.commit) { (words::short_hash(&version.commit)) } }
+                td { (words::past_time(version.published_at_ms)) }
                 td.number { (version.package_count) }
-                td.number { (words::size(version.disk_size)) }
+                td.number { (words::format_bytes(version.disk_size)) }
             } } }
         }
         @if image.versions.len() < usize::try_from(image.version_count).unwrap_or(0) {
@@ -210,8 +213,8 @@ mod tests {
             ..v1::Image::default()
         };
         let images = [image("web", "golden:7"), image("db", "debian-12")];
-        assert_eq!(children("golden", &images), [("web:2", "golden:7")]);
-        assert!(children("web", &images).is_empty());
+        assert_eq!(child_images("golden", &images), [("web:2", "golden:7")]);
+        assert!(child_images("web", &images).is_empty());
     }
 
     #[test]
@@ -232,9 +235,9 @@ mod tests {
             ..v1::Image::default()
         };
         let fleets = [fleet];
-        assert_eq!(barred(&fleets, "web:2"), ["prod"]);
-        assert!(barred(&fleets, "web:1").is_empty());
-        let parts = page(&image, &[], &fleets).parts;
+        assert_eq!(fleets_blocking_version(&fleets, "web:2"), ["prod"]);
+        assert!(fleets_blocking_version(&fleets, "web:1").is_empty());
+        let parts = image_page(&image, &[], &fleets).parts;
         let text: String = parts.into_iter().map(|part| part.html).collect();
         assert_eq!(text.matches("rolled back on prod").count(), 1, "{text}");
     }
@@ -250,7 +253,7 @@ mod tests {
             instances: vec![instance("web:1"), instance("web:1"), instance("")],
             ..v1::Fleet::default()
         };
-        let text = runs_on(&running(&[fleet]), "web:1").into_string();
+        let text = runs_on(&count_running_instances(&[fleet]), "web:1").into_string();
         assert!(text.contains("2 in prod"), "{text}");
     }
 
@@ -265,7 +268,7 @@ mod tests {
             ..v1::Image::default()
         };
         let running = RunningCounts::from([("web:1".into(), [("prod".into(), 2)].into())]);
-        let text = list(&[image], &running).into_string();
+        let text = image_table(&[image], &running).into_string();
         assert!(
             text.contains("web:1</a> <a href=\"/fleets/prod\">2 in prod"),
             "{text}"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use maud::{Markup, html};
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_model::resource::HealthSpec;
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis as _;
@@ -25,7 +25,7 @@ const ROLLOUTS: u32 = 20;
 /// How long the page waits for the log.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     fleet: &str,
@@ -52,18 +52,18 @@ pub(super) async fn load(
     let services = html! {
         @if let Some(usage) = usage.filter(|usage| !usage.units.is_empty()) {
             h2 { "Services" }
-            (diagnosis::units(&usage.units))
+            (diagnosis::unit_table(&usage.units))
         }
     };
-    let reading = timeout(
+    let reading = with_timeout(
         &**api.farm.clock(),
         PATIENCE,
         last_lines(api, visitor, &fleet.name, name),
     );
     let log = match reading.await {
         Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No lines yet." } },
-        Ok(Ok(lines)) => diagnosis::lines(&lines),
-        Ok(Err(status)) => html! { p.empty { (words::message(status.message())) } },
+        Ok(Ok(lines)) => diagnosis::log_line_block(&lines),
+        Ok(Err(status)) => html! { p.empty { (words::render_message(status.message())) } },
         Err(_) => html! { p.empty { "Its daemon is not responding." } },
     };
     let log = html! {
@@ -89,9 +89,9 @@ pub(super) async fn load(
     let failed: Vec<&v1::InstanceEvidence> = failed.iter().collect();
     Ok(
         PageContent::new(format!("{name} of {}", fleet.name), "/fleets")
-            .with("about", about(&fleet.name, name, instance, usage))
+            .with("about", instance_header(&fleet.name, name, instance, usage))
             .with("journal", log)
-            .with("evidence", diagnosis::evidence(&failed))
+            .with("evidence", diagnosis::evidence_section(&failed))
             .with("health", health)
             .with("services", services)
             .with("history", release_history(name, &rollouts)),
@@ -113,11 +113,11 @@ fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rol
         h2 { "Health" }
         ul.troubled {
             li {
-                (words::phase(if instance.healthy { "passed" } else { "failed" })) " "
-                (words::message(&check)) span.quiet { ", every " (spec.interval.to_string()) }
+                (words::phase_label(if instance.healthy { "passed" } else { "failed" })) " "
+                (words::render_message(&check)) span.quiet { ", every " (spec.interval.to_string()) }
             }
             @for reading in readings {
-                li { (words::phase(&reading.outcome)) " gate " (reading.gate + 1) " " span.quiet { (reading.measured) } }
+                li { (words::phase_label(&reading.outcome)) " gate " (reading.gate + 1) " " span.quiet { (reading.measured) } }
             }
         }
     }
@@ -146,10 +146,10 @@ fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
         table.rows {
             thead { tr { th { "Release" } th { "Result" } th { "Rollout" } th { "Started" } } }
             tbody { @for (rollout, batch) in batches { tr {
-                th scope="row" { (words::release(&batch.version, rollout.batch_revision(batch))) }
-                td { (words::phase(&batch.phase)) }
+                th scope="row" { (words::release_link(&batch.version, rollout.batch_revision(batch))) }
+                td { (words::phase_label(&batch.phase)) }
                 td { a href={ "/rollouts/" (rollout.id) } { (rollout.id) } " " span.quiet { (batch.kind) } }
-                td { (words::moment(batch.began_at_ms)) }
+                td { (words::past_time(batch.began_at_ms)) }
             } } }
         }
     } }
@@ -175,7 +175,7 @@ async fn last_lines(
     Ok(lines)
 }
 
-fn about(
+fn instance_header(
     fleet: &str,
     name: &str,
     instance: Option<&v1::Instance>,
@@ -183,16 +183,16 @@ fn about(
 ) -> Markup {
     html! {
         p.crumb { a href="/fleets" { "Fleets" } " / " a href={ "/fleets/" (fleet) } { (fleet) } " / " (name) }
-        div.title { h1 { (name) } @if instance.is_some_and(|one| one.modified) { (diagnosis::modified()) } }
+        div.title { h1 { (name) } @if instance.is_some_and(|one| one.modified) { (diagnosis::modified_tag()) } }
         @if let Some(instance) = instance {
             dl.facts {
-                dt { "State" } dd { (diagnosis::state(&instance.condition)) " " span.quiet { (instance.note) } }
+                dt { "State" } dd { (diagnosis::state_label(&instance.condition)) " " span.quiet { (instance.note) } }
                 @let release = usage.map_or(&instance.version, |usage| &usage.release);
-                @if !release.is_empty() { dt { "Release" } dd { (diagnosis::release(release)) } }
+                @if !release.is_empty() { dt { "Release" } dd { (diagnosis::release_link(release)) } }
                 @if !instance.direct.is_empty() { dt { "Address" } dd { code { (instance.direct) } } }
                 @if !instance.zone.is_empty() { dt { "Zone" } dd { (instance.zone) } }
                 @if let Some(usage) = usage {
-                    @for (label, value) in diagnosis::FIGURES.into_iter().zip(diagnosis::figures(usage.figures)) {
+                    @for (label, value) in diagnosis::FIGURES.into_iter().zip(diagnosis::usage_cells(usage.figures)) {
                         dt { (label) } dd { (value) }
                     }
                 }

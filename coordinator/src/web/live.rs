@@ -144,7 +144,7 @@ impl RenderGuard {
             changes.mark_unchanged();
             match view.load(api, reader, false).await {
                 Ok(page) => {
-                    let member = page::member(&api.farm.status().borrow().clone());
+                    let member = page::member_fragment(&api.farm.status().borrow().clone());
                     let parts = page.parts.into_iter().filter(|part| !part.still);
                     let next = scenes.borrow().next_frame(parts.chain([member]));
                     if let Some(next) = next {
@@ -190,7 +190,7 @@ impl Drop for RenderGuard {
 }
 
 /// Sends a view's parts whenever they change, until the browser disconnects.
-pub(super) fn follow(
+pub(super) fn stream_view_updates(
     api: &ApiService,
     shows: &Arc<LiveViews>,
     view: PageView,

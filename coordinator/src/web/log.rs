@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-use super::page::failed;
+use super::page::error_page;
 use super::visitor::PageVisitor;
 use super::{ansi, words};
 use crate::api::{ApiService, ResponseStream};
@@ -51,7 +51,7 @@ struct LogMessage<'l> {
     lines: Vec<(u64, &'l str, i32, &'l str, String)>,
 }
 
-pub(super) async fn log(
+pub(super) async fn serve_log(
     State(api): State<ApiService>,
     Extension(visitor): Extension<PageVisitor>,
     Path(id): Path<String>,
@@ -60,17 +60,17 @@ pub(super) async fn log(
     let lines = query.lines.is_some();
     let Some(after) = read_positions(&query.after) else {
         let wrong = Status::new(Code::InvalidArgument, "`after` is not a log position");
-        return failed(&api, &visitor, &wrong);
+        return error_page(&api, &visitor, &wrong);
     };
-    let stream = match tail(&api, &visitor, id, lines, after).await {
+    let stream = match open_log_stream(&api, &visitor, id, lines, after).await {
         Ok(stream) => stream,
-        Err(status) => return failed(&api, &visitor, &status),
+        Err(status) => return error_page(&api, &visitor, &status),
     };
     let mut at = LogPositions::default();
     // A mid-stream failure ends the response, and the script reconnects.
     let text = stream
         .map_while(Result::ok)
-        .map(move |found| Ok::<_, Infallible>(render(&found, lines, &mut at)));
+        .map(move |found| Ok::<_, Infallible>(render_log_chunk(&found, lines, &mut at)));
     let kind = if lines {
         "application/x-ndjson"
     } else {
@@ -90,11 +90,11 @@ fn section_of(id: &str) -> &'static str {
 }
 
 /// The path of the log of a run, rollout or execution.
-pub(super) fn address(id: &str) -> String {
+pub(super) fn log_path(id: &str) -> String {
     format!("/{}/{id}/log", section_of(id))
 }
 
-async fn tail(
+async fn open_log_stream(
     api: &ApiService,
     visitor: &PageVisitor,
     id: String,
@@ -159,13 +159,13 @@ fn read_positions(text: &str) -> Option<Vec<v1::LogPosition>> {
         .collect()
 }
 
-fn render(log_lines: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes {
+fn render_log_chunk(log_lines: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes {
     if !lines {
         let mut out = String::new();
         for line in &log_lines.lines {
-            out.push_str(&words::clock(line.at_ms));
+            out.push_str(&words::format_time_of_day(line.at_ms));
             out.push(' ');
-            out.push_str(&ansi::plain(&line.text));
+            out.push_str(&ansi::strip_colours(&line.text));
             out.push('\n');
         }
         return out.into();
@@ -190,7 +190,7 @@ fn render(log_lines: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes
 type LogExcerpt = Result<(VecDeque<v1::LogLine>, bool), Status>;
 
 pub(super) async fn last_lines(api: &ApiService, visitor: &PageVisitor, id: &str) -> LogExcerpt {
-    let mut stream = tail(api, visitor, id.to_owned(), false, Vec::new()).await?;
+    let mut stream = open_log_stream(api, visitor, id.to_owned(), false, Vec::new()).await?;
     let (mut last, mut read) = (VecDeque::new(), 0);
     while let Some(log_lines) = stream.next().await {
         for line in log_lines?.lines {
@@ -208,7 +208,7 @@ pub(super) async fn last_lines(api: &ApiService, visitor: &PageVisitor, id: &str
 }
 
 /// The log section of a page. It works without the script, which takes it over if available.
-pub(super) fn part(id: &str, lines: &LogExcerpt) -> Markup {
+pub(super) fn log_section(id: &str, lines: &LogExcerpt) -> Markup {
     html! {
         div.tools {
             h2 { "Log" }
@@ -220,13 +220,13 @@ pub(super) fn part(id: &str, lines: &LogExcerpt) -> Markup {
                 button id="next" title="next match (n)" aria-label="Next match" { "↓" }
                 label { input id="follow" type="checkbox" checked; " follow" }
             }
-            a href=(address(id)) { "as text" }
+            a href=(log_path(id)) { "as text" }
         }
-        div id="lines" tabindex="0" role="region" aria-label="Log" data-log={ (address(id)) "?lines" } {
+        div id="lines" tabindex="0" role="region" aria-label="Log" data-log={ (log_path(id)) "?lines" } {
             @match lines {
                 Ok((lines, _)) if lines.is_empty() => { p.empty { "No lines yet." } }
                 Ok((lines, more)) => {
-                    @for line in lines { (self::line(line)) }
+                    @for line in lines { (render_log_line(line)) }
                     @if *more { p.empty { "The log continues: view it as text." } }
                 }
                 Err(status) => { p.problem { (status.message()) } }
@@ -236,8 +236,8 @@ pub(super) fn part(id: &str, lines: &LogExcerpt) -> Markup {
 }
 
 /// Renders one line in the same way as the script.
-fn line(line: &v1::LogLine) -> Markup {
-    html! { p.(line.stream) { i { (words::clock(line.at_ms)) } span { (ansi::line(&line.text)) } } }
+fn render_log_line(line: &v1::LogLine) -> Markup {
+    html! { p.(line.stream) { i { (words::format_time_of_day(line.at_ms)) } span { (ansi::render_coloured_line(&line.text)) } } }
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ const HOURS: &str = "24";
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// The `azure.logs` of a fleet that the API has already shown to the visitor.
-pub(super) fn options(api: &ApiService, fleet: &v1::Fleet) -> Option<AzureLogOptions> {
+pub(super) fn azure_log_options(api: &ApiService, fleet: &v1::Fleet) -> Option<AzureLogOptions> {
     let view = api.farm.view();
     let mut specs = view.fleets().iter().map(|(_, record)| &record.spec);
     let spec =
@@ -47,7 +47,7 @@ pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Markup {
             ("Instance", &*instance.name),
             ("Hours", HOURS),
         ];
-        link(
+        portal_link(
             options,
             &instance.name,
             &LogQuery::INSTANCE_LOG.with(&parameters),
@@ -79,17 +79,17 @@ pub(super) fn of_rollout(options: &AzureLogOptions, rollout: &v1::Rollout, now_m
     html! {
         @if options.workspace.is_some() {
             h2 { "Logs" }
-            p { (link(options, "Timeline", &timeline)) " · " (errors_by_version(options, &rollout.fleet, &hours)) }
+            p { (portal_link(options, "Timeline", &timeline)) " · " (errors_by_version(options, &rollout.fleet, &hours)) }
         }
     }
 }
 
 fn errors_by_version(options: &AzureLogOptions, fleet: &str, hours: &str) -> Markup {
     let query = LogQuery::ERRORS_BY_VERSION.with(&[("Fleet", fleet), ("Hours", hours)]);
-    link(options, "Errors by version", &query)
+    portal_link(options, "Errors by version", &query)
 }
 
-fn link(options: &AzureLogOptions, label: &str, query: &str) -> Markup {
+fn portal_link(options: &AzureLogOptions, label: &str, query: &str) -> Markup {
     html! { a href=(portal_url(options, query)) rel="noreferrer" { (label) } }
 }
 

@@ -24,7 +24,10 @@ const DISTANCE_PATIENCE: Duration = Duration::from_millis(25);
 /// The phases of a run before its rollouts, which the board shows.
 const BUILDING: [&str; 4] = ["source", "baking", "testing", "publishing"];
 
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
+pub(super) async fn load_page(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<PageContent, Status> {
     let rollouts = v1::ListRolloutsRequest {
         phases: rollout::OPEN.map(str::to_owned).to_vec(),
         page_size: ROLLOUTS,
@@ -36,12 +39,12 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
         building_runs(api, visitor),
         api.list_rollouts(visitor.api_request(rollouts)),
         api.list_pipelines(visitor.api_request(v1::ListPipelinesRequest::default())),
-        fleet::all(api, visitor),
+        fleet::load_visible_fleets(api, visitor),
         api.board(&visitor.caller, &board, DISTANCE_PATIENCE),
     )?;
     let rollouts = rollouts.into_inner().rollouts;
     let pipelines = pipelines.into_inner().pipelines;
-    let attention = attention::load(api, visitor, &fleets, &rollouts, &pipelines).await?;
+    let attention = attention::load_section(api, visitor, &fleets, &rollouts, &pipelines).await?;
     let data = BoardData {
         board: &board,
         fleets: &fleets,
@@ -50,8 +53,8 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
     Ok(PageContent::new("Board", "/")
         .with_still("heading", html! { h1 { "Deployment board" } })
         .with("attention", attention)
-        .with("board", board::section(visitor, data))
-        .with("now", builds(&open, has_more)))
+        .with("board", board::board_section(visitor, data))
+        .with("now", builds_section(&open, has_more)))
 }
 
 /// The newest runs that are being built, with their tasks, and whether there are more.
@@ -75,7 +78,7 @@ async fn building_runs(
     Ok((open, !response.next_page_token.is_empty()))
 }
 
-fn builds(open: &[v1::Run], has_more: bool) -> Markup {
+fn builds_section(open: &[v1::Run], has_more: bool) -> Markup {
     html! {
         h2 { "Builds" @if !open.is_empty() { " " span.count { (open.len()) @if has_more { "+" } } } }
         @if open.is_empty() {
@@ -89,13 +92,13 @@ fn builds(open: &[v1::Run], has_more: bool) -> Markup {
 
 fn open_run(run: &v1::Run) -> Markup {
     html! {
-        (runs::state(run))
+        (runs::run_status_label(run))
         div.what {
-            a.row href={ "/runs/" (run.id) } { (runs::title(run)) }
-            p.quiet { (run.pipeline) " " (words::source(&run.commit, &run.branch, run.dirty)) }
+            a.row href={ "/runs/" (run.id) } { (runs::run_title(run)) }
+            p.quiet { (run.pipeline) " " (words::source_label(&run.commit, &run.branch, run.dirty)) }
         }
-        p.doing { (words::message(&run::current_activity(run))) }
-        (words::lasted(run.started_at_ms, 0))
+        p.doing { (words::render_message(&run::current_activity(run))) }
+        (words::elapsed_time(run.started_at_ms, 0))
     }
 }
 
@@ -114,8 +117,12 @@ mod tests {
             }],
             ..v1::Run::default()
         };
-        let text = builds(&[run], false).into_string();
+        let text = builds_section(&[run], false).into_string();
         assert!(text.contains("no worker is connected"), "{text}");
-        assert!(builds(&[], false).into_string().contains("No build"));
+        assert!(
+            builds_section(&[], false)
+                .into_string()
+                .contains("No build")
+        );
     }
 }

@@ -96,7 +96,7 @@ impl PageContent {
 }
 
 /// The fragment that shows the serving member and its leader.
-pub(super) fn member(status: &ReplicaStatus) -> PageFragment {
+pub(super) fn member_fragment(status: &ReplicaStatus) -> PageFragment {
     let html = html! {
         p id="member" {
             "member " (status.member)
@@ -114,7 +114,7 @@ pub(super) fn member(status: &ReplicaStatus) -> PageFragment {
     }
 }
 
-fn head(title: &str) -> Markup {
+fn html_head(title: &str) -> Markup {
     html! {
         meta charset="utf-8";
         meta name="viewport" content="width=device-width, initial-scale=1";
@@ -127,7 +127,7 @@ fn head(title: &str) -> Markup {
 }
 
 /// The whole page.
-pub(super) fn frame(
+pub(super) fn full_page(
     farm: &str,
     status: &ReplicaStatus,
     visitor: &PageVisitor,
@@ -136,7 +136,7 @@ pub(super) fn frame(
     html! {
         (DOCTYPE)
         html lang="en" {
-            head { (head(&page.title)) script src="/assets/oast.js" type="module" {} }
+            head { (html_head(&page.title)) script src="/assets/oast.js" type="module" {} }
             body {
                 a.skip href="#main" { "Skip to the content" }
                 header.bar {
@@ -154,7 +154,7 @@ pub(super) fn frame(
                     }
                     div.who {
                         p.farm { (farm) }
-                        (maud::PreEscaped(member(status).html))
+                        (maud::PreEscaped(member_fragment(status).html))
                         @match visitor.name() {
                             Some((name, role)) => {
                                 form action="/sign-out" method="post" {
@@ -194,11 +194,11 @@ pub(super) fn frame(
 }
 
 /// A page without navigation, for visitors who have not signed in.
-pub(super) fn bare(title: &str, body: &Markup) -> Markup {
+pub(super) fn bare_page(title: &str, body: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
-            head { (head(title)) }
+            head { (html_head(title)) }
             body.bare {
                 main id="main" {
                     p.brand { img src="/assets/oast.svg" alt="" width="40" height="40"; span { "oast" } }
@@ -214,7 +214,7 @@ pub(super) fn reload_page(path: &str) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
-            head { (head("One moment")) meta http-equiv="refresh" content={ "0;url=" (path) }; }
+            head { (html_head("One moment")) meta http-equiv="refresh" content={ "0;url=" (path) }; }
             body.bare { main { p { a href=(path) { "Continue" } } } }
         }
     }
@@ -233,14 +233,14 @@ pub(super) fn page_response(
         name => name,
     };
     let status = api.farm.status().borrow().clone();
-    let whole = frame(farm, &status, visitor, page).into_string();
+    let whole = full_page(farm, &status, visitor, page).into_string();
     // Different visitors see different content at the same URL.
     let about = [(CACHE_CONTROL, "private, no-cache"), (VARY, "cookie")];
     (code, about, Html(whole)).into_response()
 }
 
 /// The error page.
-pub(super) fn failed(api: &ApiService, visitor: &PageVisitor, status: &Status) -> Response {
+pub(super) fn error_page(api: &ApiService, visitor: &PageVisitor, status: &Status) -> Response {
     let (code, title) = match status.code() {
         Code::NotFound | Code::InvalidArgument => (StatusCode::NOT_FOUND, "Page not found"),
         Code::Unavailable | Code::DeadlineExceeded => {

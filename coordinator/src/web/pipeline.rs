@@ -33,7 +33,7 @@ pub(super) async fn load_all(
 }
 
 /// `name` is `TEAM/NAME`.
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     name: &str,
@@ -49,7 +49,7 @@ pub(super) async fn load(
     let pipeline = history.pipeline.clone().unwrap_or_default();
     let heading = html! {
         p.crumb { a href="/pipelines" { "Pipelines" } " / " (pipeline.team) " / " (pipeline.name) }
-        div.title { h1 { (pipeline.name) } div.acts { (start::button(visitor, &pipeline, &history)) } }
+        div.title { h1 { (pipeline.name) } div.acts { (start::start_run_button(visitor, &pipeline, &history)) } }
     };
     // The heading is never resent, so that an update does not close or reset its form.
     Ok(PageContent::new(&pipeline.name, "/pipelines")
@@ -74,7 +74,7 @@ fn pipeline_tables(pipelines: &[v1::Pipeline]) -> Markup {
                     th scope="row" { a.row href=(pipeline_url(pipeline)) { (pipeline.name) } }
                     td.branch-list { ul { @for branch in &pipeline.branches { li {
                         a href=(branch_url(pipeline, &branch.branch)) { (branch_label(&branch.branch)) }
-                        @if let Some(status) = &branch.status { " " (words::status(status)) }
+                        @if let Some(status) = &branch.status { " " (words::status_label(status)) }
                     } } } }
                 } "\n" } }
             }
@@ -105,7 +105,7 @@ fn branch_tabs(pipeline: &v1::Pipeline, selected: &str) -> Markup {
             @for branch in &pipeline.branches { li {
                 a href=(branch_url(pipeline, &branch.branch)) aria-current=[(branch.branch == selected).then_some("true")] {
                     (branch_label(&branch.branch))
-                    @if let Some(status) = &branch.status { " " (words::status(status)) }
+                    @if let Some(status) = &branch.status { " " (words::status_label(status)) }
                 }
             } }
             // A deleted branch keeps its history.
@@ -121,10 +121,10 @@ fn durations_section(history: &v1::PipelineHistory) -> Markup {
         @if history.runs.is_empty() { p.empty { "No run has finished here yet." } } @else {
             @for slowdown in &history.slowdowns {
                 p.slowdown {
-                    (slowdown.subject()) " grew from " b { (words::span(slowdown.before_ms)) } " to "
-                    b { (words::span(slowdown.after_ms)) } " at "
+                    (slowdown.subject()) " grew from " b { (words::format_duration_ms(slowdown.before_ms)) } " to "
+                    b { (words::format_duration_ms(slowdown.after_ms)) } " at "
                     a href={ "/runs/" (slowdown.run) } {
-                        @if slowdown.commit.is_empty() { (slowdown.run) } @else { code { (words::short(&slowdown.commit)) } }
+                        @if slowdown.commit.is_empty() { (slowdown.run) } @else { code { (words::short_hash(&slowdown.commit)) } }
                     } "."
                 }
             }
@@ -178,18 +178,18 @@ fn run_table(pipeline: &v1::Pipeline, history: &v1::PipelineHistory) -> Markup {
 fn run_row(timed: &v1::TimedRun, run: &v1::Run) -> Markup {
     html! {
         tr {
-            td { (runs::state(run)) }
+            td { (runs::run_status_label(run)) }
             td.wide {
-                a.row href={ "/runs/" (run.id) } { (runs::title(run)) }
+                a.row href={ "/runs/" (run.id) } { (runs::run_title(run)) }
                 p.reason { (chart::describe_stages(timed)) }
                 @for miss in &timed.misses {
-                    p.reason { "Cache miss at " b { (miss.step) } ": " (words::message(&miss.reason)) }
+                    p.reason { "Cache miss at " b { (miss.step) } ": " (words::render_message(&miss.reason)) }
                 }
             }
-            td { (words::source(&run.commit, "", run.dirty)) }
-            td { (words::moment(run.started_at_ms)) }
+            td { (words::source_label(&run.commit, "", run.dirty)) }
+            td { (words::past_time(run.started_at_ms)) }
             td.number data-label="Cached steps" { (timed.cached_steps) " of " (timed.cached_steps + timed.executed_steps) }
-            td.number { (words::span(timed.total_ms())) }
+            td.number { (words::format_duration_ms(timed.total_ms())) }
         }
     }
 }

@@ -54,7 +54,7 @@ struct CallbackQuery {
 }
 
 /// A provider's display name: its host name.
-pub(super) fn title(issuer: &str) -> String {
+pub(super) fn provider_display_name(issuer: &str) -> String {
     let host = issuer.split_once("://").map_or(issuer, |(_, rest)| rest);
     let host = host.split('/').next().unwrap_or(host);
     match host {
@@ -64,14 +64,14 @@ pub(super) fn title(issuer: &str) -> String {
     }
 }
 
-fn cookie(api: &ApiService, value: &str, life: Duration) -> String {
+fn sign_in_state_cookie(api: &ApiService, value: &str, life: Duration) -> String {
     let secure = match api.address.starts_with("https:") {
         true => "; Secure",
         false => "",
     };
     format!(
         "{}-away={value}; Path=/sign-in; Max-Age={}; HttpOnly; SameSite=Lax{secure}",
-        session::name(api),
+        session::cookie_name(api),
         life.as_secs()
     )
 }
@@ -83,7 +83,7 @@ pub(super) async fn start_sign_in(
     headers: HeaderMap,
     RawQuery(query): RawQuery,
 ) -> Response {
-    let to = session::read::<ReturnQuery>(&query.unwrap_or_default());
+    let to = session::parse_form::<ReturnQuery>(&query.unwrap_or_default());
     let to = to.map_or_else(|_| String::new(), |to| to.to);
     let authority = uri.authority().map(ToString::to_string);
     let Some(own) = ports::reached_at(&api.address, &headers, authority) else {
@@ -99,7 +99,7 @@ pub(super) async fn start_sign_in(
     let redirect = api.call_provider(move |providers, _| providers.begin_redirect(&way));
     let redirect = match redirect.await {
         Ok(redirect) => redirect,
-        Err(status) => return problem(&api, &to, &status),
+        Err(status) => return sign_in_error_page(&api, &to, &status),
     };
     let away = PendingSignIn {
         state: redirect.state,
@@ -110,15 +110,15 @@ pub(super) async fn start_sign_in(
     };
     let away = serde_json::to_string(&away).expect("texts are always JSON");
     let until = api.farm.clock().wall() + PATIENCE;
-    let sealed = session::seal(&api.peer_token, &away, until);
+    let sealed = session::encrypt_session(&api.peer_token, &away, until);
     let head = [
         (LOCATION, redirect.page),
-        (SET_COOKIE, cookie(&api, &sealed, PATIENCE)),
+        (SET_COOKIE, sign_in_state_cookie(&api, &sealed, PATIENCE)),
     ];
     (StatusCode::SEE_OTHER, head).into_response()
 }
 
-fn problem(api: &ApiService, to: &str, status: &Status) -> Response {
+fn sign_in_error_page(api: &ApiService, to: &str, status: &Status) -> Response {
     let code = match status.code() {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
@@ -129,8 +129,8 @@ fn problem(api: &ApiService, to: &str, status: &Status) -> Response {
 }
 
 fn pending_sign_in(api: &ApiService, headers: &HeaderMap) -> Option<PendingSignIn> {
-    let name = format!("{}-away", session::name(api));
-    let opened = session::sealed(api, headers, &name)?;
+    let name = format!("{}-away", session::cookie_name(api));
+    let opened = session::decrypt_named_cookie(api, headers, &name)?;
     serde_json::from_str(opened.token.expose()).ok()
 }
 
@@ -141,7 +141,7 @@ pub(super) async fn handle_callback(
     RawQuery(query): RawQuery,
 ) -> Response {
     let again = |why: &str| session::sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some(why));
-    let Ok(callback) = session::read::<CallbackQuery>(&query.unwrap_or_default()) else {
+    let Ok(callback) = session::parse_form::<CallbackQuery>(&query.unwrap_or_default()) else {
         return again("the provider's response cannot be read");
     };
     let refusal = format!("{} {}", callback.error, callback.error_description);
@@ -169,12 +169,12 @@ pub(super) async fn handle_callback(
         Ok(signed_in) => {
             let until = Timestamp::from_millis(signed_in.expires_at_ms);
             let mut response = session::start_session(&api, &signed_in.token, until, &to);
-            let over = cookie(&api, "", Duration::ZERO);
+            let over = sign_in_state_cookie(&api, "", Duration::ZERO);
             let over = over.parse().expect("names are fit for a header");
             response.headers_mut().append(SET_COOKIE, over);
             response
         }
-        Err(status) => problem(&api, &to, &status),
+        Err(status) => sign_in_error_page(&api, &to, &status),
     }
 }
 
@@ -183,7 +183,7 @@ pub(super) async fn handle_callback(
 pub(super) async fn revoke_session_token(api: &ApiService, session: &BrowserSession) {
     let token = session.token.expose();
     let view = api.farm.view();
-    let token_record = view.token(&auth::hash(token));
+    let token_record = view.token(&auth::hash_token(token));
     let by_sign_in =
         token_record.is_some_and(|token_record| token_record.created_by.as_deref() == Some("farm"));
     if by_sign_in && let Err(status) = api.revoke_own_token(token).await {

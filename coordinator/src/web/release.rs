@@ -21,11 +21,11 @@ pub(super) fn review_link(rollout: &v1::Rollout) -> Markup {
     } }
 }
 
-pub(super) fn track(stops: &[v1::TrackStop]) -> Markup {
+pub(super) fn progress_track(stops: &[v1::TrackStop]) -> Markup {
     html! {
         h2.unseen { "Progress" }
         ol.track { @for stop in stops {
-            @let (mark, class) = words::mark(&stop.state);
+            @let (mark, class) = words::phase_symbol_and_class(&stop.state);
             @let is_current = ["running", "waiting"].contains(&&*stop.state);
             li data-state=(stop.state) aria-current=[is_current.then_some("step")] {
                 i.(class) aria-hidden="true" { (mark) }
@@ -36,25 +36,25 @@ pub(super) fn track(stops: &[v1::TrackStop]) -> Markup {
                     span.unseen { ": " (stop.state) }
                 }
                 span.quiet { (stop.detail) }
-                @if stop.until_ms > 0 { span.busy { "soaking " (words::until(stop.until_ms)) } }
+                @if stop.until_ms > 0 { span.busy { "soaking " (words::future_time(stop.until_ms)) } }
             }
         } }
     }
 }
 
 /// The commits and settings beside the gates.
-pub(super) fn review(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
+pub(super) fn review_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
     html! {
         div.split {
-            div.card #changes { (changes(rollout, overview)) }
+            div.card #changes { (changes_section(rollout, overview)) }
             @if !overview.gates.is_empty() {
-                div.card #gates { h2 { "Gates" } @for gate in &overview.gates { (charts::gate(gate)) } }
+                div.card #gates { h2 { "Gates" } @for gate in &overview.gates { (charts::gate_chart(gate)) } }
             }
         }
     }
 }
 
-fn changes(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
+fn changes_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
     let is_first = rollout.from.is_empty();
     let has_new_version = rollout.from != rollout.to;
     let comparison = format!(
@@ -73,9 +73,9 @@ fn changes(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
         }
         @match (&overview.changes, &overview.commit) {
             _ if !has_new_version => { p.quiet { "The version stays the same." } }
-            (Some(range), _) => { (commits::list(range)) }
+            (Some(range), _) => { (commits::commit_range_list(range)) }
             (None, Some(commit)) => {
-                (commits::side(std::slice::from_ref(commit), 1, 1))
+                (commits::commit_list(std::slice::from_ref(commit), 1, 1))
                 p.quiet {
                     @if is_first { "This is the fleet's first version." }
                     @else { "Earlier commits are not available." }
@@ -91,7 +91,7 @@ fn changes(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
 }
 
 /// The bar with the effects of approving and rejecting, and the buttons that the visitor may use.
-pub(super) fn decision(
+pub(super) fn decision_bar(
     visitor: &PageVisitor,
     rollout: &v1::Rollout,
     overview: &v1::RolloutOverview,
@@ -100,7 +100,7 @@ pub(super) fn decision(
         return html! {};
     }
     let may_control = visitor.may(AccessVerb::Rollout, &rollout.team);
-    let approve = may_control.then(|| actions::approve(visitor, rollout));
+    let approve = may_control.then(|| actions::approve_form(visitor, rollout));
     let approve = approve.flatten();
     let refusal = rollout.waiting.as_ref().filter(|on| on.kind == "approval");
     let refusal = refusal.map_or("", |waiting| waiting.refusal.as_str());
@@ -115,7 +115,7 @@ pub(super) fn decision(
                     p.note {
                         @if may_control { "Another" } @else { "An" }
                         " operator of " a href={ "/teams/" (rollout.team) } { "team " (rollout.team) } " must approve"
-                        @if may_control && !refusal.is_empty() { ": " (words::message(refusal)) } "."
+                        @if may_control && !refusal.is_empty() { ": " (words::render_message(refusal)) } "."
                     }
                 }
             }
@@ -124,7 +124,7 @@ pub(super) fn decision(
                     a.main href={ "/sign-in?to=" (session::encode_return_path(&path)) } { "Sign in to decide" }
                 }
                 @if let Some(approve) = &approve { (approve) }
-                @if may_control { (actions::reject(visitor, rollout, &overview.reject_effect)) }
+                @if may_control { (actions::reject_button(visitor, rollout, &overview.reject_effect)) }
             }
         }
     }
@@ -147,7 +147,7 @@ mod tests {
             stop("Canary", "running", 5000),
             stop("<hook>", "pending", 0),
         ];
-        let text = track(&stops).into_string();
+        let text = progress_track(&stops).into_string();
         assert_eq!(text.matches("aria-current").count(), 1, "{text}");
         for part in ["until 00:00:05", "data-state=\"pending\"", "&lt;hook&gt;"] {
             assert!(text.contains(part), "{part} in {text}");
@@ -163,7 +163,7 @@ mod tests {
             settings: vec!["changes env.LOG".into()],
             ..v1::Rollout::default()
         };
-        let text = changes(&rollout, &v1::RolloutOverview::default()).into_string();
+        let text = changes_section(&rollout, &v1::RolloutOverview::default()).into_string();
         for part in ["stays the same", "changes env.LOG", "to_revision=2"] {
             assert!(text.contains(part), "{part} in {text}");
         }

@@ -33,7 +33,7 @@ struct RollbackChoice {
 }
 
 /// The button with its dialog; nothing if the visitor cannot roll the fleet back.
-pub(super) async fn dialog(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
+pub(super) async fn rollback_dialog(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
     let view = visitor.api.farm.view();
     let record = view.fleets().get(fleet.name.as_str());
     let Some(record) = record.filter(|_| visitor.may(AccessVerb::Rollout, &fleet.team)) else {
@@ -57,7 +57,7 @@ pub(super) async fn dialog(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
     let (action, name) = (PageAction::RollBack, &fleet.name);
     let submit = format!("Roll back {name}");
     let form = actions::action_form(visitor, action, (name, fleet.seq), &fields, &submit);
-    actions::dialog(&format!("act-roll-back-{name}"), "Roll back", form)
+    actions::dialog_button(&format!("act-roll-back-{name}"), "Roll back", form)
 }
 
 async fn load_choice(
@@ -93,17 +93,17 @@ fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Markup {
         fieldset {
             legend {
                 "Roll " (fleet.name) " back"
-                @if !fleet.target.is_empty() { " from " (oast_proto::release::name(&fleet.target, fleet.target_revision)) }
+                @if !fleet.target.is_empty() { " from " (oast_proto::release::release_name(&fleet.target, fleet.target_revision)) }
                 " to:"
             }
             @for (place, choice) in choices.iter().enumerate() { div.choice {
                 label {
                     input type="radio" name="version" value=(choice.version) checked[place == 0];
                     span {
-                        b { (commits::title(&choice.commit)) }
+                        b { (commits::commit_title(&choice.commit)) }
                         span.quiet {
-                            (oast_proto::release::name(&choice.version, choice.revision)) " "
-                            (commits::byline(&choice.commit))
+                            (oast_proto::release::release_name(&choice.version, choice.revision)) " "
+                            (commits::commit_byline(&choice.commit))
                             @if let Some(time) = choice.ran_for { ", in service for " (rough_span(time)) }
                         }
                     }
@@ -112,14 +112,14 @@ fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Markup {
                     @let is_abort = !fleet.active_rollout.is_empty() && choice.version == fleet.good;
                     p {
                         @if is_abort { "Replaces the changed instances" }
-                        @else { "Replaces " (words::count(fleet.total as usize, "instance")) }
+                        @else { "Replaces " (words::format_count(fleet.total as usize, "instance")) }
                         @match choice.changes.as_ref().filter(|range| range.removed_count > 0) {
                             Some(range) => { " and removes " (range.describe_count(range.removed_count)) ":" }
                             None => { "." }
                         }
                     }
                     @if let Some(range) = &choice.changes {
-                        (commits::side(&range.removed, range.removed_count, LISTED_COMMITS))
+                        (commits::commit_list(&range.removed, range.removed_count, LISTED_COMMITS))
                     }
                 }
             } }
@@ -139,7 +139,7 @@ fn rough_span(time: Duration) -> String {
 }
 
 /// Who rolled a fleet back and why, if its newest rollout is such a rollback.
-pub(super) fn banner(newest: Option<&v1::Rollout>) -> Markup {
+pub(super) fn rollback_banner(newest: Option<&v1::Rollout>) -> Markup {
     let rollback = newest.filter(|rollout| rollout.phase != "failed");
     let rollback = rollback.and_then(|one| Some((one, rollback_details(&one.reason)?)));
     html! { @if let Some((rollout, details)) = rollback {

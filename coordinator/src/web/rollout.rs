@@ -7,7 +7,7 @@ use oast_proto::v1::fleets_server::Fleets;
 use serde::Deserialize;
 use tonic::Status;
 
-use super::actions::{PageAction, button};
+use super::actions::{PageAction, action_button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{commands, commits, diagnosis, fleet, log, log_links, release, runs, session, words};
@@ -57,8 +57,8 @@ pub(super) async fn load_all(
     let filters = html! {
         h1 { "Rollouts" }
         form.filters role="search" {
-            (runs::field("fleet", &query.fleet))
-            (runs::choice("phase", &query.phase, &PHASES))
+            (runs::filter_text_field("fleet", &query.fleet))
+            (runs::filter_select("phase", &query.phase, &PHASES))
             button { "Show" }
         }
     };
@@ -66,7 +66,7 @@ pub(super) async fn load_all(
     let list = html! {
         @if response.rollouts.is_empty() {
             p.empty { "No matching rollouts. Publishing an image starts one on each fleet that follows its channel." }
-        } @else { (table(&response.rollouts)) }
+        } @else { (rollout_table(&response.rollouts)) }
         @if !next.is_empty() {
             p.pages { a rel="next" href={
                 "/rollouts?after=" (next) "&fleet=" (query.fleet) "&phase=" (query.phase)
@@ -78,7 +78,7 @@ pub(super) async fn load_all(
         .with("rollouts", list))
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     id: &str,
@@ -103,19 +103,19 @@ pub(super) async fn load(
         .get_rollout_overview(visitor.api_request(request))
         .await?;
     let overview = overview.into_inner();
-    let acts = acts(visitor, &rollout);
-    let decision = release::decision(visitor, &rollout, &overview);
+    let acts = action_buttons(visitor, &rollout);
+    let decision = release::decision_bar(visitor, &rollout, &overview);
     let fleet = fleet.map(|fleet| fleet.into_inner());
     let logs = fleet
         .as_ref()
-        .and_then(|fleet| log_links::options(api, fleet));
+        .and_then(|fleet| log_links::azure_log_options(api, fleet));
     let evidence = diagnosis::of_rollouts(api, visitor, std::slice::from_ref(&rollout)).await;
-    let mut content = page(&rollout, &overview, fleet, &acts)
+    let mut content = rollout_page(&rollout, &overview, fleet, &acts)
         .with_after("track", "evidence", evidence)
         .with_after("review", "decision", decision);
     if whole && !rollout.hooks.is_empty() {
         let lines = log::last_lines(api, visitor, &rollout.id).await;
-        content = content.with_still("log", log::part(&rollout.id, &lines));
+        content = content.with_still("log", log::log_section(&rollout.id, &lines));
     }
     let now_ms = api.farm.clock().wall().as_millis();
     Ok(match logs {
@@ -125,11 +125,11 @@ pub(super) async fn load(
 }
 
 /// The actions that the visitor may take on a rollout, other than approving and rejecting it.
-pub(super) fn acts(visitor: &PageVisitor, rollout: &v1::Rollout) -> Markup {
+pub(super) fn action_buttons(visitor: &PageVisitor, rollout: &v1::Rollout) -> Markup {
     let may = !rollout.ended && visitor.may(AccessVerb::Rollout, &rollout.team);
     html! {
         @if may {
-            @for act in available_actions(rollout) { (button(visitor, act, &rollout.id, rollout.seq)) }
+            @for act in available_actions(rollout) { (action_button(visitor, act, &rollout.id, rollout.seq)) }
         } @else if visitor.form.is_none() && needs_operator(rollout) {
             a.tag href={ "/sign-in?to=" (session::encode_return_path(&format!("/rollouts/{}", rollout.id))) } { "Sign in to decide" }
         }
@@ -165,7 +165,7 @@ fn available_actions(rollout: &v1::Rollout) -> Vec<PageAction> {
     .collect()
 }
 
-fn page(
+fn rollout_page(
     rollout: &v1::Rollout,
     overview: &v1::RolloutOverview,
     fleet: Option<v1::Fleet>,
@@ -174,24 +174,24 @@ fn page(
     let (mark, _) = words::progress_mark(rollout.status.as_ref(), &rollout.phase);
     let title = format!("{mark} {} to {}", rollout.fleet, rollout.new_release());
     let page = PageContent::new(title, "/rollouts")
-        .with("about", about(rollout, overview, acts))
-        .with("track", release::track(&overview.track))
-        .with("review", release::review(rollout, overview))
-        .with("hooks", commands::hooks(rollout))
-        .with("batches", batches(rollout));
+        .with("about", rollout_header(rollout, overview, acts))
+        .with("track", release::progress_track(&overview.track))
+        .with("review", release::review_section(rollout, overview))
+        .with("hooks", commands::hooks_section(rollout))
+        .with("batches", batches_section(rollout));
     match fleet {
         // The fleet's instances may have changed many times since.
         Some(fleet) if rollout.ended => page.with(
             "instances",
             html! { p.quiet { "For the current instances, see " a href={ "/fleets/" (fleet.name) } { (fleet.name) } "." } },
         ),
-        Some(fleet) => page.with("instances", fleet::instances(&fleet)),
+        Some(fleet) => page.with("instances", fleet::instances_section(&fleet)),
         None => page,
     }
 }
 
 /// The subject of the commit that it deploys, or else what it does.
-fn heading(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> String {
+fn rollout_title(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> String {
     let (fleet, changes) = (&rollout.fleet, overview.changes.as_ref());
     let is_rollback =
         changes.is_some_and(|range| range.added_count == 0 && range.removed_count > 0);
@@ -206,22 +206,22 @@ fn heading(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> String {
     }
 }
 
-fn about(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -> Markup {
+fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -> Markup {
     html! {
         p.crumb { a href="/rollouts" { "Rollouts" } " / " (rollout.id) }
-        div.title { h1 { (heading(rollout, overview)) } div.acts { (acts) } }
+        div.title { h1 { (rollout_title(rollout, overview)) } div.acts { (acts) } }
         p.facts {
-            (words::rollout(rollout))
-            span { (words::release(&rollout.to, rollout.to_revision)) " to " a href={ "/fleets/" (rollout.fleet) } { (rollout.fleet) } }
-            @if let Some(commit) = &overview.commit { span { (commits::byline(commit)) } }
-            @if !rollout.restarts.is_empty() { span { "restart of " (words::count(rollout.restarts.len(), "instance")) } }
+            (words::rollout_status_label(rollout))
+            span { (words::release_link(&rollout.to, rollout.to_revision)) " to " a href={ "/fleets/" (rollout.fleet) } { (rollout.fleet) } }
+            @if let Some(commit) = &overview.commit { span { (commits::commit_byline(commit)) } }
+            @if !rollout.restarts.is_empty() { span { "restart of " (words::format_count(rollout.restarts.len(), "instance")) } }
             @else if !rollout.from.is_empty() {
                 span {
                     @match overview.changes.as_ref().filter(|range| !range.is_empty()) {
                         Some(range) => { (range.summary()) " since " }
                         None => { "from " }
                     }
-                    (words::release(&rollout.from, rollout.from_revision))
+                    (words::release_link(&rollout.from, rollout.from_revision))
                 }
             }
             span.quiet {
@@ -229,25 +229,25 @@ fn about(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -
                 @if rollout.run.is_empty() { (rollout.requested_by) }
                 @else { a href={ "/runs/" (rollout.run) } { "run " (rollout.run) } }
             }
-            (words::moment(rollout.began_at_ms))
-            (words::lasted(rollout.began_at_ms, rollout.ended_at_ms))
+            (words::past_time(rollout.began_at_ms))
+            (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms))
         }
         @if !rollout.reason.is_empty() {
-            p.(if rollout.phase == "succeeded" { "quiet" } else { "problem" }) { (words::message(&rollout.reason)) }
+            p.(if rollout.phase == "succeeded" { "quiet" } else { "problem" }) { (words::render_message(&rollout.reason)) }
         }
         @if let Some(stamp) = &rollout.overridden {
             p.note { "The fleet's policy was overridden by " (stamp.by) ": " (stamp.reason) }
         }
         // The track shows these two waits.
         @if let Some(waiting) = rollout.waiting.as_ref().filter(|on| !["soak", "approval"].contains(&&*on.kind)) {
-            (wait(waiting))
+            (waiting_notice(waiting))
         }
         @if !rollout.skipped.is_empty() {
             p.quiet { "Protected and left unchanged: " (rollout.skipped.join(", ")) }
         }
         @if !rollout.said.is_empty() {
             ul.said { @for said in &rollout.said { @if let Some(signed) = &said.signed { li {
-                b { (signed.by) } ": " (words::plain(&said.what)) " " (words::moment(signed.at_ms))
+                b { (signed.by) } ": " (words::phase_text(&said.what)) " " (words::past_time(signed.at_ms))
                 @if !signed.reason.is_empty() { " " span.quiet { (signed.reason) } }
             } } } }
         }
@@ -258,27 +258,27 @@ fn about(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -
 }
 
 /// What it waits for, with the command that unblocks it.
-fn wait(waiting: &v1::Waiting) -> Markup {
+fn waiting_notice(waiting: &v1::Waiting) -> Markup {
     html! {
         p.note {
-            "◷ " (words::message(&waiting.text))
-            @if !waiting.refusal.is_empty() { "; " (words::message(&waiting.refusal)) }
+            "◷ " (words::render_message(&waiting.text))
+            @if !waiting.refusal.is_empty() { "; " (words::render_message(&waiting.refusal)) }
             @else if !waiting.way.is_empty() { ": " code { (waiting.way) } }
         }
     }
 }
 
-fn batches(rollout: &v1::Rollout) -> Markup {
+fn batches_section(rollout: &v1::Rollout) -> Markup {
     html! {
         h2 { "Batches" }
         @if rollout.batches.is_empty() { p.empty { "None have started." } }
         ol.batches { @for (place, batch) in rollout.batches.iter().enumerate() {
-            li.(words::mark(&batch.phase).1) { (self::batch(place + 1, batch, rollout.batch_revision(batch), &rollout.gates)) }
+            li.(words::phase_symbol_and_class(&batch.phase).1) { (batch_item(place + 1, batch, rollout.batch_revision(batch), &rollout.gates)) }
         } }
     }
 }
 
-fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> Markup {
+fn batch_item(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> Markup {
     let gate = |reading: &v1::GateReading| {
         let gate_spec = gates.get(usize::try_from(reading.gate).unwrap_or(usize::MAX));
         let key = gate_spec.map_or_else(String::new, |key| format!(" ({key})"));
@@ -289,23 +289,23 @@ fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> M
     html! {
         div.title {
             h3 { (number) ". " (batch.kind) }
-            (words::phase(&batch.phase))
-            (words::release(&batch.version, revision))
-            span.count { (words::moment(batch.began_at_ms)) }
+            (words::phase_label(&batch.phase))
+            (words::release_link(&batch.version, revision))
+            span.count { (words::past_time(batch.began_at_ms)) }
         }
         p.quiet {
-            (words::count(batch.instances.len(), "instance")) ": "
+            (words::format_count(batch.instances.len(), "instance")) ": "
             @for (place, name) in first_instances.enumerate() { @if place > 0 { ", " } (name) }
             @if more > 0 { " and " (more) " more" }
         }
         @if !batch.route.is_empty() { p.note { "Starts from a fast copy: " (batch.route.replace('_', " ")) } }
-        @if !batch.reason.is_empty() { p.problem { (words::message(&batch.reason)) } }
+        @if !batch.reason.is_empty() { p.problem { (words::render_message(&batch.reason)) } }
         @if !batch.readings.is_empty() {
             table.gates {
                 thead.unseen { tr { th { "Gate" } th { "Outcome" } th { "Measured" } } }
                 tbody { @for reading in &batch.readings { tr {
                     th scope="row" { (gate(reading)) @if !reading.instance.is_empty() { " at " (reading.instance) } }
-                    td { (words::phase(&reading.outcome)) }
+                    td { (words::phase_label(&reading.outcome)) }
                     td.wide { (reading.measured) }
                 } } }
             }
@@ -314,7 +314,7 @@ fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> M
 }
 
 /// Rollouts as rows.
-pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
+pub(super) fn rollout_table(rollouts: &[v1::Rollout]) -> Markup {
     html! {
         table.rows {
             thead { tr {
@@ -322,18 +322,18 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
                 th { "Began" } th.number { "Took" }
             } }
             tbody { @for rollout in rollouts { tr {
-                td { (words::rollout(rollout)) }
+                td { (words::rollout_status_label(rollout)) }
                 td.wide {
                     a.row href={ "/rollouts/" (rollout.id) } { (rollout.fleet) " " span.quiet { (rollout.id) } }
                     @if !rollout.reason.is_empty() && rollout.phase != "succeeded" {
-                        p.reason { (words::message(&rollout.reason)) }
+                        p.reason { (words::render_message(&rollout.reason)) }
                     }
                 }
-                td { (words::release(&rollout.from, rollout.from_revision)) }
-                td { (words::release(&rollout.to, rollout.to_revision)) }
+                td { (words::release_link(&rollout.from, rollout.from_revision)) }
+                td { (words::release_link(&rollout.to, rollout.to_revision)) }
                 td { (rollout.requested_by) }
-                td { (words::moment(rollout.began_at_ms)) }
-                td.number { (words::lasted(rollout.began_at_ms, rollout.ended_at_ms)) }
+                td { (words::past_time(rollout.began_at_ms)) }
+                td.number { (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms)) }
             } } }
         }
     }
@@ -357,7 +357,7 @@ mod tests {
             }],
             ..v1::Batch::default()
         };
-        let text = self::batch(1, &batch, 0, &[]).into_string();
+        let text = batch_item(1, &batch, 0, &[]).into_string();
         for part in ["gate 1 at a-0", "✖", "failed", "status 500", "and 2 more"] {
             assert!(text.contains(part), "{part} in {text}");
         }
@@ -405,8 +405,8 @@ mod tests {
             ..v1::Rollout::default()
         };
         let shown = [
-            about(&rollout, &v1::RolloutOverview::default(), &html! {}),
-            table(std::slice::from_ref(&rollout)),
+            rollout_header(&rollout, &v1::RolloutOverview::default(), &html! {}),
+            rollout_table(std::slice::from_ref(&rollout)),
         ];
         for text in shown.map(Markup::into_string) {
             assert!(text.contains("awaiting approval"), "{text}");

@@ -7,7 +7,7 @@ use oast_proto::v1::fleets_server::Fleets;
 use oast_proto::v1::runs_server::Runs;
 use tonic::Status;
 
-use super::actions::{PageAction, button};
+use super::actions::{PageAction, action_button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{ansi, diagnosis, log, release, runs, waterfall, words};
@@ -19,7 +19,7 @@ const ROLLOUTS: usize = 8;
 const STAGES: [&str; 4] = ["source", "bake", "test", "publish"];
 
 /// `whole` includes the log, which the script follows separately.
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     id: &str,
@@ -46,53 +46,53 @@ pub(super) async fn load(
     let awaits_permission = run.pull_request.iter().any(|pull| pull.awaits_permission);
     let acts = html! {
         @for rollout in &rollouts { (release::review_link(rollout)) }
-        @if may && awaits_permission { (button(visitor, PageAction::PermitRun, &run.id, run.seq)) }
-        @if may && !run.ended { (button(visitor, PageAction::CancelRun, &run.id, run.seq)) }
-        @if may && run.ended && run.version.is_empty() { (button(visitor, PageAction::RetryRun, &run.id, run.seq)) }
+        @if may && awaits_permission { (action_button(visitor, PageAction::PermitRun, &run.id, run.seq)) }
+        @if may && !run.ended { (action_button(visitor, PageAction::CancelRun, &run.id, run.seq)) }
+        @if may && run.ended && run.version.is_empty() { (action_button(visitor, PageAction::RetryRun, &run.id, run.seq)) }
     };
     let evidence = diagnosis::of_rollouts(api, visitor, &rollouts).await;
-    let page = page(&run, &rollouts, now, &acts).with_after("about", "evidence", evidence);
+    let page = run_page(&run, &rollouts, now, &acts).with_after("about", "evidence", evidence);
     if !whole {
         return Ok(page);
     }
     let lines = log::last_lines(api, visitor, &run.id).await;
-    Ok(page.with_still("log", log::part(&run.id, &lines)))
+    Ok(page.with_still("log", log::log_section(&run.id, &lines)))
 }
 
-fn page(run: &v1::Run, rollouts: &[v1::Rollout], now: u64, acts: &Markup) -> PageContent {
+fn run_page(run: &v1::Run, rollouts: &[v1::Rollout], now: u64, acts: &Markup) -> PageContent {
     let (mark, _) = words::progress_mark(run.status.as_ref(), &run.phase);
-    PageContent::new(format!("{mark} {}", runs::title(run)), "/runs")
-        .with("about", about(run, acts))
-        .with("graph", graph(run, rollouts))
-        .with("steps", waterfall::show(run, rollouts, now))
+    PageContent::new(format!("{mark} {}", runs::run_title(run)), "/runs")
+        .with("about", run_header(run, acts))
+        .with("graph", task_graph(run, rollouts))
+        .with("steps", waterfall::waterfall_chart(run, rollouts, now))
 }
 
-fn about(run: &v1::Run, acts: &Markup) -> Markup {
+fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
     html! {
         p.crumb { a href="/runs" { "Runs" } " / " (run.id) }
-        div.title { h1 { (runs::title(run)) } div.acts { (acts) } }
+        div.title { h1 { (runs::run_title(run)) } div.acts { (acts) } }
         p.facts {
-            (runs::state(run))
-            (words::version(&run.version))
-            span { (words::source(&run.commit, &run.branch, run.dirty)) }
+            (runs::run_status_label(run))
+            (words::version_link(&run.version))
+            span { (words::source_label(&run.commit, &run.branch, run.dirty)) }
             @if !run.pipeline.is_empty() {
                 a href={ "/runs?pipeline=" (run.pipeline) "&team=" (run.team) } { (run.pipeline) }
             }
             @if !run.author.is_empty() { span { "by " (run.author) } }
             span.quiet { (run.cause) @if !run.started_by.is_empty() { ", " (run.started_by) } }
-            (words::moment(run.started_at_ms))
-            (words::lasted(run.started_at_ms, run.ended_at_ms))
+            (words::past_time(run.started_at_ms))
+            (words::elapsed_time(run.started_at_ms, run.ended_at_ms))
             @if !run.retry_of.is_empty() {
                 span { "retry of " a href={ "/runs/" (run.retry_of) } { (run.retry_of) } }
             }
         }
         @if let Some(pull) = &run.pull_request { (pull_request(pull)) }
-        @if !run.ended { p.doing id="doing" role="status" { (words::message(&current_activity(run))) } }
+        @if !run.ended { p.doing id="doing" role="status" { (words::render_message(&current_activity(run))) } }
         @if !run.reason.is_empty() {
-            p.(if run.phase == "succeeded" { "quiet" } else { "problem" }) { (words::message(&run.reason)) }
+            p.(if run.phase == "succeeded" { "quiet" } else { "problem" }) { (words::render_message(&run.reason)) }
         }
         @if !run.details.is_empty() {
-            pre.details.log tabindex="0" { @for line in &run.details { (ansi::line(line.as_bytes())) "\n" } }
+            pre.details.log tabindex="0" { @for line in &run.details { (ansi::render_coloured_line(line.as_bytes())) "\n" } }
         }
     }
 }
@@ -137,7 +137,7 @@ pub(super) fn current_activity(run: &v1::Run) -> String {
         activities.push(match run.waiting.as_str() {
             "" => format!(
                 "rolling out to {}",
-                words::count(run.rollouts.len(), "fleet")
+                words::format_count(run.rollouts.len(), "fleet")
             ),
             waiting => waiting.to_owned(),
         });
@@ -146,14 +146,14 @@ pub(super) fn current_activity(run: &v1::Run) -> String {
 }
 
 /// Draws the tasks in dependency order. Tasks in the same column run in parallel.
-fn graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Markup {
+fn task_graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Markup {
     html! {
         h2.unseen { "Tasks" }
         ol.graph {
             @for stage in STAGES {
                 @let tasks: Vec<_> = run.tasks.iter().filter(|task| task.kind == stage).collect();
                 @if !tasks.is_empty() {
-                    li { ul { @for task in tasks { li { (node(task)) } } } }
+                    li { ul { @for task in tasks { li { (task_node(task)) } } } }
                 } @else if run.pending_stages.iter().any(|pending| pending == stage) {
                     li { ul { li { div.node.pending { b { (stage) } span.quiet { "○ pending" } } } } }
                 }
@@ -167,7 +167,7 @@ fn graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Markup {
             }
         }
         @for fleet in run.fleets.iter().filter(|fleet| !fleet.reason.is_empty()) {
-            p.quiet { (fleet.fleet) ": " (words::message(&fleet.reason)) }
+            p.quiet { (fleet.fleet) ": " (words::render_message(&fleet.reason)) }
         }
     }
 }
@@ -177,9 +177,9 @@ fn fleet_node(fleet: &v1::RunFleet, rollouts: &[v1::Rollout]) -> Markup {
         return rollout_node(rollout);
     }
     html! {
-        a.node.(words::mark(&fleet.result).1) href={ "/fleets/" (fleet.fleet) } {
+        a.node.(words::phase_symbol_and_class(&fleet.result).1) href={ "/fleets/" (fleet.fleet) } {
             b { (fleet.fleet) }
-            (words::phase(&fleet.result))
+            (words::phase_label(&fleet.result))
         }
     }
 }
@@ -188,14 +188,14 @@ fn rollout_node(rollout: &v1::Rollout) -> Markup {
     html! {
         a.node.(words::progress_mark(rollout.status.as_ref(), &rollout.phase).1) href={ "/rollouts/" (rollout.id) } {
             b { (rollout.fleet) }
-            (words::rollout(rollout))
-            span.quiet { (words::count(rollout.batches.len(), "batch")) }
+            (words::rollout_status_label(rollout))
+            span.quiet { (words::format_count(rollout.batches.len(), "batch")) }
         }
     }
 }
 
-fn node(task: &v1::Task) -> Markup {
-    let (_, class) = words::mark(&task.phase);
+fn task_node(task: &v1::Task) -> Markup {
+    let (_, class) = words::phase_symbol_and_class(&task.phase);
     // Only the pipeline's own steps: the image and each stage begin with their base.
     let own = task
         .steps
@@ -207,10 +207,10 @@ fn node(task: &v1::Task) -> Markup {
     html! {
         a.node.(class) href={ "#" (task.id) } {
             b { (task.kind) @if !task.name.is_empty() { " " (task.name) } }
-            (words::phase(&task.phase))
+            (words::phase_label(&task.phase))
             span.quiet {
-                @if !own.is_empty() { (done_count) " of " (words::count(own.len(), "step")) " " }
-                @if started_at_ms > 0 { (words::lasted(started_at_ms, task.ended_at_ms)) }
+                @if !own.is_empty() { (done_count) " of " (words::format_count(own.len(), "step")) " " }
+                @if started_at_ms > 0 { (words::elapsed_time(started_at_ms, task.ended_at_ms)) }
             }
         }
     }
@@ -262,7 +262,7 @@ mod tests {
     fn the_graph_shows_what_is_to_come_while_the_run_is_open() {
         let mut run = run(vec![task("source", "succeeded")]);
         run.pending_stages = vec!["bake".into(), "publish".into()];
-        let text = graph(&run, &[]).into_string();
+        let text = task_graph(&run, &[]).into_string();
         assert_eq!(text.matches("○ pending").count(), 2, "{text}");
         assert!(!text.contains("test"), "the pipeline has none: {text}");
     }
@@ -283,7 +283,7 @@ mod tests {
                 result: result.into(),
                 ..v1::RunFleet::default()
             }));
-        let text = graph(&run, &[]).into_string();
+        let text = task_graph(&run, &[]).into_string();
         assert_eq!(text.matches("<ul>").count(), 2, "{text}");
         assert_eq!(text.matches(" skipped<").count(), 2, "{text}");
     }
@@ -302,7 +302,7 @@ mod tests {
     fn the_excerpt_of_a_failure_has_the_logs_colours_and_no_control_characters() {
         let mut run = run(Vec::new());
         run.details = vec!["\u{1b}[31merror\u{1b}[0m: a < b".into()];
-        let text = about(&run, &html! {}).into_string();
+        let text = run_header(&run, &html! {}).into_string();
         assert!(
             text.contains("<span class=\"f1\">error</span>: a &lt; b"),
             "{text}"

@@ -34,7 +34,7 @@ pub(super) struct RunQuery {
     after: String,
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     query: &RunQuery,
@@ -52,7 +52,7 @@ pub(super) async fn load(
         .list_runs(visitor.api_request(request))
         .await?
         .into_inner();
-    Ok(page(query, &response))
+    Ok(run_list_page(query, &response))
 }
 
 /// A one-element list with the text, or an empty list if the text is empty.
@@ -63,14 +63,14 @@ pub(super) fn list_of_nonempty(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageContent {
+fn run_list_page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageContent {
     let filters = html! {
         h1 { "Runs" }
         form.filters role="search" {
-            (field("team", &query.team))
-            (field("pipeline", &query.pipeline))
-            (field("branch", &query.branch))
-            (choice("phase", &query.phase, &PHASES))
+            (filter_text_field("team", &query.team))
+            (filter_text_field("pipeline", &query.pipeline))
+            (filter_text_field("branch", &query.branch))
+            (filter_select("phase", &query.phase, &PHASES))
             button { "Show" }
         }
     };
@@ -78,9 +78,9 @@ fn page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageContent {
         @for warning in &response.warnings { p.empty { "Warning: " (warning) "." } }
         @if response.runs.is_empty() {
             p.empty { "No matching runs. Push to a repository, or run " code { "oast run" } "." }
-        } @else { (table(&response.runs)) }
+        } @else { (run_table(&response.runs)) }
         @if !response.next_page_token.is_empty() {
-            p.pages { a rel="next" href=(next(query, &response.next_page_token)) { "Older runs →" } }
+            p.pages { a rel="next" href=(next_page_url(query, &response.next_page_token)) { "Older runs →" } }
         }
     };
     PageContent::new("Runs", "/runs")
@@ -89,23 +89,23 @@ fn page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageContent {
 }
 
 /// A text field of a filter form.
-pub(super) fn field(name: &str, value: &str) -> Markup {
+pub(super) fn filter_text_field(name: &str, value: &str) -> Markup {
     html! { label { span { (name) } input name=(name) value=(value) autocomplete="off" spellcheck="false"; } }
 }
 
 /// A phase selector of a filter form.
-pub(super) fn choice(name: &str, value: &str, of: &[&str]) -> Markup {
+pub(super) fn filter_select(name: &str, value: &str, of: &[&str]) -> Markup {
     html! {
         label { span { (name) }
             select name=(name) {
                 option value="" { "any" }
-                @for one in of { option value=(one) selected[*one == value] { (words::plain(one)) } }
+                @for one in of { option value=(one) selected[*one == value] { (words::phase_text(one)) } }
             }
         }
     }
 }
 
-fn next(query: &RunQuery, token: &str) -> String {
+fn next_page_url(query: &RunQuery, token: &str) -> String {
     let mut address = format!("/runs?after={token}");
     for (name, value) in [
         ("team", &query.team),
@@ -117,14 +117,14 @@ fn next(query: &RunQuery, token: &str) -> String {
             address.push('&');
             address.push_str(name);
             address.push('=');
-            escape(value, &mut address);
+            append_percent_encoded(value, &mut address);
         }
     }
     address
 }
 
 /// Percent-encodes a query value.
-fn escape(value: &str, out: &mut String) {
+fn append_percent_encoded(value: &str, out: &mut String) {
     use std::fmt::Write as _;
     for byte in value.bytes() {
         match byte {
@@ -136,7 +136,7 @@ fn escape(value: &str, out: &mut String) {
     }
 }
 
-fn table(runs: &[v1::Run]) -> Markup {
+fn run_table(runs: &[v1::Run]) -> Markup {
     html! {
         table.rows {
             thead { tr {
@@ -144,31 +144,31 @@ fn table(runs: &[v1::Run]) -> Markup {
                 th { "Started" } th.number { "Took" }
             } }
             tbody { @for run in runs { tr {
-                td { (state(run)) }
+                td { (run_status_label(run)) }
                 td.wide {
-                    a.row href={ "/runs/" (run.id) } { (title(run)) }
-                    @if !run.waiting.is_empty() { p.reason { (words::message(&run.waiting)) } }
-                    @if !run.reason.is_empty() && run.phase != "succeeded" { p.reason { (words::message(&run.reason)) } }
+                    a.row href={ "/runs/" (run.id) } { (run_title(run)) }
+                    @if !run.waiting.is_empty() { p.reason { (words::render_message(&run.waiting)) } }
+                    @if !run.reason.is_empty() && run.phase != "succeeded" { p.reason { (words::render_message(&run.reason)) } }
                 }
                 td { @if run.pipeline.is_empty() { (run.repository) } @else { (run.pipeline) } " " span.quiet { (run.team) } }
-                td { (words::source(&run.commit, &run.branch, run.dirty)) }
-                td { (words::version(&run.version)) }
-                td { (words::moment(run.started_at_ms)) }
-                td.number { (words::lasted(run.started_at_ms, run.ended_at_ms)) }
+                td { (words::source_label(&run.commit, &run.branch, run.dirty)) }
+                td { (words::version_link(&run.version)) }
+                td { (words::past_time(run.started_at_ms)) }
+                td.number { (words::elapsed_time(run.started_at_ms, run.ended_at_ms)) }
             } } }
         }
     }
 }
 
 /// A run's status.
-pub(super) fn state(run: &v1::Run) -> Markup {
+pub(super) fn run_status_label(run: &v1::Run) -> Markup {
     run.status
         .as_ref()
-        .map_or_else(|| words::phase(&run.phase), words::status)
+        .map_or_else(|| words::phase_label(&run.phase), words::status_label)
 }
 
 /// The subject of the commit, or what is known so far.
-pub(super) fn title(run: &v1::Run) -> String {
+pub(super) fn run_title(run: &v1::Run) -> String {
     match (run.subject.as_str(), run.repository.as_str()) {
         ("", "") => format!("{}, {}", run.id, run.cause),
         ("", repository) => format!("{repository}, {}", run.cause),
@@ -187,6 +187,9 @@ mod tests {
             branch: "a/b&c".into(),
             ..RunQuery::default()
         };
-        assert_eq!(next(&asked, "T"), "/runs?after=T&team=pay&branch=a%2Fb%26c");
+        assert_eq!(
+            next_page_url(&asked, "T"),
+            "/runs?after=T&team=pay&branch=a%2Fb%26c"
+        );
     }
 }

@@ -6,21 +6,21 @@ use oast_proto::v1;
 use super::words;
 
 /// Empty for a fleet without `scale`.
-pub(super) fn section(fleet: &v1::Fleet) -> Markup {
+pub(super) fn scaling_section(fleet: &v1::Fleet) -> Markup {
     html! {
         @if let Some(scaling) = &fleet.scaling {
             h2 { "Autoscaling" }
             dl.facts {
                 dt { "Size" } dd { (fleet.total) " (" (scaling.min_count) " to " (scaling.max_count) ")" }
-                @if !scaling.reason.is_empty() { dt { "Reason" } dd { (words::message(&scaling.reason)) } }
+                @if !scaling.reason.is_empty() { dt { "Reason" } dd { (words::render_message(&scaling.reason)) } }
             }
             @if !scaling.changes.is_empty() {
                 table.rows {
                     thead { tr { th { "Changed" } th { "Size" } th { "Reason" } } }
                     tbody { @for change in &scaling.changes { tr {
-                        td { (words::moment(change.at_ms)) }
+                        td { (words::past_time(change.at_ms)) }
                         td { (change.from) " → " (change.to) }
-                        td { (words::message(&change.reason)) }
+                        td { (words::render_message(&change.reason)) }
                     } } }
                 }
             }
@@ -38,7 +38,7 @@ mod tests {
             total: 5,
             ..v1::Fleet::default()
         };
-        assert_eq!(section(&fleet).into_string(), "");
+        assert_eq!(scaling_section(&fleet).into_string(), "");
         fleet.scaling = Some(v1::FleetScaling {
             min_count: 2,
             max_count: 8,
@@ -51,7 +51,7 @@ mod tests {
                 reason: "CPU at 90%".into(),
             }],
         });
-        let text = section(&fleet).into_string();
+        let text = scaling_section(&fleet).into_string();
         for part in ["5 (2 to 8)", "size: &lt;b&gt;", "2 → 5", "CPU at 90%"] {
             assert!(text.contains(part), "{part} in {text}");
         }

@@ -19,7 +19,7 @@ pub(super) struct SearchQuery {
 }
 
 /// Results are not updated live, because a search for packages reads the store.
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     query: &SearchQuery,
@@ -41,7 +41,7 @@ pub(super) async fn load(
     let body = match api.search(request).await {
         Ok(results) => result_tables(results.get_ref()),
         Err(status) if status.code() == Code::InvalidArgument => {
-            html! { p.problem role="alert" { "✖ " (words::message(status.message())) } }
+            html! { p.problem role="alert" { "✖ " (words::render_message(status.message())) } }
         }
         Err(status) => return Err(status),
     };
@@ -50,7 +50,7 @@ pub(super) async fn load(
 
 fn result_tables(results: &v1::SearchResults) -> Markup {
     html! {
-        @for warning in &results.warnings { p.note { "Warning: " (words::message(warning)) "." } }
+        @for warning in &results.warnings { p.note { "Warning: " (words::render_message(warning)) "." } }
         @if results.hits.is_empty() && results.packages.is_empty() {
             p.empty { "Nothing was found. To find a commit, enter at least 7 digits; only commits \
                  that have a run are found. To find a package, enter its full name or a pattern \
@@ -63,7 +63,7 @@ fn result_tables(results: &v1::SearchResults) -> Markup {
             tbody { @for deployment in &results.deployments { tr {
                 th scope="row" { a.row href={ "/fleets/" (deployment.fleet) } { (deployment.fleet) } }
                 td { (deployment_state(&deployment.state)) }
-                td.wide { (words::version(&deployment.version)) }
+                td.wide { (words::version_link(&deployment.version)) }
             } } }
         } }
         @if !results.hits.is_empty() { table.rows {
@@ -72,10 +72,10 @@ fn result_tables(results: &v1::SearchResults) -> Markup {
             tbody { @for hit in &results.hits { tr {
                 td { (hit.kind) }
                 th scope="row" {
-                    @if hit.kind == "version" { (words::version(&hit.name)) } @else { a.row href=(hit_url(hit)) { (hit.name) } }
+                    @if hit.kind == "version" { (words::version_link(&hit.name)) } @else { a.row href=(hit_url(hit)) { (hit.name) } }
                 }
                 td { (hit.team) }
-                td.wide { @if let Some(status) = &hit.status { (words::status(status)) " " } (hit.detail) }
+                td.wide { @if let Some(status) = &hit.status { (words::status_label(status)) " " } (hit.detail) }
             } } }
         } }
         @if !results.packages.is_empty() { (package_table(&results.packages)) }
@@ -110,7 +110,7 @@ fn package_table(uses: &[v1::PackageUse]) -> Markup {
                     @if !package.locations.is_empty() { p.reason { (package.locations.join(", ")) } }
                 }
                 td { a.row href={ "/fleets/" (one.fleet) } { (one.fleet) } }
-                td { (words::version(&one.version)) }
+                td { (words::version_link(&one.version)) }
                 td.number data-label="Instances" { (one.instances.len()) }
             } } } }
         }

@@ -41,21 +41,21 @@ pub(super) struct BrowserSession {
 }
 
 /// Browsers send a host's cookies to all of its ports, so each farm uses its own cookie name.
-pub(super) fn name(api: &ApiService) -> String {
+pub(super) fn cookie_name(api: &ApiService) -> String {
     format!("oast-{}", api.farm.view().farm().name)
 }
 
-fn key(secret: &Secret<String>) -> LessSafeKey {
+fn derive_cookie_key(secret: &Secret<String>) -> LessSafeKey {
     let key = blake3::derive_key(SEAL, secret.expose().as_bytes());
     let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("32 bytes are a key");
     LessSafeKey::new(key)
 }
 
-pub(super) fn seal(secret: &Secret<String>, token: &str, until: Timestamp) -> String {
+pub(super) fn encrypt_session(secret: &Secret<String>, token: &str, until: Timestamp) -> String {
     let nonce = random::bytes::<NONCE_LEN>();
     let mut sealed = until.as_millis().to_be_bytes().to_vec();
     sealed.extend_from_slice(token.as_bytes());
-    key(secret)
+    derive_cookie_key(secret)
         .seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
             Aad::empty(),
@@ -67,7 +67,7 @@ pub(super) fn seal(secret: &Secret<String>, token: &str, until: Timestamp) -> St
     URL_SAFE_NO_PAD.encode(whole)
 }
 
-pub(super) fn open(
+pub(super) fn decrypt_session(
     secret: &Secret<String>,
     sealed: &str,
     now: Timestamp,
@@ -78,7 +78,9 @@ pub(super) fn open(
     let mut whole = URL_SAFE_NO_PAD.decode(sealed).ok()?;
     let (nonce, rest) = whole.split_at_mut_checked(NONCE_LEN)?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-    let plain = key(secret).open_in_place(nonce, Aad::empty(), rest).ok()?;
+    let plain = derive_cookie_key(secret)
+        .open_in_place(nonce, Aad::empty(), rest)
+        .ok()?;
     let (until, token) = plain.split_first_chunk::<8>()?;
     if u64::from_be_bytes(*until) <= now.as_millis() {
         return None;
@@ -92,12 +94,19 @@ pub(super) fn open(
 }
 
 /// The session from a request's cookie.
-pub(super) fn find(api: &ApiService, headers: &HeaderMap) -> Option<BrowserSession> {
-    sealed(api, headers, &name(api))
+pub(super) fn session_from_headers(
+    api: &ApiService,
+    headers: &HeaderMap,
+) -> Option<BrowserSession> {
+    decrypt_named_cookie(api, headers, &cookie_name(api))
 }
 
 /// Decrypts the farm's cookie with this name from a request.
-pub(super) fn sealed(api: &ApiService, headers: &HeaderMap, name: &str) -> Option<BrowserSession> {
+pub(super) fn decrypt_named_cookie(
+    api: &ApiService,
+    headers: &HeaderMap,
+    name: &str,
+) -> Option<BrowserSession> {
     let cookies = headers.get_all(COOKIE).iter();
     let cookies = cookies.filter_map(|line| line.to_str().ok());
     let mut pairs = cookies.flat_map(|line| line.split(';'));
@@ -105,11 +114,11 @@ pub(super) fn sealed(api: &ApiService, headers: &HeaderMap, name: &str) -> Optio
         let (of, value) = pair.trim().split_once('=')?;
         (of == name).then_some(value)
     })?;
-    open(&api.peer_token, cookie_value, api.farm.clock().wall())
+    decrypt_session(&api.peer_token, cookie_value, api.farm.clock().wall())
 }
 
 /// Parses a form's fields, which are encoded like a query string.
-pub(super) fn read<T: DeserializeOwned>(body: &str) -> Result<T, Status> {
+pub(super) fn parse_form<T: DeserializeOwned>(body: &str) -> Result<T, Status> {
     let wrong = |_| {
         Status::new(
             Code::InvalidArgument,
@@ -162,9 +171,12 @@ struct SignInForm {
     token: Secret<String>,
 }
 
-pub(super) async fn form(State(api): State<ApiService>, RawQuery(query): RawQuery) -> Response {
-    let to =
-        read::<ReturnQuery>(&query.unwrap_or_default()).map_or_else(|_| String::new(), |to| to.to);
+pub(super) async fn serve_sign_in_form(
+    State(api): State<ApiService>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    let to = parse_form::<ReturnQuery>(&query.unwrap_or_default())
+        .map_or_else(|_| String::new(), |to| to.to);
     sign_in_page(&api, StatusCode::OK, &to, None)
 }
 
@@ -175,7 +187,7 @@ pub(super) fn sign_in_page(
     wrong: Option<&str>,
 ) -> Response {
     let farm = api.farm.view().farm().name.clone();
-    let provider = api.sign_in.issuer().map(provider::title);
+    let provider = api.sign_in.issuer().map(provider::provider_display_name);
     let body = html! {
         form.card.signin action="/sign-in" method="post" {
             h1 { "Sign in" @if !farm.is_empty() { " to " (farm) } }
@@ -195,7 +207,7 @@ pub(super) fn sign_in_page(
         }
         script type="module" src="/assets/sign-in.js" {}
     };
-    (code, Html(page::bare("Sign in", &body).into_string())).into_response()
+    (code, Html(page::bare_page("Sign in", &body).into_string())).into_response()
 }
 
 pub(super) async fn sign_in(
@@ -207,7 +219,7 @@ pub(super) async fn sign_in(
     if is_foreign(&uri, &headers) {
         return (StatusCode::FORBIDDEN, "another site sent this form\n").into_response();
     }
-    let Ok(form) = read::<SignInForm>(&body) else {
+    let Ok(form) = parse_form::<SignInForm>(&body) else {
         return sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some("enter a token"));
     };
     let token = form.token.expose().trim();
@@ -225,11 +237,11 @@ pub(super) async fn sign_in(
 
 /// Starts a session and redirects to the requested page.
 pub(super) fn start_session(api: &ApiService, token: &str, until: Timestamp, to: &str) -> Response {
-    let value = seal(&api.peer_token, token, until);
+    let value = encrypt_session(&api.peer_token, token, until);
     let back = URL_SAFE_NO_PAD.decode(to).unwrap_or_default();
     let mut response = redirect_local(&String::from_utf8(back).unwrap_or_default());
     let life = until.since(api.farm.clock().wall());
-    set(api, &mut response, &value, life);
+    set_session_cookie(api, &mut response, &value, life);
     response
 }
 
@@ -241,15 +253,15 @@ pub(super) async fn sign_out(
     if is_foreign(&uri, &headers) {
         return (StatusCode::FORBIDDEN, "another site sent this form\n").into_response();
     }
-    if let Some(session) = find(&api, &headers) {
+    if let Some(session) = session_from_headers(&api, &headers) {
         provider::revoke_session_token(&api, &session).await;
     }
     let mut response = redirect_local("/");
-    set(&api, &mut response, "", Duration::ZERO);
+    set_session_cookie(&api, &mut response, "", Duration::ZERO);
     response
 }
 
-fn set(api: &ApiService, response: &mut Response, value: &str, life: Duration) {
+fn set_session_cookie(api: &ApiService, response: &mut Response, value: &str, life: Duration) {
     let secure = if api.address.starts_with("https:") {
         "; Secure"
     } else {
@@ -257,7 +269,7 @@ fn set(api: &ApiService, response: &mut Response, value: &str, life: Duration) {
     };
     let cookie = format!(
         "{}={value}; Path=/; Max-Age={}; HttpOnly; SameSite=Strict{secure}",
-        name(api),
+        cookie_name(api),
         life.as_secs()
     );
     let cookie = cookie
@@ -274,13 +286,16 @@ mod tests {
     fn a_cookie_opens_for_members_only_whole_and_in_time() {
         let secret = Secret::new("peers".to_owned());
         let (now, until) = (Timestamp::from_millis(1000), Timestamp::from_millis(2000));
-        let sealed = seal(&secret, "oast_x", until);
-        let session = open(&secret, &sealed, now).expect("as it was sealed");
+        let sealed = encrypt_session(&secret, "oast_x", until);
+        let session = decrypt_session(&secret, &sealed, now).expect("as it was sealed");
         assert_eq!(session.token.expose(), "oast_x");
         assert_eq!(session.form.len(), 64);
-        assert!(open(&secret, &sealed, until).is_none(), "it has expired");
+        assert!(
+            decrypt_session(&secret, &sealed, until).is_none(),
+            "it has expired"
+        );
         let other = Secret::new("another farm's".to_owned());
-        assert!(open(&other, &sealed, now).is_none());
+        assert!(decrypt_session(&other, &sealed, now).is_none());
         for place in 0..sealed.len() {
             let mut torn = sealed.clone();
             let letter = if torn.as_bytes()[place] == b'A' {
@@ -289,15 +304,18 @@ mod tests {
                 "A"
             };
             torn.replace_range(place..=place, letter);
-            assert!(open(&secret, &torn, now).is_none(), "letter {place}");
-            assert!(open(&secret, &sealed[..place], now).is_none());
+            assert!(
+                decrypt_session(&secret, &torn, now).is_none(),
+                "letter {place}"
+            );
+            assert!(decrypt_session(&secret, &sealed[..place], now).is_none());
         }
     }
 
     #[test]
     fn forms_are_read_as_browsers_encode_them() {
-        let shown: SignInForm = read("to=&token=a%2Bb+c").unwrap();
+        let shown: SignInForm = parse_form("to=&token=a%2Bb+c").unwrap();
         assert_eq!(shown.token.expose(), "a+b c");
-        assert!(read::<SignInForm>("to=x").is_err());
+        assert!(parse_form::<SignInForm>("to=x").is_err());
     }
 }

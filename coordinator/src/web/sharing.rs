@@ -9,7 +9,7 @@ use super::words;
 use crate::api::ApiService;
 
 /// Says how an image is shared; empty if it is not.
-pub(super) fn tag(image: &v1::Image) -> Markup {
+pub(super) fn sharing_tag(image: &v1::Image) -> Markup {
     html! {
         @if image.read_only { span.tag { "shared, read-only" } }
         @else if image.shared_with_all { span.tag { "shared with all teams" } }
@@ -19,7 +19,11 @@ pub(super) fn tag(image: &v1::Image) -> Markup {
 
 /// The fleets that use an image. The pages work without a leader, so an error only leaves this part
 /// empty.
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor, image: &str) -> v1::ImageUsage {
+pub(super) async fn load_image_usage(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    image: &str,
+) -> v1::ImageUsage {
     let image = image.to_owned();
     let request = visitor.api_request(v1::GetImageUsageRequest { image });
     let response = api.get_image_usage(request).await;
@@ -29,7 +33,7 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor, image: &str) -
 }
 
 /// Only the fleets in `visible` have a page that the visitor can open.
-pub(super) fn section(usage: &v1::ImageUsage, visible: &[v1::Fleet]) -> Markup {
+pub(super) fn image_usage_section(usage: &v1::ImageUsage, visible: &[v1::Fleet]) -> Markup {
     html! { @if !usage.fleets.is_empty() {
         h2 { "Fleets that use it" }
         table.rows {
@@ -41,7 +45,7 @@ pub(super) fn section(usage: &v1::ImageUsage, visible: &[v1::Fleet]) -> Markup {
                     } @else { (one.fleet) }
                 }
                 td { (one.team) }
-                td { (words::version(&one.version)) }
+                td { (words::version_link(&one.version)) }
                 td { @match one.state.as_str() {
                     "current" => { span.state.good { "✔ current" } }
                     "revoked" => { span.state.bad { "✖ revoked" } }

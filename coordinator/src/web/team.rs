@@ -39,7 +39,7 @@ pub(super) async fn load_all(
     Ok(PageContent::new("Teams", "/teams").with("teams", list))
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     team: &str,
@@ -52,17 +52,20 @@ pub(super) async fn load(
     };
     let response = api.list_team_members(visitor.api_request(request)).await?;
     let page = PageContent::new(format!("Team {team}"), "/teams");
-    let page = page.with("members", members(team, &response.into_inner().members));
+    let page = page.with(
+        "members",
+        members_section(team, &response.into_inner().members),
+    );
     if !visitor.may(AccessVerb::Manage, team) {
         return Ok(page);
     }
     let response = api.list_tokens(visitor.api_request(v1::ListTokensRequest {}));
     let mut own = response.await?.into_inner().tokens;
     own.retain(|token| token.team == team);
-    Ok(page.with("tokens", tokens(&own)))
+    Ok(page.with("tokens", tokens_section(&own)))
 }
 
-fn members(team: &str, members: &[v1::TeamMember]) -> Markup {
+fn members_section(team: &str, members: &[v1::TeamMember]) -> Markup {
     html! {
         h1 { "Team " (team) }
         h2 { "Members" }
@@ -81,7 +84,7 @@ fn members(team: &str, members: &[v1::TeamMember]) -> Markup {
     }
 }
 
-fn tokens(tokens: &[v1::AccessToken]) -> Markup {
+fn tokens_section(tokens: &[v1::AccessToken]) -> Markup {
     html! {
         h2 { "Tokens" }
         @if tokens.is_empty() {
@@ -97,8 +100,8 @@ fn tokens(tokens: &[v1::AccessToken]) -> Markup {
                     td { (token.user) }
                     td { (token.current_role) }
                     td { (token.created_by) }
-                    td { (words::moment(token.created_at_ms)) }
-                    td { @if token.last_used_at_ms > 0 { (words::moment(token.last_used_at_ms)) } }
+                    td { (words::past_time(token.created_at_ms)) }
+                    td { @if token.last_used_at_ms > 0 { (words::past_time(token.last_used_at_ms)) } }
                 } } }
             }
         }

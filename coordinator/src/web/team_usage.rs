@@ -13,13 +13,16 @@ use crate::api::ApiService;
 /// The number of months on the page.
 const MONTHS: u32 = 3;
 
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
+pub(super) async fn load_page(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<PageContent, Status> {
     let request = v1::ListUsageRequest {
         months: MONTHS,
         ..v1::ListUsageRequest::default()
     };
     let content = match api.list_usage(visitor.api_request(request)).await {
-        Ok(found) => report(found.get_ref()),
+        Ok(found) => usage_report(found.get_ref()),
         Err(status) if status.code() == Code::FailedPrecondition => {
             html! { h1 { "Usage" } p.quiet { "Usage is counted from cluster version 4." } }
         }
@@ -28,7 +31,7 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
     Ok(PageContent::new("Usage", "/usage").with("usage", content))
 }
 
-fn report(response: &v1::ListUsageResponse) -> Markup {
+fn usage_report(response: &v1::ListUsageResponse) -> Markup {
     html! {
         h1 { "Usage" }
         p.quiet { "By month in UTC. Storage and gallery versions are each month's peak. "
@@ -41,11 +44,11 @@ fn report(response: &v1::ListUsageResponse) -> Markup {
             tbody { @for row in &response.usage { tr {
                 th scope="row" { (row.team) @if row.deleted { " " span.tag { "deleted" } } }
                 td { (row.month) }
-                td.number { (hours(row.slot_ms)) }
-                td.number { (words::size(row.stored_bytes)) }
+                td.number { (format_hours(row.slot_ms)) }
+                td.number { (words::format_bytes(row.stored_bytes)) }
                 td.number { (row.gallery_versions) }
-                td.number { (hours(row.bake_vm_ms)) }
-                td.number { (hours(row.instance_ms)) }
+                td.number { (format_hours(row.bake_vm_ms)) }
+                td.number { (format_hours(row.instance_ms)) }
             } } }
         }
         @if !response.quotas.is_empty() {
@@ -55,21 +58,21 @@ fn report(response: &v1::ListUsageResponse) -> Markup {
                 tbody { @for quota in &response.quotas { tr {
                     th scope="row" { (quota.team) }
                     td { (quota.resource) }
-                    td.number.bad[quota.used >= quota.limit] { (amount(quota, quota.used)) }
-                    td.number { (amount(quota, quota.limit)) }
+                    td.number.bad[quota.used >= quota.limit] { (format_quota_amount(quota, quota.used)) }
+                    td.number { (format_quota_amount(quota, quota.limit)) }
                 } } }
             }
         }
     }
 }
 
-fn hours(ms: u64) -> String {
+fn format_hours(ms: u64) -> String {
     format!("{:.2}", ms as f64 / 3_600_000.0)
 }
 
-fn amount(quota: &v1::QuotaUse, amount: u64) -> String {
+fn format_quota_amount(quota: &v1::QuotaUse, amount: u64) -> String {
     match quota.resource.as_str() {
-        "storage" => words::size(amount),
+        "storage" => words::format_bytes(amount),
         _ => amount.to_string(),
     }
 }
@@ -92,7 +95,7 @@ mod tests {
                 ..v1::QuotaUse::default()
             }],
         };
-        let page = report(&found).into_string();
+        let page = usage_report(&found).into_string();
         assert!(
             page.contains(">1.50<") && page.contains("bad\">4<"),
             "{page}"

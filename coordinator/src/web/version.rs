@@ -12,7 +12,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use super::image::{self, RunningCounts};
-use super::page::{PageContent, failed};
+use super::page::{PageContent, error_page};
 use super::visitor::PageVisitor;
 use super::{fleet, words};
 use crate::api::ApiService;
@@ -25,7 +25,7 @@ const DOCUMENTS: [(&str, &str, &str); 4] = [
     ("key.pem", "key", "the farm's public key"),
 ];
 
-async fn get(
+async fn fetch_version(
     api: &ApiService,
     visitor: &PageVisitor,
     version: String,
@@ -38,31 +38,38 @@ async fn get(
     Ok(response.into_inner())
 }
 
-pub(super) async fn load(
+pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     name: &str,
     number: u32,
     against: Option<u32>,
 ) -> Result<PageContent, Status> {
-    let version = match get(api, visitor, format!("{name}:{number}")).await {
+    let version = match fetch_version(api, visitor, format!("{name}:{number}")).await {
         Err(status)
-            if oast_proto::fault::reason(&status).as_deref() == Some("STORE_UNAVAILABLE") =>
+            if oast_proto::fault::stable_reason(&status).as_deref()
+                == Some("STORE_UNAVAILABLE") =>
         {
             return load_without_store(api, visitor, name, number).await;
         }
         version => version?,
     };
     let other = against.unwrap_or_else(|| number.saturating_sub(1));
-    let other = match get(api, visitor, format!("{name}:{other}")).await {
+    let other = match fetch_version(api, visitor, format!("{name}:{other}")).await {
         Ok(other) => Some(other),
         // There is nothing to compare with: this is the first version, or the previous one was
         // deleted.
         Err(status) if against.is_none() && status.code() != Code::Unavailable => None,
         Err(status) => return Err(status),
     };
-    let running = image::running(&fleet::all(api, visitor).await?);
-    Ok(page(name, number, &version, other.as_ref(), &running))
+    let running = image::count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
+    Ok(version_page(
+        name,
+        number,
+        &version,
+        other.as_ref(),
+        &running,
+    ))
 }
 
 /// The part of the page that the ledger alone provides.
@@ -78,14 +85,14 @@ async fn load_without_store(
     };
     let version = api.get_image_version(visitor.api_request(request)).await?;
     let version = version.into_inner();
-    let running = image::running(&fleet::all(api, visitor).await?);
+    let running = image::count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
     let note = html! { p.note { "The packages cannot be shown, because the shared store is unavailable." } };
     Ok(PageContent::new(&version.version, "/images")
-        .with("about", about(name, number, &version, &running))
+        .with("about", version_header(name, number, &version, &running))
         .with_still("packages", note))
 }
 
-fn page(
+fn version_page(
     name: &str,
     number: u32,
     version: &v1::ImageVersion,
@@ -93,12 +100,17 @@ fn page(
     running: &RunningCounts,
 ) -> PageContent {
     PageContent::new(&version.version, "/images")
-        .with("about", about(name, number, version, running))
-        .with_still("difference", difference(name, number, version, other))
-        .with_still("packages", packages(version))
+        .with("about", version_header(name, number, version, running))
+        .with_still("difference", changes_section(name, number, version, other))
+        .with_still("packages", package_table(version))
 }
 
-fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningCounts) -> Markup {
+fn version_header(
+    name: &str,
+    number: u32,
+    version: &v1::ImageVersion,
+    running: &RunningCounts,
+) -> Markup {
     let on = image::runs_on(running, &version.version).into_string();
     html! {
         p.crumb { a href="/images" { "Images" } " / " a href={ "/images/" (name) } { (name) } " / " (number) }
@@ -110,25 +122,25 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
             p.problem { "✖ Its latest rescan " (scan.result) ": " (scan.reason) }
         }
         @if !version.missing_replica.is_empty() {
-            p.problem { (words::message(&version.missing_replica)) }
+            p.problem { (words::render_message(&version.missing_replica)) }
         }
         dl.facts {
             dt { "Runs in" } dd { @if on.is_empty() { "no fleet" } @else { (maud::PreEscaped(on)) } }
             dt { "Channels" } dd { @if version.channels.is_empty() { "none" } @for channel in &version.channels { span.tag { (channel) } " " } }
-            dt { "Base image" } dd { (image::base(&version.base)) }
+            dt { "Base image" } dd { (image::base_image_label(&version.base)) }
             @if !version.parents.is_empty() {
-                dt { "Built from" } dd { @for parent in &version.parents { (words::version(parent)) " " } }
+                dt { "Built from" } dd { @for parent in &version.parents { (words::version_link(parent)) " " } }
             }
             dt { "Built by" } dd {
                 @if version.read_only { "team " (version.team) ", which shares it read-only" }
                 @else { a href={ "/runs/" (version.run) } { (version.run) } }
-                @if !version.commit.is_empty() { " from " code title=(version.commit) { (words::short(&version.commit)) } } }
-            dt { "Published" } dd { (words::moment(version.published_at_ms)) }
+                @if !version.commit.is_empty() { " from " code title=(version.commit) { (words::short_hash(&version.commit)) } } }
+            dt { "Published" } dd { (words::past_time(version.published_at_ms)) }
             @if !version.regions.is_empty() { dt { "Regions" } dd { (version.regions.join(", ")) } }
-            dt { "Disk" } dd { (words::size(version.disk_size)) ", " (version.arch) ", " (version.layers.len()) " layers" }
+            dt { "Disk" } dd { (words::format_bytes(version.disk_size)) ", " (version.arch) ", " (version.layers.len()) " layers" }
             dt { "Digest" } dd { code { (version.digest) } }
             @if let Some(scan) = &version.scan {
-                dt { "Scanned" } dd { (words::moment(scan.at_ms)) " by " (words::version(&scan.scanner))
+                dt { "Scanned" } dd { (words::past_time(scan.at_ms)) " by " (words::version_link(&scan.scanner))
                     @if scan.open { ", rescan in progress" }
                     ". Report: " code { "oast image scan " (version.version) } }
             }
@@ -147,7 +159,7 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
 type ChangedPackage<'v> = (&'v str, Option<String>, Option<String>);
 
 /// An image can have several versions of one package, such as in nested `node_modules`.
-fn changed<'v>(old: &'v [v1::Package], new: &'v [v1::Package]) -> Vec<ChangedPackage<'v>> {
+fn changed_packages<'v>(old: &'v [v1::Package], new: &'v [v1::Package]) -> Vec<ChangedPackage<'v>> {
     let mut by_name: BTreeMap<[&str; 2], [BTreeSet<&str>; 2]> = BTreeMap::new();
     for (side, packages) in [old, new].into_iter().enumerate() {
         for package in packages {
@@ -169,7 +181,7 @@ fn changed<'v>(old: &'v [v1::Package], new: &'v [v1::Package]) -> Vec<ChangedPac
         .collect()
 }
 
-fn difference(
+fn changes_section(
     name: &str,
     number: u32,
     version: &v1::ImageVersion,
@@ -178,7 +190,7 @@ fn difference(
     let Some(other) = other else {
         return html! { h2 { "What changed" } p.empty { "There is no earlier version." } };
     };
-    let changed = changed(&other.packages, &version.packages);
+    let changed = changed_packages(&other.packages, &version.packages);
     let shared = version.layers.iter().zip(&other.layers);
     let shared = shared.take_while(|(new, old)| new == old).count();
     let before = other.version.rsplit(':').next().unwrap_or_default();
@@ -209,10 +221,10 @@ fn difference(
     }
 }
 
-fn packages(version: &v1::ImageVersion) -> Markup {
+fn package_table(version: &v1::ImageVersion) -> Markup {
     html! {
         details {
-            summary { h2 { (words::count(version.packages.len(), "package")) } }
+            summary { h2 { (words::format_count(version.packages.len(), "package")) } }
             table.rows {
                 thead { tr { th { "Package" } th { "Version" } th { "Architecture" } th { "Type" } th { "Found in" } } }
                 tbody { @for package in &version.packages { tr {
@@ -225,7 +237,7 @@ fn packages(version: &v1::ImageVersion) -> Markup {
 }
 
 /// Serves one of a version's documents as a file.
-pub(super) async fn document(
+pub(super) async fn serve_document(
     api: &ApiService,
     visitor: &PageVisitor,
     name: &str,
@@ -236,7 +248,9 @@ pub(super) async fn document(
         .iter()
         .find(|(document_entry, _, _)| *document_entry == file);
     let content = match document_entry {
-        Some((_, document, _)) => read(api, visitor, format!("{name}:{number}"), document).await,
+        Some((_, document, _)) => {
+            fetch_document(api, visitor, format!("{name}:{number}"), document).await
+        }
         None => {
             let message = format!("a version has no document `{file}`");
             Err(Status::new(Code::NotFound, message))
@@ -248,7 +262,7 @@ pub(super) async fn document(
                 true => "application/x-pem-file",
                 false => "application/json",
             };
-            let name = oast_model::names::scoped::bare(name);
+            let name = oast_model::names::scoped::strip_team(name);
             let saved = format!("attachment; filename=\"{name}-{number}.{file}\"");
             let about = [
                 (CONTENT_TYPE, kind.to_owned()),
@@ -256,11 +270,11 @@ pub(super) async fn document(
             ];
             (about, bytes).into_response()
         }
-        Err(status) => failed(api, visitor, &status),
+        Err(status) => error_page(api, visitor, &status),
     }
 }
 
-async fn read(
+async fn fetch_document(
     api: &ApiService,
     visitor: &PageVisitor,
     version: String,
@@ -303,7 +317,7 @@ mod tests {
             package("d", "1"),
         ];
         assert_eq!(
-            changed(&old, &new),
+            changed_packages(&old, &new),
             [
                 ("b", Some("1".into()), Some("1, 2".into())),
                 ("c", Some("1".into()), None),

@@ -155,30 +155,32 @@ impl PageView {
         whole: bool,
     ) -> Result<PageContent, Status> {
         match self {
-            PageView::Overview => overview::load(api, visitor).await,
+            PageView::Overview => overview::load_page(api, visitor).await,
             PageView::Pipelines => pipeline::load_all(api, visitor).await,
-            PageView::Pipeline(name, branch) => pipeline::load(api, visitor, name, branch).await,
-            PageView::Compare(pair) => compare::load(api, visitor, pair, whole).await,
-            PageView::Search(query) => search::load(api, visitor, query, whole).await,
-            PageView::Delivery(period) => delivery::load(api, visitor, period).await,
-            PageView::Runs(asked) => runs::load(api, visitor, asked).await,
-            PageView::Run(id) => run::load(api, visitor, id, whole).await,
+            PageView::Pipeline(name, branch) => {
+                pipeline::load_page(api, visitor, name, branch).await
+            }
+            PageView::Compare(pair) => compare::load_page(api, visitor, pair, whole).await,
+            PageView::Search(query) => search::load_page(api, visitor, query, whole).await,
+            PageView::Delivery(period) => delivery::load_page(api, visitor, period).await,
+            PageView::Runs(asked) => runs::load_page(api, visitor, asked).await,
+            PageView::Run(id) => run::load_page(api, visitor, id, whole).await,
             PageView::Rollouts(asked) => rollout::load_all(api, visitor, asked).await,
-            PageView::Rollout(id) => rollout::load(api, visitor, id, whole).await,
+            PageView::Rollout(id) => rollout::load_page(api, visitor, id, whole).await,
             PageView::Fleets => fleet::load_all(api, visitor).await,
-            PageView::Fleet(name) => fleet::load(api, visitor, name).await,
-            PageView::Instance(fleet, name) => instance::load(api, visitor, fleet, name).await,
+            PageView::Fleet(name) => fleet::load_page(api, visitor, name).await,
+            PageView::Instance(fleet, name) => instance::load_page(api, visitor, fleet, name).await,
             PageView::Images => image::load_all(api, visitor).await,
-            PageView::Image(name) => image::load(api, visitor, name).await,
+            PageView::Image(name) => image::load_page(api, visitor, name).await,
             PageView::Version(name, number, against) => {
-                version::load(api, visitor, name, *number, *against).await
+                version::load_page(api, visitor, name, *number, *against).await
             }
             PageView::Teams => team::load_all(api, visitor).await,
-            PageView::Team(name) => team::load(api, visitor, name).await,
-            PageView::Workers => worker::load(api, visitor).await,
-            PageView::Usage => super::team_usage::load(api, visitor).await,
-            PageView::Cluster => cluster::load(api, visitor).await,
-            PageView::Activity => activity::load(api, visitor).await,
+            PageView::Team(name) => team::load_page(api, visitor, name).await,
+            PageView::Workers => worker::load_page(api, visitor).await,
+            PageView::Usage => super::team_usage::load_page(api, visitor).await,
+            PageView::Cluster => cluster::load_page(api, visitor).await,
+            PageView::Activity => activity::load_page(api, visitor).await,
         }
     }
 
@@ -237,26 +239,26 @@ pub(super) fn is_live(uri: &Uri) -> bool {
 }
 
 /// Serves the page or the document at a URL.
-pub(super) async fn show(
+pub(super) async fn serve_view(
     State(api): State<ApiService>,
     Extension(visitor): Extension<PageVisitor>,
     Extension(shows): Extension<Arc<LiveViews>>,
     uri: Uri,
 ) -> Response {
     if let Some((name, number, file)) = document_at(&uri) {
-        return version::document(&api, &visitor, &name, number, file).await;
+        return version::serve_document(&api, &visitor, &name, number, file).await;
     }
     let Some(view) = PageView::at(&uri) else {
         let message = format!("there is no page {}", uri.path());
         let status = Status::new(Code::NotFound, message);
-        return page::failed(&api, &visitor, &status);
+        return page::error_page(&api, &visitor, &status);
     };
     if is_live(&uri) {
-        return live::follow(&api, &shows, view, visitor);
+        return live::stream_view_updates(&api, &shows, view, visitor);
     }
     match view.load(&api, &visitor, true).await {
         Ok(found) => page::page_response(&api, &visitor, StatusCode::OK, &found.at(&uri)),
-        Err(status) => page::failed(&api, &visitor, &status),
+        Err(status) => page::error_page(&api, &visitor, &status),
     }
 }
 

@@ -80,12 +80,12 @@ impl PageVisitor {
 }
 
 /// Adds the [`PageVisitor`] to the request, or redirects to sign-in.
-pub(super) async fn admit(
+pub(super) async fn require_sign_in(
     State(api): State<ApiService>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    match visitor(&api, request.headers()).await {
+    match identify_visitor(&api, request.headers()).await {
         Ok(Some(visitor)) => {
             request.extensions_mut().insert(visitor);
             next.run(request).await
@@ -105,7 +105,7 @@ pub(super) async fn admit(
             }
             session::redirect_to_sign_in(path)
         }
-        Err(status) => page::failed(&api, &PageVisitor::anonymous(&api), &status),
+        Err(status) => page::error_page(&api, &PageVisitor::anonymous(&api), &status),
     }
 }
 
@@ -113,7 +113,10 @@ const WRONG_PORT: &str = "this is the API port; members and workers use the inte
      `tls.listen` in the member's configuration, 7444 by default";
 
 /// Handles unknown URLs, with a page for browsers and plain text for programs.
-pub(super) async fn unknown(State(api): State<ApiService>, request: Request) -> Response {
+pub(super) async fn handle_unknown_url(
+    State(api): State<ApiService>,
+    request: Request,
+) -> Response {
     let headers = request.headers();
     let kind = headers
         .get(CONTENT_TYPE)
@@ -124,7 +127,7 @@ pub(super) async fn unknown(State(api): State<ApiService>, request: Request) -> 
         let path = request.uri().path();
         let own = ["/oast.worker.v1.", "/oast.peer.v1."];
         let status = match own.iter().any(|service| path.starts_with(service)) {
-            true => status::error(Code::FailedPrecondition, "WRONG_PORT", WRONG_PORT),
+            true => status::with_reason(Code::FailedPrecondition, "WRONG_PORT", WRONG_PORT),
             false => Status::unimplemented(format!("this member does not serve {path}")),
         };
         return status.into_http::<Body>().into_response();
@@ -137,19 +140,24 @@ pub(super) async fn unknown(State(api): State<ApiService>, request: Request) -> 
     if request.method() != Method::GET || !reads {
         return (StatusCode::NOT_FOUND, message + "\n").into_response();
     }
-    match visitor(&api, headers).await {
-        Ok(Some(visitor)) => page::failed(&api, &visitor, &Status::new(Code::NotFound, message)),
+    match identify_visitor(&api, headers).await {
+        Ok(Some(visitor)) => {
+            page::error_page(&api, &visitor, &Status::new(Code::NotFound, message))
+        }
         // Reveal nothing about the farm to unauthenticated clients.
         _ => {
             let body = html! { h1 { "Page not found" } p { a href="/" { "Go to the board" } } };
-            let page = page::bare("Page not found", &body).into_string();
+            let page = page::bare_page("Page not found", &body).into_string();
             (StatusCode::NOT_FOUND, Html(page)).into_response()
         }
     }
 }
 
-async fn visitor(api: &ApiService, headers: &HeaderMap) -> Result<Option<PageVisitor>, Status> {
-    if let Some(session) = session::find(api, headers) {
+async fn identify_visitor(
+    api: &ApiService,
+    headers: &HeaderMap,
+) -> Result<Option<PageVisitor>, Status> {
+    if let Some(session) = session::session_from_headers(api, headers) {
         match api.identify(session.token.expose()).await {
             Ok(principal) => {
                 return Ok(Some(PageVisitor {

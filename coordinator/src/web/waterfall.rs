@@ -33,16 +33,16 @@ struct WaterfallRow<'r> {
     bars: Vec<WaterfallBar>,
 }
 
-pub(super) fn show(run: &v1::Run, rollouts: &[v1::Rollout], now: u64) -> Markup {
+pub(super) fn waterfall_chart(run: &v1::Run, rollouts: &[v1::Rollout], now: u64) -> Markup {
     let end = if run.ended { run.ended_at_ms } else { now };
     let axis = (run.started_at_ms, end.max(run.started_at_ms + 1));
     let mut rows = Vec::new();
     let error = excerpt::error_line(&run.details).unwrap_or_default();
-    let error = terminal::plain(error).trim().to_owned();
+    let error = terminal::plain_text(error).trim().to_owned();
     for task in &run.tasks {
         task_rows(task, &error, end, &mut rows);
     }
-    rows.extend(rollouts.iter().map(|rollout| self::rollout(rollout, end)));
+    rows.extend(rollouts.iter().map(|rollout| rollout_row(rollout, end)));
     html! {
         h2 { "Steps" }
         table.waterfall {
@@ -50,20 +50,20 @@ pub(super) fn show(run: &v1::Run, rollouts: &[v1::Rollout], now: u64) -> Markup 
                 th.state { span.unseen { "State" } }
                 th { span.unseen { "Step" } }
                 th.axis { div {
-                    span { "0 s" } span { (words::span((axis.1 - axis.0) / 2)) } span { (words::span(axis.1 - axis.0)) }
+                    span { "0 s" } span { (words::format_duration_ms((axis.1 - axis.0) / 2)) } span { (words::format_duration_ms(axis.1 - axis.0)) }
                 } }
                 th.number { "Took" }
             } }
-            tbody { @for row in &rows { (self::row(row, axis)) } }
+            tbody { @for row in &rows { (render_row(row, axis)) } }
         }
     }
 }
 
-fn row(row: &WaterfallRow<'_>, axis: (u64, u64)) -> Markup {
-    let (mark, class) = words::mark(row.phase);
+fn render_row(row: &WaterfallRow<'_>, axis: (u64, u64)) -> Markup {
+    let (mark, class) = words::phase_symbol_and_class(row.phase);
     html! {
         tr.step[row.step] id=[(!row.step).then_some(&row.id)] {
-            @let phase = match &row.state { Some(state) => state.clone(), None => words::plain(row.phase) };
+            @let phase = match &row.state { Some(state) => state.clone(), None => words::phase_text(row.phase) };
             td.state.(class) title=(phase) {
                 span aria-hidden="true" { (mark) }
                 span.unseen { (phase) }
@@ -71,22 +71,22 @@ fn row(row: &WaterfallRow<'_>, axis: (u64, u64)) -> Markup {
             th scope="row" {
                 a href=(row.href) data-place=(row.id) { (row.title) }
                 @if row.cached { " " span.tag title="the layer was cached" { "cached" } }
-                @if !row.note.is_empty() { p.reason { (words::message(&row.note)) } }
+                @if !row.note.is_empty() { p.reason { (words::render_message(&row.note)) } }
                 @if !row.error.is_empty() { p.reason.bad { code { (row.error) } } }
             }
             td.time { svg width="100%" height="10" aria-hidden="true" {
                 @for bar in &row.bars {
-                    @let (x, width) = place(bar, axis);
+                    @let (x, width) = bar_start_and_width(bar, axis);
                     rect.(bar.class) x={ (x) "%" } width={ (width) "%" } height="10" rx="2" {}
                 }
             } }
-            td.number { @if let Some(took) = row.took { (words::span(took)) } }
+            td.number { @if let Some(took) = row.took { (words::format_duration_ms(took)) } }
         }
     }
 }
 
 /// A bar's start and width, in percent with one decimal. A minimum width keeps it visible.
-fn place(bar: &WaterfallBar, (start, end): (u64, u64)) -> (String, String) {
+fn bar_start_and_width(bar: &WaterfallBar, (start, end): (u64, u64)) -> (String, String) {
     let whole = end - start;
     let tenths = |at: u64| (at.clamp(start, end) - start) * 1000 / whole;
     let (from, to) = (tenths(bar.from).min(995), tenths(bar.to));
@@ -109,7 +109,7 @@ fn task_rows<'r>(task: &'r v1::Task, error: &str, end: u64, rows: &mut Vec<Water
             (_, 0) => "busy",
             // An attempt that another attempt had to take over.
             (false, _) => "bad",
-            (true, _) => words::mark(&task.phase).1,
+            (true, _) => words::phase_symbol_and_class(&task.phase).1,
         };
         bars.push(WaterfallBar {
             from: attempt.granted_at_ms,
@@ -184,7 +184,7 @@ fn disk_row(task: &v1::Task, end: u64) -> Option<WaterfallRow<'_>> {
         0 => end,
         ended => ended,
     };
-    let class = words::mark(&task.phase).1;
+    let class = words::phase_symbol_and_class(&task.phase).1;
     Some(WaterfallRow {
         href: format!("#{}", task.id),
         id: task.id.clone(),
@@ -233,13 +233,13 @@ fn step_bar(task: &v1::Task, place: usize, end: u64) -> (Option<WaterfallBar>, O
         to: from + took,
         class: match step.cached {
             true => "cached",
-            false => words::mark(&step.phase).1,
+            false => words::phase_symbol_and_class(&step.phase).1,
         },
     };
     (Some(bar), Some(took).filter(|_| !step.cached))
 }
 
-fn rollout(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
+fn rollout_row(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
     let over = if rollout.ended {
         rollout.ended_at_ms
     } else {
@@ -256,7 +256,7 @@ fn rollout(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
         bars.push(WaterfallBar {
             from: batch.began_at_ms,
             to: ended_at_ms.filter(|at| *at > 0).unwrap_or(over),
-            class: words::mark(&batch.phase).1,
+            class: words::phase_symbol_and_class(&batch.phase).1,
         });
     }
     WaterfallRow {
@@ -269,7 +269,7 @@ fn rollout(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
         },
         error: String::new(),
         phase: match &rollout.status {
-            Some(status) if words::level(status).1 == "wait" => "waiting",
+            Some(status) if words::status_symbol_and_class(status).1 == "wait" => "waiting",
             _ => &rollout.phase,
         },
         state: None,
@@ -355,7 +355,7 @@ mod tests {
             tasks: vec![task],
             ..v1::Run::default()
         };
-        let text = show(&run, &[], 5000).into_string();
+        let text = waterfall_chart(&run, &[], 5000).into_string();
         assert_eq!(text.matches("ended with exit code 3").count(), 1, "{text}");
         assert!(
             text.contains("fatal: no remote") && text.contains("not run"),
@@ -386,7 +386,7 @@ mod tests {
             }],
             ..v1::Rollout::default()
         };
-        let bars = rollout(&waiting, 5000).bars;
+        let bars = rollout_row(&waiting, 5000).bars;
         let bars: Vec<_> = bars.iter().map(|bar| (bar.to, bar.class)).collect();
         assert_eq!(bars, [(5000, "wait"), (900, "good")]);
     }
@@ -400,10 +400,16 @@ mod tests {
         };
         let axis = (1000, 2000);
         assert_eq!(
-            place(&bar(1250, 1500), axis),
+            bar_start_and_width(&bar(1250, 1500), axis),
             ("25.0".into(), "25.0".into())
         );
-        assert_eq!(place(&bar(0, 1), axis), ("0.0".into(), "0.5".into()));
-        assert_eq!(place(&bar(9000, 9001), axis), ("99.5".into(), "0.5".into()));
+        assert_eq!(
+            bar_start_and_width(&bar(0, 1), axis),
+            ("0.0".into(), "0.5".into())
+        );
+        assert_eq!(
+            bar_start_and_width(&bar(9000, 9001), axis),
+            ("99.5".into(), "0.5".into())
+        );
     }
 }

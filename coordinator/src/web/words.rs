@@ -8,7 +8,7 @@ use oast_model::time::Timestamp;
 use oast_proto::v1;
 
 /// The symbol and CSS class of a phase or state, so that colour is never the only cue.
-pub(super) fn mark(phase: &str) -> (&'static str, &'static str) {
+pub(super) fn phase_symbol_and_class(phase: &str) -> (&'static str, &'static str) {
     match phase {
         "succeeded" | "done" | "passed" | "open" | "leader" => ("✔", "good"),
         "failed" | "errored" | "shut" => ("✖", "bad"),
@@ -22,13 +22,13 @@ pub(super) fn mark(phase: &str) -> (&'static str, &'static str) {
 }
 
 /// A phase with its symbol.
-pub(super) fn phase(phase: &str) -> Markup {
-    let (mark, class) = mark(phase);
-    html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (plain(phase)) } }
+pub(super) fn phase_label(phase: &str) -> Markup {
+    let (mark, class) = phase_symbol_and_class(phase);
+    html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (phase_text(phase)) } }
 }
 
 /// A phase name with spaces instead of underscores.
-pub(super) fn plain(phase: &str) -> String {
+pub(super) fn phase_text(phase: &str) -> String {
     match phase {
         // Gate outcomes.
         "open" => "passed".to_owned(),
@@ -38,7 +38,7 @@ pub(super) fn plain(phase: &str) -> String {
 }
 
 /// The symbol and CSS class of a status.
-pub(super) fn level(status: &v1::StatusSummary) -> (&'static str, &'static str) {
+pub(super) fn status_symbol_and_class(status: &v1::StatusSummary) -> (&'static str, &'static str) {
     match (status.level.as_str(), status.state.as_str()) {
         ("notice", "rolled_back") => ("↩", "wait"),
         (_, "rolled_back" | "rolling_back") => ("↩", "bad"),
@@ -52,9 +52,9 @@ pub(super) fn level(status: &v1::StatusSummary) -> (&'static str, &'static str) 
 }
 
 /// A status with its symbol.
-pub(super) fn status(status: &v1::StatusSummary) -> Markup {
-    let (mark, class) = level(status);
-    html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (plain(&status.state)) } }
+pub(super) fn status_label(status: &v1::StatusSummary) -> Markup {
+    let (mark, class) = status_symbol_and_class(status);
+    html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (phase_text(&status.state)) } }
 }
 
 /// The symbol and CSS class of a run or rollout. A leader of an earlier version sends only the phase.
@@ -62,20 +62,20 @@ pub(super) fn progress_mark(
     status: Option<&v1::StatusSummary>,
     phase: &str,
 ) -> (&'static str, &'static str) {
-    status.map_or_else(|| mark(phase), level)
+    status.map_or_else(|| phase_symbol_and_class(phase), status_symbol_and_class)
 }
 
 /// A rollout's status.
-pub(super) fn rollout(rollout: &v1::Rollout) -> Markup {
+pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Markup {
     rollout
         .status
         .as_ref()
-        .map_or_else(|| phase(&rollout.phase), status)
+        .map_or_else(|| phase_label(&rollout.phase), status_label)
 }
 
 /// Renders a message with its commands and names as code, and with links to the runs and rollouts
 /// that it mentions.
-pub(super) fn message(text: &str) -> Markup {
+pub(super) fn render_message(text: &str) -> Markup {
     let parts: Vec<&str> = text.split('`').collect();
     // An unmatched delimiter is an ordinary character.
     let closed = parts.len() % 2 == 1;
@@ -96,16 +96,16 @@ fn with_times(text: &str) -> Markup {
         pairs.all(|(byte, shape)| byte == shape || (*shape == b'0' && byte.is_ascii_digit()))
     };
     let Some(start) = text.as_bytes().windows(SHAPE.len()).position(fits) else {
-        return linked(text);
+        return link_ids(text);
     };
     let (before, rest) = text.split_at(start);
     let (at, after) = rest.split_at(SHAPE.len());
     html! {
-        (linked(before)) time.local datetime=(at) title=(at) { (at[..10]) " " (at[11..19]) " UTC" } (linked(after))
+        (link_ids(before)) time.local datetime=(at) title=(at) { (at[..10]) " " (at[11..19]) " UTC" } (link_ids(after))
     }
 }
 
-fn linked(text: &str) -> Markup {
+fn link_ids(text: &str) -> Markup {
     let is_id = |word: &str| {
         let number = word.strip_prefix("ro-").or_else(|| word.strip_prefix("r-"));
         number
@@ -123,7 +123,7 @@ fn linked(text: &str) -> Markup {
 }
 
 /// `0.3 s`, `1 min 04 s`, `2 h 05 min`. The script has the same rule.
-pub(super) fn span(ms: u64) -> String {
+pub(super) fn format_duration_ms(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
         0 if ms < 100 => format!("{ms} ms"),
@@ -136,7 +136,7 @@ pub(super) fn span(ms: u64) -> String {
 
 /// A duration, or a dash if there is none.
 pub(super) fn span_or_dash(ms: Option<u64>) -> String {
-    ms.map_or_else(|| "–".to_owned(), span)
+    ms.map_or_else(|| "–".to_owned(), format_duration_ms)
 }
 
 /// A path with the parameters that have a value.
@@ -147,36 +147,36 @@ pub(super) fn url_with_query(path: &str, parameters: &[(&str, &str)]) -> String 
 }
 
 /// A past time. It shows the date and time, which the script replaces with a relative time.
-pub(super) fn moment(ms: u64) -> Markup {
+pub(super) fn past_time(ms: u64) -> Markup {
     let at = Timestamp::from_millis(ms).to_string();
     let text = at.get(..16).unwrap_or(&at).replace('T', " ");
     html! { time.ago datetime=(at) title=(at) { (text) " UTC" } }
 }
 
 /// A future time. The script shows the time remaining.
-pub(super) fn until(ms: u64) -> Markup {
+pub(super) fn future_time(ms: u64) -> Markup {
     let at = Timestamp::from_millis(ms).to_string();
-    html! { time.until datetime=(at) title=(at) { "until " (clock(ms)) " UTC" } }
+    html! { time.until datetime=(at) title=(at) { "until " (format_time_of_day(ms)) " UTC" } }
 }
 
 /// How long something took, or has been running.
-pub(super) fn lasted(from_ms: u64, to_ms: u64) -> Markup {
+pub(super) fn elapsed_time(from_ms: u64, to_ms: u64) -> Markup {
     if to_ms > 0 {
-        return html! { span.number { (span(to_ms.saturating_sub(from_ms))) } };
+        return html! { span.number { (format_duration_ms(to_ms.saturating_sub(from_ms))) } };
     }
     let at = Timestamp::from_millis(from_ms).to_string();
-    html! { time.since datetime=(at) title={ "since " (at) } { "since " (clock(from_ms)) } }
+    html! { time.since datetime=(at) title={ "since " (at) } { "since " (format_time_of_day(from_ms)) } }
 }
 
 /// The time of day in UTC.
-pub(super) fn clock(ms: u64) -> String {
+pub(super) fn format_time_of_day(ms: u64) -> String {
     let seconds = ms / 1000;
     let (hour, minute) = (seconds / 3600 % 24, seconds / 60 % 60);
     format!("{hour:02}:{minute:02}:{:02}", seconds % 60)
 }
 
 /// `443 MiB`, `1.2 GiB`.
-pub(super) fn size(bytes: u64) -> String {
+pub(super) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let (mut tenths, mut unit) = (u128::from(bytes) * 10, 0);
     while tenths >= 10_240 && unit + 1 < UNITS.len() {
@@ -190,7 +190,7 @@ pub(super) fn size(bytes: u64) -> String {
 }
 
 /// `1 run`, `3 runs`, `2 batches`, `0 entries`.
-pub(super) fn count(number: usize, one: &str) -> String {
+pub(super) fn format_count(number: usize, one: &str) -> String {
     if number == 1 {
         return format!("1 {one}");
     }
@@ -202,13 +202,13 @@ pub(super) fn count(number: usize, one: &str) -> String {
 }
 
 /// The first characters of a commit id or digest, as `git` shows them.
-pub(super) fn short(commit: &str) -> &str {
+pub(super) fn short_hash(commit: &str) -> &str {
     commit.get(..8).unwrap_or(commit)
 }
 
 /// One of eight colour classes. A version has the same colour everywhere, and consecutive versions
 /// differ.
-pub(super) fn colour(version: &str) -> &'static str {
+pub(super) fn version_colour_class(version: &str) -> &'static str {
     const CLASSES: [&str; 8] = ["v0", "v1", "v2", "v3", "v4", "v5", "v6", "v7"];
     let number = version.rsplit(':').next();
     // The settings revision of a release shifts the colour of its version.
@@ -218,16 +218,16 @@ pub(super) fn colour(version: &str) -> &'static str {
 }
 
 /// An image version as a link; empty if there is no version.
-pub(super) fn version(version: &str) -> Markup {
-    release(version, 0)
+pub(super) fn version_link(version: &str) -> Markup {
+    release_link(version, 0)
 }
 
 /// A release as a link to its version; empty if there is no version.
-pub(super) fn release(name: &str, revision: u64) -> Markup {
-    let release = oast_proto::release::name(name, revision);
+pub(super) fn release_link(name: &str, revision: u64) -> Markup {
+    let release = oast_proto::release::release_name(name, revision);
     html! {
         @if let Some((image, number)) = name.split_once(':') {
-            a.version.(colour(&release)) href={ "/images/" (image) "/" (number) } { (release) }
+            a.version.(version_colour_class(&release)) href={ "/images/" (image) "/" (number) } { (release) }
         }
     }
 }
@@ -238,10 +238,10 @@ pub(super) fn compare_path(from: &str, to: &str) -> String {
 }
 
 /// Renders a commit, its branch, and whether there were uncommitted changes.
-pub(super) fn source(commit: &str, branch: &str, dirty: bool) -> Markup {
+pub(super) fn source_label(commit: &str, branch: &str, dirty: bool) -> Markup {
     html! {
         @if !branch.is_empty() { span.branch { (branch) } " " }
-        @if !commit.is_empty() { code title=(commit) { (short(commit)) } }
+        @if !commit.is_empty() { code title=(commit) { (short_hash(commit)) } }
         @if dirty { " " span.tag title="with uncommitted changes" { "dirty" } }
     }
 }
@@ -252,44 +252,44 @@ mod tests {
 
     #[test]
     fn spans_and_sizes_read_well() {
-        assert_eq!(span(40), "40 ms");
-        assert_eq!(span(1_234), "1.2 s");
-        assert_eq!(span(61_000), "1 min 01 s");
-        assert_eq!(span(3_720_000), "1 h 02 min");
-        assert_eq!(size(512), "512 B");
-        assert_eq!(size(1536), "1.5 KiB");
-        assert_eq!(size(465_000_000), "443 MiB");
-        assert_eq!(count(1, "batch"), "1 batch");
+        assert_eq!(format_duration_ms(40), "40 ms");
+        assert_eq!(format_duration_ms(1_234), "1.2 s");
+        assert_eq!(format_duration_ms(61_000), "1 min 01 s");
+        assert_eq!(format_duration_ms(3_720_000), "1 h 02 min");
+        assert_eq!(format_bytes(512), "512 B");
+        assert_eq!(format_bytes(1536), "1.5 KiB");
+        assert_eq!(format_bytes(465_000_000), "443 MiB");
+        assert_eq!(format_count(1, "batch"), "1 batch");
         assert_eq!(
-            [count(2, "batch"), count(0, "entry")],
+            [format_count(2, "batch"), format_count(0, "entry")],
             ["2 batches", "0 entries"]
         );
-        assert_eq!(size(u64::MAX), "16777216 TiB");
-        assert_eq!(size(2_230_000_000), "2.1 GiB");
+        assert_eq!(format_bytes(u64::MAX), "16777216 TiB");
+        assert_eq!(format_bytes(2_230_000_000), "2.1 GiB");
     }
 
     #[test]
     fn messages_have_code_and_links_and_no_markup_of_others() {
         let text = "run r-7 holds `web` <b>: see ro-12, r-x.";
         assert_eq!(
-            message(text).into_string(),
+            render_message(text).into_string(),
             "run <a href=\"/runs/r-7\">r-7</a> holds <code>web</code> &lt;b&gt;: see \
              <a href=\"/rollouts/ro-12\">ro-12</a>, r-x."
         );
-        let text = message("soaks until 2026-12-26T02:04:00.168Z: ro-1").into_string();
+        let text = render_message("soaks until 2026-12-26T02:04:00.168Z: ro-1").into_string();
         assert!(
             text.contains(">2026-12-26 02:04:00 UTC</time>: <a"),
             "{text}"
         );
-        assert_eq!(message("it`s").into_string(), "it`s");
+        assert_eq!(render_message("it`s").into_string(), "it`s");
     }
 
     #[test]
     fn what_goes_on_is_told_by_the_script_and_readable_without_it() {
-        let text = lasted(3_723_000, 0).into_string();
+        let text = elapsed_time(3_723_000, 0).into_string();
         assert!(text.contains("since 01:02:03"), "{text}");
         assert!(text.contains("datetime=\"1970-01-01T01:02:03"), "{text}");
-        let text = moment(3_723_000).into_string();
+        let text = past_time(3_723_000).into_string();
         assert!(text.contains(">1970-01-01 01:02 UTC<"), "{text}");
     }
 }

@@ -13,7 +13,10 @@ use crate::api::ApiService;
 /// A healthy worker is never silent for this long.
 const SILENT_MS: u64 = 10_000;
 
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
+pub(super) async fn load_page(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<PageContent, Status> {
     let request = v1::ListWorkersRequest::default();
     let response = api
         .list_workers(visitor.api_request(request))
@@ -22,14 +25,14 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
     let mut workers = response.workers;
     // Sort by name, so that a worker keeps its position when it reconnects.
     workers.sort_by(|a, b| (&a.region, &a.name).cmp(&(&b.region, &b.name)));
-    let runs = owners(api, &workers);
-    Ok(PageContent::new("Workers", "/workers").with("workers", list(&workers, &runs)))
+    let runs = task_owners(api, &workers);
+    Ok(PageContent::new("Workers", "/workers").with("workers", worker_table(&workers, &runs)))
 }
 
 /// Maps each task to the page that shows it.
 type TaskOwners = std::collections::BTreeMap<String, String>;
 
-fn owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
+fn task_owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
     use oast_model::task::TaskOwner;
     let view = api.farm.view();
     let tasks = workers.iter().flat_map(|worker| &worker.tasks);
@@ -48,7 +51,7 @@ fn owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
     owned.collect()
 }
 
-fn list(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
+fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
     let slots: u32 = workers.iter().map(|worker| worker.slots).sum();
     let busy: usize = workers.iter().map(|worker| worker.tasks.len()).sum();
     html! {
@@ -57,14 +60,14 @@ fn list(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
             p.problem { "✖ No worker is connected: nothing can be baked or rolled out. "
                 code { "oast worker --join TOKEN" } " connects one." }
         } @else {
-            p.quiet { (words::count(workers.len(), "worker")) ", " (busy) " of " (slots) " slots busy" }
+            p.quiet { (words::format_count(workers.len(), "worker")) ", " (busy) " of " (slots) " slots busy" }
             table.rows {
                 thead { tr {
                     th { "State" } th { "Worker" } th { "Region" } th { "Slots" } th { "Does" } th { "Can" }
                     th { "Version" } th { "Connected" }
                 } }
                 tbody { @for worker in workers { tr {
-                    td { (state(worker)) }
+                    td { (worker_state_label(worker)) }
                     th scope="row" { (worker.name) }
                     td { (worker.region) }
                     td { (slots_of(worker)) }
@@ -79,16 +82,16 @@ fn list(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
                         @if !worker.teams.is_empty() { " " span.tag { "reserved for " (worker.teams.join(", ")) } }
                     }
                     td { (worker.version) " " span.quiet { (worker.commit) } }
-                    td { (words::moment(worker.connected_at_ms)) }
+                    td { (words::past_time(worker.connected_at_ms)) }
                 } } }
             }
         }
     }
 }
 
-fn state(worker: &v1::Worker) -> Markup {
+fn worker_state_label(worker: &v1::Worker) -> Markup {
     html! {
-        @if worker.silent_ms > SILENT_MS { span.state.bad { "✖ no heartbeat for " (words::span(worker.silent_ms)) } }
+        @if worker.silent_ms > SILENT_MS { span.state.bad { "✖ no heartbeat for " (words::format_duration_ms(worker.silent_ms)) } }
         @else if worker.tasks.is_empty() { span.state.quiet { "○ free" } }
         @else { span.state.busy { "● works" } }
     }
@@ -112,9 +115,13 @@ mod tests {
             silent_ms,
             ..v1::Worker::default()
         };
-        assert!(state(&worker(500)).into_string().contains("free"));
         assert!(
-            state(&worker(30_000))
+            worker_state_label(&worker(500))
+                .into_string()
+                .contains("free")
+        );
+        assert!(
+            worker_state_label(&worker(30_000))
                 .into_string()
                 .contains("silent for 30 s")
         );

@@ -6,9 +6,9 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{HeaderMap, StatusCode};
 use futures_util::StreamExt as _;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_git_host::{HostApi, app_delivery_repository, verify_webhook};
 use oast_model::ledger::ScopedKind;
 use oast_model::resource::RepositorySpec;
@@ -49,7 +49,7 @@ impl WebhookState {
         body: Body,
     ) -> Result<AuthenticDelivery, WebhookReply> {
         let clock = self.api.farm.clock();
-        let slot = timeout(&**clock, SLOT_WITHIN, self.receiving.acquire()).await;
+        let slot = with_timeout(&**clock, SLOT_WITHIN, self.receiving.acquire()).await;
         let slot = slot.ok().and_then(Result::ok).ok_or_else(busy_reply)?;
         let mut api = match route {
             WebhookRoute::Repository(api, _) => *api,
@@ -73,16 +73,16 @@ impl WebhookState {
         if candidates.is_empty() {
             // Respond as late as for an existing repository, but without holding a slot.
             drop(slot);
-            let read = timeout(&**clock, SENT_WITHIN, discard(body)).await;
+            let read = with_timeout(&**clock, SENT_WITHIN, discard_body(body)).await;
             read.map_err(slow)?.ok_or_else(large)?;
-            return Err(refuse(&match route {
+            return Err(unauthenticated_reply(&match route {
                 WebhookRoute::Repository(_, name) => {
                     format!("there is no repository `{name}`: create it with `oast apply -f`")
                 }
                 WebhookRoute::App => "no repository has this GitHub App in `host.app`".to_owned(),
             }));
         }
-        let body = timeout(&**clock, SENT_WITHIN, to_bytes(body, PAYLOAD_MAX)).await;
+        let body = with_timeout(&**clock, SENT_WITHIN, to_bytes(body, PAYLOAD_MAX)).await;
         let body = body.map_err(slow)?.map_err(|_| large())?;
         // An App's Repositories mostly share their secret, which is checked only once.
         let mut verdicts: BTreeMap<String, Result<(), String>> = BTreeMap::new();
@@ -105,7 +105,7 @@ impl WebhookState {
             verdicts.insert(place, verdict);
         }
         if repositories.is_empty() {
-            return Err(refuse(&refusal));
+            return Err(unauthenticated_reply(&refusal));
         }
         if matches!(route, WebhookRoute::App) {
             let path = app_delivery_repository(headers, &body).unwrap_or_default();
@@ -162,8 +162,8 @@ impl WebhookState {
                     reference.secret, repository.team
                 )
             })),
-            Ok(Err(err)) => Err(failed(chain(&err).to_string())),
-            Err(lost) => Err(failed(chain(&lost).to_string())),
+            Ok(Err(err)) => Err(failed(error_chain(&err).to_string())),
+            Err(lost) => Err(failed(error_chain(&lost).to_string())),
         }
     }
 }
@@ -185,14 +185,14 @@ fn check_github_headers(headers: &HeaderMap) -> Result<(), WebhookReply> {
     }
     match text("x-hub-signature-256") {
         Ok(_) => Ok(()),
-        Err(_) => Err(refuse(
+        Err(_) => Err(unauthenticated_reply(
             "the header x-hub-signature-256 is missing: set the webhook's secret on the Git host",
         )),
     }
 }
 
 /// Reads a body to its end without keeping it. None when it is too large.
-async fn discard(body: Body) -> Option<()> {
+async fn discard_body(body: Body) -> Option<()> {
     let (mut chunks, mut left) = (body.into_data_stream(), PAYLOAD_MAX);
     while let Some(chunk) = chunks.next().await {
         left = left.checked_sub(chunk.ok()?.len())?;
@@ -202,7 +202,7 @@ async fn discard(body: Body) -> Option<()> {
 
 /// The response hides which repositories exist from unauthenticated callers. The reason is only
 /// logged.
-fn refuse(why: &str) -> WebhookReply {
+fn unauthenticated_reply(why: &str) -> WebhookReply {
     tracing::info!(why, "A webhook was rejected.");
     let why = "no repository of this name has a `webhookSecret` that authenticates the delivery; \
          see the member's log for details";

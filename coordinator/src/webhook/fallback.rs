@@ -3,15 +3,15 @@
 //! This serves farms whose remotes only the workers can reach.
 
 use axum::http::StatusCode;
-use oast_daemon::secret::redact;
-use oast_daemon::telemetry::chain;
+use oast_daemon::secret::redact_urls;
+use oast_daemon::telemetry::error_chain;
 use oast_git_host::BranchPush;
 use oast_model::ledger::{BranchScan, Ledger};
 use oast_model::names::RepositoryName;
 use oast_model::resource::RepositorySpec;
 
 use super::{
-    DeliveryTiming, WebhookReply, WebhookState, started, webhook_reply, write_error_reply,
+    DeliveryTiming, WebhookReply, WebhookState, run_started_reply, webhook_reply, write_error_reply,
 };
 use crate::git::refs::{self, BranchHeads, ListRefsError, ObservedRefs};
 
@@ -31,11 +31,11 @@ impl WebhookState {
         error: &ListRefsError,
     ) -> Result<WebhookReply, WebhookReply> {
         let name = &repository.name;
-        let why = redact(&chain(error).to_string()).into_owned();
+        let why = redact_urls(&error_chain(error).to_string()).into_owned();
         tracing::warn!(repository = %name, error = why, "Failed to query a webhook's remote.");
         let farm = &self.api.farm;
         let view = farm.view();
-        if follows(&view, name, push) == DeliveryOrder::Unsure {
+        if delivery_order(&view, name, push) == DeliveryOrder::Unsure {
             let why = format!(
                 "this member cannot reach the remote ({why}), and the delivery does not follow \
                  the last recorded commit of {}: redeliver the earlier ones first, or redeliver \
@@ -47,7 +47,8 @@ impl WebhookState {
         let mut same = refs::same_remote(&view, name);
         // One team's webhook secret must not decide which commit another team bakes.
         same.retain(|(other, spec)| {
-            spec.team == repository.team && follows(&view, other, push) == DeliveryOrder::Next
+            spec.team == repository.team
+                && delivery_order(&view, other, push) == DeliveryOrder::Next
         });
         let head = push.commit.clone().map(|id| (push.branch.clone(), id));
         let scan = BranchScan {
@@ -62,10 +63,10 @@ impl WebhookState {
             trace: timing.trace,
             end: Some(timing.decided_by),
         };
-        let (runs, _) = refs::report(farm, &same, observed_refs)
+        let (runs, _) = refs::record_branch_heads(farm, &same, observed_refs)
             .await
             .map_err(write_error_reply)?;
-        Ok(started(name, &runs))
+        Ok(run_started_reply(name, &runs))
     }
 }
 
@@ -80,7 +81,7 @@ enum DeliveryOrder {
     Unsure,
 }
 
-fn follows(view: &Ledger, name: &RepositoryName, push: &BranchPush) -> DeliveryOrder {
+fn delivery_order(view: &Ledger, name: &RepositoryName, push: &BranchPush) -> DeliveryOrder {
     let ref_head = view.refs().get(&(name.clone(), push.branch.clone()));
     let ref_head = ref_head.map(|ref_head| &ref_head.commit);
     if ref_head == push.commit.as_ref() {

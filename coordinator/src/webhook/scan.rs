@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use oast_daemon::clock::timeout;
-use oast_daemon::secret::redact;
+use oast_daemon::clock::with_timeout;
+use oast_daemon::secret::redact_urls;
 use oast_daemon::task::TaskPolicy;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_git_host::WebhookMeaning;
 use oast_model::ids::RunId;
 use oast_model::ledger::overlong_branch;
@@ -19,8 +19,8 @@ use oast_model::resource::RepositorySpec;
 use tokio::sync::oneshot;
 
 use super::{
-    DeliveryTiming, WebhookReply, WebhookState, fallback, started, started_nothing, webhook_reply,
-    write_error_reply,
+    DeliveryTiming, WebhookReply, WebhookState, fallback, run_started_reply, started_nothing,
+    webhook_reply, write_error_reply,
 };
 use crate::git::GitError;
 use crate::git::poll::{self, PollFailure};
@@ -136,7 +136,7 @@ impl WebhookState {
             if scans_all {
                 break;
             }
-            let why = redact(&chain(&error).to_string()).into_owned();
+            let why = redact_urls(&error_chain(&error).to_string()).into_owned();
             tracing::warn!(repository = %name, error = why, "Failed to query a webhook's remote.");
             let why = format!("this member cannot reach the remote ({why}): redeliver it");
             // GitHub does not retry, and follows these events with a push event.
@@ -162,7 +162,7 @@ impl WebhookState {
         if runs.is_empty() && watched.is_empty() && !pushed_branches.is_empty() {
             return Ok(started_nothing("the repository does not watch this branch"));
         }
-        Ok(started(name, &runs))
+        Ok(run_started_reply(name, &runs))
     }
 
     async fn scan_branch(
@@ -175,7 +175,7 @@ impl WebhookState {
         let look = || async {
             let looking = ref_reader.heads(repository, Some(branch));
             let left = timing.decided_by.saturating_sub(farm.clock().monotonic());
-            let lookup_result = timeout(&**farm.clock(), LOOK_WITHIN.min(left), looking).await;
+            let lookup_result = with_timeout(&**farm.clock(), LOOK_WITHIN.min(left), looking).await;
             lookup_result
                 .unwrap_or_else(|_| Err(ListRefsError::Git(GitError::Slow("ls-remote".into()))))
         };
@@ -192,7 +192,7 @@ impl WebhookState {
         let (hook, repository) = (self.clone(), repository.clone());
         let (sender, result) = oneshot::channel();
         let scanning = async move {
-            let scan = poll::poll(hook.ref_reader(), &repository, timing.trace);
+            let scan = poll::poll_repository(hook.ref_reader(), &repository, timing.trace);
             // The delivery may have stopped waiting.
             let _ = sender.send(hook.full_scans.run(&repository.name, scan).await);
         };
@@ -200,6 +200,6 @@ impl WebhookState {
         tasks.spawn("webhook-scan", TaskPolicy::REQUEST, scanning);
         let clock = self.api.farm.clock();
         let left = timing.decided_by.saturating_sub(clock.monotonic());
-        timeout(&**clock, left, result).await.ok()?.ok()
+        with_timeout(&**clock, left, result).await.ok()?.ok()
     }
 }

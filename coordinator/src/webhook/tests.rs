@@ -446,7 +446,7 @@ async fn a_hanging_remote_delays_no_poll_and_a_poll_error_is_shown_until_it_is_f
     tokio::select! {
         () = poller => panic!("the poller ended"),
         // Shorter than the deadline of the hanging poll.
-        checked = timeout(&**clock, Duration::from_secs(50), checks) => checked.unwrap(),
+        checked = with_timeout(&**clock, Duration::from_secs(50), checks) => checked.unwrap(),
     }
 }
 

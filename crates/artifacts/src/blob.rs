@@ -62,8 +62,8 @@ impl ArtifactStore {
         let mut len = 0;
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
-            let filled =
-                fill(reader, &mut buffer).map_err(|err| StoreError::io("read", name, err))?;
+            let filled = fill_buffer(reader, &mut buffer)
+                .map_err(|err| StoreError::io("read", name, err))?;
             if filled == 0 {
                 break;
             }
@@ -150,7 +150,7 @@ impl ArtifactStore {
     ) -> Result<StoredBlob, StoreError> {
         let batch = ChunkBatch::new(self);
         let chunks = Mutex::new(chunks);
-        for_each_chunk(cores(), chunk_indexes, |index, buffer| {
+        for_each_chunk(thread_count(), chunk_indexes, |index, buffer| {
             let start = index as u64 * CHUNK_BYTES as u64;
             let size =
                 usize::try_from((len - start).min(CHUNK_BYTES as u64)).expect("at most 1 MiB");
@@ -233,7 +233,7 @@ impl ArtifactStore {
         let chunk_indexes: Vec<usize> = (0..manifest.chunks().len())
             .filter(|index| manifest.chunks()[*index].is_some())
             .collect();
-        let threads = cores().max(self.placement().threads());
+        let threads = thread_count().max(self.placement().threads());
         for_each_chunk(threads, &chunk_indexes, |index, _| {
             let Some(digest) = manifest.chunks()[index] else {
                 return Ok(());
@@ -325,7 +325,7 @@ fn chunks_with_data(extents: &[DataExtent], count: usize) -> Vec<usize> {
     chunk_indexes
 }
 
-fn cores() -> usize {
+fn thread_count() -> usize {
     let cores = std::thread::available_parallelism();
     cores.map_or(1, usize::from).min(MAX_THREADS)
 }
@@ -365,7 +365,7 @@ fn for_each_chunk(
         .map_or(Ok(()), Err)
 }
 
-fn fill(reader: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
+fn fill_buffer(reader: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match reader.read(&mut buffer[filled..]) {

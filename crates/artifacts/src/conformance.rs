@@ -20,12 +20,12 @@ const REQUIRED: &str = "this succeeds on a conforming backend";
 /// # Panics
 /// The backend fails a check.
 pub fn check_backend(backend: Arc<dyn StoreBackend>, scratch: &Utf8Path) {
-    objects::check(&*backend);
-    store::check(&backend, scratch);
+    objects::check_object_operations(&*backend);
+    store::check_store_operations(&backend, scratch);
 }
 
 /// Incompressible bytes that differ for each seed.
-pub(crate) fn noise(seed: &str, len: usize) -> Vec<u8> {
+pub(crate) fn incompressible_bytes(seed: &str, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     let mut stream = blake3::Hasher::new().update(seed.as_bytes()).finalize_xof();
     stream.fill(&mut bytes);

@@ -61,7 +61,7 @@ pub use remote::{
 pub use sparse::{DataExtent, data_extents};
 pub use store::{
     ArtifactStore, CollectionStats, LocalSpace, PurgeStats, ReadWrapper, ReplacedBackend,
-    StoreError, StoreObject, SweepStats, addresses,
+    StoreError, StoreObject, SweepStats, find_addresses,
 };
 pub use tree::{
     EntryKind, FileSource, InvalidPath, SourceFile, SourceTree, TreeEntry, TreeError, normal_path,

@@ -299,7 +299,7 @@ impl LogWriter {
         record.extend_from_slice(&step.to_le_bytes());
         record.extend_from_slice(&[stream.code(), 0]);
         record.extend_from_slice(payload);
-        let sum = checksum(&record[8..]);
+        let sum = checksum_u32(&record[8..]);
         record[4..8].copy_from_slice(&sum.to_le_bytes());
         let end = self.written + record.len() as u64;
         if let Some(file) = &mut self.file {
@@ -353,7 +353,7 @@ impl LogWriter {
     }
 }
 
-fn checksum(bytes: &[u8]) -> u32 {
+fn checksum_u32(bytes: &[u8]) -> u32 {
     let digest = Digest::of(bytes);
     let first: [u8; 4] = digest.as_bytes()[..4]
         .try_into()
@@ -402,7 +402,7 @@ impl LogReader {
             let sum = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
             let size = HEADER_BYTES + len;
             let stream = LogStream::from_code(header[18]);
-            let (true, Some(stream)) = (checksum(&rest[8..size]) == sum, stream) else {
+            let (true, Some(stream)) = (checksum_u32(&rest[8..size]) == sum, stream) else {
                 // After a power cut the length may have reached the disk before the last record
                 // did.
                 if at_end && size == rest.len() || rest.iter().all(|byte| *byte == 0) {
@@ -431,7 +431,7 @@ impl LogReader {
     pub fn wait(&mut self, offset: u64, timeout: Duration) -> Result<(), LogSegmentError> {
         let backend = self.store.backend();
         if let Some(root) = backend.folder().filter(|_| self.watch.is_none()) {
-            self.watch = watch(&root.join(&self.name));
+            self.watch = watch_file(&root.join(&self.name));
         }
         // The watch is set up before the length is read, so growth in between is not lost. The next
         // read reports any error.
@@ -464,7 +464,7 @@ impl LogReader {
 }
 
 /// Watches the file if it exists; otherwise the follower polls.
-fn watch(path: &Utf8Path) -> Option<std::os::fd::OwnedFd> {
+fn watch_file(path: &Utf8Path) -> Option<std::os::fd::OwnedFd> {
     let inotify =
         inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok()?;
     inotify::add_watch(&inotify, path.as_std_path(), inotify::WatchFlags::MODIFY).ok()?;

@@ -43,7 +43,7 @@ pub struct CacheSecret(SealingKey);
 impl CacheSecret {
     /// A random secret.
     pub fn generate() -> CacheSecret {
-        CacheSecret(SealingKey(random().into()))
+        CacheSecret(SealingKey(random_bytes().into()))
     }
 
     /// None unless there are 32 bytes.
@@ -100,7 +100,7 @@ impl SealingKey {
 
     /// Returns the ciphertext, its tag and a random nonce.
     pub fn seal(&self, plain: &[u8]) -> Bytes {
-        let nonce: [u8; NONCE_LEN] = random();
+        let nonce: [u8; NONCE_LEN] = random_bytes();
         let mut sealed = Vec::with_capacity(plain.len() + CHACHA20_POLY1305.tag_len() + NONCE_LEN);
         sealed.extend_from_slice(plain);
         let once = Nonce::assume_unique_for_key(nonce);
@@ -127,7 +127,7 @@ impl SealingKey {
     }
 }
 
-fn random<const BYTES: usize>() -> [u8; BYTES] {
+fn random_bytes<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     getrandom::fill(&mut bytes).expect("the kernel supplies random bytes");
     bytes

@@ -31,13 +31,13 @@ pub(crate) fn on_threads<T: Sync, E: Send>(
                 while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
                     if let Err(err) = work(item) {
                         next.store(items.len(), Ordering::Relaxed);
-                        locked(&failed).get_or_insert(err);
+                        lock_ignoring_poison(&failed).get_or_insert(err);
                     }
                 }
             });
         }
     });
-    locked(&failed).take().map_or(Ok(()), Err)
+    lock_ignoring_poison(&failed).take().map_or(Ok(()), Err)
 }
 
 /// As [`on_threads`], and returns the results in the order of the items.
@@ -50,14 +50,16 @@ pub(crate) fn map_on_threads<T: Sync, R: Send, E: Send>(
         items.iter().map(|item| (item, Mutex::new(None))).collect();
     on_threads(threads, &slots, |(item, slot)| {
         let result = work(item)?;
-        *locked(slot) = Some(result);
+        *lock_ignoring_poison(slot) = Some(result);
         Ok(())
     })?;
-    let results = slots.iter().filter_map(|(_, slot)| locked(slot).take());
+    let results = slots
+        .iter()
+        .filter_map(|(_, slot)| lock_ignoring_poison(slot).take());
     Ok(results.collect())
 }
 
 /// Locks a mutex whose data is valid after every statement.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

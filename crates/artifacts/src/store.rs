@@ -43,7 +43,7 @@ use oast_types::digest::Digest;
 
 pub(crate) use batch::{ChunkBatch, write_atomically};
 pub use collect::{CollectionStats, PurgeStats};
-pub use mark::addresses;
+pub use mark::find_addresses;
 pub(crate) use placement::Placement;
 pub use placement::{LocalSpace, ReplacedBackend};
 pub(crate) use requests::UNASKED_BYTES;

@@ -187,7 +187,7 @@ impl SourceTree {
         let whole = prefix.is_empty() || prefix == ".";
         self.entries
             .iter()
-            .filter(move |entry| whole || relative(&prefix, &entry.path).is_some())
+            .filter(move |entry| whole || relative_path(&prefix, &entry.path).is_some())
     }
 
     /// The sum of all file sizes.
@@ -214,7 +214,7 @@ impl SourceTree {
             let path = if base.is_empty() {
                 Some(entry.path.as_str())
             } else {
-                relative(base, &entry.path)
+                relative_path(base, &entry.path)
             };
             hash_field(&mut hasher, path.unwrap_or_default().as_bytes());
             match &entry.kind {
@@ -239,7 +239,7 @@ impl SourceTree {
 }
 
 /// `path` relative to `base`: `""` for `base` itself, `None` outside.
-fn relative<'p>(base: &str, path: &'p str) -> Option<&'p str> {
+fn relative_path<'p>(base: &str, path: &'p str) -> Option<&'p str> {
     let rest = path.strip_prefix(base)?;
     if rest.is_empty() {
         Some(rest)
@@ -278,7 +278,7 @@ pub fn normal_path(path: &str) -> Result<(), InvalidPath> {
 
 /// Checks that entries are sorted and unique and that only directories have children, so a checkout
 /// can never write through a symlink in the tree.
-fn check(entries: &[TreeEntry]) -> Result<(), TreeError> {
+fn validate_entries(entries: &[TreeEntry]) -> Result<(), TreeError> {
     let mut leaves = std::collections::HashSet::new();
     for (at, entry) in entries.iter().enumerate() {
         normal_path(&entry.path)?;
@@ -357,7 +357,7 @@ impl ArtifactStore {
         packer.end_pack()?;
         let mut entries = packer.entries;
         entries.sort_by(|a, b| a.path.cmp(&b.path));
-        check(&entries)?;
+        validate_entries(&entries)?;
         let content = batch.finish()?;
         let tree = SourceTree {
             version: VERSION,
@@ -391,7 +391,7 @@ impl ArtifactStore {
             }));
         }
         entries.sort_by(|a, b| a.path.cmp(&b.path));
-        check(&entries)?;
+        validate_entries(&entries)?;
         let tree = SourceTree {
             version: VERSION,
             entries,
@@ -408,7 +408,7 @@ impl ArtifactStore {
         skip: &dyn Fn(&str) -> bool,
     ) -> Result<StoredBlob, TreeError> {
         let mut files = Vec::new();
-        walk(folder, "", skip, &mut files)?;
+        collect_source_files(folder, "", skip, &mut files)?;
         self.put_files(files)
     }
 
@@ -424,7 +424,7 @@ impl ArtifactStore {
                 list.version
             )));
         }
-        check(&list.entries)?;
+        validate_entries(&list.entries)?;
         Ok(list)
     }
 
@@ -526,7 +526,7 @@ impl ArtifactStore {
             let inner = if base.is_empty() {
                 entry.path.as_str()
             } else {
-                relative(base, &entry.path).unwrap_or_default()
+                relative_path(base, &entry.path).unwrap_or_default()
             };
             let path = if inner.is_empty() {
                 target.to_owned()
@@ -627,7 +627,7 @@ impl PackCache {
     }
 }
 
-fn walk(
+fn collect_source_files(
     folder: &Utf8Path,
     inner: &str,
     skip: &dyn Fn(&str) -> bool,
@@ -661,7 +661,7 @@ fn walk(
         let on_disk = folder.join(&path);
         let kind = entry.file_type().map_err(io("list"))?;
         if kind.is_dir() {
-            walk(folder, &path, skip, files)?;
+            collect_source_files(folder, &path, skip, files)?;
             continue;
         }
         let source = if kind.is_symlink() {

@@ -14,7 +14,7 @@ pub const ALIGNMENT: u64 = 1 << 20;
 const MADE_AT: u32 = 757_382_400;
 
 /// The footer of a fixed disk of `len` bytes. The disk's unique id is derived from `id`.
-pub fn footer(len: u64, id: Digest) -> [u8; FOOTER_BYTES] {
+pub fn fixed_disk_footer(len: u64, id: Digest) -> [u8; FOOTER_BYTES] {
     let mut footer = [0; FOOTER_BYTES];
     let mut put = |at: usize, bytes: &[u8]| footer[at..at + bytes.len()].copy_from_slice(bytes);
     put(0, b"conectix");
@@ -29,19 +29,19 @@ pub fn footer(len: u64, id: Digest) -> [u8; FOOTER_BYTES] {
     put(36, b"Wi2k");
     put(40, &len.to_be_bytes());
     put(48, &len.to_be_bytes());
-    let (cylinders, heads, sectors) = geometry(len / 512);
+    let (cylinders, heads, sectors) = chs_geometry(len / 512);
     put(56, &cylinders.to_be_bytes());
     put(58, &[heads, sectors]);
     // A fixed disk.
     put(60, &2_u32.to_be_bytes());
     put(68, &id.as_bytes()[..16]);
-    let sum = checksum(&footer);
+    let sum = footer_checksum(&footer);
     footer[64..68].copy_from_slice(&sum.to_be_bytes());
     footer
 }
 
 /// Ones' complement of the sum of all bytes, with the checksum field counted as zero.
-pub fn checksum(footer: &[u8; FOOTER_BYTES]) -> u32 {
+pub fn footer_checksum(footer: &[u8; FOOTER_BYTES]) -> u32 {
     let sums = footer.iter().enumerate().map(|(at, byte)| match at {
         64..68 => 0,
         _ => u32::from(*byte),
@@ -50,7 +50,7 @@ pub fn checksum(footer: &[u8; FOOTER_BYTES]) -> u32 {
 }
 
 /// Cylinders, heads and sectors as the format's appendix computes them.
-fn geometry(total: u64) -> (u16, u8, u8) {
+fn chs_geometry(total: u64) -> (u16, u8, u8) {
     let total = total.min(65_535 * 16 * 255);
     let (sectors, heads, cylinder_heads) = if total >= 65_535 * 16 * 63 {
         (255_u8, 16_u64, total / 255)
@@ -78,14 +78,14 @@ mod tests {
 
     #[test]
     fn the_footer_states_the_exact_size_under_its_checksum() {
-        let footer = footer(3 << 20, Digest::of(b"id"));
+        let footer = fixed_disk_footer(3 << 20, Digest::of(b"id"));
         assert_eq!(footer[48..56], (3_u64 << 20).to_be_bytes());
-        assert_eq!(footer[64..68], checksum(&footer).to_be_bytes());
+        assert_eq!(footer[64..68], footer_checksum(&footer).to_be_bytes());
     }
 
     #[test]
     fn geometry_follows_the_appendix() {
-        assert_eq!(geometry(65_535 * 16 * 255 + 1), (65_535, 16, 255));
-        assert_eq!(geometry((40 << 20) / 512), (963, 5, 17));
+        assert_eq!(chs_geometry(65_535 * 16 * 255 + 1), (65_535, 16, 255));
+        assert_eq!(chs_geometry((40 << 20) / 512), (963, 5, 17));
     }
 }

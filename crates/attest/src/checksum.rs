@@ -5,7 +5,7 @@
 
 use ring::digest;
 
-use crate::hash::hex;
+use crate::hash::to_hex;
 use crate::key::{SigningKey, VerifyingKey};
 
 /// Maximum bytes of a file name.
@@ -34,7 +34,7 @@ impl ChecksumHasher {
 
     /// The line that `sha256sum` prints for these bytes under this name.
     pub fn line(self, name: &ChecksumName) -> String {
-        format!("{}  {}\n", hex(self.0.finish().as_ref()), name.0)
+        format!("{}  {}\n", to_hex(self.0.finish().as_ref()), name.0)
     }
 
     /// Signs the line, followed by a comment that says what the file is.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// Parses the paragraphs of a control file. Field names are lowercased. Only the first line of a
 /// multi-line field is kept, because callers need no more.
-pub(crate) fn stanzas(text: &str) -> Vec<BTreeMap<String, String>> {
+pub(crate) fn parse_stanzas(text: &str) -> Vec<BTreeMap<String, String>> {
     let mut stanzas = Vec::new();
     let mut stanza = BTreeMap::new();
     // The appended empty line closes the last stanza.

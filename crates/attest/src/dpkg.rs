@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::stanzas;
+use crate::control::parse_stanzas;
 use crate::licence::DeclaredLicence;
 
 /// Path of dpkg's list of installed packages.
@@ -38,16 +38,16 @@ impl DpkgPackage {
 /// The installed packages in a `status` file, sorted by name, architecture and version. Removed
 /// packages with leftover configuration are omitted.
 pub fn installed_packages(status: &str) -> Vec<DpkgPackage> {
-    packages(status, false)
+    parse_status_file(status, false)
 }
 
 /// The packages in a file of a distroless image's `status.d`, which need not state their status.
 pub(crate) fn unpacked_packages(status: &str) -> Vec<DpkgPackage> {
-    packages(status, true)
+    parse_status_file(status, true)
 }
 
-fn packages(status: &str, is_status_optional: bool) -> Vec<DpkgPackage> {
-    let mut packages: Vec<DpkgPackage> = stanzas(status)
+fn parse_status_file(status: &str, is_status_optional: bool) -> Vec<DpkgPackage> {
+    let mut packages: Vec<DpkgPackage> = parse_stanzas(status)
         .into_iter()
         .filter_map(|stanza| {
             let status = stanza.get("status");

@@ -57,7 +57,7 @@ fn pre_authentication(kind: &str, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Signs a statement.
-pub fn sign(key: &SigningKey, payload: &[u8]) -> DsseEnvelope {
+pub fn sign_statement(key: &SigningKey, payload: &[u8]) -> DsseEnvelope {
     DsseEnvelope {
         payload_type: IN_TOTO.to_owned(),
         payload: STANDARD.encode(payload),
@@ -69,7 +69,7 @@ pub fn sign(key: &SigningKey, payload: &[u8]) -> DsseEnvelope {
 }
 
 /// The one of `keys` that signed an envelope, given as JSON.
-pub fn signer(envelope: &[u8], keys: &[VerifyingKey]) -> Option<VerifyingKey> {
+pub fn find_signer(envelope: &[u8], keys: &[VerifyingKey]) -> Option<VerifyingKey> {
     let envelope = DsseEnvelope::read(envelope).ok()?;
     keys.iter().copied().find(|key| envelope.open(key).is_ok())
 }
@@ -136,9 +136,9 @@ mod tests {
         let (old, new) = (key(), key());
         let bundle = new.public().to_pem() + &old.public().to_pem();
         let keys = VerifyingKey::read_all(&bundle).unwrap();
-        let envelope = sign(&old, b"{}").to_json();
-        assert_eq!(signer(&envelope, &keys), Some(old.public()));
-        assert_eq!(signer(&envelope, &keys[..1]), None);
+        let envelope = sign_statement(&old, b"{}").to_json();
+        assert_eq!(find_signer(&envelope, &keys), Some(old.public()));
+        assert_eq!(find_signer(&envelope, &keys[..1]), None);
         assert!(VerifyingKey::read_all("no key").is_err());
     }
 
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn an_envelope_opens_for_its_key_only_and_only_unchanged() {
         let (ours, theirs) = (key(), key());
-        let envelope = sign(&ours, b"{\"a\":1}");
+        let envelope = sign_statement(&ours, b"{\"a\":1}");
         let read = DsseEnvelope::read(&envelope.to_json()).unwrap();
         assert_eq!(read.open(&ours.public()).unwrap(), b"{\"a\":1}");
         let refused = read.open(&theirs.public()).unwrap_err();

@@ -46,19 +46,19 @@ impl FileHasher {
     /// Returns the hashes of all input.
     pub fn finish(self) -> FileHashes {
         FileHashes {
-            sha256: hex(self.sha256.finish().as_ref()),
-            sha1: hex(self.sha1.finish().as_ref()),
+            sha256: to_hex(self.sha256.finish().as_ref()),
+            sha1: to_hex(self.sha1.finish().as_ref()),
         }
     }
 }
 
 /// SHA-256 in hexadecimal.
-pub fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
+pub fn sha256_hex(bytes: &[u8]) -> String {
+    to_hex(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
 /// Lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
+pub fn to_hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
         // Writing to a String cannot fail.
@@ -78,7 +78,7 @@ mod tests {
         hasher.update(b"bc");
         let hashes = hasher.finish();
         assert_eq!(hashes.sha1, "a9993e364706816aba3e25717850c26c9cd0d89d");
-        assert_eq!(hashes.sha256, sha256(b"abc"));
+        assert_eq!(hashes.sha256, sha256_hex(b"abc"));
         assert!(hashes.sha256.starts_with("ba7816bf8f01cfea"));
     }
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
-use crate::hash::sha256;
+use crate::hash::sha256_hex;
 
 const PRIVATE: &str = "PRIVATE KEY";
 const PUBLIC: &str = "PUBLIC KEY";
@@ -61,7 +61,7 @@ impl SigningKey {
         SystemRandom::new()
             .fill(seed)
             .map_err(|_| SigningKeyError::Random)?;
-        Ok(pem(PRIVATE, &der))
+        Ok(encode_pem(PRIVATE, &der))
     }
 
     /// Reads a PKCS #8 PEM.
@@ -125,12 +125,12 @@ impl VerifyingKey {
 
     /// As PEM.
     pub fn to_pem(&self) -> String {
-        pem(PUBLIC, &self.der())
+        encode_pem(PUBLIC, &self.der())
     }
 
     /// The key id: SHA-256 of the DER form, in hexadecimal.
     pub fn id(&self) -> String {
-        sha256(&self.der())
+        sha256_hex(&self.der())
     }
 
     fn der(&self) -> Vec<u8> {
@@ -144,7 +144,7 @@ impl VerifyingKey {
     }
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     // Both kinds of key fit on one 64-character line.
     format!(
         "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
@@ -186,7 +186,7 @@ mod tests {
             Err(SigningKeyError::NoPem("PUBLIC KEY"))
         );
         assert_eq!(
-            SigningKey::read(&pem(PRIVATE, b"rsa")).unwrap_err(),
+            SigningKey::read(&encode_pem(PRIVATE, b"rsa")).unwrap_err(),
             SigningKeyError::Other
         );
         let secret: String = text.lines().nth(1).unwrap()[22..].to_owned();

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::control::stanzas;
+use crate::control::parse_stanzas;
 
 /// The licence that a package declares.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl DeclaredLicence {
 }
 
 /// Debian's short names that differ from SPDX's, in lower case. Families with versions are in
-/// [`family`].
+/// [`gnu_licence_id`].
 const NAMES: &[(&str, &str)] = &[
     ("expat", "MIT"),
     ("mit", "MIT"),
@@ -74,7 +74,7 @@ const FAMILIES: &[(&str, &[&str])] = &[
 ];
 
 /// `GPL-2+` is `GPL-2.0-or-later`, `LGPL-2.1` is `LGPL-2.1-only`.
-fn family(name: &str) -> Option<String> {
+fn gnu_licence_id(name: &str) -> Option<String> {
     let (family, version) = name.split_once('-')?;
     let (_, versions) = FAMILIES.iter().find(|(known, _)| *known == family)?;
     let (version, ending) = match version.strip_suffix('+') {
@@ -87,12 +87,12 @@ fn family(name: &str) -> Option<String> {
     Some(format!("{}-{version}{dot}-{ending}", family.to_uppercase()))
 }
 
-fn spdx(name: &str) -> Option<String> {
+fn spdx_licence_id(name: &str) -> Option<String> {
     let name = name.to_ascii_lowercase();
     let entry = NAMES.iter().find(|(short, _)| *short == name);
     entry
         .map(|(_, id)| (*id).to_owned())
-        .or_else(|| family(&name))
+        .or_else(|| gnu_licence_id(&name))
 }
 
 /// The text as an SPDX expression, if it is one and all its licences are known. Validators refuse a
@@ -108,7 +108,7 @@ pub(crate) fn spdx_expression(text: &str) -> Option<String> {
             ("AND" | "OR", false) => needs_licence = true,
             (_, true) => {
                 let short = word.trim_end_matches("-only").replace("-or-later", "+");
-                words.push(spdx(&short)?);
+                words.push(spdx_licence_id(&short)?);
                 needs_licence = false;
                 continue;
             }
@@ -123,12 +123,12 @@ pub(crate) fn spdx_expression(text: &str) -> Option<String> {
 /// The combined licence that a copyright file declares for the package's files. None if the file is
 /// not DEP-5 or declares no licence.
 pub fn declared_licence(package: &str, copyright: &str) -> Option<DeclaredLicence> {
-    combine(package, &licence_lines(copyright)?)
+    combine_licences(package, &licence_lines(copyright)?)
 }
 
 /// The distinct `License:` lines that apply to files. None if the text is not DEP-5.
 pub(crate) fn licence_lines(copyright: &str) -> Option<BTreeSet<String>> {
-    let stanzas = stanzas(copyright);
+    let stanzas = parse_stanzas(copyright);
     let (header, rest) = stanzas.split_first()?;
     let format = header
         .get("format")
@@ -141,11 +141,11 @@ pub(crate) fn licence_lines(copyright: &str) -> Option<BTreeSet<String>> {
 }
 
 /// The licence of a package whose copyright file has these lines.
-pub(crate) fn combine(package: &str, names: &BTreeSet<String>) -> Option<DeclaredLicence> {
+pub(crate) fn combine_licences(package: &str, names: &BTreeSet<String>) -> Option<DeclaredLicence> {
     let mut references = BTreeMap::new();
     let mut expressions = BTreeSet::new();
     for name in names.iter().filter(|name| !name.is_empty()) {
-        expressions.insert(synopsis(package, name, &mut references));
+        expressions.insert(convert_licence_line(package, name, &mut references));
     }
     let many = expressions.len() > 1;
     let parts: Vec<String> = expressions
@@ -163,10 +163,14 @@ pub(crate) fn combine(package: &str, names: &BTreeSet<String>) -> Option<Declare
 
 /// Converts one `License:` line. A comma lowers the precedence of the operator after it, and "and"
 /// binds tighter than "or", as in SPDX.
-fn synopsis(package: &str, text: &str, references: &mut BTreeMap<String, String>) -> String {
+fn convert_licence_line(
+    package: &str,
+    text: &str,
+    references: &mut BTreeMap<String, String>,
+) -> String {
     let mut join = |parts: Vec<&str>, with: &str| {
         let parts = parts.into_iter().map(|part| {
-            let part = synopsis(package, part, references);
+            let part = convert_licence_line(package, part, references);
             match with == " AND " && part.contains(" OR ") {
                 true => format!("({part})"),
                 false => part,
@@ -185,7 +189,7 @@ fn synopsis(package: &str, text: &str, references: &mut BTreeMap<String, String>
         }
     }
     let name = text.trim().trim_end_matches(',');
-    spdx(name).unwrap_or_else(|| {
+    spdx_licence_id(name).unwrap_or_else(|| {
         let plain = |text: &str| -> String {
             let allowed = |c: char| {
                 if c.is_ascii_alphanumeric() || c == '.' {

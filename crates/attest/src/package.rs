@@ -136,7 +136,12 @@ impl PackageQuery {
         let artifact = package.name.split_once(':').map(|(_, artifact)| artifact);
         let others = artifact.into_iter().chain(package.source.as_deref());
         let mut names = others.chain([package.name.as_str()]);
-        let is_version = |version: &str| matches_pattern(bare(version), bare(&package.version));
+        let is_version = |version: &str| {
+            matches_pattern(
+                strip_version_prefix(version),
+                strip_version_prefix(&package.version),
+            )
+        };
         names.any(is_name) && self.version.as_deref().is_none_or(is_version)
     }
 }
@@ -169,7 +174,7 @@ fn is_range(version: &str) -> bool {
 }
 
 /// A version without the `v` of Go modules and Composer, or the `go` of Go's releases.
-fn bare(version: &str) -> &str {
+fn strip_version_prefix(version: &str) -> &str {
     version.trim_start_matches("go").trim_start_matches('v')
 }
 

@@ -1,7 +1,7 @@
 //! Verifies a disk and its SBOMs against a signed envelope.
 
 use crate::dsse::{DsseEnvelope, EnvelopeError};
-use crate::hash::sha256;
+use crate::hash::sha256_hex;
 use crate::key::VerifyingKey;
 use crate::provenance::{self, ProvenanceStatement, StatementError};
 
@@ -83,7 +83,7 @@ pub fn verify(evidence: ImageEvidence<'_>) -> Result<VerifiedClaims, VerifyError
         ));
     }
     for (name, bytes) in evidence.bills {
-        let actual_digest = sha256(bytes);
+        let actual_digest = sha256_hex(bytes);
         same(name, "sha256", &actual_digest)?;
         proved.push(format!(
             "{name} is the one that was signed: sha256 {actual_digest}"
@@ -97,14 +97,14 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::dsse::sign;
+    use crate::dsse::sign_statement;
     use crate::key::SigningKey;
     use crate::provenance::{BuildMetadata, BuilderIdentity, ResourceDescriptor, RunDetails};
 
     fn statement() -> ProvenanceStatement {
         let subject = vec![
             ResourceDescriptor::new(provenance::DISK, "blake3", "aa"),
-            ResourceDescriptor::new(provenance::SPDX, "sha256", sha256(b"bill")),
+            ResourceDescriptor::new(provenance::SPDX, "sha256", sha256_hex(b"bill")),
         ];
         let builder = BuilderIdentity {
             id: "oast://acme".to_owned(),
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn each_part_is_proved_and_each_change_is_found() {
         let key = SigningKey::read(&SigningKey::generate().unwrap()).unwrap();
-        let envelope = sign(&key, &statement().to_json()).to_json();
+        let envelope = sign_statement(&key, &statement().to_json()).to_json();
         let good = ImageEvidence {
             envelope: &envelope,
             key: &key.public(),
@@ -177,7 +177,7 @@ mod tests {
         let key = SigningKey::read(&SigningKey::generate().unwrap()).unwrap();
         let text = String::from_utf8(statement().to_json()).unwrap();
         let text = text.replace("slsa.dev/provenance/v1", "slsa.dev/verification_summary/v1");
-        let envelope = sign(&key, text.as_bytes()).to_json();
+        let envelope = sign_statement(&key, text.as_bytes()).to_json();
         let evidence = ImageEvidence {
             envelope: &envelope,
             key: &key.public(),

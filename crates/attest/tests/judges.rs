@@ -24,7 +24,7 @@ use std::process::Command;
 
 use oast_attest::dpkg;
 use oast_attest::dsse;
-use oast_attest::hash::{FileHasher, sha256};
+use oast_attest::hash::{FileHasher, sha256_hex};
 use oast_attest::inventory::{EvidenceKind, FileFinding, PackageInventory};
 use oast_attest::key::SigningKey;
 use oast_attest::licence;
@@ -266,7 +266,7 @@ fn provenance_is_read_and_its_signature_accepted_by_in_totos_own_tools() {
     let statement = ProvenanceStatement::new(
         vec![
             ResourceDescriptor::new(provenance::DISK, "blake3", "5a".repeat(32)),
-            ResourceDescriptor::new(provenance::CYCLONEDX, "sha256", sha256(b"bill")),
+            ResourceDescriptor::new(provenance::CYCLONEDX, "sha256", sha256_hex(b"bill")),
         ],
         [("commit".to_owned(), "0123".into())].into(),
         [("worker".to_owned(), "w1".into())].into(),
@@ -282,7 +282,7 @@ fn provenance_is_read_and_its_signature_accepted_by_in_totos_own_tools() {
             },
         },
     );
-    let envelope = dsse::sign(&key, &statement.to_json());
+    let envelope = dsse::sign_statement(&key, &statement.to_json());
     write(folder.path(), "envelope.json", &envelope.to_json());
     write(folder.path(), "key.pem", key.public().to_pem().as_bytes());
     ask(&bin, "provenance", folder.path());

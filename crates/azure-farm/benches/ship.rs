@@ -124,7 +124,7 @@ async fn main() {
     }))
     .expect("a configuration");
     let clock = SystemClock;
-    let (mut intake, shipper) = logs::open(&config, SystemClock::shared()).expect("open");
+    let (mut intake, shipper) = logs::open_spool(&config, SystemClock::shared()).expect("open");
     let recorder = ChangeRecorder::new("prod");
     let (began, before) = (clock.monotonic(), used());
     let telling = async {

@@ -26,7 +26,7 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::settings::{SettingsError, own_identity, read_authorities};
-use crate::vault::services;
+use crate::vault::data_plane_client;
 
 /// Threads that drive the connections. They mostly wait and encrypt.
 const THREADS: usize = 2;
@@ -72,7 +72,7 @@ pub fn check_settings(url: Option<&str>, table: &Value) -> Result<(), SettingsEr
 ///
 /// # Errors
 /// The URL or a setting is invalid.
-pub fn open(
+pub fn open_store_backend(
     url: &str,
     table: &Value,
     metrics: &MetricsRegistry,
@@ -108,7 +108,7 @@ impl AccountBackend {
         let credential = settings.credential.unwrap_or_else(own_identity);
         let clock = SystemClock::shared();
         let (azure, access) =
-            services::<SettingsError>(&settings.cloud, &credential, &authorities, &clock)?;
+            data_plane_client::<SettingsError>(&settings.cloud, &credential, &authorities, &clock)?;
         let url = ContainerUrl::new(url, &azure.cloud().storage_suffix)?;
         let authorization = match settings.sas_file {
             Some(path) => ContainerAuthorization::SasFile(path),

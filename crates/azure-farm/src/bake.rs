@@ -20,7 +20,7 @@ use oast_azure::blob::BlobAccess;
 use oast_azure::{AzureClient, GroupScope, registry};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::azure::AzureBakeOptions;
 use oast_model::bake::BakedImage;
 use oast_model::pipeline::{AzureImage, AzureImageId};
@@ -118,7 +118,7 @@ impl AzureBaker {
         let cleanup_log = self.cleanup_log.clone();
         self.tasks.spawn("azure-cleanup", TaskPolicy::BACKGROUND, async move {
             if let Err(err) = cleanup_log.release(&record).await {
-                warn!(record, error = %chain(&err), "Unused Azure resources will be removed later.");
+                warn!(record, error = %error_chain(&err), "Unused Azure resources will be removed later.");
             }
         });
     }
@@ -176,12 +176,12 @@ impl CloudBaker for AzureBaker {
             generation: 0,
         };
         baker.clean_up_earlier_attempts(attempt).await?;
-        driver::run(&bake, &mut backend).await
+        driver::run_bake(&bake, &mut backend).await
     }
 
     async fn check(&self, request: &BakeRequest) -> Result<(), AttemptError> {
         let bakes = self.with_options(&request.bake.azure);
-        let disk = definition::uploaded(request.bake.arch, &bakes.options);
+        let disk = definition::uploaded_disk_traits(request.bake.arch, &bakes.options);
         if let Some(problem) = definition::upload_problem(&disk) {
             return Err(AttemptError::failed(problem));
         }

@@ -108,7 +108,7 @@ pub(crate) async fn run_tests(
             test.setup.before.clear();
         }
         let test = &check::start_app(&*bakes.clock, &machine, &test, limit, told).await?;
-        check::pass(&*bakes.clock, &machine, &test.checks, limit, told)
+        check::wait_for_checks(&*bakes.clock, &machine, &test.checks, limit, told)
             .await
             .map_err(|unmet| AttemptError::failed(format!("on a new VM: {unmet}")))?;
         if bakes.options.vm.tags.contains_key(NO_VM_AGENT_TAG) {

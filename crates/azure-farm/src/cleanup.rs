@@ -27,8 +27,8 @@ use oast_artifacts::{ArtifactStore, NoteAct, NoteOutcome};
 use oast_azure::compute::machines;
 use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, ErrorClass, GroupScope};
 use oast_daemon::clock::SharedClock;
-use oast_daemon::task::{TaskRegistry, holding};
-use oast_daemon::telemetry::chain;
+use oast_daemon::task::{TaskRegistry, run_holding};
+use oast_daemon::telemetry::error_chain;
 pub(crate) use oast_model::cleanup::CleanupRecord;
 use oast_model::cleanup::{DONE, FAST};
 use oast_model::time::Timestamp;
@@ -122,7 +122,7 @@ impl CleanupLog {
         let text = serde_json::to_vec(debt)?.into();
         let turn = self.turns.take(name.to_owned()).await;
         let write_result = self.note(NoteAct::Write(name.to_owned(), text));
-        holding(turn, write_result).await.map(drop)
+        run_holding(turn, write_result).await.map(drop)
     }
 
     /// Marks a record's resources as used now. Returns false if the record does not exist.
@@ -202,7 +202,7 @@ impl CleanupLog {
     async fn delete_record(&self, name: &str) -> io::Result<()> {
         let turn = self.turns.take(name.to_owned()).await;
         let removed = self.note(NoteAct::Remove(name.to_owned()));
-        holding(turn, removed).await.map(drop)
+        run_holding(turn, removed).await.map(drop)
     }
 
     /// Whether a record was written before its work completed but arrived afterwards. Allows for
@@ -240,7 +240,7 @@ impl CleanupLog {
         loop {
             self.clock.sleep(EVERY).await;
             if let Err(err) = self.reap().await {
-                warn!(error = %chain(&err), "Cannot read the Azure cleanup records.");
+                warn!(error = %error_chain(&err), "Cannot read the Azure cleanup records.");
             }
         }
     }
@@ -255,7 +255,7 @@ impl CleanupLog {
             if let Some(debt) = self.read(&name).await?
                 && let Err(err) = self.reap_one(&name, debt).await
             {
-                warn!(name, error = %chain(&err), "Cannot update an Azure cleanup record.");
+                warn!(name, error = %error_chain(&err), "Cannot update an Azure cleanup record.");
             }
         }
         Ok(())
@@ -283,7 +283,7 @@ impl CleanupLog {
             },
             Ok(false) => None,
             Err(problem) => {
-                warn!(name, error = %chain(&problem), "Cannot remove leftover Azure resources yet.");
+                warn!(name, error = %error_chain(&problem), "Cannot remove leftover Azure resources yet.");
                 return Ok(());
             }
         };

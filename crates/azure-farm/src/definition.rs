@@ -23,7 +23,7 @@ pub(crate) fn of_image(
 }
 
 /// Azure's name for an architecture.
-pub(crate) fn architecture(arch: Arch) -> &'static str {
+pub(crate) fn azure_architecture(arch: Arch) -> &'static str {
     match arch {
         Arch::Amd64 => "x64",
         Arch::Arm64 => "Arm64",
@@ -32,7 +32,7 @@ pub(crate) fn architecture(arch: Arch) -> &'static str {
 
 /// The traits of a disk from the `disk` engine. It boots with UEFI, and the initramfs of Debian
 /// and Ubuntu has the NVMe driver (`MODULES=most`).
-pub(crate) fn uploaded(arch: Arch, options: &AzureBakeOptions) -> ImageTraits {
+pub(crate) fn uploaded_disk_traits(arch: Arch, options: &AzureBakeOptions) -> ImageTraits {
     // An uploaded disk cannot have a security type, so its definition cannot require one.
     let security = match options.vm.trusted_launch() {
         Some(true) => "TrustedLaunchSupported",
@@ -41,7 +41,7 @@ pub(crate) fn uploaded(arch: Arch, options: &AzureBakeOptions) -> ImageTraits {
     ImageTraits {
         os: Some(OsFamily::Linux),
         generation: Some("V2".to_owned()),
-        architecture: Some(architecture(arch).to_owned()),
+        architecture: Some(azure_architecture(arch).to_owned()),
         controllers: Some("SCSI, NVMe".to_owned()),
         security: Some(security.to_owned()),
         plan: options.plan.clone(),
@@ -63,7 +63,7 @@ fn security_type(disk: &ImageTraits) -> &'static str {
 
 /// Why an uploaded disk cannot be published at all.
 pub(crate) fn upload_problem(disk: &ImageTraits) -> Option<&'static str> {
-    let is_arm = disk.architecture.as_deref() == Some(architecture(Arch::Arm64));
+    let is_arm = disk.architecture.as_deref() == Some(azure_architecture(Arch::Arm64));
     (is_arm && disk.offers_trusted_launch()).then_some(
         "a local bake for Trusted Launch needs a managed image, which does not support arm64: \
          remove `bake.azure.securityType`, or use `engine: azure-vm`",
@@ -80,7 +80,7 @@ pub(crate) fn instance_options(image: &ImageTraits, fleet: &VmOptions) -> VmOpti
 }
 
 /// The properties of a new definition.
-pub(crate) fn properties(disk: &ImageTraits, image: &str, region: &str) -> Value {
+pub(crate) fn definition_properties(disk: &ImageTraits, image: &str, region: &str) -> Value {
     let mut features = Vec::new();
     if disk
         .controllers
@@ -104,7 +104,11 @@ pub(crate) fn properties(disk: &ImageTraits, image: &str, region: &str) -> Value
 }
 
 /// Why an existing definition cannot take a disk. Unknown traits are not compared.
-pub(crate) fn conflict(image: &str, definition: &Value, disk: &ImageTraits) -> Option<String> {
+pub(crate) fn definition_conflict(
+    image: &str,
+    definition: &Value,
+    disk: &ImageTraits,
+) -> Option<String> {
     let fixed = |traits: &ImageTraits| {
         let security = security_type(traits);
         let plan = traits.plan.as_ref();

@@ -11,7 +11,7 @@ use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use serde_json::Value;
 
 use crate::readiness::access::NeededAccess;
-use crate::readiness::{ReadinessChecks, quota, unchecked};
+use crate::readiness::{ReadinessChecks, quota, unchecked_warning};
 use crate::settings::AzureSettings;
 
 mod assumptions;
@@ -37,18 +37,19 @@ struct DoctorRun {
 }
 
 /// Examines the table `[azure]` of a worker's configuration.
-pub async fn examine(table: &Value, clock: SharedClock) -> Vec<PreflightFinding> {
+pub async fn check_azure_settings(table: &Value, clock: SharedClock) -> Vec<PreflightFinding> {
     let prepared = AzureSettings::read(table).and_then(|settings| {
-        let client = crate::client(&settings, &clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
+        let client =
+            crate::create_client(&settings, &clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
         let scope = settings.scope()?;
         Ok((settings, client, scope))
     });
     let (settings, (azure, wire), scope) = match prepared {
         Ok(prepared) => prepared,
         Err(err) => {
-            let detail = oast_daemon::telemetry::chain(&err).to_string();
+            let detail = oast_daemon::telemetry::error_chain(&err).to_string();
             let fix = "docs/guides/azure.md lists the keys of [azure]";
-            return vec![finding(
+            return vec![new_finding(
                 "configuration",
                 PreflightOutcome::Failed,
                 detail,
@@ -64,7 +65,7 @@ pub async fn examine(table: &Value, clock: SharedClock) -> Vec<PreflightFinding>
     };
     examination.run(&settings).await;
     let metadata = &examination.azure.cloud().metadata;
-    let attested = attestation::check(&settings, metadata, wire, clock).await;
+    let attested = attestation::check_attestation(&settings, metadata, wire, clock).await;
     examination.findings.extend(attested);
     examination.findings
 }
@@ -77,14 +78,14 @@ impl DoctorRun {
         detail: String,
         fix: Option<&str>,
     ) {
-        self.findings.push(finding(name, outcome, detail, fix));
+        self.findings.push(new_finding(name, outcome, detail, fix));
     }
 
     async fn run(&mut self, settings: &AzureSettings) {
         let audience = self.azure.cloud().manager_audience.clone();
         if let Err(err) = self.azure.tokens().token(&audience).await {
             let fix = "assign a managed identity to the VM, or set a different azure.credential";
-            let detail = oast_daemon::telemetry::chain(&err).to_string();
+            let detail = oast_daemon::telemetry::error_chain(&err).to_string();
             return self.add_finding("identity", PreflightOutcome::Failed, detail, Some(fix));
         }
         let detail = "Azure issued a token".to_owned();
@@ -114,7 +115,7 @@ impl DoctorRun {
                     .await;
             }
             Err(err) => {
-                let detail = oast_daemon::telemetry::chain(&err).to_string();
+                let detail = oast_daemon::telemetry::error_chain(&err).to_string();
                 self.add_finding(
                     "gallery",
                     PreflightOutcome::Failed,
@@ -170,7 +171,7 @@ impl DoctorRun {
     async fn check_permissions(&mut self) {
         let granted_permissions = self
             .azure
-            .list(&groups::permissions(&self.scope), WITHIN)
+            .list(&groups::list_permissions(&self.scope), WITHIN)
             .await;
         let permissions = match granted_permissions {
             Ok(permissions) => permissions,
@@ -186,7 +187,7 @@ impl DoctorRun {
             }
         };
         for (action, purpose) in FEATURE_ACTIONS {
-            if !groups::allows(&permissions, action) {
+            if !groups::allows_action(&permissions, action) {
                 let text = format!("{action} is missing; it is needed for {purpose}");
                 let fix = format!(
                     "deploy the current template, or add the action to the identity's role on {}",
@@ -202,7 +203,7 @@ impl DoctorRun {
         }
         let missing = ACTIONS
             .iter()
-            .filter(|action| !groups::allows(&permissions, action));
+            .filter(|action| !groups::allows_action(&permissions, action));
         let missing: Vec<&str> = missing.copied().collect();
         if missing.is_empty() {
             let detail = format!("all {} that a worker needs", ACTIONS.len());
@@ -233,7 +234,9 @@ impl DoctorRun {
         }
         let access_findings = self.checks.access(&needed).await.into_iter();
         self.findings.extend(
-            access_findings.map(|access_findings| fleets::convert("permissions", access_findings)),
+            access_findings.map(|access_findings| {
+                fleets::to_preflight_finding("permissions", access_findings)
+            }),
         );
     }
 
@@ -243,8 +246,11 @@ impl DoctorRun {
         let quotas = match self.checks.quotas(&self.scope.subscription, region).await {
             Ok(quotas) => quotas,
             Err(problem) => {
-                let finding = unchecked(&format!("the quota in {region}"), &problem, quota::GRANT);
-                return self.findings.push(fleets::convert("quota", finding));
+                let finding =
+                    unchecked_warning(&format!("the quota in {region}"), &problem, quota::GRANT);
+                return self
+                    .findings
+                    .push(fleets::to_preflight_finding("quota", finding));
             }
         };
         let sizes = &settings.sizes;
@@ -265,7 +271,7 @@ impl DoctorRun {
     }
 }
 
-fn finding(
+fn new_finding(
     name: &str,
     outcome: PreflightOutcome,
     call: String,

@@ -509,9 +509,9 @@ impl FleetProvider for AzureProvider {
                     adoption::update_record(inner, set, &desired_set).await
                 }
                 _ if desired_set.record.is_uniform() => {
-                    uniform::put(inner, observed_set, &desired_set).await
+                    uniform::put_scale_set(inner, observed_set, &desired_set).await
                 }
-                _ => flexible::put(inner, observed_set, &desired_set).await,
+                _ => flexible::put_scale_set(inner, observed_set, &desired_set).await,
             };
             inner.looks.notify_set_changed(&spec.name);
             since = inner.clock.monotonic();

@@ -23,7 +23,7 @@ use oast_artifacts::ArtifactStore;
 use oast_azure::blob::BlobAccess;
 use oast_azure::compute::galleries::{self, ImageDefinition};
 use oast_azure::compute::traits::ImageTraits;
-use oast_azure::compute::{disks, images, options, read};
+use oast_azure::compute::{disks, images, options, parse_model};
 use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, GroupScope};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::{CounterFamily, Metric, MetricsRegistry};
@@ -433,7 +433,7 @@ impl PublishJob<'_> {
     }
 
     fn architecture(&self) -> &'static str {
-        definition::architecture(self.copy.image.arch)
+        definition::azure_architecture(self.copy.image.arch)
     }
 
     /// The disk encryption set of the replica in a region.
@@ -509,7 +509,7 @@ impl PublishJob<'_> {
 
     async fn traits(&self) -> Result<ImageTraits, AttemptError> {
         let Some(copy) = &self.copy.image.azure else {
-            return Ok(definition::uploaded(
+            return Ok(definition::uploaded_disk_traits(
                 self.copy.image.arch,
                 &self.copy.azure.bake,
             ));
@@ -528,17 +528,17 @@ impl PublishJob<'_> {
             .ask
             .get_optional("read the image definition", self.definition.get());
         if let Some(existing_definition) = existing_definition.await? {
-            let conflict = definition::conflict(image, &existing_definition, traits);
+            let conflict = definition::definition_conflict(image, &existing_definition, traits);
             return conflict.map_or(Ok(()), |conflict| Err(AttemptError::failed(conflict)));
         }
         let gallery = &self.definition.gallery;
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.source_region(),
             "tags": {"oast-image": self.copy.name.as_str()},
-            "properties": definition::properties(traits, image, &self.region),
+            "properties": definition::definition_properties(traits, image, &self.region),
         }));
         let call = model.and_then(|model| self.definition.put(model));
-        let call = call.map(|call| options::tagged(call, &self.bakes.options.vm));
+        let call = call.map(|call| options::with_tags(call, &self.bakes.options.vm));
         let doing =
             format!("create the image definition in gallery {gallery}, which must already exist");
         self.copies

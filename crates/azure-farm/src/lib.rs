@@ -65,7 +65,7 @@ pub use settings::{AzureSettings, SettingsError};
 ///
 /// # Errors
 /// A setting is invalid.
-pub fn open(
+pub fn open_services(
     settings: &Value,
     farm: &FarmAccess,
     process: &ProcessContext,
@@ -77,9 +77,9 @@ pub fn open(
         process.clock.clone(),
         &process.metrics,
     ));
-    let (azure, wire) = client(&settings, &process.clock, leave.clone(), leave)?;
+    let (azure, wire) = create_client(&settings, &process.clock, leave.clone(), leave)?;
     let leaving = CancellationToken::new();
-    let watching = scheduled_events::watch(
+    let watching = scheduled_events::watch_scheduled_events(
         wire.clone(),
         settings.cloud.resolve()?.metadata,
         farm.worker.to_string(),
@@ -104,7 +104,7 @@ pub fn open(
 }
 
 /// Creates an Azure client and its transport.
-fn client(
+fn create_client(
     settings: &AzureSettings,
     clock: &SharedClock,
     gate: Arc<dyn RateLimiter>,

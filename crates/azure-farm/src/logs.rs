@@ -35,7 +35,7 @@ pub mod instances;
 pub mod record;
 
 use crate::settings::SettingsError;
-use crate::vault::{member_services, services};
+use crate::vault::{data_plane_client, member_services};
 use batch::RecordBatch;
 pub use destination::LogTables;
 use destination::{EVENTS, INSTANCES, LINES};
@@ -167,8 +167,12 @@ pub fn open_tables(
 ///
 /// # Errors
 /// See [`ShipError`].
-pub fn open(config: &ShipConfig, clock: SharedClock) -> Result<(LogIntake, LogShipper), ShipError> {
-    let (azure, storage) = services::<ShipError>(&config.cloud, &config.credential, &[], &clock)?;
+pub fn open_spool(
+    config: &ShipConfig,
+    clock: SharedClock,
+) -> Result<(LogIntake, LogShipper), ShipError> {
+    let (azure, storage) =
+        data_plane_client::<ShipError>(&config.cloud, &config.credential, &[], &clock)?;
     let room = config.buffer.bytes();
     let spool = Arc::new(LogSpool::open(&config.data_dir, room)?);
     let ingestion = match config.endpoint.as_str() {

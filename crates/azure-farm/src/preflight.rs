@@ -14,7 +14,7 @@ use oast_azure::compute::traits::{self, ImageTraits};
 use oast_azure::compute::{capacity, marketplace, policies};
 use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, ErrorClass, GroupScope};
 use oast_daemon::clock::SharedClock;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::azure::{DataDiskOptions, VmOptions};
 use oast_model::pipeline::AzureImageId;
 use serde_json::Value;
@@ -108,7 +108,7 @@ impl PreflightChecks {
     ) -> Result<ImageTraits, AzureError> {
         let call = match image {
             AzureImageId::Id(id) if id.starts_with("/subscriptions/") => {
-                traits::get(traits::holder(id))
+                traits::get(traits::trait_holder_id(id))
             }
             AzureImageId::Id(_) => return Ok(ImageTraits::default()),
             AzureImageId::Market {
@@ -118,7 +118,7 @@ impl PreflightChecks {
                 version,
             } => {
                 let call = |version: Option<&str>| {
-                    marketplace::image(
+                    marketplace::get_image_versions(
                         &self.scope.subscription,
                         region,
                         [publisher, offer, sku],
@@ -141,7 +141,7 @@ impl PreflightChecks {
 
     async fn sizes(&self, planned: &PlannedResources<'_>) -> Result<Vec<String>, String> {
         let call = ArmName::new(planned.region)
-            .and_then(|region| capacity::sizes(&self.scope.subscription, &region));
+            .and_then(|region| capacity::list_skus(&self.scope.subscription, &region));
         let (Ok(call), false) = (call, planned.sizes.is_empty()) else {
             return Ok(planned.sizes.to_vec());
         };
@@ -149,18 +149,18 @@ impl PreflightChecks {
             let listing = self.azure.list(&call, OPTIONAL_READ).await;
             Arc::new(listing.map_or_else(
                 |problem| skip_check(&call, &problem),
-                |all| sizes::catalog(&all),
+                |all| sizes::size_catalog(&all),
             ))
         };
         let entry = self.entry(&call);
-        sizes::usable(entry.get_or_init(list).await, planned)
+        sizes::usable_sizes(entry.get_or_init(list).await, planned)
     }
 
     async fn terms(&self, planned: &PlannedResources<'_>) -> Option<String> {
         let plan = planned.image.plan.as_ref()?;
         let subscription = &self.scope.subscription;
         let agreement = self
-            .read_optional(marketplace::agreement(subscription, plan).ok()?)
+            .read_optional(marketplace::get_agreement(subscription, plan).ok()?)
             .await;
         (agreement["properties"]["accepted"] == false).then(|| {
             format!(
@@ -187,7 +187,10 @@ impl PreflightChecks {
             .iter()
             .zip(answers)
             .find_map(|((kind, tags), answer)| {
-                let (unmet, key) = (policies::unmet(&answer, tags).join(", "), planned.key);
+                let (unmet, key) = (
+                    policies::unmet_tag_requirements(&answer, tags).join(", "),
+                    planned.key,
+                );
                 (!unmet.is_empty()).then(|| {
                     format!("a policy requires tags on {kind}: add {unmet} to `{key}.tags`")
                 })
@@ -244,7 +247,7 @@ impl PreflightChecks {
 }
 
 fn skip_check(call: &ArmCall, problem: &AzureError) -> Value {
-    warn!(resource = call.target, error = %chain(problem), "Skipping an Azure preflight check.");
+    warn!(resource = call.target, error = %error_chain(problem), "Skipping an Azure preflight check.");
     Value::Null
 }
 

@@ -66,8 +66,8 @@ impl ReadinessChecks {
         };
         let grant = "assign the worker role from the current template at that scope";
         findings.push(match problem.class {
-            ErrorClass::NotFound => missing(id, key),
-            _ => unchecked(id, &problem, grant),
+            ErrorClass::NotFound => missing_resource_blocker(id, key),
+            _ => unchecked_warning(id, &problem, grant),
         });
         None
     }
@@ -104,7 +104,7 @@ impl ReadinessChecks {
 }
 
 /// The warning for a check whose data cannot be read. `grant` says how to allow the read.
-pub(crate) fn unchecked(what: &str, problem: &AzureError, grant: &str) -> FleetFinding {
+pub(crate) fn unchecked_warning(what: &str, problem: &AzureError, grant: &str) -> FleetFinding {
     match problem.class {
         ErrorClass::Denied => FleetFinding::warning(
             format!("{what} was not checked, because workers lack permission to read it"),
@@ -117,10 +117,10 @@ pub(crate) fn unchecked(what: &str, problem: &AzureError, grant: &str) -> FleetF
     }
 }
 
-fn missing(id: &str, key: &str) -> FleetFinding {
+fn missing_resource_blocker(id: &str, key: &str) -> FleetFinding {
     FleetFinding::blocker(format!("{id} does not exist"), format!("correct {key}"))
 }
 
-fn elements(list: &Value) -> &[Value] {
+fn array_or_empty(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -36,14 +36,14 @@ pub(crate) fn provider_error(doing: impl Into<String>, problem: &AzureError) -> 
     ProviderError {
         kind,
         doing: doing.into(),
-        reason: explain(problem),
+        reason: message_with_fix(problem),
     }
 }
 
 /// Maps an Azure error in a long task to an infrastructure error. The whole task is retried and
 /// resumes where it stopped, so every error except an invalid request counts as the farm's fault.
 pub(crate) fn attempt_error(doing: &str, problem: &AzureError) -> AttemptError {
-    AttemptError::errored(format!("{doing}: {}", explain(problem)))
+    AttemptError::errored(format!("{doing}: {}", message_with_fix(problem)))
 }
 
 pub(crate) fn operation_attempt_error(doing: &str, error: &OperationError) -> AttemptError {
@@ -51,16 +51,16 @@ pub(crate) fn operation_attempt_error(doing: &str, error: &OperationError) -> At
 }
 
 /// Azure's message, followed by the fix if one is known.
-fn explain(problem: &AzureError) -> String {
+fn message_with_fix(problem: &AzureError) -> String {
     let message = problem.to_string();
-    match hint(problem) {
+    match settings_hint(problem) {
         "" => message,
         hint => format!("{}{hint}", message.trim_end_matches('.')),
     }
 }
 
 /// The key to change, for rejections that a skipped preflight check would have found.
-fn hint(problem: &AzureError) -> &'static str {
+fn settings_hint(problem: &AzureError) -> &'static str {
     match problem.code.as_str() {
         "RequestDisallowedByPolicy" if problem.message.to_lowercase().contains(" tag") => {
             "; set required tags in `bake.azure.tags` or the fleet's `azure.tags`"

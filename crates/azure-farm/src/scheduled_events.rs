@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::{HeaderValue, Method};
 use oast_azure::{AzureError, HttpReply, HttpRequest, SharedWire};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -52,7 +52,7 @@ fn upcoming_event(document: ScheduledEvents, machine: &str) -> Option<String> {
 }
 
 /// Polls until this VM is about to be stopped, then reports the event.
-pub(crate) async fn watch(
+pub(crate) async fn watch_scheduled_events(
     wire: SharedWire,
     metadata: Url,
     machine: String,
@@ -71,7 +71,7 @@ pub(crate) async fn watch(
             true => serde_json::from_slice(&reply.body).map_err(|err| err.to_string()),
             false => Err(AzureError::from_response(&reply).to_string()),
         };
-        let answer = match timeout(&*clock, ANSWER, wire.ask(&request)).await {
+        let answer = match with_timeout(&*clock, ANSWER, wire.ask(&request)).await {
             Ok(Ok(reply)) => read(reply),
             Ok(Err(broken)) => Err(broken.to_string()),
             Err(late) => Err(late.to_string()),

@@ -49,7 +49,7 @@ pub struct AzureSettings {
     pub subnet: Option<String>,
     /// Sizes for bake and test VMs; the first available one is used. Default: `Standard_D2s_v5`,
     /// `Standard_D2as_v5`.
-    #[serde(default = "sizes")]
+    #[serde(default = "default_vm_sizes")]
     pub sizes: Vec<String>,
     /// GUID of the default Log Analytics workspace for gates: the template's output `workspaceId`.
     #[serde(default)]
@@ -59,7 +59,7 @@ pub struct AzureSettings {
     #[serde(default)]
     pub sources: Option<Vec<String>>,
     /// How long to keep a disk snapshot that no bake has used. Default 30d.
-    #[serde(default = "keep")]
+    #[serde(default = "default_keep_time")]
     pub keep: TimeSpan,
     /// Additional CA certificates (PEM) to trust, for a TLS-inspecting proxy.
     #[serde(default)]
@@ -85,13 +85,13 @@ pub(crate) fn own_identity() -> AzureCredential {
     AzureCredential::ManagedIdentity { identity: None }
 }
 
-fn sizes() -> Vec<String> {
+fn default_vm_sizes() -> Vec<String> {
     ["Standard_D2s_v5", "Standard_D2as_v5"]
         .map(str::to_owned)
         .into()
 }
 
-fn keep() -> TimeSpan {
+fn default_keep_time() -> TimeSpan {
     TimeSpan::from_secs(30 * 24 * 3600)
 }
 

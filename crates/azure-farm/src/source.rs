@@ -27,7 +27,7 @@ impl StoredDisk {
         tasks: TaskRegistry,
     ) -> Result<StoredDisk, StoreError> {
         let manifest = store.manifest(disk)?;
-        let footer = vhd::footer(manifest.len(), id);
+        let footer = vhd::fixed_disk_footer(manifest.len(), id);
         Ok(StoredDisk {
             store: store.clone(),
             manifest,
@@ -109,7 +109,7 @@ mod tests {
         let id = Digest::of(b"id");
         let disk = StoredDisk::open(&store, stored.blob, id, tasks).expect("a disk");
         assert_eq!(disk.size(), (4 << 20) + 512);
-        raw.extend(vhd::footer(4 << 20, id));
+        raw.extend(vhd::fixed_disk_footer(4 << 20, id));
         let span = |from: u64, until: u64| ByteSpan { from, until };
         for (from, until) in [
             (0, 4 << 20),

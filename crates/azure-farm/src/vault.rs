@@ -33,7 +33,7 @@ struct MemberCredentials {
 ///
 /// # Errors
 /// The URL or a setting is invalid.
-pub fn open(
+pub fn open_vault(
     url: &str,
     settings: &Value,
     clock: &SharedClock,
@@ -52,11 +52,11 @@ pub(crate) fn member_services(
     let settings = if settings.is_null() { &none } else { settings };
     let settings = MemberCredentials::deserialize(settings).map_err(invalid)?;
     let authorities = read_authorities(settings.authorities.as_deref())?;
-    services(&settings.cloud, &settings.credential, &authorities, clock)
+    data_plane_client(&settings.cloud, &settings.credential, &authorities, clock)
 }
 
 /// A client for callers that use only data-plane services, not Resource Manager.
-pub(crate) fn services<E: From<CloudConfigError> + From<TrustStoreError>>(
+pub(crate) fn data_plane_client<E: From<CloudConfigError> + From<TrustStoreError>>(
     cloud: &CloudSettings,
     credential: &AzureCredential,
     authorities: &[u8],

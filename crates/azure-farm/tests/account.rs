@@ -9,12 +9,12 @@ use bytes::Bytes;
 use camino::Utf8Path;
 use oast_artifacts::conformance::check_backend;
 use oast_artifacts::{BackendErrorKind, StoreBackend, WriteCondition};
-use oast_azure_farm::account::{check_settings, open};
+use oast_azure_farm::account::{check_settings, open_store_backend};
 use oast_azure_sim::account::SimulatedAccount;
 use oast_azure_sim::azurite::AzuriteProcess;
 use oast_daemon::config::process_env;
 use oast_daemon::metrics::MetricsRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_daemon::testing::have;
 use serde_json::json;
 
@@ -24,7 +24,7 @@ const LOG: &str = "logs/run/task/1.log";
 fn simulated() -> (SimulatedAccount, Arc<dyn StoreBackend>, MetricsRegistry) {
     let account = SimulatedAccount::start().expect("a port");
     let (url, metrics) = (account.create_container("oast"), MetricsRegistry::new());
-    let backend = open(&url, &account.settings(), &metrics).expect("valid settings");
+    let backend = open_store_backend(&url, &account.settings(), &metrics).expect("valid settings");
     (account, backend, metrics)
 }
 
@@ -58,10 +58,10 @@ fn the_backend_conforms_on_azurite_and_keeps_its_signature_secret() {
     let signature = std::fs::read_to_string(azurite.sas_file()).unwrap();
     let stale = signature.replace("sig=", "sig=STALE");
     std::fs::write(azurite.sas_file(), stale).unwrap();
-    let backend = open(&url, &azurite.settings(), &MetricsRegistry::new()).unwrap();
+    let backend = open_store_backend(&url, &azurite.settings(), &MetricsRegistry::new()).unwrap();
     let denied = backend.get(CHUNK).unwrap_err();
     assert_eq!(denied.kind, BackendErrorKind::Denied);
-    let shown = format!("{} {denied:?} {backend:?}", chain(&denied));
+    let shown = format!("{} {denied:?} {backend:?}", error_chain(&denied));
     assert!(!shown.contains("STALE"), "{shown}");
 
     // The renewed file is read without a restart.
@@ -69,17 +69,18 @@ fn the_backend_conforms_on_azurite_and_keeps_its_signature_secret() {
     conforms(&backend);
 
     let absent = url.replace("/oast", "/absent");
-    let absent = open(&absent, &azurite.settings(), &MetricsRegistry::new()).unwrap();
+    let absent = open_store_backend(&absent, &azurite.settings(), &MetricsRegistry::new()).unwrap();
     assert_eq!(
         absent.stat(CHUNK).unwrap_err().kind,
         BackendErrorKind::Other
     );
-    let said = chain(&absent.get(CHUNK).unwrap_err()).to_string();
+    let said = error_chain(&absent.get(CHUNK).unwrap_err()).to_string();
     assert!(said.contains("create the container"), "{said}");
 
     let account = url.replace("/oast", "");
-    let account = open(&account, &azurite.settings(), &MetricsRegistry::new()).unwrap();
-    let said = chain(&account.get("store-id").unwrap_err()).to_string();
+    let account =
+        open_store_backend(&account, &azurite.settings(), &MetricsRegistry::new()).unwrap();
+    let said = error_chain(&account.get("store-id").unwrap_err()).to_string();
     assert!(said.contains("ACCOUNT/CONTAINER"), "{said}");
 }
 
@@ -182,7 +183,7 @@ fn wrong_settings_are_named_without_their_secrets() {
         (url.to_owned(), json!({ "sas": "SECRET" }), "unknown field"),
         (url.to_owned(), both, "either"),
     ] {
-        let said = chain(&check_settings(Some(&url), &table).unwrap_err()).to_string();
+        let said = error_chain(&check_settings(Some(&url), &table).unwrap_err()).to_string();
         assert!(said.contains(part) && !said.contains("SECRET"), "{said}");
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use oast_artifacts::{ArtifactStore, Digest, SegmentKey};
-use oast_azure::compute::{disks, galleries, groups, read, snapshots};
+use oast_azure::compute::{disks, galleries, groups, parse_model, snapshots};
 use oast_azure::{
     ArmCall, ArmName, AzureClient, AzureCredential, ClientOptions, CloudSettings, ConnectionPool,
     GroupScope, NoMeter, OpenGate, PollingPolicy,
@@ -156,7 +156,8 @@ impl Bench {
             sim,
             scope: GroupScope::new("s", "farm").expect("a scope"),
             port,
-            worker: oast_azure_farm::open(&table, &farm, &process()).expect("a worker's Azure"),
+            worker: oast_azure_farm::open_services(&table, &farm, &process())
+                .expect("a worker's Azure"),
             store,
             azure,
             table,
@@ -174,7 +175,7 @@ impl Bench {
             format!("{}?api-version=2023-09-01", bench.network()),
         );
         bench.done(call.with_json(&network)).await;
-        let gallery = read(json!({"location": REGION, "properties": {}})).expect("a model");
+        let gallery = parse_model(json!({"location": REGION, "properties": {}})).expect("a model");
         let name = ArmName::new("oast").expect("a name");
         let call = galleries::put(&bench.scope, &name, gallery);
         bench.done(call.expect("a call")).await;
@@ -439,7 +440,7 @@ async fn two_teams_with_the_same_names_share_no_azure_resource() {
 async fn machines_are_what_their_image_needs() {
     let bench = Bench::new().await;
     let [disk, copy] = ["old", "copy"].map(|name| ArmName::new(name).expect("a name"));
-    let model = read(json!({"location": REGION, "properties": {
+    let model = parse_model(json!({"location": REGION, "properties": {
         "osType": "Windows", "hyperVGeneration": "V1",
         "creationData": {"createOption": "Empty"}, "diskSizeGB": 30,
     }}));
@@ -508,7 +509,7 @@ async fn a_publish_that_is_broken_off_goes_on_and_leaves_no_disk() {
         let attempt = bench.attempt(attempts);
         let working = bench.worker.gallery.publish(&attempt, &bench.store, &copy);
         let limit = Duration::from_millis(100 * attempts);
-        if let Ok(done) = oast_daemon::clock::timeout(&SystemClock, limit, working).await {
+        if let Ok(done) = oast_daemon::clock::with_timeout(&SystemClock, limit, working).await {
             done.expect("published");
             break;
         }
@@ -568,7 +569,7 @@ async fn the_doctor_names_the_permission_and_the_gallery_that_are_missing() {
     let bench = Bench::new().await;
     let clock = SystemClock::shared();
     let mut table = bench.table.clone();
-    let findings = doctor::examine(&table, clock.clone()).await;
+    let findings = doctor::check_azure_settings(&table, clock.clone()).await;
     let failed = |findings: &[PreflightFinding]| -> Vec<String> {
         let failed = findings
             .iter()
@@ -584,7 +585,7 @@ async fn the_doctor_names_the_permission_and_the_gallery_that_are_missing() {
         action: "Microsoft.Compute/disks/write".to_owned(),
     });
     table["gallery"] = json!("lost");
-    let said = failed(&doctor::examine(&table, clock).await);
+    let said = failed(&doctor::check_azure_settings(&table, clock).await);
     assert_eq!(said.len(), 2, "{said:?}");
     assert!(
         said[0].contains("az sig create --resource-group farm --gallery-name lost"),

@@ -69,7 +69,7 @@ async fn every_line_arrives_although_azure_was_away_and_the_process_died() {
     .expect("a configuration");
     let recorder = ChangeRecorder::new("prod");
     let began = SystemClock.monotonic();
-    let (mut intake, shipper) = logs::open(&config, SystemClock::shared()).expect("open");
+    let (mut intake, shipper) = logs::open_spool(&config, SystemClock::shared()).expect("open");
     let taking = async {
         for number in 0..LINES {
             let line = v1::LogLine {
@@ -100,7 +100,7 @@ async fn every_line_arrives_although_azure_was_away_and_the_process_died() {
 
     // Another process finds them.
     tell(&sim, Method::Delete, "faults", &Value::Null);
-    let (intake, shipper) = logs::open(&config, SystemClock::shared()).expect("open");
+    let (intake, shipper) = logs::open_spool(&config, SystemClock::shared()).expect("open");
     assert_eq!(intake.position(), 42);
     let all_there = async {
         while tell(&sim, Method::Get, "rows", &Value::Null)["taken"].as_u64() < Some(LINES) {
@@ -176,7 +176,7 @@ async fn a_rule_without_the_instance_stream_still_gets_the_other_records() {
         .rows(&[fleet], SystemClock.wall())
         .remove(0);
     let event = ChangeRecorder::new("prod").audit(&v1::AuditRecord::default());
-    let (mut intake, shipper) = logs::open(&config, SystemClock::shared()).expect("open");
+    let (mut intake, shipper) = logs::open_spool(&config, SystemClock::shared()).expect("open");
     let scenario = async {
         // The second round follows a deployment of the current template.
         for (stream, columns, refused, total) in [

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use oast_daemon::clock::{SharedClock, timeout};
-use oast_http::printable;
+use oast_daemon::clock::{SharedClock, with_timeout};
+use oast_http::printable_line;
 use oast_model::time::Timestamp;
 use oast_tls::{Certificate, FileError, PemBundle, SignedMessage, SignedMessageError};
 use rustls::RootCertStore;
@@ -238,7 +238,9 @@ impl AttestationVerifier {
             };
             intermediates.push(last.clone());
         }
-        Err(AttestationError::Untrusted(printable(last.issuer_name())))
+        Err(AttestationError::Untrusted(printable_line(
+            last.issuer_name(),
+        )))
     }
 
     /// The first address of a certificate's issuer that is on a listed host.
@@ -283,7 +285,7 @@ impl AttestationVerifier {
 
     async fn fetch(&self, url: &Url) -> Result<Certificate, String> {
         let request = HttpRequest::new(http::Method::GET, url.clone());
-        let reply = timeout(&*self.clock, DOWNLOAD, self.wire.ask(&request)).await;
+        let reply = with_timeout(&*self.clock, DOWNLOAD, self.wire.ask(&request)).await;
         let reply = reply.map_err(|_| format!("no response within {DOWNLOAD:?}"))?;
         let reply = reply.map_err(|error| error.to_string())?;
         if !reply.succeeded() {
@@ -310,7 +312,7 @@ impl AttestedFacts {
             if found.is_empty() || !found.eq_ignore_ascii_case(wanted) {
                 return Err(AttestationError::OtherMachine {
                     field,
-                    found: printable(found),
+                    found: printable_line(found),
                     expected: wanted.to_owned(),
                 });
             }

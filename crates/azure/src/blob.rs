@@ -23,8 +23,8 @@ mod source;
 mod upload;
 
 pub use download::{BlobDownloadError, download};
-pub use pages::{LARGEST_WRITE, PAGE, create, page_ranges, put_page, read_range};
-pub use plan::{ByteSpan, runs};
+pub use pages::{LARGEST_WRITE, PAGE, create_page_blob, page_ranges, put_page, read_range};
+pub use plan::{ByteSpan, data_runs};
 pub use request::BlobAccess;
 pub use sas::{LinkError, SasUrl};
 pub use source::{SparseFileSource, UploadSource};
@@ -35,7 +35,7 @@ pub use upload::{UploadError, UploadOptions, UploadStats, VerifyMode, upload};
     clippy::disallowed_methods,
     reason = "takes milliseconds and the caller awaits it, so it needs no name"
 )]
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let result = tokio::task::spawn_blocking(work).await;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Method};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::random;
 use oast_daemon::retry::SharedJitter;
 use oast_daemon::trace;
@@ -28,7 +28,7 @@ use crate::call::ArmCall;
 use crate::cloud::CloudEndpoints;
 use crate::credential::{AzureCredential, FetchContext, TokenCache, TokenFetchError};
 use crate::limits::{
-    ChargedBucket, ThrottleHeaders, charged_buckets, operation, parse_throttle_headers,
+    ChargedBucket, ThrottleHeaders, charged_buckets, operation_label, parse_throttle_headers,
 };
 use crate::operation::{
     LongRunningOperation, OperationError, OperationStart, PollProgress, parse_operation_start,
@@ -252,7 +252,7 @@ impl AzureClient {
             clock, wire, meter, ..
         } = &self.inner.options;
         let began = clock.monotonic();
-        let response = timeout(&**clock, limit, wire.ask(request)).await;
+        let response = with_timeout(&**clock, limit, wire.ask(request)).await;
         let outcome = match response {
             Ok(Ok(reply)) if reply.succeeded() => Ok(reply),
             Ok(Ok(reply)) => Err((AzureError::from_response(&reply), Some(reply))),
@@ -274,7 +274,7 @@ impl AzureClient {
         meter.attempted(&CallAttempt {
             method: &call.method,
             path: path_of(&call.target),
-            operation: operation(&call.method, &call.target),
+            operation: operation_label(&call.method, &call.target),
             id: id.and_then(|id| id.to_str().ok()).unwrap_or_default(),
             touched,
             status: last_reply.map(|reply| reply.status),
@@ -463,7 +463,7 @@ impl AzureClient {
             let mut body = self.read(&page, left).await?;
             match body.get_mut("value").map(Value::take) {
                 Some(Value::Array(elements)) => items.extend(elements),
-                _ => return Err(unreadable("a list without a value")),
+                _ => return Err(unreadable_error("a list without a value")),
             }
             let next = match body.get("nextLink").and_then(Value::as_str) {
                 None | Some("") => return Ok(items),
@@ -471,7 +471,7 @@ impl AzureClient {
             };
             visited_pages.push(std::mem::replace(&mut page.target, next));
             if visited_pages.len() >= MOST_PAGES || visited_pages.contains(&page.target) {
-                return Err(unreadable("a list with too many pages"));
+                return Err(unreadable_error("a list with too many pages"));
             }
         }
     }
@@ -487,10 +487,13 @@ fn build_request(call: &ArmCall, address: &Url) -> Result<HttpRequest, AzureErro
     let mut request = HttpRequest::new(call.method.clone(), address.clone());
     request.body = call.body.clone();
     let headers = &mut request.headers;
-    headers.insert(REQUEST_ID, HeaderValue::from_str(&guid()).map_err(bad)?);
+    headers.insert(
+        REQUEST_ID,
+        HeaderValue::from_str(&random_guid()).map_err(bad)?,
+    );
     headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-    if let Some(span) = trace::current() {
+    if let Some(span) = trace::current_span() {
         let span = HeaderValue::from_str(&span.to_string()).map_err(bad)?;
         headers.insert(trace::HEADER, span);
     }
@@ -506,7 +509,7 @@ fn build_request(call: &ArmCall, address: &Url) -> Result<HttpRequest, AzureErro
 }
 
 /// A random GUID, the format that Azure requires for request ids.
-pub(crate) fn guid() -> String {
+pub(crate) fn random_guid() -> String {
     let [a, b] = [random::number(), random::number()];
     // Version 4, variant 1.
     let a = a & !0xf000 | 0x4000;
@@ -548,7 +551,7 @@ fn timeout_error(operation: &LongRunningOperation, within: Duration) -> AzureErr
     problem
 }
 
-fn unreadable(why: &str) -> AzureError {
+fn unreadable_error(why: &str) -> AzureError {
     AzureError::ours(ErrorClass::Transient, ours::UNREADABLE, why)
 }
 
@@ -562,7 +565,7 @@ mod tests {
 
     #[test]
     fn request_ids_are_guids_and_differ() {
-        let (one, other) = (guid(), guid());
+        let (one, other) = (random_guid(), random_guid());
         assert_ne!(one, other);
         let parts: Vec<usize> = one.split('-').map(str::len).collect();
         assert_eq!(parts, [8, 4, 4, 4, 12]);

@@ -175,8 +175,8 @@ impl CloudSettings {
         let analytics = or(&self.analytics, known_cloud.analytics);
         Ok(CloudEndpoints {
             manager_audience: or(&self.manager_audience, &manager),
-            manager: address("cloud.manager", &manager)?,
-            authority: address(
+            manager: parse_endpoint_url("cloud.manager", &manager)?,
+            authority: parse_endpoint_url(
                 "cloud.authority",
                 &or(&self.authority, known_cloud.authority),
             )?,
@@ -185,8 +185,8 @@ impl CloudSettings {
             monitor_audience: or(&self.monitor_audience, known_cloud.monitor_audience),
             vault_audience: or(&self.vault_audience, known_cloud.vault_audience),
             analytics_audience: or(&self.analytics_audience, &analytics),
-            analytics: address("cloud.analytics", &analytics)?,
-            metadata: address("cloud.metadata", &or(&self.metadata, METADATA))?,
+            analytics: parse_endpoint_url("cloud.analytics", &analytics)?,
+            metadata: parse_endpoint_url("cloud.metadata", &or(&self.metadata, METADATA))?,
         })
     }
 }
@@ -210,7 +210,7 @@ fn is_local_url(url: &Url) -> bool {
     }
 }
 
-pub(crate) fn address(field: &'static str, text: &str) -> Result<Url, CloudConfigError> {
+pub(crate) fn parse_endpoint_url(field: &'static str, text: &str) -> Result<Url, CloudConfigError> {
     let wrong = |why: &str| CloudConfigError::Address {
         field,
         given: text.to_owned(),

@@ -4,7 +4,7 @@
 //! client's models where possible, and otherwise JSON with a comment that gives the reason. The
 //! models omit empty lists and nulls, so they cannot remove a value. They also fail to parse a
 //! whole list if one element has a new value of a closed enumeration, so responses are parsed
-//! element by element ([`read`], [`ListResult`]).
+//! element by element ([`parse_model`], [`ListResult`]).
 //!
 //! Building a call fails only if the generated client cannot serialize the request, which no known
 //! input causes.
@@ -42,7 +42,7 @@ pub use azure_mgmt_compute::package_2024_07_01::models;
 ///
 /// # Errors
 /// The body does not match the type.
-pub fn read<Model: DeserializeOwned>(body: Value) -> Result<Model, AzureError> {
+pub fn parse_model<Model: DeserializeOwned>(body: Value) -> Result<Model, AzureError> {
     serde_json::from_value(body).map_err(|error| {
         let why = format!("Azure's response has an unexpected format: {error}");
         AzureError::ours(ErrorClass::Permanent, ours::UNREADABLE, why)
@@ -81,7 +81,7 @@ impl<Model: DeserializeOwned> ListResult<Model> {
 
 /// The suffix of the first status code with this prefix, such as `succeeded` in
 /// `ProvisioningState/succeeded`.
-fn status<'v>(view: &'v Value, prefix: &str) -> Option<&'v str> {
+fn status_code_suffix<'v>(view: &'v Value, prefix: &str) -> Option<&'v str> {
     let statuses = view.get("statuses")?.as_array()?;
     let codes = statuses.iter().filter_map(|one| one.get("code")?.as_str());
     codes
@@ -91,7 +91,7 @@ fn status<'v>(view: &'v Value, prefix: &str) -> Option<&'v str> {
 }
 
 /// The string at a JSON pointer.
-fn text<'v>(body: &'v Value, path: &str) -> Option<&'v str> {
+fn str_at<'v>(body: &'v Value, path: &str) -> Option<&'v str> {
     body.pointer(path)?.as_str()
 }
 
@@ -116,7 +116,7 @@ impl PowerState {
     /// Parses the instance view of a VM or scale set instance.
     #[must_use]
     pub fn of_view(view: &Value) -> PowerState {
-        match status(view, "PowerState") {
+        match status_code_suffix(view, "PowerState") {
             Some("starting") => PowerState::Starting,
             Some("running") => PowerState::Running,
             Some("stopping" | "deallocating") => PowerState::Stopping,

@@ -21,7 +21,7 @@ pub use address::{ContainerUrl, ContainerUrlError};
 pub use listing::BlobPage;
 pub use sender::{ContainerAuthorization, ContainerMeter, ContainerSender, RequestOutcome};
 
-use crate::client::guid;
+use crate::client::random_guid;
 use crate::problem::{AzureError, ErrorClass, ours};
 use crate::sdk::{BLOB_VERSION, capture_blob_request, to_http_request};
 use crate::transport::{HttpReply, HttpRequest};
@@ -139,7 +139,7 @@ impl BlobContainer {
             let part = from..facts.size.min(from + READ_BYTES_MAX);
             let part = self.read_part(name, part, &same).await?.body;
             if part.is_empty() {
-                return Err(unreadable("a blob that is shorter than its length"));
+                return Err(unreadable_error("a blob that is shorter than its length"));
             }
             whole.extend_from_slice(&part);
         }
@@ -367,7 +367,7 @@ impl BlobContainer {
 }
 
 fn marked_metadata() -> (String, Metadata) {
-    let (mark, mut metadata) = (guid(), Metadata::new());
+    let (mark, mut metadata) = (random_guid(), Metadata::new());
     metadata.insert(WRITE_MARK, mark.clone());
     (mark, metadata)
 }
@@ -395,7 +395,7 @@ fn unless_absent(sent: Result<HttpReply, AzureError>) -> Result<Option<HttpReply
 fn read_facts(name: &str, reply: &HttpReply) -> Result<BlobFacts, AzureError> {
     let whole = reply.header("content-range");
     let whole = whole.and_then(|range| Some(range.rsplit_once('/')?.1));
-    facts(
+    parse_blob_facts(
         name.to_owned(),
         whole.or_else(|| reply.header("content-length")),
         reply.header("last-modified"),
@@ -404,7 +404,7 @@ fn read_facts(name: &str, reply: &HttpReply) -> Result<BlobFacts, AzureError> {
     )
 }
 
-fn facts(
+fn parse_blob_facts(
     name: String,
     size: Option<&str>,
     modified: Option<&str>,
@@ -415,7 +415,9 @@ fn facts(
     let modified = modified.and_then(|text| dates.parse_timestamp(text).ok());
     let size = size.and_then(|text| text.parse().ok());
     let (Some(size), Some(modified), Some(etag)) = (size, modified, etag) else {
-        return Err(unreadable("a blob without a length, a time or an ETag"));
+        return Err(unreadable_error(
+            "a blob without a length, a time or an ETag",
+        ));
     };
     let trashed = trashed.and_then(|seconds| seconds.parse().ok());
     Ok(BlobFacts {
@@ -427,6 +429,6 @@ fn facts(
     })
 }
 
-fn unreadable(why: &str) -> AzureError {
+fn unreadable_error(why: &str) -> AzureError {
     AzureError::ours(ErrorClass::Permanent, ours::UNREADABLE, why)
 }

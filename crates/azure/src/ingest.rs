@@ -15,7 +15,7 @@ use url::Url;
 use crate::blob::BlobAccess;
 use crate::call::ArmName;
 use crate::client::AzureClient;
-use crate::cloud::{CloudConfigError, address};
+use crate::cloud::{CloudConfigError, parse_endpoint_url};
 use crate::problem::{AzureError, ErrorClass, ours};
 use crate::service;
 use crate::transport::HttpRequest;
@@ -62,7 +62,7 @@ impl IngestionRule {
         Ok(IngestionRule {
             azure,
             storage,
-            endpoint: address("endpoint", endpoint.trim_end_matches('/'))?,
+            endpoint: parse_endpoint_url("endpoint", endpoint.trim_end_matches('/'))?,
             rule: ArmName::new(rule).map_err(IngestionError::Rule)?,
         })
     }

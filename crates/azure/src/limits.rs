@@ -39,7 +39,7 @@ pub struct PublishedLimit {
     pub burst: u32,
 }
 
-const fn resource(name: &'static str, per_minute: u32, burst: u32) -> PublishedLimit {
+const fn per_resource_limit(name: &'static str, per_minute: u32, burst: u32) -> PublishedLimit {
     let owner = BucketOwner::Resource;
     PublishedLimit {
         name,
@@ -49,7 +49,7 @@ const fn resource(name: &'static str, per_minute: u32, burst: u32) -> PublishedL
     }
 }
 
-const fn region(name: &'static str, per_minute: u32, burst: u32) -> PublishedLimit {
+const fn per_region_limit(name: &'static str, per_minute: u32, burst: u32) -> PublishedLimit {
     let owner = BucketOwner::Region;
     PublishedLimit {
         name,
@@ -59,7 +59,7 @@ const fn region(name: &'static str, per_minute: u32, burst: u32) -> PublishedLim
     }
 }
 
-const fn principal(name: &'static str, per_minute: u32, burst: u32) -> PublishedLimit {
+const fn per_principal_limit(name: &'static str, per_minute: u32, burst: u32) -> PublishedLimit {
     let owner = BucketOwner::Principal;
     PublishedLimit {
         name,
@@ -159,67 +159,71 @@ const DOINGS: [CallCategory; 18] = [
 const THREE_MINUTES: u32 = 3;
 
 /// The Compute limits that a category counts against.
-fn limits(doing: CallCategory) -> &'static [PublishedLimit] {
+fn compute_limits(doing: CallCategory) -> &'static [PublishedLimit] {
     const VM_UPDATE: &[PublishedLimit] = &[
-        region("UpdateVMSubscriptionMaximum", 500, 1500),
-        resource("UpdateVMResource", 4, 12),
+        per_region_limit("UpdateVMSubscriptionMaximum", 500, 1500),
+        per_resource_limit("UpdateVMResource", 4, 12),
     ];
     const VM_DELETE: &[PublishedLimit] = &[
-        region("DeleteVMSubscriptionMaximum", 500, 1500),
-        resource("DeleteVMResource", 4, 12),
+        per_region_limit("DeleteVMSubscriptionMaximum", 500, 1500),
+        per_resource_limit("DeleteVMResource", 4, 12),
     ];
     const VM_CREATE: &[PublishedLimit] = &[
-        region("PutVMSubscriptionMaximum", 500, 1500),
-        resource("PutVMResource", 4, 12),
+        per_region_limit("PutVMSubscriptionMaximum", 500, 1500),
+        per_resource_limit("PutVMResource", 4, 12),
     ];
     const VM_GET: &[PublishedLimit] = &[
-        region("LowCostGetSubscriptionMaximum", 8000, 24000),
-        resource("LowCostGetResource", 12, 36),
+        per_region_limit("LowCostGetSubscriptionMaximum", 8000, 24000),
+        per_resource_limit("LowCostGetResource", 12, 36),
     ];
-    const VM_LIST: &[PublishedLimit] = &[region("HighCostGetSubscriptionMaximum", 300, 900)];
+    const VM_LIST: &[PublishedLimit] =
+        &[per_region_limit("HighCostGetSubscriptionMaximum", 300, 900)];
     const SET_CREATE: &[PublishedLimit] = &[
-        region("PutVMScaleSetSubscriptionMaximum", 125, 375),
-        resource("PutVMScaleSetResource", 4, 12),
+        per_region_limit("PutVMScaleSetSubscriptionMaximum", 125, 375),
+        per_resource_limit("PutVMScaleSetResource", 4, 12),
     ];
     const SET_UPDATE: &[PublishedLimit] = &[
-        region("UpdateVMScaleSetSubscriptionMaximum", 500, 1500),
-        resource("UpdateVMScaleSetResource", 4, 12),
+        per_region_limit("UpdateVMScaleSetSubscriptionMaximum", 500, 1500),
+        per_resource_limit("UpdateVMScaleSetResource", 4, 12),
     ];
     const SET_DELETE: &[PublishedLimit] = &[
-        region("DeleteVMScaleSetSubscriptionMaximum", 175, 525),
-        resource("DeleteVMScaleSetResource", 4, 12),
+        per_region_limit("DeleteVMScaleSetSubscriptionMaximum", 175, 525),
+        per_resource_limit("DeleteVMScaleSetResource", 4, 12),
     ];
     const SET_GET: &[PublishedLimit] = &[
-        region("GetVMScaleSetSubscriptionMaximum", 800, 2400),
-        resource("GetVMScaleSetResource", 12, 36),
+        per_region_limit("GetVMScaleSetSubscriptionMaximum", 800, 2400),
+        per_resource_limit("GetVMScaleSetResource", 12, 36),
     ];
     const SET_VIEW: &[PublishedLimit] = &[
-        region("HighCostGetVMScaleSetSubscriptionMaximum", 360, 1080),
-        resource("HighCostGetVMScaleSetResource", 10, 30),
+        per_region_limit("HighCostGetVMScaleSetSubscriptionMaximum", 360, 1080),
+        per_resource_limit("HighCostGetVMScaleSetResource", 10, 30),
     ];
     const INSTANCE_UPDATE: &[PublishedLimit] = &[
-        region("UpdateVMScaleSetVMSubscriptionMaximum", 500, 1500),
-        resource("UpdateVMScaleSetVMResource", 4, 12),
+        per_region_limit("UpdateVMScaleSetVMSubscriptionMaximum", 500, 1500),
+        per_resource_limit("UpdateVMScaleSetVMResource", 4, 12),
     ];
     const INSTANCE_DELETE: &[PublishedLimit] = &[
-        region("DeleteVMScaleSetVMSubscriptionMaximum", 500, 1500),
-        resource("DeleteVMScaleSetVMResource", 4, 12),
+        per_region_limit("DeleteVMScaleSetVMSubscriptionMaximum", 500, 1500),
+        per_resource_limit("DeleteVMScaleSetVMResource", 4, 12),
     ];
     const INSTANCE_GET: &[PublishedLimit] = &[
-        region("GetVMScaleSetVMSubscriptionMaximum", 2000, 6000),
-        resource("GetVMScaleSetVMResource", 12, 36),
+        per_region_limit("GetVMScaleSetVMSubscriptionMaximum", 2000, 6000),
+        per_resource_limit("GetVMScaleSetVMResource", 12, 36),
     ];
     const OPERATION_GET: &[PublishedLimit] = &[
-        region("GetOperationSubscriptionMaximum", 5000, 15000),
-        resource("GetOperationResource", 15, 45),
+        per_region_limit("GetOperationSubscriptionMaximum", 5000, 15000),
+        per_resource_limit("GetOperationResource", 15, 45),
     ];
     // Only Azure knows whether a PUT creates or updates, so it is charged to both policies.
     const VM_PUT: &[PublishedLimit] = &[VM_CREATE[0], VM_UPDATE[0], VM_UPDATE[1], VM_CREATE[1]];
     const SET_PUT: &[PublishedLimit] =
         &[SET_CREATE[0], SET_UPDATE[0], SET_UPDATE[1], SET_CREATE[1]];
-    const DISK_WRITE: &[PublishedLimit] =
-        &[region("CreateUpdateDisks3Min", 1000 / THREE_MINUTES, 1000)];
-    const VERSION_WRITE: &[PublishedLimit] = &[region(
+    const DISK_WRITE: &[PublishedLimit] = &[per_region_limit(
+        "CreateUpdateDisks3Min",
+        1000 / THREE_MINUTES,
+        1000,
+    )];
+    const VERSION_WRITE: &[PublishedLimit] = &[per_region_limit(
         "CreateUpdateGalleryImageVersion3Min",
         375 / THREE_MINUTES,
         375,
@@ -249,9 +253,11 @@ fn limits(doing: CallCategory) -> &'static [PublishedLimit] {
 /// The Resource Manager limit that every call with this method counts against.
 fn manager_limit(method: &http::Method) -> PublishedLimit {
     match *method {
-        http::Method::GET | http::Method::HEAD => principal("subscription-reads", 25 * 60, 250),
-        http::Method::DELETE => principal("subscription-deletes", 10 * 60, 200),
-        _ => principal("subscription-writes", 10 * 60, 200),
+        http::Method::GET | http::Method::HEAD => {
+            per_principal_limit("subscription-reads", 25 * 60, 250)
+        }
+        http::Method::DELETE => per_principal_limit("subscription-deletes", 10 * 60, 200),
+        _ => per_principal_limit("subscription-writes", 10 * 60, 200),
     }
 }
 
@@ -274,7 +280,7 @@ pub fn charged_buckets(method: &http::Method, target: &str) -> Vec<ChargedBucket
     let about = CallTarget::of(method, target);
     let manager = manager_limit(method);
     std::iter::once(&manager)
-        .chain(limits(about.doing))
+        .chain(compute_limits(about.doing))
         .map(|limit| ChargedBucket {
             limit: *limit,
             of: match limit.owner {
@@ -287,7 +293,7 @@ pub fn charged_buckets(method: &http::Method, target: &str) -> Vec<ChargedBucket
 
 /// A low-cardinality name for a call's operation, used as a metrics label.
 #[must_use]
-pub fn operation(method: &http::Method, target: &str) -> &'static str {
+pub fn operation_label(method: &http::Method, target: &str) -> &'static str {
     CallTarget::of(method, target).doing.name()
 }
 
@@ -628,7 +634,7 @@ mod tests {
 
     #[test]
     fn no_limit_refills_more_in_a_minute_than_it_holds_but_the_managers() {
-        for limit in DOINGS.iter().flat_map(|doing| limits(*doing)) {
+        for limit in DOINGS.iter().flat_map(|doing| compute_limits(*doing)) {
             assert!(
                 limit.per_minute > 0 && limit.per_minute <= limit.burst,
                 "{limit:?}"

@@ -14,7 +14,7 @@ const ASSOCIATION: &str = "providers/Microsoft.Insights/dataCollectionRuleAssoci
 ///
 /// # Errors
 /// A part of the ID is not safe to use in a path.
-pub fn rule(id: &str) -> Result<ArmCall, AzureError> {
+pub fn get_rule(id: &str) -> Result<ArmCall, AzureError> {
     for part in id.split('/').skip(1) {
         ArmName::new(part)?;
     }
@@ -23,14 +23,14 @@ pub fn rule(id: &str) -> Result<ArmCall, AzureError> {
 
 /// Associates a rule with a VM or a Uniform set. Azure deletes the association with its resource.
 #[must_use]
-pub fn associate(resource: &str, rule: &str) -> ArmCall {
+pub fn associate_rule(resource: &str, rule: &str) -> ArmCall {
     ArmCall::new(Method::PUT, format!("{resource}/{ASSOCIATION}?{VERSION}"))
         .with_json(&json!({"properties": {"dataCollectionRuleId": rule}}))
 }
 
 /// Removes that association, if it exists.
 #[must_use]
-pub fn dissociate(resource: &str) -> ArmCall {
+pub fn dissociate_rule(resource: &str) -> ArmCall {
     ArmCall::new(
         Method::DELETE,
         format!("{resource}/{ASSOCIATION}?{VERSION}"),

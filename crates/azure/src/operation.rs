@@ -170,7 +170,7 @@ pub fn parse_operation_start(
         None => Ok(None),
     };
     let (status, result) = (link("azure-asyncoperation")?, link("location")?);
-    let body = body(reply)?;
+    let body = parse_json_body(reply)?;
     let running = |phase| {
         Ok(OperationStart::Running(LongRunningOperation {
             verb,
@@ -197,7 +197,7 @@ pub fn parse_operation_start(
         (CallVerb::Act, 202) => Err(lost_operation_error(
             "the response to an action has no operation to poll",
         )),
-        (CallVerb::Write, _) => match state(body.as_ref()) {
+        (CallVerb::Write, _) => match resource_state(body.as_ref()) {
             ProvisioningState::Running => running(PollPhase::Resource),
             ProvisioningState::Ended(how) => Err(failed_state_error(how, body.as_ref())),
             ProvisioningState::Done => Ok(OperationStart::Done(body)),
@@ -261,18 +261,18 @@ impl LongRunningOperation {
         reply: &HttpReply,
         cloud: &CloudEndpoints,
     ) -> Result<PollProgress, AzureError> {
-        let body = body(reply)?.unwrap_or(Value::Null);
-        let state_text =
-            text(&body, &["status"]).or_else(|| text(&body, &["properties", "provisioningState"]));
+        let body = parse_json_body(reply)?.unwrap_or(Value::Null);
+        let state_text = string_at(&body, &["status"])
+            .or_else(|| string_at(&body, &["properties", "provisioningState"]));
         self.misses = 0;
         let Some(state_text) = state_text else {
             // A 202 without a body, as a Location would return.
             return match reply.status {
                 202 => Ok(PollProgress::Wait(retry_after(&reply.headers))),
-                _ => Err(unreadable("the operation's response has no status")),
+                _ => Err(unreadable_error("the operation's response has no status")),
             };
         };
-        match outcome(&state_text) {
+        match parse_provisioning_state(&state_text) {
             ProvisioningState::Running => {
                 if let Some(link) = reply.header("azure-asyncoperation") {
                     self.status = Some(trusted_link(link, cloud)?);
@@ -307,8 +307,8 @@ impl LongRunningOperation {
             }
             return Ok(PollProgress::Wait(retry_after(&reply.headers)));
         }
-        let body = body(reply)?;
-        match (self.verb, state(body.as_ref())) {
+        let body = parse_json_body(reply)?;
+        match (self.verb, resource_state(body.as_ref())) {
             (CallVerb::Write, ProvisioningState::Running) => {
                 Ok(PollProgress::Wait(retry_after(&reply.headers)))
             }
@@ -325,9 +325,9 @@ impl LongRunningOperation {
 
     /// Interprets the resource's state, which may be stale.
     fn apply_resource(&mut self, reply: &HttpReply) -> Result<PollProgress, AzureError> {
-        let body = body(reply)?;
+        let body = parse_json_body(reply)?;
         let wait = || Ok(PollProgress::Wait(retry_after(&reply.headers)));
-        match (self.verb, state(body.as_ref())) {
+        match (self.verb, resource_state(body.as_ref())) {
             // The resource still exists. For a delete without an operation, only its state shows a
             // failure.
             (CallVerb::Delete, ProvisioningState::Ended(how)) => {
@@ -390,7 +390,7 @@ enum ProvisioningState {
     Ended(&'static str),
 }
 
-fn outcome(state_text: &str) -> ProvisioningState {
+fn parse_provisioning_state(state_text: &str) -> ProvisioningState {
     match state_text.to_ascii_lowercase().as_str() {
         "succeeded" => ProvisioningState::Done,
         "failed" => ProvisioningState::Ended("Failed"),
@@ -400,23 +400,25 @@ fn outcome(state_text: &str) -> ProvisioningState {
 }
 
 /// A resource's state. One without a provisioningState is done.
-fn state(body: Option<&Value>) -> ProvisioningState {
-    let state_text = body.and_then(|body| text(body, &["properties", "provisioningState"]));
-    state_text.map_or(ProvisioningState::Done, |state_text| outcome(&state_text))
+fn resource_state(body: Option<&Value>) -> ProvisioningState {
+    let state_text = body.and_then(|body| string_at(body, &["properties", "provisioningState"]));
+    state_text.map_or(ProvisioningState::Done, |state_text| {
+        parse_provisioning_state(&state_text)
+    })
 }
 
-fn text(value: &Value, path: &[&str]) -> Option<String> {
+fn string_at(value: &Value, path: &[&str]) -> Option<String> {
     let field = path.iter().try_fold(value, |value, name| value.get(name))?;
     Some(field.as_str()?.to_owned())
 }
 
-fn body(reply: &HttpReply) -> Result<Option<Value>, AzureError> {
+fn parse_json_body(reply: &HttpReply) -> Result<Option<Value>, AzureError> {
     if reply.body.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
     let read = serde_json::from_slice(&reply.body);
     read.map(Some)
-        .map_err(|error| unreadable(&format!("the response is not JSON: {error}")))
+        .map_err(|error| unreadable_error(&format!("the response is not JSON: {error}")))
 }
 
 /// Checks that a link is safe to send the token to.
@@ -450,7 +452,7 @@ fn target_of(target: &str, verb: CallVerb) -> String {
 
 fn failed_state_error(how: &'static str, body: Option<&Value>) -> AzureError {
     let mut problem = AzureError::of_operation(None, how, &http::HeaderMap::new());
-    let name = body.and_then(|body| text(body, &["id"]));
+    let name = body.and_then(|body| string_at(body, &["id"]));
     problem.message = format!("the resource ended in the state {how}");
     problem.target = name;
     problem
@@ -462,7 +464,7 @@ fn lost_operation_error(why: &str) -> AzureError {
     problem
 }
 
-fn unreadable(why: &str) -> AzureError {
+fn unreadable_error(why: &str) -> AzureError {
     AzureError::ours(ErrorClass::Transient, ours::UNREADABLE, why)
 }
 

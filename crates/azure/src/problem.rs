@@ -27,7 +27,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use http::HeaderMap;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use serde_json::Value;
 
 use crate::transport::{HttpReply, TransportError};
@@ -286,24 +286,24 @@ impl RawError {
 
     /// Parses `{"error": {...}}`, its inner object alone, or Entra ID's two strings.
     fn of_json(body: &Value) -> RawError {
-        let inner = match member(body, "error") {
+        let inner = match field_ignoring_case(body, "error") {
             Some(inner @ Value::Object(_)) => inner,
             // Entra ID: the code is a string, and the description contains a number.
             Some(Value::String(code)) => {
                 return RawError {
                     code: code.clone(),
-                    message: text(body, "error_description").unwrap_or_default(),
+                    message: string_field(body, "error_description").unwrap_or_default(),
                     ..RawError::default()
                 };
             }
             _ => body,
         };
         let mut details = Vec::new();
-        collect(inner, &mut details, 0);
+        collect_error_details(inner, &mut details, 0);
         RawError {
-            code: text(inner, "code").unwrap_or_default(),
-            message: text(inner, "message").unwrap_or_default(),
-            target: text(inner, "target"),
+            code: string_field(inner, "code").unwrap_or_default(),
+            message: string_field(inner, "message").unwrap_or_default(),
+            target: string_field(inner, "target"),
             details,
         }
     }
@@ -331,7 +331,7 @@ impl RawError {
             message: &self.message,
         };
         let words: Vec<codes::ErrorText<'_>> = std::iter::once(outside).chain(inside).collect();
-        let class = codes::class(status, retry_after, &words);
+        let class = codes::classify_error(status, retry_after, &words);
         let code = match self.code.is_empty() {
             true => ours::NO_CODE.to_owned(),
             false => self.code,
@@ -350,26 +350,26 @@ impl RawError {
 }
 
 /// Collects details and inner errors, outermost first.
-fn collect(error: &Value, into: &mut Vec<ErrorDetail>, depth: usize) {
+fn collect_error_details(error: &Value, into: &mut Vec<ErrorDetail>, depth: usize) {
     if depth == DEEPEST {
         return;
     }
-    let details = member(error, "details").and_then(Value::as_array);
-    let inner = member(error, "innererror").filter(|inner| inner.is_object());
+    let details = field_ignoring_case(error, "details").and_then(Value::as_array);
+    let inner = field_ignoring_case(error, "innererror").filter(|inner| inner.is_object());
     for detail in details.into_iter().flatten().chain(inner) {
-        if let Some(code) = text(detail, "code") {
+        if let Some(code) = string_field(detail, "code") {
             into.push(ErrorDetail {
                 code,
-                message: sanitize_message(&text(detail, "message").unwrap_or_default()),
-                target: text(detail, "target"),
+                message: sanitize_message(&string_field(detail, "message").unwrap_or_default()),
+                target: string_field(detail, "target"),
             });
         }
-        collect(detail, into, depth + 1);
+        collect_error_details(detail, into, depth + 1);
     }
 }
 
 /// Looks up an object's field, ignoring case.
-fn member<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
+fn field_ignoring_case<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     let members = value.as_object()?;
     let entry = members
         .iter()
@@ -377,13 +377,13 @@ fn member<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     entry.map(|(_, value)| value).filter(|v| !v.is_null())
 }
 
-fn text(value: &Value, name: &str) -> Option<String> {
-    Some(member(value, name)?.as_str()?.to_owned())
+fn string_field(value: &Value, name: &str) -> Option<String> {
+    Some(field_ignoring_case(value, name)?.as_str()?.to_owned())
 }
 
 /// Truncates a message and redacts the signatures in its links.
 fn sanitize_message(message: &str) -> String {
-    let message = redact(message);
+    let message = redact_urls(message);
     match message.char_indices().nth(LONGEST_MESSAGE) {
         Some((at, _)) => format!("{}...", &message[..at]),
         None => message.into_owned(),

@@ -13,7 +13,7 @@ use url::{Url, form_urlencoded};
 
 use crate::blob::BlobAccess;
 use crate::client::{AzureClient, token_error};
-use crate::cloud::address;
+use crate::cloud::parse_endpoint_url;
 use crate::problem::{AzureError, ErrorClass, ours};
 use crate::transport::HttpRequest;
 
@@ -38,7 +38,7 @@ pub async fn refresh_token(
     storage: &BlobAccess,
     origin: &Url,
 ) -> Result<Secret<String>, AzureError> {
-    let mut url = address("registry", origin.as_str()).map_err(|error| {
+    let mut url = parse_endpoint_url("registry", origin.as_str()).map_err(|error| {
         AzureError::ours(ErrorClass::Permanent, ours::BAD_REQUEST, error.to_string())
     })?;
     url.set_path("/oauth2/exchange");

@@ -12,7 +12,7 @@ use url::Url;
 use crate::blob::BlobAccess;
 use crate::call::ArmName;
 use crate::client::AzureClient;
-use crate::cloud::{CloudConfigError, address};
+use crate::cloud::{CloudConfigError, parse_endpoint_url};
 use crate::problem::{AzureError, ErrorClass, ours};
 use crate::service;
 use crate::transport::HttpRequest;
@@ -92,7 +92,7 @@ impl VaultClient {
         Ok(VaultClient {
             azure,
             storage,
-            address: address("url", url.trim_end_matches('/'))?,
+            address: parse_endpoint_url("url", url.trim_end_matches('/'))?,
         })
     }
 
@@ -115,21 +115,21 @@ impl VaultClient {
                         .collect(),
                     name: item.id.rsplit('/').next()?.to_owned(),
                     updated: item.attributes.updated,
-                    not_before: item.attributes.nbf.map(seconds),
-                    expires: item.attributes.exp.map(seconds),
+                    not_before: item.attributes.nbf.map(seconds_or_zero),
+                    expires: item.attributes.exp.map(seconds_or_zero),
                 })
             }));
             let Some(next) = page.next_link.filter(|next| !next.is_empty()) else {
                 return Ok(secrets);
             };
             url = Url::parse(&next)
-                .map_err(|_| unreadable("the link to the next page is invalid"))?;
+                .map_err(|_| unreadable_error("the link to the next page is invalid"))?;
             if url.origin() != self.address.origin() {
                 // The token must be sent only to this vault.
-                return Err(unreadable("the next page is at another address"));
+                return Err(unreadable_error("the next page is at another address"));
             }
         }
-        Err(unreadable("the list has too many pages"))
+        Err(unreadable_error("the list has too many pages"))
     }
 
     /// The newest value of a secret, and the URL of that version.
@@ -157,14 +157,14 @@ impl VaultClient {
             service::send_authorized(&self.azure, &self.storage, audience, request, WITHIN).await?;
         // The body is not included in the error.
         serde_json::from_slice(&reply.body)
-            .map_err(|_| unreadable("the response has an unexpected format"))
+            .map_err(|_| unreadable_error("the response has an unexpected format"))
     }
 }
 
-fn seconds(time: i64) -> u64 {
+fn seconds_or_zero(time: i64) -> u64 {
     u64::try_from(time).unwrap_or(0)
 }
 
-fn unreadable(why: &str) -> AzureError {
+fn unreadable_error(why: &str) -> AzureError {
     AzureError::ours(ErrorClass::Permanent, ours::UNREADABLE, why)
 }

@@ -23,7 +23,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use oast_azure::ConnectionPool;
 use oast_azure::blob::{
     BlobAccess, ByteSpan, SasUrl, SparseFileSource, UploadOptions, UploadSource, VerifyMode,
-    create, page_ranges, put_page, upload,
+    create_page_blob, page_ranges, put_page, upload,
 };
 use oast_azure_sim::azurite::AzuriteProcess;
 use oast_daemon::clock::SystemClock;
@@ -69,7 +69,7 @@ impl Azurite {
     async fn blob(&self, name: &str, size: u64) -> SasUrl {
         let link = format!("{}/{name}?{}", self.container, AzuriteProcess::signature());
         let link = SasUrl::new(&link).expect("a link");
-        create(&self.storage, &link, size, WITHIN)
+        create_page_blob(&self.storage, &link, size, WITHIN)
             .await
             .expect("a blob");
         link

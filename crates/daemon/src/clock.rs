@@ -52,7 +52,7 @@ pub struct TimedOut {
 ///
 /// # Errors
 /// [`TimedOut`] when the limit passes first. A result that is ready at the same moment wins.
-pub async fn timeout<T>(
+pub async fn with_timeout<T>(
     clock: &dyn Clock,
     limit: Duration,
     work: impl Future<Output = T>,

@@ -144,7 +144,7 @@ pub fn load<T: DeserializeOwned + Validate>(
     env: EnvLookup<'_>,
 ) -> Result<T, ConfigError> {
     let Some(path) = path else {
-        return parse("", "defaults", keys, env);
+        return parse_config("", "defaults", keys, env);
     };
     let unread = |err| ConfigError::Read {
         path: path.to_owned(),
@@ -153,14 +153,14 @@ pub fn load<T: DeserializeOwned + Validate>(
     let bytes = std::fs::read(path).map_err(unread)?;
     let text = text::decode(bytes)
         .map_err(|why| unread(std::io::Error::new(std::io::ErrorKind::InvalidData, why)))?;
-    parse(&text, &path.display().to_string(), keys, env)
+    parse_config(&text, &path.display().to_string(), keys, env)
 }
 
 /// The pure part of [`load`]. Error messages refer to `text` as `name`.
 ///
 /// # Errors
 /// As for [`load`], except for read errors.
-pub fn parse<T: DeserializeOwned + Validate>(
+pub fn parse_config<T: DeserializeOwned + Validate>(
     text: &str,
     name: &str,
     keys: &[EnvKey],
@@ -174,9 +174,11 @@ pub fn parse<T: DeserializeOwned + Validate>(
         .filter_map(|key| Some((*key, env(key.var)?)))
         .collect();
     let value = if overrides.is_empty() {
-        alone.map_err(|err| located(&err, text, name))?
+        alone.map_err(|err| error_with_position(&err, text, name))?
     } else {
-        let mut table: Table = text.parse().map_err(|err| located(&err, text, name))?;
+        let mut table: Table = text
+            .parse()
+            .map_err(|err| error_with_position(&err, text, name))?;
         for (key, given) in &overrides {
             apply_override(&mut table, key, given)?;
         }
@@ -184,9 +186,11 @@ pub fn parse<T: DeserializeOwned + Validate>(
             // Spans are lost in the merged table. If the file alone fails in the same way, report
             // its location; otherwise a variable caused the error.
             match alone {
-                Err(err) if err.message() == merged.message() => located(&err, text, name),
+                Err(err) if err.message() == merged.message() => {
+                    error_with_position(&err, text, name)
+                }
                 _ => ConfigError::Parse {
-                    place: format!("{name} with {}", variables(&overrides)),
+                    place: format!("{name} with {}", format_variable_names(&overrides)),
                     message: merged.message().to_owned(),
                 },
             }
@@ -199,7 +203,7 @@ pub fn parse<T: DeserializeOwned + Validate>(
     }
     let place = match overrides.as_slice() {
         [] => name.to_owned(),
-        some => format!("{name} with {}", variables(some)),
+        some => format!("{name} with {}", format_variable_names(some)),
     };
     Err(ConfigError::Invalid {
         place,
@@ -207,7 +211,7 @@ pub fn parse<T: DeserializeOwned + Validate>(
     })
 }
 
-fn variables(overrides: &[(EnvKey, String)]) -> String {
+fn format_variable_names(overrides: &[(EnvKey, String)]) -> String {
     let names: Vec<&str> = overrides.iter().map(|(key, _)| key.var).collect();
     names.join(", ")
 }
@@ -255,7 +259,7 @@ fn apply_override(table: &mut Table, key: &EnvKey, override_text: &str) -> Resul
 }
 
 /// Turns the parser's byte range into `file:line:column`.
-fn located(err: &toml::de::Error, text: &str, name: &str) -> ConfigError {
+fn error_with_position(err: &toml::de::Error, text: &str, name: &str) -> ConfigError {
     let place = match err.span() {
         Some(span) => {
             let before = &text[..text.floor_char_boundary(span.start)];
@@ -275,7 +279,7 @@ fn located(err: &toml::de::Error, text: &str, name: &str) -> ConfigError {
     ConfigError::Parse {
         place,
         message: line
-            .and_then(unquoted)
+            .and_then(missing_quotes_hint)
             .or_else(|| needlessly_quoted(err, text))
             .unwrap_or_else(|| err.message().trim().to_owned()),
     }
@@ -307,7 +311,7 @@ fn needlessly_quoted(err: &toml::de::Error, text: &str) -> Option<String> {
 
 /// Explains a value that TOML cannot parse because it lacks quotes. The parser treats it as a
 /// number or date.
-fn unquoted(line: &str) -> Option<String> {
+fn missing_quotes_hint(line: &str) -> Option<String> {
     let (_, value) = line.split_once('=')?;
     let value = value.split(" #").next()?.trim();
     let is_read = format!("v = {value}").parse::<Table>().is_ok();

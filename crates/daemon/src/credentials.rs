@@ -89,7 +89,10 @@ impl GitCredentials {
         let GitCredentials::Password { user, password } = self else {
             return None;
         };
-        Some((text(user).ok()?, Secret::new(text(password).ok()?)))
+        Some((
+            read_memory_file(user).ok()?,
+            Secret::new(read_memory_file(password).ok()?),
+        ))
     }
 
     /// The environment variables for a git process. The helper script and ssh host keys are stored
@@ -157,7 +160,7 @@ pub fn memory_file(bytes: &[u8]) -> io::Result<OwnedFd> {
 
 /// Reads an in-memory file without moving its position, because other processes read it from the
 /// start.
-fn text(fd: &OwnedFd) -> io::Result<String> {
+fn read_memory_file(fd: &OwnedFd) -> io::Result<String> {
     let file = File::from(fd.try_clone()?);
     let len = usize::try_from(file.metadata()?.len()).unwrap_or_default();
     let mut bytes = vec![0; len];

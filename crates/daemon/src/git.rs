@@ -3,7 +3,7 @@
 //! Members poll remotes and workers fetch from them, so both need the same settings.
 
 use crate::config::process_env;
-use crate::secret::redact;
+use crate::secret::redact_urls;
 
 /// The proxy variables that curl reads (it accepts `HTTP_PROXY` only in lower case), and the CA
 /// variables.
@@ -29,7 +29,7 @@ const SSH_OF_NOBODY: &str = "ssh -F /dev/null -o BatchMode=yes -o IdentitiesOnly
      -o IdentityFile=none";
 
 /// The inherited variables that are set, with their values. A credential's variables override them.
-pub fn environment() -> impl Iterator<Item = (&'static str, String)> {
+pub fn inherited_environment() -> impl Iterator<Item = (&'static str, String)> {
     let set = PASSED_ON.into_iter();
     set.filter_map(|name| Some((name, process_env(name)?)))
         .chain([("GIT_SSH_COMMAND", SSH_OF_NOBODY.to_owned())])
@@ -77,7 +77,7 @@ pub fn explain_failure(stderr: &str) -> String {
     let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
     let mut text = words.join(" ");
     text.retain(|c| !c.is_control());
-    let text = redact(&text);
+    let text = redact_urls(&text);
     // The cause comes last.
     let excess = text.chars().count().saturating_sub(QUOTED_MAX);
     let quoted: String = text.chars().skip(excess).collect();

@@ -128,30 +128,30 @@ impl ComponentHealth {
 /// The four endpoints, to be merged into the process's router.
 pub fn routes(metrics: MetricsRegistry, health: HealthRegistry) -> Router {
     let pages = Router::new()
-        .route("/livez", get(live))
-        .route("/healthz", get(live))
-        .route("/readyz", get(ready))
+        .route("/livez", get(serve_liveness))
+        .route("/healthz", get(serve_liveness))
+        .route("/readyz", get(serve_readiness))
         .with_state(health);
     Router::new()
-        .route("/metrics", get(scrape))
+        .route("/metrics", get(serve_metrics))
         .with_state(metrics)
         .merge(pages)
 }
 
-async fn scrape(Extract(metrics): Extract<MetricsRegistry>) -> Response {
+async fn serve_metrics(Extract(metrics): Extract<MetricsRegistry>) -> Response {
     let kind = (CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8");
     ([kind, (CACHE_CONTROL, "no-store")], metrics.render()).into_response()
 }
 
-async fn live(Extract(health): Extract<HealthRegistry>) -> Response {
-    page(health.is_live(), &health)
+async fn serve_liveness(Extract(health): Extract<HealthRegistry>) -> Response {
+    health_response(health.is_live(), &health)
 }
 
-async fn ready(Extract(health): Extract<HealthRegistry>) -> Response {
-    page(health.is_ready(), &health)
+async fn serve_readiness(Extract(health): Extract<HealthRegistry>) -> Response {
+    health_response(health.is_ready(), &health)
 }
 
-fn page(good: bool, health: &HealthRegistry) -> Response {
+fn health_response(good: bool, health: &HealthRegistry) -> Response {
     let (code, word) = match good {
         true => (StatusCode::OK, "ok"),
         false => (StatusCode::SERVICE_UNAVAILABLE, "failing"),

@@ -54,7 +54,7 @@ pub enum LockError {
 }
 
 /// Attaches the operation and the path to an I/O error.
-fn at<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> LockError + 'a {
+fn io_error_at<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> LockError + 'a {
     move |err| LockError::Io {
         what,
         path: path.to_owned(),
@@ -69,7 +69,7 @@ impl DirLock {
     /// # Errors
     /// [`LockError::Held`] names the other process; everything else is an I/O error with its path.
     pub fn acquire(dir: &Path, role: &str, clock: &dyn Clock) -> Result<DirLock, LockError> {
-        fs::create_dir_all(dir).map_err(at("create", dir))?;
+        fs::create_dir_all(dir).map_err(io_error_at("create", dir))?;
         let path = dir.join("lock");
         let mut file = OpenOptions::new()
             .read(true)
@@ -77,22 +77,22 @@ impl DirLock {
             .create(true)
             .truncate(false)
             .open(&path)
-            .map_err(at("open", &path))?;
+            .map_err(io_error_at("open", &path))?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
                 return Err(LockError::Held {
                     dir: dir.to_owned(),
-                    holder: holder(&mut file),
+                    holder: read_lock_holder(&mut file),
                 });
             }
-            Err(errno) => return Err(at("lock", &path)(errno.into())),
+            Err(errno) => return Err(io_error_at("lock", &path)(errno.into())),
         }
         let wall = clock.wall();
         let about = format!("{role}, process {}, since {wall}\n", std::process::id());
         file.set_len(0)
             .and_then(|()| file.write_all(about.as_bytes()))
-            .map_err(at("write", &path))?;
+            .map_err(io_error_at("write", &path))?;
         let incarnation = next_incarnation(dir, wall.as_millis())?;
         Ok(DirLock {
             _file: file,
@@ -115,7 +115,7 @@ impl DirLock {
 }
 
 /// The holder's description from the lock file, or a placeholder if it has not written one yet.
-fn holder(file: &mut File) -> String {
+fn read_lock_holder(file: &mut File) -> String {
     /// Enough for the line above; the file may be anything if a user put it there.
     const LONGEST: u64 = 256;
     let mut text = String::new();
@@ -135,7 +135,7 @@ fn next_incarnation(dir: &Path, wall_ms: u64) -> Result<u64, LockError> {
         // If the number is unreadable, the clock provides the lower bound instead.
         Ok(text) => text.trim().parse().unwrap_or(0),
         Err(err) if err.kind() == io::ErrorKind::NotFound => 0,
-        Err(err) => return Err(at("read", &path)(err)),
+        Err(err) => return Err(io_error_at("read", &path)(err)),
     };
     let next = wall_ms.max(last.saturating_add(1));
     // Write a temporary file and rename it, so that a crash leaves either the old or the new
@@ -148,7 +148,7 @@ fn next_incarnation(dir: &Path, wall_ms: u64) -> Result<u64, LockError> {
         fs::rename(&fresh, &path)?;
         File::open(dir)?.sync_all()
     };
-    write().map_err(at("store", &path))?;
+    write().map_err(io_error_at("store", &path))?;
     Ok(next)
 }
 

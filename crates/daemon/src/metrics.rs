@@ -67,7 +67,7 @@ struct MetricFamily {
 
 impl fmt::Debug for MetricsRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let families = lock(&self.inner.families);
+        let families = lock_ignoring_poison(&self.inner.families);
         f.debug_struct("MetricsRegistry")
             .field("families", &families.len())
             .finish_non_exhaustive()
@@ -75,7 +75,7 @@ impl fmt::Debug for MetricsRegistry {
 }
 
 /// No code that can panic partway runs under these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -153,13 +153,13 @@ impl MetricsRegistry {
 
     /// Runs `refresh` before each scrape. It must be quick and must not block.
     pub fn on_scrape(&self, refresh: impl Fn() + Send + Sync + 'static) {
-        lock(&self.inner.refreshers).push(Box::new(refresh));
+        lock_ignoring_poison(&self.inner.refreshers).push(Box::new(refresh));
     }
 
     /// Everything as Prometheus text 0.0.4.
     #[must_use]
     pub fn render(&self) -> String {
-        for refresh in lock(&self.inner.refreshers).iter() {
+        for refresh in lock_ignoring_poison(&self.inner.refreshers).iter() {
             refresh();
         }
         let families = self.inner.registry.gather();
@@ -173,7 +173,7 @@ impl MetricsRegistry {
         // Only labelled metrics can overflow; the counter of overflows is bounded by the catalogue.
         let overflow = (metric != Metric::SeriesDropped && !spec.labels.is_empty())
             .then(|| Box::new(self.counters(Metric::SeriesDropped)));
-        let mut families = lock(&self.inner.families);
+        let mut families = lock_ignoring_poison(&self.inner.families);
         if let Some(family) = families.get(&metric) {
             return family.clone();
         }
@@ -228,7 +228,7 @@ impl MetricFamily {
             labels.len(),
             "{name} has the labels {labels:?}"
         );
-        let mut seen_hashes = lock(&self.seen);
+        let mut seen_hashes = lock_ignoring_poison(&self.seen);
         let hash = labels_hash(values);
         if seen_hashes.contains(&hash) {
             return values.to_vec();
@@ -298,7 +298,7 @@ impl CounterFamily {
 
     /// Stops exporting the counter of a deleted object, which then leaves room for another.
     pub fn remove(&self, values: &[&str]) {
-        lock(&self.0.seen).remove(&labels_hash(values));
+        lock_ignoring_poison(&self.0.seen).remove(&labels_hash(values));
         if let MetricVector::Counter(v) = &self.0.vector {
             // The counter does not exist if it was counted as `other`.
             let _ = v.remove_label_values(values);
@@ -322,7 +322,7 @@ impl GaugeFamily {
     /// Stops exporting the gauge with these label values, which then no longer counts toward
     /// [`MAX_SERIES`].
     pub fn remove(&self, values: &[&str]) {
-        lock(&self.0.seen).remove(&labels_hash(values));
+        lock_ignoring_poison(&self.0.seen).remove(&labels_hash(values));
         if let MetricVector::Gauge(v) = &self.0.vector {
             // The gauge does not exist if it was counted as `other`.
             let _ = v.remove_label_values(values);
@@ -349,7 +349,7 @@ impl HistogramFamily {
     clippy::cast_precision_loss,
     reason = "a gauge is exact to 2^53, beyond any count here"
 )]
-fn float(n: u64) -> f64 {
+fn count_to_f64(n: u64) -> f64 {
     n as f64
 }
 
@@ -361,7 +361,7 @@ impl Counter {
 
     /// Adds `n`.
     pub fn add(&self, n: u64) {
-        self.0.inc_by(float(n));
+        self.0.inc_by(count_to_f64(n));
     }
 
     /// Adds an amount that is not negative, such as seconds.
@@ -379,7 +379,7 @@ impl Counter {
 impl Gauge {
     /// Sets a count, an index or a number of bytes.
     pub fn set(&self, n: u64) {
-        self.0.set(float(n));
+        self.0.set(count_to_f64(n));
     }
 
     /// Sets a measured value.

@@ -39,11 +39,11 @@ pub fn with_panic_advice<T>(advice: &'static str, work: impl FnOnce() -> T) -> T
 
 /// The advice that [`with_panic_advice`] had set on this thread when it panicked.
 #[must_use]
-pub fn advice() -> Option<&'static str> {
+pub fn panic_advice() -> Option<&'static str> {
     DOING.get()
 }
 
-/// Makes every panic of this process print its place and abort, or halt if it has [`advice`].
+/// Makes every panic of this process print its place and abort, or halt if it has [`panic_advice`].
 pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         let message = message_of(info.payload());
@@ -56,7 +56,7 @@ pub fn abort_on_panic() {
             std::io::stderr(),
             "oast: bug: thread {thread} panicked at {place}: {message}\n{trace}"
         );
-        if let Some(advice) = advice() {
+        if let Some(advice) = panic_advice() {
             let _ = writeln!(std::io::stderr(), "oast: {advice}");
             // The machine failed, so the service manager must wait for an operator.
             std::process::exit(ProcessExit::Halted.code());
@@ -89,14 +89,14 @@ mod tests {
     #[test]
     fn the_advice_outlives_the_panic_and_nothing_else() {
         assert_eq!(
-            super::with_panic_advice("inner", super::advice),
+            super::with_panic_advice("inner", super::panic_advice),
             Some("inner")
         );
-        assert_eq!(super::advice(), None);
+        assert_eq!(super::panic_advice(), None);
         let caught =
             std::panic::catch_unwind(|| super::with_panic_advice("buy a disk", || panic!("EIO")));
         assert!(caught.is_err());
-        assert_eq!(super::advice(), Some("buy a disk"));
+        assert_eq!(super::panic_advice(), Some("buy a disk"));
     }
 
     #[test]

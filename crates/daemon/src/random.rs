@@ -33,7 +33,7 @@ pub fn number() -> u64 {
 
 /// A fresh access token: `oast_` and 32 random characters.
 #[must_use]
-pub fn token() -> Secret<String> {
+pub fn access_token() -> Secret<String> {
     let mut text = String::with_capacity(TOKEN_PREFIX.len() + TOKEN_CHARS);
     text.push_str(TOKEN_PREFIX);
     push_base62(&mut text, TOKEN_CHARS);
@@ -71,14 +71,14 @@ mod tests {
 
     #[test]
     fn tokens_have_the_published_shape_and_differ() {
-        let token = token();
+        let token = access_token();
         let body = token
             .expose()
             .strip_prefix(TOKEN_PREFIX)
             .expect("the prefix");
         assert_eq!(body.len(), TOKEN_CHARS);
         assert!(body.bytes().all(|b| b.is_ascii_alphanumeric()));
-        assert_ne!(token.expose(), super::token().expose());
+        assert_ne!(token.expose(), access_token().expose());
         assert_eq!(request_id().len(), 20);
     }
 

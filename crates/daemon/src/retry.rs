@@ -26,7 +26,7 @@ pub struct RandomJitter;
 
 impl JitterSource for RandomJitter {
     fn up_to(&self, bound: Duration) -> Duration {
-        share(bound, crate::random::number())
+        random_fraction_of(bound, crate::random::number())
     }
 }
 
@@ -51,14 +51,14 @@ impl JitterSource for SeededJitter {
             .wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        share(bound, mixed ^ (mixed >> 31))
+        random_fraction_of(bound, mixed ^ (mixed >> 31))
     }
 }
 
 /// Number of steps into which a bound is divided.
 const STEPS: u32 = 4096;
 
-fn share(bound: Duration, random: u64) -> Duration {
+fn random_fraction_of(bound: Duration, random: u64) -> Duration {
     let step = u32::try_from(random % u64::from(STEPS + 1)).unwrap_or(STEPS);
     // Divide first, so that a bound of years does not overflow. Precision below 4 microseconds does
     // not matter.

@@ -2,7 +2,7 @@
 //! request has finished.
 //!
 //! [`Secret`] can be deserialized but never serialized, prints as `[secret]`, and wipes its memory
-//! when dropped. [`redact`] is for text that is not a secret but may contain one: URLs with user
+//! when dropped. [`redact_urls`] is for text that is not a secret but may contain one: URLs with user
 //! information, and signed (SAS) URLs. Neither protects against code that calls [`Secret::expose`]
 //! and prints the result; a search for `expose` finds all such places.
 
@@ -84,7 +84,7 @@ fn ends_address(c: char) -> bool {
 /// The text may be one URL or a sentence with several. The result is borrowed if nothing was
 /// redacted.
 #[must_use]
-pub fn redact(text: &str) -> Cow<'_, str> {
+pub fn redact_urls(text: &str) -> Cow<'_, str> {
     if !text.contains("://") {
         return Cow::Borrowed(text);
     }
@@ -173,27 +173,27 @@ mod tests {
     #[test]
     fn user_information_is_masked() {
         assert_eq!(
-            redact("https://bob:pw@host/x.git"),
+            redact_urls("https://bob:pw@host/x.git"),
             "https://***@host/x.git"
         );
-        assert_eq!(redact("ssh://git@host:22/x"), "ssh://***@host:22/x");
+        assert_eq!(redact_urls("ssh://git@host:22/x"), "ssh://***@host:22/x");
         // A stray @ in the password must not leave half of it behind.
-        assert_eq!(redact("https://bob:p@w@host/x"), "https://***@host/x");
-        assert_eq!(redact("https://host/a@b"), "https://host/a@b");
+        assert_eq!(redact_urls("https://bob:p@w@host/x"), "https://***@host/x");
+        assert_eq!(redact_urls("https://host/a@b"), "https://host/a@b");
     }
 
     #[test]
     fn signed_links_keep_all_but_the_signature() {
         assert_eq!(
-            redact("https://a.blob/c?sv=2024&sig=abc%2F&se=2026"),
+            redact_urls("https://a.blob/c?sv=2024&sig=abc%2F&se=2026"),
             "https://a.blob/c?sv=2024&sig=***&se=2026"
         );
         assert_eq!(
-            redact("https://a/c?X-Amz-Signature=1f"),
+            redact_urls("https://a/c?X-Amz-Signature=1f"),
             "https://a/c?X-Amz-Signature=***"
         );
         assert_eq!(
-            redact("https://a/cb#access_token=1f&s=2"),
+            redact_urls("https://a/cb#access_token=1f&s=2"),
             "https://a/cb#access_token=***&s=2"
         );
     }
@@ -202,16 +202,16 @@ mod tests {
     fn every_address_in_a_sentence_is_masked_and_the_words_stay() {
         let text = "fetch 'https://u:p@h/x' failed, tried https://h/y?token=1 too";
         assert_eq!(
-            redact(text),
+            redact_urls(text),
             "fetch 'https://***@h/x' failed, tried https://h/y?token=*** too"
         );
     }
 
     #[test]
     fn text_without_secrets_is_borrowed() {
-        assert!(matches!(redact("plain words"), Cow::Borrowed(_)));
+        assert!(matches!(redact_urls("plain words"), Cow::Borrowed(_)));
         assert!(matches!(
-            redact("see https://host/page?q=1"),
+            redact_urls("see https://host/page?q=1"),
             Cow::Borrowed(_)
         ));
     }

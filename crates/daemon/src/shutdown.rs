@@ -39,7 +39,7 @@ pub fn on_signals(tasks: &TaskRegistry) -> io::Result<()> {
     let cancel = tasks.cancelled();
     // Spawned outside the registry, because it must outlive the shutdown to receive the second
     // signal.
-    task::start(async move {
+    task::spawn_detached(async move {
         let name = signals.next().await;
         info!(
             signal = name,

@@ -32,7 +32,7 @@ impl StagedPath {
     /// A draft of `target` under a unique name. The caller creates the file or directory.
     pub fn of(target: &Utf8Path) -> StagedPath {
         StagedPath {
-            path: hidden(target, "draft"),
+            path: hidden_sibling_path(target, "draft"),
             target: target.to_owned(),
         }
     }
@@ -99,13 +99,13 @@ impl VerifiedPath {
 impl Drop for StagedPath {
     fn drop(&mut self) {
         if !self.path.as_str().is_empty() {
-            let _ = remove(&self.path);
+            let _ = remove_if_exists(&self.path);
         }
     }
 }
 
 /// A unique path next to `path` that readers ignore.
-pub fn hidden(path: &Utf8Path, what: &str) -> Utf8PathBuf {
+pub fn hidden_sibling_path(path: &Utf8Path, what: &str) -> Utf8PathBuf {
     let name = path.file_name().unwrap_or("it");
     path.with_file_name(format!(".{name}.{what}-{:016x}", random::number()))
 }
@@ -115,8 +115,8 @@ pub fn hidden(path: &Utf8Path, what: &str) -> Utf8PathBuf {
 ///
 /// # Errors
 /// It does not exist or cannot be renamed.
-pub fn hide(path: &Utf8Path) -> io::Result<Utf8PathBuf> {
-    let hidden = hidden(path, "gone");
+pub fn hide_for_removal(path: &Utf8Path) -> io::Result<Utf8PathBuf> {
+    let hidden = hidden_sibling_path(path, "gone");
     fs::rename(path, &hidden).map(|()| hidden)
 }
 
@@ -124,7 +124,7 @@ pub fn hide(path: &Utf8Path) -> io::Result<Utf8PathBuf> {
 ///
 /// # Errors
 /// It could not be removed completely.
-pub fn remove(path: &Utf8Path) -> io::Result<()> {
+pub fn remove_if_exists(path: &Utf8Path) -> io::Result<()> {
     let result = match path.symlink_metadata() {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
@@ -136,7 +136,7 @@ pub fn remove(path: &Utf8Path) -> io::Result<()> {
     }
 }
 
-/// A directory for work in progress. If passed to [`crate::task::holding`], it is removed when the
+/// A directory for work in progress. If passed to [`crate::task::run_holding`], it is removed when the
 /// last thread that uses it ends.
 #[derive(Debug)]
 pub struct ScratchFolder {

@@ -17,7 +17,7 @@
 //! a registry created by [`TaskRegistry::for_process`] exits the process itself. Retries and
 //! backoff are left to each task.
 //!
-//! Neither a thread nor a task ends at the moment when its caller is dropped. Use [`holding`] to
+//! Neither a thread nor a task ends at the moment when its caller is dropped. Use [`run_holding`] to
 //! give it the resources that it needs exclusively until it ends, such as a lock or a directory.
 
 use std::collections::BTreeMap;
@@ -32,12 +32,12 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, error, info_span, warn};
 
-use crate::clock::{SharedClock, SystemClock, timeout};
-use crate::telemetry::chain;
+use crate::clock::{SharedClock, SystemClock, with_timeout};
+use crate::telemetry::error_chain;
 
 mod held;
 
-pub use held::{holding, linger, stop, with_held_resources};
+pub use held::{current_stop_token, hold_until, run_holding, with_held_resources};
 
 /// Deadline for a graceful shutdown after a critical task has failed.
 pub const FAILURE_GRACE: Duration = Duration::from_secs(15);
@@ -152,7 +152,7 @@ impl TaskOutput for () {
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> TaskOutput for Result<(), E> {
     fn failure(self) -> Option<String> {
-        self.err().map(|e| chain(&*e.into()).to_string())
+        self.err().map(|e| error_chain(&*e.into()).to_string())
     }
 }
 
@@ -254,7 +254,7 @@ impl TaskRegistry {
         F: Future + Send + 'static,
         F::Output: TaskOutput + Send,
     {
-        self.start(None, name, kind, erased(future))
+        self.start(None, name, kind, erase_task_type(future))
     }
 
     /// Starts `future` under `name`, in a span that the caller provides.
@@ -269,7 +269,7 @@ impl TaskRegistry {
         F: Future + Send + 'static,
         F::Output: TaskOutput + Send,
     {
-        self.start(Some(span), name, kind, erased(future))
+        self.start(Some(span), name, kind, erase_task_type(future))
     }
 
     fn start(
@@ -306,7 +306,7 @@ impl TaskRegistry {
             };
             entry.end(outcome, tell);
         };
-        start(work.instrument(span));
+        spawn_detached(work.instrument(span));
         TaskHandle {
             name,
             stop,
@@ -335,7 +335,7 @@ impl TaskRegistry {
     ///
     /// Dropping the future does not stop work that has started. Resources that the work needs
     /// exclusively must therefore not be local variables of the caller: move them into `work`, or
-    /// use [`holding`] if several calls need them. Long work should check [`stop`].
+    /// use [`run_holding`] if several calls need them. Long work should check [`current_stop_token`].
     ///
     /// # Errors
     /// [`JobLost`] when the work panicked.
@@ -437,7 +437,7 @@ impl TaskRegistry {
     pub async fn finish(&self, deadline: Duration) -> Result<(), UncleanShutdown> {
         self.inner.cancel.cancelled().await;
         let mut live = self.inner.live.subscribe();
-        let drained = timeout(&*self.inner.clock, deadline, async {
+        let drained = with_timeout(&*self.inner.clock, deadline, async {
             // The sender lives in `self`, so it cannot have gone away.
             let _ = live.wait_for(|_| self.awaited().is_empty()).await;
         })
@@ -618,7 +618,7 @@ impl<T> Drop for JobHandle<T> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this module is the spawn helper")]
-pub(crate) fn start(work: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn_detached(work: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(work);
 }
 
@@ -632,7 +632,7 @@ fn on_blocking_pool(work: impl FnOnce() + Send + 'static) {
 /// large, so it is compiled once for this type instead of for every task.
 type ErasedTask = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
-fn erased<F>(future: F) -> ErasedTask
+fn erase_task_type<F>(future: F) -> ErasedTask
 where
     F: Future + Send + 'static,
     F::Output: TaskOutput + Send,

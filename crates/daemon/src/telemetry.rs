@@ -168,11 +168,11 @@ const CHAIN_LIMIT: usize = 16;
 /// where the whole chain becomes text. Call it once, where an error is logged or returned to a
 /// client.
 #[must_use]
-pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> ErrorChain<'a> {
+pub fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> ErrorChain<'a> {
     ErrorChain(error)
 }
 
-/// See [`chain`].
+/// See [`error_chain`].
 #[derive(Clone, Copy, Debug)]
 pub struct ErrorChain<'a>(&'a (dyn Error + 'static));
 
@@ -214,10 +214,13 @@ mod tests {
     #[test]
     fn chain_joins_causes_and_does_not_repeat_them() {
         assert_eq!(
-            chain(&Outer(Inner)).to_string(),
+            error_chain(&Outer(Inner)).to_string(),
             "cannot open the log: disk is full"
         );
-        assert_eq!(chain(&Repeats(Inner)).to_string(), "again: disk is full");
+        assert_eq!(
+            error_chain(&Repeats(Inner)).to_string(),
+            "again: disk is full"
+        );
     }
 
     #[test]

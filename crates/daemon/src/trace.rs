@@ -13,7 +13,7 @@ tokio::task_local! {
 pub const HEADER: &str = "traceparent";
 
 /// Runs `work` inside `span`.
-pub async fn within<W: Future>(span: Option<TraceSpan>, work: W) -> W::Output {
+pub async fn in_span<W: Future>(span: Option<TraceSpan>, work: W) -> W::Output {
     match span {
         Some(span) => SPAN.scope(span, work).await,
         None => work.await,
@@ -22,6 +22,6 @@ pub async fn within<W: Future>(span: Option<TraceSpan>, work: W) -> W::Output {
 
 /// The caller's current span.
 #[must_use]
-pub fn current() -> Option<TraceSpan> {
+pub fn current_span() -> Option<TraceSpan> {
     SPAN.try_with(|span| *span).ok()
 }

@@ -20,7 +20,7 @@ use oast_sandbox::root_tree::{EntryAttributes, RootTree};
 use super::archive::AptArchiveError;
 use super::fetch::IndexedFile;
 use super::lists;
-use super::{BaseContext, BaseError, BaseRequest, BootstrapJob, blocking};
+use super::{BaseContext, BaseError, BaseRequest, BootstrapJob, run_blocking};
 
 /// The subdirectory for package files, used as apt's `Dir::Cache::archives`.
 pub const ARCHIVES: &str = "cache/archives";
@@ -88,14 +88,14 @@ pub fn parse_print_uris(text: &str) -> Result<Vec<AptFile>, AptAnswer> {
 ///
 /// The lists contain only packages relevant to `names` (those to install and those in the image),
 /// because apt takes seconds to read a full archive index.
-pub async fn lists(
+pub async fn prepare_lists(
     request: &BaseRequest,
     context: &BaseContext,
     folder: &Utf8Path,
     names: Vec<String>,
 ) -> Result<String, BaseError> {
     let (request, context, folder) = (request.clone(), context.clone(), folder.to_owned());
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
         let root_error = |source| BaseError::Root {
             path: folder.clone(),
@@ -114,7 +114,7 @@ pub async fn lists(
             let archives = work.open(max_age)?;
             let sources = &request.sources;
             let extracts = archives.extracts(&work.fetcher, &request.architecture, &names)?;
-            lists::write(
+            lists::write_sources_and_lists(
                 &tree,
                 work.distribution,
                 (!sources.is_empty()).then_some(sources.as_slice()),
@@ -136,15 +136,15 @@ pub async fn lists(
     .await
 }
 
-/// Puts the package files into the directory that [`lists`] created.
-pub async fn packages(
+/// Puts the package files into the directory that [`prepare_lists`] created.
+pub async fn fetch_packages(
     request: &BaseRequest,
     context: &BaseContext,
     files: Vec<AptFile>,
     folder: &Utf8Path,
 ) -> Result<(), BaseError> {
     let (request, context, folder) = (request.clone(), context.clone(), folder.to_owned());
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
         let archives = work.open(context.index_max_age)?;
         let mut mirrors: Vec<&str> = Vec::new();
@@ -161,7 +161,7 @@ pub async fn packages(
             for _ in 0..threads {
                 scope.spawn(|| {
                     while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        if let Err(error) = place(&work, &mirrors, file, &folder) {
+                        if let Err(error) = fetch_from_mirrors(&work, &mirrors, file, &folder) {
                             let mut failure = failure.lock().unwrap_or_else(|e| e.into_inner());
                             failure.get_or_insert(error);
                             next.store(files.len(), Ordering::Relaxed);
@@ -180,7 +180,7 @@ pub async fn packages(
 
 /// Fetches one file from the first mirror that has it. The file is copied instead of linked,
 /// because the sandbox could write to it.
-fn place(
+fn fetch_from_mirrors(
     work: &BootstrapJob<'_>,
     mirrors: &[&str],
     file: &AptFile,

@@ -59,7 +59,7 @@ impl UrlParts<'_> {
 impl AptLogins {
     /// Reads the machine's files. One that the worker may not read is skipped with a warning.
     pub fn read(apt_root: &Utf8Path) -> AptLogins {
-        let parts = apt_conf::parts(&apt_root.join("auth.conf.d")).into_iter();
+        let parts = apt_conf::config_part_files(&apt_root.join("auth.conf.d")).into_iter();
         let parts = parts.filter(|path| path.extension() == Some("conf"));
         let mut logins = AptLogins::default();
         for path in std::iter::once(apt_root.join("auth.conf")).chain(parts) {

@@ -9,7 +9,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 /// The files of a `.d` directory in the order in which apt reads them. Empty if the directory does
 /// not exist.
-pub fn parts(folder: &Utf8Path) -> Vec<Utf8PathBuf> {
+pub fn config_part_files(folder: &Utf8Path) -> Vec<Utf8PathBuf> {
     let mut files: Vec<Utf8PathBuf> = folder
         .read_dir_utf8()
         .into_iter()
@@ -61,8 +61,8 @@ impl AptProxies {
 }
 
 /// Reads the proxies that the machine's apt uses.
-pub fn proxies(apt_root: &Utf8Path) -> AptProxies {
-    let mut files: Vec<_> = parts(&apt_root.join("apt.conf.d"))
+pub fn read_proxies(apt_root: &Utf8Path) -> AptProxies {
+    let mut files: Vec<_> = config_part_files(&apt_root.join("apt.conf.d"))
         .into_iter()
         .filter(|path| matches!(path.extension(), None | Some("conf")))
         .collect();
@@ -72,7 +72,7 @@ pub fn proxies(apt_root: &Utf8Path) -> AptProxies {
         let Ok(text) = std::fs::read_to_string(&file) else {
             continue;
         };
-        for (key, value) in settings(&text) {
+        for (key, value) in parse_settings(&text) {
             let key = key.to_ascii_lowercase();
             if key.starts_with(GENERAL) || key.starts_with("acquire::https::proxy") {
                 proxies.settings.insert(key, value);
@@ -84,7 +84,7 @@ pub fn proxies(apt_root: &Utf8Path) -> AptProxies {
 }
 
 /// Reads `key "value";` pairs, with the enclosing scopes joined by `::`.
-fn settings(text: &str) -> Vec<(String, String)> {
+fn parse_settings(text: &str) -> Vec<(String, String)> {
     let mut settings = Vec::new();
     let mut scopes: Vec<String> = Vec::new();
     let mut words: Vec<String> = Vec::new();
@@ -163,7 +163,7 @@ mod tests {
         let root = Utf8Path::from_path(folder.path()).unwrap();
         std::fs::create_dir(root.join("apt.conf.d")).unwrap();
         std::fs::write(root.join("apt.conf.d/80proxy"), text).unwrap();
-        proxies(root)
+        read_proxies(root)
     }
 
     #[test]

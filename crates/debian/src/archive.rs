@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use camino::{Utf8Path, Utf8PathBuf};
 use sha2::{Digest, Sha256};
 
-use super::fetch::{CachingFetcher, FetchError, IndexedFile, hex, quoted};
+use super::fetch::{CachingFetcher, FetchError, IndexedFile, percent_encode_path, to_hex};
 use super::index::{PackageIndex, PackageIndexError};
 use super::origin::{self, ArchiveSelection, ProbedSource};
 use super::release::{
@@ -106,7 +106,9 @@ impl VerifiedArchives {
                 .iter()
                 .map(|source| {
                     let lists = &lists;
-                    scope.spawn(move || release::get(fetcher, source, lists, freshness))
+                    scope.spawn(move || {
+                        release::get_verified_release(fetcher, source, lists, freshness)
+                    })
                 })
                 .collect();
             threads
@@ -121,7 +123,8 @@ impl VerifiedArchives {
         let probed_sources = sources.iter().cloned().zip(results);
         let probed_sources =
             probed_sources.map(|(source, release)| ProbedSource { source, release });
-        let selection = origin::choose(distribution, architecture, probed_sources.collect())?;
+        let selection =
+            origin::select_archives(distribution, architecture, probed_sources.collect())?;
         Self::from_selection(selection, architecture, folder)
     }
 
@@ -194,7 +197,7 @@ impl VerifiedArchives {
         let has_essential = texts
             .iter()
             .any(|text| essential.find(text.as_bytes()).is_some());
-        store(&cached_answer, if has_essential { b"yes" } else { b"no" })?;
+        write_and_prune(&cached_answer, if has_essential { b"yes" } else { b"no" })?;
         Ok(has_essential)
     }
 
@@ -288,7 +291,7 @@ impl VerifiedArchives {
         packages: &PackageIndex<'_>,
         request: &solve::SolveRequest<'_>,
     ) -> Result<InstallPlan, AptArchiveError> {
-        let chosen = solve::solve(packages, request)?;
+        let chosen = solve::solve_dependencies(packages, request)?;
         let planned = chosen
             .into_iter()
             .map(|package| PlannedPackage {
@@ -299,7 +302,7 @@ impl VerifiedArchives {
                     url: format!(
                         "{}/{}",
                         self.releases[package.source].source.url,
-                        quoted(package.filename)
+                        percent_encode_path(package.filename)
                     ),
                     digits: package.sha256.to_ascii_lowercase(),
                     size: package.size,
@@ -308,7 +311,7 @@ impl VerifiedArchives {
             .collect();
         let plan = InstallPlan { packages: planned };
         let bytes = serde_json::to_vec(&plan).expect("a plan of strings and numbers is JSON");
-        store(&self.plan_path(request), &bytes)?;
+        write_and_prune(&self.plan_path(request), &bytes)?;
         Ok(plan)
     }
 
@@ -367,7 +370,7 @@ impl VerifiedArchives {
         if let Ok(file) = std::fs::File::open(&path) {
             let cached_text = zstd::stream::read::Decoder::new(file)
                 .ok()
-                .and_then(|decoder| read(decoder, index, KeepOptions::Nothing).ok());
+                .and_then(|decoder| read_verified_index(decoder, index, KeepOptions::Nothing).ok());
             match cached_text {
                 Some((text, _)) => return Ok(text),
                 None => tracing::warn!(%path, "A stored index is damaged; will fetch it again."),
@@ -380,20 +383,20 @@ impl VerifiedArchives {
         };
         let stored = std::fs::File::open(&file).map_err(open)?;
         let read = match index.compression {
-            IndexCompression::Xz => read(
+            IndexCompression::Xz => read_verified_index(
                 liblzma::read::XzDecoder::new(stored),
                 index,
                 KeepOptions::Packed,
             ),
-            IndexCompression::Gz => read(
+            IndexCompression::Gz => read_verified_index(
                 flate2::read::GzDecoder::new(stored),
                 index,
                 KeepOptions::Packed,
             ),
-            IndexCompression::None => read(stored, index, KeepOptions::Packed),
+            IndexCompression::None => read_verified_index(stored, index, KeepOptions::Packed),
         };
         let (text, packed) = read.map_err(|problem| AptArchiveError::Damaged { url, problem })?;
-        store(&path, &packed)?;
+        write_and_prune(&path, &packed)?;
         // The text is cached as zstd, so the download is no longer needed.
         let _ = std::fs::remove_file(&file);
         Ok(text)
@@ -438,7 +441,7 @@ enum KeepOptions {
 
 /// Reads an index's text and verifies it against the release file. Decompression takes longest, so
 /// the other work runs in parallel with it.
-fn read(
+fn read_verified_index(
     from: impl Read + Send,
     index: &IndexFile,
     keep: KeepOptions,
@@ -454,7 +457,7 @@ fn read(
     let mut hasher = Sha256::new();
     let mut packed = Vec::new();
     std::thread::scope(|scope| {
-        let reading = scope.spawn(move || unpack(from.take(limit + 1), &give));
+        let reading = scope.spawn(move || stream_pieces(from.take(limit + 1), &give));
         let mut packer = match keep {
             KeepOptions::Nothing => None,
             KeepOptions::Packed => Some(zstd::stream::write::Encoder::new(
@@ -474,7 +477,7 @@ fn read(
         read.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
     .map_err(|error: std::io::Error| error.to_string())?;
-    let digest = hex(&hasher.finalize());
+    let digest = to_hex(&hasher.finalize());
     if bytes.len() as u64 != limit || digest != index.plain.sha256 {
         return Err(format!(
             "its text has SHA-256 {digest}, but the signed release file lists {}",
@@ -486,7 +489,7 @@ fn read(
 }
 
 /// Streams the text in pieces until the receiver stops.
-fn unpack(mut from: impl Read, give: &mpsc::SyncSender<Vec<u8>>) -> std::io::Result<()> {
+fn stream_pieces(mut from: impl Read, give: &mpsc::SyncSender<Vec<u8>>) -> std::io::Result<()> {
     loop {
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         from.by_ref()
@@ -499,7 +502,7 @@ fn unpack(mut from: impl Read, give: &mpsc::SyncSender<Vec<u8>>) -> std::io::Res
 }
 
 /// Writes a file atomically, then prunes its directory.
-fn store(path: &Utf8Path, bytes: &[u8]) -> Result<(), AptArchiveError> {
+fn write_and_prune(path: &Utf8Path, bytes: &[u8]) -> Result<(), AptArchiveError> {
     let fail = |source| AptArchiveError::Store {
         path: path.to_owned(),
         source,

@@ -158,7 +158,7 @@ const CONFIGURE: &[&str] = &[
 
 /// Creates the files that maintainer scripts expect before any script has run. `packages` are the
 /// packages in the tree.
-pub fn prepare(
+pub fn prepare_tree(
     tree: &RootTree,
     packages: &[UnpackedPackage],
     modified: i64,
@@ -202,9 +202,9 @@ impl ConfigureJob<'_> {
         self.run_preinst_scripts(&upper, &PreinstPlan::of(packages)?)?;
         let pending = [CONFIGURE, &["--pending"]].concat();
         let output = self.run_confined(&upper, "dpkg --configure", &pending)?;
-        check(&tree, &output)?;
+        check_all_installed(&tree, &output)?;
         self.run_confined(&upper, "systemctl enable", &["/bin/sh", "-c", ENABLE])?;
-        noise::remove(&tree).map_err(write_error("var"))?;
+        noise::remove_build_files(&tree).map_err(write_error("var"))?;
         // The file is empty instead of absent, and the first boot generates the machine ID.
         writer.file(MACHINE_ID, "", 0o444)?;
         writer.link("var/lib/dbus/machine-id", "/etc/machine-id")?;
@@ -288,7 +288,7 @@ impl ConfigureJob<'_> {
 }
 
 /// Checks that every package is installed. dpkg's exit code alone does not prove that.
-fn check(tree: &RootTree, output: &str) -> Result<(), ConfigureError> {
+fn check_all_installed(tree: &RootTree, output: &str) -> Result<(), ConfigureError> {
     let path = "var/lib/dpkg/status";
     let status = tree.read(path).map_err(write_error(path))?;
     let status = status.as_deref().map(String::from_utf8_lossy);

@@ -37,7 +37,7 @@ pub enum DatabaseError {
 }
 
 /// Writes the database of a root.
-pub fn write(
+pub fn write_dpkg_database(
     tree: &RootTree,
     packages: &[UnpackedPackage],
     stand_ins: &[StandIn],
@@ -53,7 +53,7 @@ pub fn write(
     let mut triggers = DpkgTriggers::default();
     for package in packages {
         let text = control_text(package)?;
-        let stem = stem(package, text);
+        let stem = info_file_stem(package, text);
         writer.info(&stem, package)?;
         triggers.read(&stem, package);
         add_status(&mut status, text, package);
@@ -82,7 +82,7 @@ pub fn write(
 }
 
 /// The base name of the package's files in `info/`. Multi-arch packages include their architecture.
-pub fn stem(package: &UnpackedPackage, control: &str) -> String {
+pub fn info_file_stem(package: &UnpackedPackage, control: &str) -> String {
     let stanza = ControlStanzas::new(control).next();
     let field = |key: &str| stanza.as_ref().and_then(|s| s.get(key)).unwrap_or_default();
     if field("Multi-Arch") == "same" {

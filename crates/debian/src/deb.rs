@@ -70,10 +70,10 @@ impl DebFile {
             let mut body = Read::take(&mut file, member.size);
             if member.name.starts_with("control.tar") {
                 let control = {
-                    let stream = decompress(&member.name, &mut body).map_err(read)?;
+                    let stream = decompressing_reader(&member.name, &mut body).map_err(read)?;
                     read_control(stream).map_err(read)?
                 };
-                skip(&mut body).map_err(read)?;
+                discard_rest(&mut body).map_err(read)?;
                 member.skip_padding(&mut file).map_err(read)?;
                 return Ok(Self {
                     path: path.to_owned(),
@@ -81,7 +81,7 @@ impl DebFile {
                     control,
                 });
             }
-            skip(&mut body).map_err(read)?;
+            discard_rest(&mut body).map_err(read)?;
             member.skip_padding(&mut file).map_err(read)?;
         }
     }
@@ -103,10 +103,10 @@ impl DebFile {
             };
             let mut body = Read::take(&mut self.file, member.size);
             if member.name.starts_with("data.tar") {
-                let stream = decompress(&member.name, body).map_err(fail)?;
+                let stream = decompressing_reader(&member.name, body).map_err(fail)?;
                 return read(&mut tar::Archive::new(stream));
             }
-            skip(&mut body).map_err(fail)?;
+            discard_rest(&mut body).map_err(fail)?;
             member.skip_padding(&mut self.file).map_err(fail)?;
         }
     }
@@ -172,11 +172,14 @@ impl ArMember {
     }
 }
 
-fn skip(body: &mut impl Read) -> std::io::Result<()> {
+fn discard_rest(body: &mut impl Read) -> std::io::Result<()> {
     std::io::copy(body, &mut std::io::sink()).map(|_| ())
 }
 
-fn decompress<'r>(name: &str, body: impl Read + 'r) -> std::io::Result<Box<dyn Read + 'r>> {
+fn decompressing_reader<'r>(
+    name: &str,
+    body: impl Read + 'r,
+) -> std::io::Result<Box<dyn Read + 'r>> {
     Ok(
         match name.rsplit_once('.').map_or("", |(_, suffix)| suffix) {
             "xz" => {

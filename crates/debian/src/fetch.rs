@@ -20,7 +20,7 @@ pub use access::ArchiveAccess;
 use camino::{Utf8Path, Utf8PathBuf};
 use checksum::ChecksumHasher;
 pub use error::FetchError;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_http::{
     BlockingHttpClient, BlockingHttpResponse, HttpError, HttpOptions, HttpRequest, ProxyServer,
     ProxySettings, StatusCode, header,
@@ -111,7 +111,7 @@ pub struct CachingFetcher {
 
 /// Percent-encodes a path from an index as apt does. Indices list names as they are on disk, where
 /// `%3a` is three literal characters.
-pub fn quoted(path: &str) -> String {
+pub fn percent_encode_path(path: &str) -> String {
     use std::fmt::Write as _;
     let mut out = String::with_capacity(path.len());
     for byte in path.bytes() {
@@ -189,7 +189,7 @@ impl CachingFetcher {
             let special = self.access.client_for(url, &self.http, &self.cancel);
             special.as_ref().unwrap_or(&self.client).send(&request)
         };
-        send().map_err(|error: HttpError| unreachable(url, &error))
+        send().map_err(|error: HttpError| unreachable_error(url, &error))
     }
 
     /// Fetches a small file into memory, at most `limit` bytes.
@@ -232,7 +232,7 @@ impl CachingFetcher {
             let mut bytes = Vec::new();
             let mut body = response.take(limit + 1);
             body.read_to_end(&mut bytes)
-                .map_err(|error| unreachable(url, &error))?;
+                .map_err(|error| unreachable_error(url, &error))?;
             if bytes.len() as u64 > limit {
                 return Err(FetchError::TooLong {
                     url: url.to_owned(),
@@ -332,7 +332,7 @@ impl CachingFetcher {
             let mut have = 0;
             loop {
                 let read = body.read(&mut buffer);
-                let read = read.map_err(|error| unreachable(url, &error))?;
+                let read = read.map_err(|error| unreachable_error(url, &error))?;
                 if read == 0 {
                     return Ok(hasher.digits());
                 }
@@ -489,7 +489,7 @@ impl CachingFetcher {
             let response = self.get(&indexed_file.url, &[(header::RANGE, range.as_deref())])?;
             if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
                 file.set_len(0).map_err(store)?;
-                return Err(unreachable(
+                return Err(unreachable_error(
                     &indexed_file.url,
                     &"the server refused to resume the download",
                 ));
@@ -505,7 +505,7 @@ impl CachingFetcher {
             loop {
                 let read = body
                     .read(&mut buffer)
-                    .map_err(|error| unreachable(&indexed_file.url, &error))?;
+                    .map_err(|error| unreachable_error(&indexed_file.url, &error))?;
                 if read == 0 {
                     break;
                 }
@@ -523,10 +523,10 @@ impl CachingFetcher {
             }
             if have < indexed_file.size {
                 let reason = format!("it ended after {have} of {} bytes", indexed_file.size);
-                return Err(unreachable(&indexed_file.url, &reason));
+                return Err(unreachable_error(&indexed_file.url, &reason));
             }
         }
-        Ok(hex(&hasher.finalize()))
+        Ok(to_hex(&hasher.finalize()))
     }
 
     /// Retries a request until it succeeds, fails permanently or runs out of attempts.
@@ -548,7 +548,7 @@ impl CachingFetcher {
                     return Err(FetchError::Cancelled { url });
                 }
                 Err(error) if error.is_transient() && attempt < self.options.attempts => {
-                    tracing::debug!(url = %redact(url), attempt, %error, "Fetch failed; will try again.");
+                    tracing::debug!(url = %redact_urls(url), attempt, %error, "Fetch failed; will try again.");
                     self.pause(pause);
                     pause = (pause * 2).min(self.options.backoff_max);
                     attempt += 1;
@@ -675,7 +675,7 @@ const IN_USE: Duration = Duration::from_secs(10 * 60);
 /// A fetch fails after this many consecutive digest mismatches.
 const MISMATCHES_MAX: u32 = 2;
 
-fn unreachable(url: &str, reason: &dyn std::fmt::Display) -> FetchError {
+fn unreachable_error(url: &str, reason: &dyn std::fmt::Display) -> FetchError {
     FetchError::Unreachable {
         url: url.to_owned(),
         reason: reason.to_string(),
@@ -710,7 +710,7 @@ fn read_all(from: &mut impl Read, mut take: impl FnMut(&[u8])) -> std::io::Resul
 }
 
 /// Lower-case hexadecimal, as archives write digests.
-pub fn hex(bytes: &[u8]) -> String {
+pub fn to_hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     let mut out = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
@@ -726,13 +726,16 @@ mod tests {
     #[test]
     fn names_of_packages_are_asked_for_as_apt_does() {
         assert_eq!(
-            quoted("pool/bsdutils_1%3a2.38.1-5+deb12u4_amd64.deb"),
+            percent_encode_path("pool/bsdutils_1%3a2.38.1-5+deb12u4_amd64.deb"),
             "pool/bsdutils_1%253a2.38.1-5%2bdeb12u4_amd64.deb"
         );
         assert_eq!(
-            quoted("pool/a b_1~rc1:2_all.deb"),
+            percent_encode_path("pool/a b_1~rc1:2_all.deb"),
             "pool/a%20b_1%7erc1:2_all.deb"
         );
-        assert_eq!(quoted("pool/main/j/jq/jq_1.6-2.1_amd64.deb").len(), 35);
+        assert_eq!(
+            percent_encode_path("pool/main/j/jq/jq_1.6-2.1_amd64.deb").len(),
+            35
+        );
     }
 }

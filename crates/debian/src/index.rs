@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use memchr::memchr;
 use memchr::memmem::Finder;
 use oast_types::debian_version::{self, VersionRelation};
-use oast_types::suggest::nearest;
+use oast_types::suggest::nearest_match;
 
 /// One stanza of a Packages index. All fields borrow from the index's text.
 #[derive(Clone, Debug, Default)]
@@ -72,7 +72,7 @@ impl<'a> PackageIndex<'a> {
                 continue;
             }
             let position = self.packages.len();
-            for provided in relations(package.provides).flatten() {
+            for provided in parse_relations(package.provides).flatten() {
                 self.providers
                     .entry(provided.name)
                     .or_default()
@@ -152,7 +152,7 @@ impl<'a> PackageIndex<'a> {
                 }
                 let package = &self.packages[position];
                 let fields = [package.pre_depends, package.depends, package.recommends];
-                let needs = fields.into_iter().flat_map(relations).flatten();
+                let needs = fields.into_iter().flat_map(parse_relations).flatten();
                 // Include the other versions of a provider.
                 let names = needs.map(|need| need.name).chain([package.name]);
                 pending_names.extend(names.filter(|name| visited.insert(*name)));
@@ -169,13 +169,13 @@ impl<'a> PackageIndex<'a> {
         candidate.sort_by_key(|candidate| (candidate.len().abs_diff(name.len()), *candidate));
         // `libgson-java` matches `libgoogle-gson-java`, and `mysql-server` matches several
         // packages. A single word would match too many names.
-        let name_words = words(name);
+        let name_words = package_name_parts(name);
         let has_all = |candidate: &&&str| {
-            let words = words(candidate);
+            let words = package_name_parts(candidate);
             name_words.len() > 1 && name_words.iter().all(|word| words.contains(word))
         };
         let longer = candidate.iter().filter(has_all).take(SIMILAR_NAMES - 1);
-        let slip = nearest(name, candidate.iter().copied());
+        let slip = nearest_match(name, candidate.iter().copied());
         let begin_alike = |candidate: &&&str| {
             candidate.len() > 2 && (candidate.starts_with(name) || name.starts_with(**candidate))
         };
@@ -191,7 +191,7 @@ impl<'a> PackageIndex<'a> {
 }
 
 /// The parts of a package name, without the `lib` prefix.
-fn words(name: &str) -> Vec<&str> {
+fn package_name_parts(name: &str) -> Vec<&str> {
     let parts = name.split(['-', '.', '+']).filter(|part| !part.is_empty());
     parts
         .map(|part| {
@@ -280,7 +280,7 @@ impl<'a> IndexedPackage<'a> {
     /// Whether this package provides the wanted name. Only a versioned `Provides` entry satisfies a
     /// versioned dependency.
     pub fn provides(&self, dependency: &PackageDependency<'_>) -> bool {
-        relations(self.provides).flatten().any(|provided| {
+        parse_relations(self.provides).flatten().any(|provided| {
             provided.name == dependency.name
                 && match (dependency.constraint, provided.constraint) {
                     (None, _) => true,
@@ -351,7 +351,7 @@ impl std::fmt::Display for PackageDependency<'_> {
 
 /// Splits a dependency field into groups of alternatives; any one alternative satisfies its group.
 /// Unparsable parts are skipped, because dpkg checks them again when it configures.
-pub fn relations(field: &str) -> impl Iterator<Item = Vec<PackageDependency<'_>>> {
+pub fn parse_relations(field: &str) -> impl Iterator<Item = Vec<PackageDependency<'_>>> {
     field
         .split(',')
         .map(|group| {
@@ -470,7 +470,7 @@ mod tests {
         let text = stanza("mawk", "1.3", "Provides: awk, posix-awk (= 2)\n");
         let mut packages = PackageIndex::default();
         packages.add(&text, "amd64", 0).unwrap();
-        let wanted = |text| relations(text).next().unwrap()[0];
+        let wanted = |text| parse_relations(text).next().unwrap()[0];
         assert_eq!(packages.providers(&wanted("awk")).len(), 1);
         assert_eq!(packages.providers(&wanted("awk (>= 1)")).len(), 0);
         assert_eq!(packages.providers(&wanted("posix-awk (>= 1)")).len(), 1);
@@ -531,7 +531,7 @@ mod tests {
 
     #[test]
     fn groups_and_alternatives_are_split() {
-        let groups: Vec<_> = relations("a (>= 1:2.0~), b:any | c [amd64] |d(<<3)").collect();
+        let groups: Vec<_> = parse_relations("a (>= 1:2.0~), b:any | c [amd64] |d(<<3)").collect();
         assert_eq!(groups.len(), 2);
         assert_eq!(
             groups[0][0].constraint,

@@ -46,7 +46,7 @@ impl<'a> BootstrapJob<'a> {
                 native,
             });
         }
-        let sources = source::find(
+        let sources = source::find_suite_sources(
             &source::SuiteQuery {
                 suite: distribution.suite,
                 overlays: distribution.overlays,
@@ -62,7 +62,7 @@ impl<'a> BootstrapJob<'a> {
         let mut options = context.fetch.clone();
         let mut access = ArchiveAccess::default();
         if options.proxy.is_none() {
-            access.proxies = apt_conf::proxies(&context.apt_root);
+            access.proxies = apt_conf::read_proxies(&context.apt_root);
             options.proxy = access.proxies.general().map(str::to_owned);
         }
         // A pipeline names any URL, and must not get the host's logins for it.
@@ -117,7 +117,7 @@ impl<'a> BootstrapJob<'a> {
         match extended.and_then(|extended| Ok((solve(&extended)?, extended))) {
             Ok((plan, extended)) => Some((extended, plan)),
             Err(error) => {
-                let error = oast_daemon::telemetry::chain(&error);
+                let error = oast_daemon::telemetry::error_chain(&error);
                 let note = format!(
                     "the vendor archives in the apt sources cannot satisfy the dependencies \
                      either: {error}"
@@ -269,10 +269,10 @@ impl<'a> BootstrapJob<'a> {
             } else {
                 &[]
             };
-            database::write(&tree, &packages, stand_ins, modified)?;
-            configure::prepare(&tree, &packages, modified)?;
+            database::write_dpkg_database(&tree, &packages, stand_ins, modified)?;
+            configure::prepare_tree(&tree, &packages, modified)?;
             let sources = &self.request.sources;
-            lists::write(
+            lists::write_sources_and_lists(
                 &tree,
                 self.distribution,
                 (!sources.is_empty()).then_some(sources.as_slice()),
@@ -390,7 +390,7 @@ impl<'a> BootstrapJob<'a> {
         which: BootstrapStage,
         work: impl FnOnce() -> Result<T, BaseError>,
     ) -> Result<T, BaseError> {
-        stage(self.context, which, work)
+        run_stage(self.context, which, work)
     }
 
     fn emit_event(&self, event: BootstrapEvent) {
@@ -399,7 +399,7 @@ impl<'a> BootstrapJob<'a> {
 }
 
 /// Runs `work` and reports the start and end of its stage.
-pub(super) fn stage<T>(
+pub(super) fn run_stage<T>(
     context: &BaseContext,
     stage: BootstrapStage,
     work: impl FnOnce() -> Result<T, BaseError>,

@@ -9,7 +9,7 @@
 //! configure  runs `dpkg --configure` in a sandbox, then cleans up
 //! ```
 //!
-//! Start with [`resolve`], which lists the packages without installing them; [`unpack`] and
+//! Start with [`resolve_base`], which lists the packages without installing them; [`unpack`] and
 //! [`configure`] then fill two stacked folders. The work runs on a blocking task that watches
 //! `cancel` and removes unfinished output. Layers and disks belong to the `disk` crate.
 
@@ -56,7 +56,7 @@ pub mod unpack;
 use archive::{AptArchiveError, InstallPlan};
 use configure::{ConfigureError, ConfigureJob, ConfinedRunner};
 use fetch::{FetchError, FetchOptions};
-use job::{BootstrapJob, stage};
+use job::{BootstrapJob, run_stage};
 use source::{ArchiveMirror, SourceError};
 use trusted::VerificationCache;
 use unpack::DebUnpackError;
@@ -76,7 +76,7 @@ pub struct BaseRequest {
     pub sources: Vec<String>,
     /// The pipeline's mirror.
     pub mirror: Option<ArchiveMirror>,
-    /// Packages that will soon be requested from [`tools`]. They are resolved in the same pass.
+    /// Packages that will soon be requested from [`unpack_tools`]. They are resolved in the same pass.
     pub tools: Vec<String>,
 }
 
@@ -219,12 +219,12 @@ pub enum BaseError {
 }
 
 /// Resolves the packages of a base without building it.
-pub async fn resolve(
+pub async fn resolve_base(
     request: &BaseRequest,
     context: &BaseContext,
 ) -> Result<ResolvedBase, BaseError> {
     let (request, context) = (request.clone(), context.clone());
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
         let max_age = context.index_max_age;
         work.stage(BootstrapStage::Resolve, || work.resolve(max_age))
@@ -240,7 +240,7 @@ pub async fn unpack(
     root: &Utf8Path,
 ) -> Result<UnpackedBase, BaseError> {
     let (request, context, root) = (request.clone(), context.clone(), root.to_owned());
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
         let result = work.lay_out(&root);
         if result.is_err() && !matches!(result, Err(BaseError::Root { .. })) {
@@ -260,7 +260,7 @@ pub async fn configure(
     folder: &Utf8Path,
 ) -> Result<Utf8PathBuf, BaseError> {
     let (base, context, folder) = (base.clone(), context.clone(), folder.to_owned());
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let configure = ConfigureJob {
             root: &base.root,
             folder: &folder,
@@ -268,7 +268,7 @@ pub async fn configure(
             confined: context.confined.as_ref(),
             cancel: &context.cancel,
         };
-        let result = stage(context, BootstrapStage::Configure, || {
+        let result = run_stage(context, BootstrapStage::Configure, || {
             if context.cancel.is_cancelled() {
                 return Err(BaseError::Cancelled);
             }
@@ -294,28 +294,28 @@ fn remove_unfinished(folder: &Utf8Path) {
 
 /// Unpacks packages (without their dependencies) into a folder outside any image, for tools and
 /// data that the engine itself needs. The folder is reused when it holds the same packages.
-pub async fn tools(
+pub async fn unpack_tools(
     request: &BaseRequest,
     context: &BaseContext,
     names: &[impl AsRef<str>],
 ) -> Result<Utf8PathBuf, BaseError> {
     let (request, context) = (request.clone(), context.clone());
     let names: Vec<String> = names.iter().map(|name| name.as_ref().to_owned()).collect();
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         BootstrapJob::new(&request, context)?.tools(&names)
     })
     .await
 }
 
-/// Like [`tools`], but includes all dependencies, so that programs can run from the directory.
-pub async fn toolbox(
+/// Like [`unpack_tools`], but includes all dependencies, so that programs can run from the directory.
+pub async fn unpack_toolbox(
     request: &BaseRequest,
     context: &BaseContext,
     names: &[&str],
 ) -> Result<Utf8PathBuf, BaseError> {
     let (request, context) = (request.clone(), context.clone());
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
         work.retry_if_stale(|max_age| {
             let (_, plan) = work.plan(&names, false, max_age)?;
@@ -326,13 +326,13 @@ pub async fn toolbox(
 }
 
 /// Package names in the archives that are similar to `name`.
-pub async fn similar(
+pub async fn similar_package_names(
     request: &BaseRequest,
     context: &BaseContext,
     name: &str,
 ) -> Result<Vec<String>, BaseError> {
     let (request, context, name) = (request.clone(), context.clone(), name.to_owned());
-    blocking(context, move |context| {
+    run_blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
         let archives = work.open(context.index_max_age)?;
         Ok(archives.similar(&work.fetcher, &request.architecture, &name)?)
@@ -341,7 +341,7 @@ pub async fn similar(
 }
 
 /// Runs `work` on a blocking task that is cancelled when the caller's future is dropped.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     context: BaseContext,
     work: impl FnOnce(&BaseContext) -> Result<T, BaseError> + Send + 'static,
 ) -> Result<T, BaseError> {

@@ -40,7 +40,7 @@ struct SuiteEntry {
 }
 
 /// Writes the sources and their lists. `extracts` replace the full indices, in the same order.
-pub fn write(
+pub fn write_sources_and_lists(
     tree: &RootTree,
     distribution: &DistributionRelease,
     sources: Option<&[String]>,
@@ -65,7 +65,11 @@ pub fn write(
                 .next()
                 .unwrap_or(distribution.name);
             let path = format!("etc/apt/sources.list.d/{family}.sources");
-            writer.file(&path, deb822(distribution.image_sources).as_bytes(), 0)?;
+            writer.file(
+                &path,
+                format_deb822(distribution.image_sources).as_bytes(),
+                0,
+            )?;
             default_entries(distribution.image_sources)
         }
     };
@@ -122,7 +126,7 @@ impl ListsWriter<'_> {
     }
 }
 
-fn deb822(sources: &[ImageSource]) -> String {
+fn format_deb822(sources: &[ImageSource]) -> String {
     sources
         .iter()
         .map(|source| {

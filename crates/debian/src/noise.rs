@@ -38,7 +38,7 @@ const SHADOW: &str = "etc/shadow";
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 
 /// Removes the build-specific files from `changes`, the upper directory of an overlay.
-pub fn remove(changes: &RootTree) -> io::Result<()> {
+pub fn remove_build_files(changes: &RootTree) -> io::Result<()> {
     for path in FILES {
         match changes.remove(path) {
             // A directory with that name is something else, so keep it.
@@ -112,7 +112,7 @@ mod tests {
         ] {
             tree.write(path, b"x:!:20808:", own).unwrap();
         }
-        remove(&tree).unwrap();
+        remove_build_files(&tree).unwrap();
         let left = |path| tree.read(path).unwrap().is_some();
         assert!(!left("etc/passwd-") && !left("var/lib/dpkg/status-old"));
         assert!(left("etc/passwd") && left("var/log/app.log") && left("var/lib/dpkg/status"));

@@ -35,13 +35,13 @@ pub struct ArchiveSelection {
 ///
 /// # Errors
 /// The release file of an accepted source is unavailable.
-pub fn choose(
+pub fn select_archives(
     distribution: &str,
     architecture: &str,
     probed_sources: Vec<ProbedSource>,
 ) -> Result<ArchiveSelection, ReleaseError> {
     let family = distribution.split('-').next().unwrap_or(distribution);
-    let accepted = accepted(family, architecture, &probed_sources);
+    let accepted = accepted_archives(family, architecture, &probed_sources);
     let mut selection = ArchiveSelection::default();
     for ProbedSource { source, release } in probed_sources {
         let own = accepted.get(&source.suite);
@@ -62,7 +62,7 @@ pub fn choose(
             // The origin is unknown. An archive with keys other than the distribution's is
             // third-party.
             (Some(own), Err(error)) if !own.keyrings.contains(&source.keyring) => {
-                let why = oast_daemon::telemetry::chain(&error);
+                let why = oast_daemon::telemetry::error_chain(&error);
                 selection.unused.push(format!("{place}: {why}"));
             }
             (_, release) => selection.releases.extend(release?),
@@ -77,7 +77,7 @@ struct OwnArchives {
     keyrings: Vec<super::source::ArchiveKeyring>,
 }
 
-fn accepted(
+fn accepted_archives(
     family: &str,
     architecture: &str,
     probed_sources: &[ProbedSource],

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use super::database::{self, DatabaseError};
-use super::index::{ControlStanzas, relations};
+use super::index::{ControlStanzas, parse_relations};
 use super::unpack::UnpackedPackage;
 
 /// Scripts that must run first: users and groups, then the files that name them.
@@ -44,7 +44,7 @@ impl<'a> PreinstPlan<'a> {
             let has_script = package.control.contains_key("preinst");
             plan.add(
                 &package.name,
-                database::stem(package, control),
+                database::info_file_stem(package, control),
                 control,
                 has_script,
             );
@@ -55,7 +55,7 @@ impl<'a> PreinstPlan<'a> {
     fn add(&mut self, name: &'a str, stem: String, control: &'a str, has_script: bool) {
         let stanza = ControlStanzas::new(control).next();
         let field = |key: &str| stanza.as_ref().and_then(|stanza| stanza.get(key));
-        for provided in relations(field("Provides").unwrap_or_default()).flatten() {
+        for provided in parse_relations(field("Provides").unwrap_or_default()).flatten() {
             self.providers.entry(provided.name).or_insert(name);
         }
         let package = PlannedPackage {
@@ -153,7 +153,7 @@ impl<'a> PreinstPlan<'a> {
             true => Some(name),
             false => self.providers.get(name).copied(),
         };
-        let groups = relations(field);
+        let groups = parse_relations(field);
         let chosen = groups.filter_map(|group| group.iter().find_map(|one| find(one.name)));
         chosen.collect()
     }

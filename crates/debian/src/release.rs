@@ -134,7 +134,7 @@ const COMPRESSIONS: &[(&str, IndexCompression)] = &[
 
 /// Gets the verified release file of a source. An optional suite that the archive does not have
 /// is `None`.
-pub fn get(
+pub fn get_verified_release(
     fetcher: &CachingFetcher,
     source: &SuiteSource,
     folder: &Utf8Path,
@@ -148,13 +148,13 @@ pub fn get(
             if cached_record.signed.is_empty() && source.optional {
                 return Ok(None);
             }
-            if let Ok(release) = verify(&stored, cached_record, source, freshness) {
+            if let Ok(release) = verify_release(&stored, cached_record, source, freshness) {
                 return Ok(Some(release));
             }
         }
     }
-    match refresh(fetcher, &stored, &base, freshness.now) {
-        Ok(Some(record)) => verify(&stored, &record, source, freshness).map(Some),
+    match refresh_cached_release(fetcher, &stored, &base, freshness.now) {
+        Ok(Some(record)) => verify_release(&stored, &record, source, freshness).map(Some),
         Ok(None) if source.optional => {
             tracing::info!(
                 suite = source.suite,
@@ -249,7 +249,7 @@ impl StoredRelease {
 
 /// Fetches the archive's current release file and caches it. Returns `None` if the archive has
 /// none.
-fn refresh(
+fn refresh_cached_release(
     fetcher: &CachingFetcher,
     stored: &StoredRelease,
     base: &str,
@@ -338,7 +338,7 @@ fn refresh(
     }
 }
 
-fn verify(
+fn verify_release(
     stored: &StoredRelease,
     record: &ReleaseRecord,
     source: &SuiteSource,
@@ -373,14 +373,14 @@ fn verify(
         url: url.clone(),
         problem: "it is not UTF-8 text".to_owned(),
     })?;
-    let mut release = read(&text, source, &url, now)?;
+    let mut release = parse_release(&text, source, &url, now)?;
     release.signed = signed;
     release.detached = detached;
     Ok(release)
 }
 
 /// Reads a trusted release file and checks its dates and suite.
-fn read(
+fn parse_release(
     text: &str,
     source: &SuiteSource,
     url: &str,
@@ -611,7 +611,7 @@ mod tests {
 
     #[test]
     fn the_best_compression_is_taken_by_hash() {
-        let release = read(&text(""), &source("bookworm"), "u", NOW).unwrap();
+        let release = parse_release(&text(""), &source("bookworm"), "u", NOW).unwrap();
         let indices = release.indices("amd64").unwrap();
         assert_eq!(indices[0].compression, IndexCompression::Xz);
         let addresses = release.addresses(&indices[0]);
@@ -624,16 +624,16 @@ mod tests {
     #[test]
     fn expired_future_and_foreign_release_files_are_refused() {
         let until = "Valid-Until: Sat, 11 Jul 2026 10:16:38 UTC\n";
-        let error = read(&text(until), &source("bookworm"), "u", NOW).unwrap_err();
+        let error = parse_release(&text(until), &source("bookworm"), "u", NOW).unwrap_err();
         assert!(matches!(error, ReleaseError::Expired { .. }), "{error}");
-        let error = read(&text(""), &source("bookworm"), "u", NOW - 200_000).unwrap_err();
+        let error = parse_release(&text(""), &source("bookworm"), "u", NOW - 200_000).unwrap_err();
         assert!(matches!(error, ReleaseError::Future { .. }), "{error}");
-        let error = read(&text(""), &source("trixie"), "u", NOW).unwrap_err();
+        let error = parse_release(&text(""), &source("trixie"), "u", NOW).unwrap_err();
         assert!(matches!(error, ReleaseError::OtherSuite { .. }), "{error}");
         let frozen = SuiteSource {
             check_valid_until: false,
             ..source("bookworm")
         };
-        read(&text(until), &frozen, "u", NOW).unwrap();
+        parse_release(&text(until), &frozen, "u", NOW).unwrap();
     }
 }

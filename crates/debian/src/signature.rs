@@ -159,7 +159,7 @@ impl<'a> GpgHome<'a> {
                 files.push(file.clone());
                 return Ok(());
             }
-            let binary = dearmour(bytes).ok_or_else(|| SignatureError::Keyring {
+            let binary = decode_armour(bytes).ok_or_else(|| SignatureError::Keyring {
                 what: self.what.to_owned(),
                 keyring: name.to_owned(),
             })?;
@@ -271,7 +271,7 @@ impl ArchiveKeyring {
 
 /// Decodes every armoured block of a key file. The CRC is not checked: the keys in it are only
 /// as trustworthy as the file itself.
-fn dearmour(text: &[u8]) -> Option<Vec<u8>> {
+fn decode_armour(text: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(text).ok()?;
     let mut out = Vec::new();
     let mut rest = text;
@@ -314,8 +314,8 @@ mod tests {
             )
         };
         let text = block("\naGVs\nbG8=\n=abcd") + &block("Version: x\n\nYQ==");
-        assert_eq!(dearmour(text.as_bytes()).unwrap(), b"helloa");
-        assert_eq!(dearmour(b"nothing"), None);
+        assert_eq!(decode_armour(text.as_bytes()).unwrap(), b"helloa");
+        assert_eq!(decode_armour(b"nothing"), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::index::{IndexedPackage, PackageDependency, PackageIndex, relations};
+use super::index::{IndexedPackage, PackageDependency, PackageIndex, parse_relations};
 
 /// How many choices may be undone before the search fails.
 const RESTARTS_MAX: usize = 64;
@@ -50,7 +50,7 @@ pub enum SolveError {
 }
 
 /// Chooses the packages; the result is ordered by name.
-pub fn solve<'p, 'a>(
+pub fn solve_dependencies<'p, 'a>(
     packages: &'p PackageIndex<'a>,
     request: &SolveRequest<'_>,
 ) -> Result<Vec<&'p IndexedPackage<'a>>, SolveError> {
@@ -144,7 +144,7 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
         }
         while let Some(package) = self.queue.pop_front() {
             for field in [package.pre_depends, package.depends] {
-                for group in relations(field) {
+                for group in parse_relations(field) {
                     self.satisfy(package, &group)?;
                 }
             }
@@ -303,8 +303,8 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
             if choice.package.name == package.name {
                 continue;
             }
-            let rule =
-                excludes(package, choice.package).or_else(|| excludes(choice.package, package));
+            let rule = conflicting_relation(package, choice.package)
+                .or_else(|| conflicting_relation(choice.package, package));
             let Some(rule) = rule else { continue };
             let chain = match wanted_by {
                 None => package.name.to_owned(),
@@ -365,12 +365,15 @@ impl From<SolveError> for SearchStop {
 }
 
 /// The `Conflicts` or `Breaks` entry of `package` that `other` falls under.
-fn excludes(package: &IndexedPackage<'_>, other: &IndexedPackage<'_>) -> Option<String> {
+fn conflicting_relation(
+    package: &IndexedPackage<'_>,
+    other: &IndexedPackage<'_>,
+) -> Option<String> {
     for (field, key) in [(package.conflicts, "Conflicts"), (package.breaks, "Breaks")] {
         if field.is_empty() {
             continue;
         }
-        for wanted in relations(field).flatten() {
+        for wanted in parse_relations(field).flatten() {
             if other.satisfies(&wanted) {
                 return Some(format!("{} {key}: {wanted}", package.name));
             }

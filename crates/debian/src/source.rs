@@ -126,7 +126,7 @@ pub enum SourceError {
 }
 
 /// Finds a source for the suite and for those of its overlays that are carried anywhere.
-pub fn find(
+pub fn find_suite_sources(
     query: &SuiteQuery<'_>,
     places: &SourceLocations<'_>,
 ) -> Result<Vec<SuiteSource>, SourceError> {
@@ -328,7 +328,7 @@ pub fn machine_sources(
     if let Some(text) = read_optional(&main)? {
         reader.one_line(&text, &main, &mut sources);
     }
-    for path in apt_conf::parts(&apt_root.join("sources.list.d")) {
+    for path in apt_conf::config_part_files(&apt_root.join("sources.list.d")) {
         let Some(text) = read_optional(&path)? else {
             continue;
         };
@@ -387,7 +387,7 @@ fn without_comments(text: &str) -> String {
 
 /// The keys that apt trusts for sources without `Signed-By`.
 fn trusted_keyrings(apt_root: &Utf8Path) -> Vec<Utf8PathBuf> {
-    let mut files: Vec<_> = apt_conf::parts(&apt_root.join("trusted.gpg.d"))
+    let mut files: Vec<_> = apt_conf::config_part_files(&apt_root.join("trusted.gpg.d"))
         .into_iter()
         .filter(|path| matches!(path.extension(), Some("gpg" | "asc")))
         .collect();
@@ -488,7 +488,7 @@ impl SourcesReader<'_> {
             return ArchiveKeyring::Files(self.trusted.clone());
         };
         if signed_by.contains("-----BEGIN PGP PUBLIC KEY BLOCK-----") {
-            return ArchiveKeyring::Inline(unfold(signed_by));
+            return ArchiveKeyring::Inline(unfold_field(signed_by));
         }
         let words = || signed_by.split_whitespace();
         if words().all(|word| word.starts_with('/')) {
@@ -589,7 +589,7 @@ fn is_no(value: &str) -> bool {
 }
 
 /// Takes one space off continuation lines; a line of a single dot stands for an empty one.
-fn unfold(field: &str) -> String {
+fn unfold_field(field: &str) -> String {
     let mut out = String::with_capacity(field.len());
     for line in field.lines() {
         let line = line.strip_prefix(' ').unwrap_or(line);

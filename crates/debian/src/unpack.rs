@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use md5::Digest;
-use oast_sandbox::root_tree::{EntryAttributes, OpenFolders, RootTree, split};
+use oast_sandbox::root_tree::{EntryAttributes, OpenFolders, RootTree, split_last_component};
 use oast_types::debian_version::VersionRelation;
 use tokio_util::sync::CancellationToken;
 
 use super::deb::{DebError, DebFile};
-use super::fetch::hex;
-use super::index::{ControlStanzas, relations};
+use super::fetch::to_hex;
+use super::index::{ControlStanzas, parse_relations};
 
 /// Packages that cannot be unpacked.
 #[derive(Debug, thiserror::Error)]
@@ -190,7 +190,7 @@ impl DebUnpacker<'_> {
                 found: format!("{} {}", field("Package"), field("Version")),
             });
         }
-        let replaces = relations(field("Replaces"))
+        let replaces = parse_relations(field("Replaces"))
             .flatten()
             .map(|wanted| {
                 let constraint = wanted
@@ -306,7 +306,7 @@ impl UnpackJob<'_> {
             source: error,
         };
         let raw = entry.path_bytes().into_owned();
-        let path = clean(&raw).map_err(|problem| DebUnpackError::Refused {
+        let path = normalize_entry_path(&raw).map_err(|problem| DebUnpackError::Refused {
             package: source.name.clone(),
             path: String::from_utf8_lossy(&raw).into_owned(),
             problem,
@@ -318,8 +318,8 @@ impl UnpackJob<'_> {
         };
         let header = entry.header();
         let attributes = EntryAttributes {
-            uid: id(header.uid()).map_err(failed)?,
-            gid: id(header.gid()).map_err(failed)?,
+            uid: checked_owner_id(header.uid()).map_err(failed)?,
+            gid: checked_owner_id(header.gid()).map_err(failed)?,
             mode: header.mode().map_err(failed)? & 0o7777,
             modified: i64::try_from(header.mtime().map_err(failed)?).unwrap_or(i64::MAX),
         };
@@ -341,7 +341,7 @@ impl UnpackJob<'_> {
         }
         match kind {
             tar::EntryType::Regular | tar::EntryType::Continuous => {
-                let (parent, name) = split(&path);
+                let (parent, name) = split_last_component(&path);
                 let tree = self.unpacker.tree;
                 let parent = self.folders.get(tree, parent).map_err(failed)?;
                 let mut file = match tree.create_at(parent, name) {
@@ -369,17 +369,18 @@ impl UnpackJob<'_> {
                 if let Some(digest) = digest {
                     self.contents
                         .conffiles
-                        .insert(path, hex(&digest.finalize()));
+                        .insert(path, to_hex(&digest.finalize()));
                 }
                 Ok(())
             }
             tar::EntryType::Symlink => self.symlink(&path, &target, attributes).map_err(failed),
             tar::EntryType::Link => {
-                let target = clean(&target).map_err(|problem| DebUnpackError::Refused {
-                    package: source.name.clone(),
-                    path: String::from_utf8_lossy(&target).into_owned(),
-                    problem,
-                })?;
+                let target =
+                    normalize_entry_path(&target).map_err(|problem| DebUnpackError::Refused {
+                        package: source.name.clone(),
+                        path: String::from_utf8_lossy(&target).into_owned(),
+                        problem,
+                    })?;
                 self.hard_link(&path, &target).map_err(failed)
             }
             _ => Err(DebUnpackError::Refused {
@@ -437,7 +438,7 @@ impl UnpackJob<'_> {
 
     fn folder(&mut self, path: &[u8], attributes: EntryAttributes) -> std::io::Result<()> {
         if !path.is_empty() {
-            let (parent, name) = split(path);
+            let (parent, name) = split_last_component(path);
             let tree = self.unpacker.tree;
             let parent = self.folders.get(tree, parent)?;
             tree.make_folder_at(parent, name)?;
@@ -467,7 +468,7 @@ impl UnpackJob<'_> {
         target: &[u8],
         attributes: EntryAttributes,
     ) -> std::io::Result<()> {
-        let (parent, name) = split(path);
+        let (parent, name) = split_last_component(path);
         let tree = self.unpacker.tree;
         let parent = self.folders.get(tree, parent)?;
         match tree.symlink_at(parent, name, target, attributes) {
@@ -488,9 +489,9 @@ impl UnpackJob<'_> {
 
     fn hard_link(&mut self, path: &[u8], target: &[u8]) -> std::io::Result<()> {
         let tree = self.unpacker.tree;
-        let (target_parent, target_name) = split(target);
+        let (target_parent, target_name) = split_last_component(target);
         let target_parent = tree.folder(target_parent)?;
-        let (parent, name) = split(path);
+        let (parent, name) = split_last_component(path);
         let parent = self.folders.get(tree, parent)?;
         let flags = rustix::fs::AtFlags::empty();
         rustix::fs::linkat(target_parent.as_fd(), target_name, parent, name, flags)?;
@@ -498,7 +499,7 @@ impl UnpackJob<'_> {
     }
 }
 
-fn id(value: std::io::Result<u64>) -> std::io::Result<u32> {
+fn checked_owner_id(value: std::io::Result<u64>) -> std::io::Result<u32> {
     match u32::try_from(value?) {
         Ok(id) if id <= ID_MAX => Ok(id),
         _ => Err(std::io::Error::other(
@@ -511,7 +512,7 @@ fn id(value: std::io::Result<u64>) -> std::io::Result<u32> {
 const ID_MAX: u32 = 65_535;
 
 /// Normalizes an entry's path to the form `a/b/c`. The root is the empty path.
-fn clean(raw: &[u8]) -> Result<Vec<u8>, &'static str> {
+fn normalize_entry_path(raw: &[u8]) -> Result<Vec<u8>, &'static str> {
     let mut parts: Vec<&[u8]> = Vec::new();
     if raw.starts_with(b"/") {
         return Err("is an absolute path");

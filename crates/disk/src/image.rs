@@ -41,14 +41,14 @@ use oast_artifacts::FIXED_TIME;
 
 pub use boot::{BootLoader, BootTools};
 pub use bytes::DiskBytes;
-pub use check::{CheckError, CheckedDisk, check};
+pub use check::{CheckError, CheckedDisk, check_disk};
 pub use defaults::default_files;
 pub use disk::{
     DiskError, DiskInfo, DiskOptions, DiskPurpose, IMAGE_INITRD_BYTES, ParentDisk, PatchedDisk,
-    build, patch, touches_boot,
+    build_disk, patch_disk, touches_boot,
 };
 pub use ext4::Ext4Error;
-pub use imported::{check_imported, grow_disk, patch_imported, repair};
+pub use imported::{check_imported, grow_disk, patch_imported, repair_file_system};
 pub use initrd::{has_generated_initrd, initramfs_script};
 pub use injection::{InjectedFile, inject_files};
 pub use merged::MergedTree;

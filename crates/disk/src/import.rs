@@ -126,9 +126,9 @@ impl BaseImport<'_> {
                 unpacker.layer(stream, unpack::WhiteoutMode::Files)?;
             }
             FileFormat::Oci => {
-                let unpack_result = layout::layers(self).and_then(|layers| {
+                let unpack_result = layout::find_layers(self).and_then(|layers| {
                     for layer in layers {
-                        layout::unpack(&layer, &mut unpacker)?;
+                        layout::unpack_layer(&layer, &mut unpacker)?;
                     }
                     Ok(())
                 });
@@ -139,8 +139,9 @@ impl BaseImport<'_> {
             FileFormat::Disk => {
                 std::fs::create_dir(self.scratch).map_err(io("make", self.scratch))?;
                 let raw = self.scratch.join("disk.raw");
-                let imported_layout = disk::prepare(self.file, &raw, self.limits, self.cancel)?;
-                disk::files(&raw, &imported_layout, &mut unpacker)?;
+                let imported_layout =
+                    disk::convert_to_raw_disk(self.file, &raw, self.limits, self.cancel)?;
+                disk::unpack_root_files(&raw, &imported_layout, &mut unpacker)?;
                 imported_disk = Some((raw, imported_layout));
             }
         }

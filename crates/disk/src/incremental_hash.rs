@@ -62,7 +62,7 @@ impl ChainingValues {
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn hash(
+pub fn hash_file(
     file: &File,
     manifest: &BlobManifest,
     before: Option<&ChainingValues>,
@@ -92,7 +92,7 @@ pub fn hash(
     let shares = open.chunks(open.len().div_ceil(threads).max(SHARE_MIN));
     let hashes = std::thread::scope(|scope| {
         let hashing: Vec<_> = shares
-            .map(|share| scope.spawn(|| subtrees(file, manifest, share)))
+            .map(|share| scope.spawn(|| hash_chunks_at(file, manifest, share)))
             .collect();
         let joined = hashing.into_iter().map(|share| {
             let hashes = share.join();
@@ -103,12 +103,12 @@ pub fn hash(
     for (place, value) in open.into_iter().zip(hashes.into_iter().flatten()) {
         values[place].1 = value;
     }
-    let root = root(&values, len);
+    let root = root_hash(&values, len);
     Ok((Digest::from_bytes(*root.as_bytes()), ChainingValues(values)))
 }
 
 /// The chaining values of the chunks at these indices.
-fn subtrees(
+fn hash_chunks_at(
     file: &File,
     manifest: &BlobManifest,
     places: &[usize],
@@ -135,31 +135,31 @@ fn is_last(manifest: &BlobManifest, place: usize) -> bool {
 }
 
 /// Where the tree splits: the left part is the largest power of two of chunks below the whole.
-fn split(len: u64) -> (u64, usize) {
+fn split_point(len: u64) -> (u64, usize) {
     let left = left_subtree_len(len);
     let chunks = usize::try_from(left / CHUNK).expect("64-bit host");
     (left, chunks)
 }
 
-fn root(values: &[(Option<Digest>, ChainingValue)], len: u64) -> blake3::Hash {
-    let (left_len, left) = split(len);
+fn root_hash(values: &[(Option<Digest>, ChainingValue)], len: u64) -> blake3::Hash {
+    let (left_len, left) = split_point(len);
     let (a, b) = values.split_at(left);
     merge_subtrees_root(
-        &subtree(a, left_len),
-        &subtree(b, len - left_len),
+        &subtree_hash(a, left_len),
+        &subtree_hash(b, len - left_len),
         Mode::Hash,
     )
 }
 
-fn subtree(values: &[(Option<Digest>, ChainingValue)], len: u64) -> ChainingValue {
+fn subtree_hash(values: &[(Option<Digest>, ChainingValue)], len: u64) -> ChainingValue {
     if let [(_, value)] = values {
         return *value;
     }
-    let (left_len, left) = split(len);
+    let (left_len, left) = split_point(len);
     let (a, b) = values.split_at(left);
     merge_subtrees_non_root(
-        &subtree(a, left_len),
-        &subtree(b, len - left_len),
+        &subtree_hash(a, left_len),
+        &subtree_hash(b, len - left_len),
         Mode::Hash,
     )
 }
@@ -196,7 +196,7 @@ mod tests {
                 )
             };
             let (file, manifest) = write(&content);
-            let (digest, values) = hash(&file, &manifest, None).unwrap();
+            let (digest, values) = hash_file(&file, &manifest, None).unwrap();
             assert_eq!(digest, Digest::of(&content), "{len} bytes");
             assert_eq!(
                 ChainingValues::decode(&values.encode()),
@@ -204,7 +204,7 @@ mod tests {
             );
             content[len / 2] ^= 1;
             let (file, manifest) = write(&content);
-            let (digest, _) = hash(&file, &manifest, Some(&values)).unwrap();
+            let (digest, _) = hash_file(&file, &manifest, Some(&values)).unwrap();
             assert_eq!(digest, Digest::of(&content), "{len} bytes, patched");
         }
     }

@@ -40,7 +40,7 @@ pub use allocation::{BLOCK_BYTES, BlockRanges};
 pub use index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_index};
 pub use key::LayerKey;
 pub use links::LinkedFiles;
-pub use pack::{PackError, PackOptions, pack, scan};
+pub use pack::{PackError, PackOptions, pack, scan_directory};
 pub use relocate::relocate;
 pub use scaffold::{GeneratedEntry, GeneratedNode, scaffold};
 pub use unpack::{LayerUnpackError, SkippedEntry, StagedLayer, host_value, unpack};

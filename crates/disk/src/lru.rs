@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::metrics::{CounterFamily, GaugeFamily, Metric, MetricsRegistry};
-use oast_daemon::staging::{self, VerifiedPath, remove};
+use oast_daemon::staging::{self, VerifiedPath, remove_if_exists};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -226,7 +226,7 @@ impl LruCache {
         for (_, path) in entries {
             let bytes = match kind {
                 CacheEntryKind::Layer => None,
-                CacheEntryKind::Disk => Some(size(kind, &path)),
+                CacheEntryKind::Disk => Some(entry_disk_usage(kind, &path)),
             };
             let thing = CacheEntry::new(kind, bytes, things.next_tick());
             things.all.insert(path, thing);
@@ -247,7 +247,7 @@ impl LruCache {
         };
         let mut last = None;
         while let Some((path, kind, born)) = unmeasured().filter(|_| !stop.is_cancelled()) {
-            let bytes = size(kind, &path);
+            let bytes = entry_disk_usage(kind, &path);
             let mut things = self.lock_entries();
             let thing = things.all.get_mut(&path);
             if let Some(thing) = thing.filter(|thing| thing.born == born) {
@@ -278,7 +278,7 @@ impl LruCache {
         }
         if verified_path.place().is_err() {
             // A leftover from a failed eviction.
-            staging::hide(&path)?;
+            staging::hide_for_removal(&path)?;
             verified_path.place()?;
         }
         let pin = self.pinned(&path, things.put(kind, &path));
@@ -296,7 +296,7 @@ impl LruCache {
     }
 
     fn update_size(&self, kind: CacheEntryKind, pin: &CachePin) {
-        let bytes = size(kind, &pin.path);
+        let bytes = entry_disk_usage(kind, &pin.path);
         if let Some(thing) = self.lock_entries().pinned_entry(pin) {
             thing.bytes = Some(bytes);
         }
@@ -312,7 +312,7 @@ impl LruCache {
             files
                 .iter()
                 .flatten()
-                .filter_map(|file| hide(file))
+                .filter_map(|file| hide_for_removal(file))
                 .collect()
         };
         remove_all(&removed_paths);
@@ -380,7 +380,7 @@ impl LruCache {
     /// Evicts least recently used entries until the limits hold. `at` is any path on the disk.
     fn make_room(&self, at: &Utf8Path) {
         let mut removed_paths = Vec::new();
-        let lacking = self.reserve.saturating_sub(free(at));
+        let lacking = self.reserve.saturating_sub(free_bytes(at));
         {
             let mut things = self.lock_entries();
             if things.all.values().any(|thing| thing.bytes.is_none()) {
@@ -405,7 +405,7 @@ impl LruCache {
                     self.evicted.with(&[thing.kind.label()]).inc();
                     debug!(%path, bytes, "Evicting the least recently used cache entry.");
                     let files = thing.kind.files(&path);
-                    removed_paths.extend(files.iter().filter_map(|file| hide(file)));
+                    removed_paths.extend(files.iter().filter_map(|file| hide_for_removal(file)));
                 }
             }
             for kind in CacheEntryKind::ALL {
@@ -428,7 +428,7 @@ impl LruCache {
 
 fn remove_all(removed_paths: &[Utf8PathBuf]) {
     for path in removed_paths {
-        if let Err(err) = remove(path) {
+        if let Err(err) = remove_if_exists(path) {
             warn!(%path, error = %err, "Cannot remove a cache entry; will retry at the worker's next start.");
         }
     }
@@ -436,8 +436,8 @@ fn remove_all(removed_paths: &[Utf8PathBuf]) {
 
 /// Renames a file or directory to a name that only `open_folder` in
 /// `worker/src/bake/cache.rs` recognizes.
-fn hide(path: &Utf8Path) -> Option<Utf8PathBuf> {
-    match staging::hide(path) {
+fn hide_for_removal(path: &Utf8Path) -> Option<Utf8PathBuf> {
+    match staging::hide_for_removal(path) {
         Ok(hidden) => Some(hidden),
         Err(err) if err.kind() == io::ErrorKind::NotFound => None,
         Err(err) => {
@@ -448,21 +448,21 @@ fn hide(path: &Utf8Path) -> Option<Utf8PathBuf> {
 }
 
 /// Free bytes on the disk of `path`; unlimited if unknown.
-fn free(path: &Utf8Path) -> u64 {
+fn free_bytes(path: &Utf8Path) -> u64 {
     rustix::fs::statvfs(path.as_std_path()).map_or(u64::MAX, |found| {
         found.f_bavail.saturating_mul(found.f_frsize)
     })
 }
 
 /// An entry's disk usage. Unreadable files count as zero.
-fn size(kind: CacheEntryKind, path: &Utf8Path) -> u64 {
+fn entry_disk_usage(kind: CacheEntryKind, path: &Utf8Path) -> u64 {
     kind.files(path)
         .iter()
-        .map(|file| blocks(file.as_std_path()))
+        .map(|file| allocated_bytes(file.as_std_path()))
         .sum()
 }
 
-fn blocks(path: &std::path::Path) -> u64 {
+fn allocated_bytes(path: &std::path::Path) -> u64 {
     let Ok(metadata) = path.symlink_metadata() else {
         return 0;
     };
@@ -472,7 +472,7 @@ fn blocks(path: &std::path::Path) -> u64 {
     {
         bytes += entries
             .flatten()
-            .map(|entry| blocks(&entry.path()))
+            .map(|entry| allocated_bytes(&entry.path()))
             .sum::<u64>();
     }
     bytes

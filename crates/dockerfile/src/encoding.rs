@@ -2,10 +2,10 @@
 
 use oast_model::document::text::{self, TextError};
 
-use crate::lines::split;
+use crate::lines::split_instructions;
 
 /// Decodes a file. As in Docker, its comments may have any encoding.
-pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
+pub fn decode_dockerfile(bytes: &[u8]) -> Result<String, TextError> {
     let error = match text::decode(bytes.to_vec()) {
         Err(error @ TextError::Byte { .. }) => error,
         decoded => return decoded,
@@ -21,7 +21,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     }
     let decoded = text::decode(repaired)?;
     // In a heredoc, such a line is content, which must not change.
-    let lines = split("", &decoded).map_or_else(|_| Vec::new(), |(_, lines)| lines);
+    let lines = split_instructions("", &decoded).map_or_else(|_| Vec::new(), |(_, lines)| lines);
     let mut heredocs = lines.iter().flat_map(|line| &line.heredocs);
     match heredocs.any(|content| content.contains(char::REPLACEMENT_CHARACTER)) {
         true => Err(error),
@@ -35,10 +35,10 @@ mod tests {
 
     #[test]
     fn only_comments_may_have_another_encoding() {
-        let decoded = decode(b"# caf\xe9\nFROM a\n  # \xff\n").unwrap();
+        let decoded = decode_dockerfile(b"# caf\xe9\nFROM a\n  # \xff\n").unwrap();
         assert_eq!(decoded.lines().nth(1), Some("FROM a"));
-        let refused = decode(b"# caf\xe9\nFROM a\nENV A=\xe9\n");
+        let refused = decode_dockerfile(b"# caf\xe9\nFROM a\nENV A=\xe9\n");
         assert!(matches!(refused, Err(TextError::Byte { line: 3, .. })));
-        assert!(decode(b"FROM a\nCOPY <<E /a\n# \xe9\nE\n").is_err());
+        assert!(decode_dockerfile(b"FROM a\nCOPY <<E /a\n# \xe9\nE\n").is_err());
     }
 }

@@ -80,7 +80,7 @@ impl InstructionError {
 }
 
 /// Shorthand for an error result.
-pub(crate) fn refuse<T>(
+pub(crate) fn instruction_error<T>(
     message: impl Into<String>,
     hint: impl Into<String>,
 ) -> InstructionResult<T> {
@@ -88,8 +88,8 @@ pub(crate) fn refuse<T>(
 }
 
 /// A hint that names the nearest of the known words, or else all of them.
-pub(crate) fn suggest(word: &str, candidates: &[&str]) -> String {
-    match oast_model::document::suggest::nearest(word, candidates.iter().copied()) {
+pub(crate) fn suggestion_hint(word: &str, candidates: &[&str]) -> String {
+    match oast_model::document::suggest::nearest_match(word, candidates.iter().copied()) {
         Some(nearest) => format!("did you mean `{nearest}`?"),
         None if candidates.is_empty() => "remove it".to_owned(),
         None => format!("use one of {}", candidates.join(", ")),

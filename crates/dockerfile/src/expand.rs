@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 
 use context::ContextRead;
 pub use context::{DOCKERFILE_BYTES_MAX, RepositoryFiles, names_below};
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 use oast_model::pipeline::{Arch, BakeSpec, BaseImage, BuildStage, DockerfileBuild};
 use stages::StageExpander;
 
-use crate::error::{DockerfileError, InstructionError, suggest};
+use crate::error::{DockerfileError, InstructionError, suggestion_hint};
 use crate::file::ParsedDockerfile;
-use crate::path::{clean, inside};
+use crate::path::{clean, join_inside};
 
 /// The most stages of a bake, after the expansion.
 const STAGES_MAX: usize = 256;
@@ -91,7 +91,7 @@ pub fn expand(
 }
 
 /// Checks a Dockerfile without its pipeline and its context, for the last stage and those it needs.
-pub fn check(file: &str, text: &str) -> DockerfileExpansion {
+pub fn check_dockerfile(file: &str, text: &str) -> DockerfileExpansion {
     let mut build = DockerfileBuild::new("Dockerfile");
     let ids = crate::summary::summary(text).unwrap_or_default().secrets;
     let secrets = ids
@@ -159,7 +159,7 @@ impl ExpansionRequest<'_> {
         path: &str,
     ) -> Result<(ParsedDockerfile, usize, BTreeMap<String, String>), Vec<DockerfileError>> {
         let Some(text) = context::read_text(self.files, path).map_err(|error| vec![error])? else {
-            let message = format!("the repository has no file {}", shorten(path));
+            let message = format!("the repository has no file {}", shorten_for_message(path));
             return Err(vec![self.key_error(message, self.missing_file_hint(path))]);
         };
         let file = ParsedDockerfile::parse(path, &text)?;
@@ -170,14 +170,14 @@ impl ExpansionRequest<'_> {
                     .stages
                     .iter()
                     .filter_map(|one| one.from.name.as_deref());
-                let message = format!("{path} has no stage `{}`", shorten(name));
+                let message = format!("{path} has no stage `{}`", shorten_for_message(name));
                 let names = Vec::from_iter(names);
                 let hint = match names.is_empty() {
                     true => format!(
                         "name a stage with `FROM IMAGE AS {}`, or remove `target` to build the last one",
-                        shorten(name)
+                        shorten_for_message(name)
                     ),
-                    false => suggest(name, &names),
+                    false => suggestion_hint(name, &names),
                 };
                 vec![self.key_error(message, hint)]
             })?,
@@ -189,9 +189,9 @@ impl ExpansionRequest<'_> {
     fn missing_file_hint(&self, path: &str) -> String {
         const RULE: &str = "`dockerfile` is relative to the repository root";
         let beside = self.pipeline_file.rsplit_once('/');
-        let beside = beside.map(|(directory, _)| inside(directory, path));
+        let beside = beside.map(|(directory, _)| join_inside(directory, path));
         match beside.filter(|beside| beside != path && self.files.may_have(beside)) {
-            Some(beside) => format!("{RULE}: write `{}`", shorten(&beside)),
+            Some(beside) => format!("{RULE}: write `{}`", shorten_for_message(&beside)),
             None => context::similar_path(self.files, path).unwrap_or_else(|| RULE.to_owned()),
         }
     }

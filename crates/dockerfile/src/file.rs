@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use oast_model::pipeline::Arch;
 
-use crate::error::{DockerfileError, InstructionError, InstructionResult, refuse};
+use crate::error::{DockerfileError, InstructionError, InstructionResult, instruction_error};
 use crate::instruction::{FromInstruction, Instruction};
-use crate::lines::{LogicalLine, split};
+use crate::lines::{LogicalLine, split_instructions};
 use crate::variables::VariableScope;
 
 /// The most instructions in a file, and the most steps that it becomes.
@@ -41,7 +41,7 @@ pub(crate) struct PlacedInstruction {
 impl ParsedDockerfile {
     /// Parses a file, or returns all its syntax errors.
     pub(crate) fn parse(path: &str, text: &str) -> Result<ParsedDockerfile, Vec<DockerfileError>> {
-        let (escape, lines) = split(path, text).map_err(|error| vec![error])?;
+        let (escape, lines) = split_instructions(path, text).map_err(|error| vec![error])?;
         if let Some(excess) = lines.get(INSTRUCTIONS_MAX) {
             let message = format!("the file has more than {INSTRUCTIONS_MAX} instructions");
             let error = InstructionError::new(message, "join some, or split the file");
@@ -81,7 +81,10 @@ impl ParsedDockerfile {
             if let Some(name) = &from.name
                 && self.stage_named(name).is_some()
             {
-                return refuse(format!("two stages have the name `{name}`"), "rename one");
+                return instruction_error(
+                    format!("two stages have the name `{name}`"),
+                    "rename one",
+                );
             }
             self.stages.push(ParsedStage {
                 from,
@@ -94,7 +97,10 @@ impl ParsedDockerfile {
             (Some(stage), _) => &mut stage.instructions,
             (None, Instruction::Arg(_)) => &mut self.globals,
             (None, _) => {
-                return refuse("only ARG can come before FROM", "move the line below FROM");
+                return instruction_error(
+                    "only ARG can come before FROM",
+                    "move the line below FROM",
+                );
             }
         };
         list.push(PlacedInstruction { source, parsed });
@@ -170,7 +176,7 @@ pub(crate) fn check_size(values: &BTreeMap<String, String>) -> InstructionResult
     let sizes = values.iter().map(|(name, value)| name.len() + value.len());
     if sizes.sum::<usize>() > VARIABLES_BYTES_MAX {
         let message = format!("the values have more than {VARIABLES_BYTES_MAX} bytes in total");
-        return refuse(message, "keep long values in a file");
+        return instruction_error(message, "keep long values in a file");
     }
     Ok(())
 }

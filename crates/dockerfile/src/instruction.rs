@@ -5,10 +5,10 @@ mod mount;
 
 pub(crate) use flags::{InstructionFlags, parse_boolean};
 pub(crate) use mount::{MountKind, MountOptions};
-use oast_model::document::reader::shorten;
-use oast_model::document::suggest::nearest;
+use oast_model::document::reader::shorten_for_message;
+use oast_model::document::suggest::nearest_match;
 
-use crate::error::{InstructionResult, refuse, suggest};
+use crate::error::{InstructionResult, instruction_error, suggestion_hint};
 use crate::lines::{HeredocMarker, heredoc_markers, heredoc_words};
 use crate::words::{first_word, json_list, json_or_words, quoted_words};
 
@@ -111,7 +111,7 @@ impl CommandForm {
     fn parse_filled(keyword: &str, text: &str) -> InstructionResult<CommandForm> {
         let command = CommandForm::parse(text)?;
         if text.is_empty() || command == CommandForm::Exec(Vec::new()) {
-            return refuse(format!("{keyword} has no command"), "add one");
+            return instruction_error(format!("{keyword} has no command"), "add one");
         }
         Ok(command)
     }
@@ -125,12 +125,15 @@ impl Instruction {
         let Some((keyword, known_flags)) =
             keywords.find(|(one, _)| one.eq_ignore_ascii_case(keyword_text))
         else {
-            let message = format!("`{}` is not an instruction", shorten(keyword_text));
-            return refuse(message, unknown_keyword_hint(keyword_text, escape));
+            let message = format!(
+                "`{}` is not an instruction",
+                shorten_for_message(keyword_text)
+            );
+            return instruction_error(message, unknown_keyword_hint(keyword_text, escape));
         };
         let (flags, rest) = InstructionFlags::parse(keyword, known_flags, rest, escape)?;
         if rest.is_empty() && !matches!(keyword, "CMD" | "ENTRYPOINT") {
-            return refuse(
+            return instruction_error(
                 format!("{keyword} has no arguments"),
                 "add them, or remove the line",
             );
@@ -163,7 +166,7 @@ impl Instruction {
                 CommandForm::Exec(shell) => Self::Shell(shell),
                 CommandForm::Shell(_) => {
                     let hint = r#"write `SHELL ["/bin/bash", "-c"]`"#;
-                    return refuse("SHELL takes a JSON list", hint);
+                    return instruction_error("SHELL takes a JSON list", hint);
                 }
             },
             "USER" => Self::User(rest.to_owned()),
@@ -172,7 +175,10 @@ impl Instruction {
             _ => {
                 let trigger = first_word(rest).0.to_ascii_uppercase();
                 if matches!(trigger.as_str(), "ONBUILD" | "FROM" | "MAINTAINER") {
-                    return refuse(format!("ONBUILD cannot run {trigger}"), "remove the line");
+                    return instruction_error(
+                        format!("ONBUILD cannot run {trigger}"),
+                        "remove the line",
+                    );
                 }
                 Self::parse(rest, heredocs, escape)?;
                 Self::OnBuild(rest.to_owned())
@@ -214,10 +220,11 @@ pub(crate) fn is_remote(source: &str) -> bool {
 fn unknown_keyword_hint(keyword_text: &str, escape: char) -> String {
     let keywords = KEYWORDS.map(|(one, _)| one);
     if keyword_text.chars().all(|next| next.is_ascii_uppercase()) {
-        return suggest(keyword_text, &keywords);
+        return suggestion_hint(keyword_text, &keywords);
     }
     let hint = format!("to continue the previous line, end that line with `{escape}`");
-    match nearest(keyword_text, keywords).filter(|_| keyword_text.starts_with(char::is_alphabetic))
+    match nearest_match(keyword_text, keywords)
+        .filter(|_| keyword_text.starts_with(char::is_alphabetic))
     {
         Some(meant) => format!("{hint}; or did you mean `{meant}`?"),
         None => hint,
@@ -233,7 +240,7 @@ fn parse_from(flags: &InstructionFlags, rest: &str) -> InstructionResult<FromIns
         _ => {
             let hint =
                 "write `FROM IMAGE` or `FROM IMAGE AS NAME`, with comments on their own lines";
-            return refuse("FROM takes one image", hint);
+            return instruction_error("FROM takes one image", hint);
         }
     };
     let is_allowed = |next: char| next.is_ascii_alphanumeric() || "-_.".contains(next);
@@ -242,9 +249,9 @@ fn parse_from(flags: &InstructionFlags, rest: &str) -> InstructionResult<FromIns
             && name.chars().all(is_allowed)
             && name.len() <= 64)
     {
-        let message = format!("`{}` is not a stage name", shorten(name));
+        let message = format!("`{}` is not a stage name", shorten_for_message(name));
         let hint = "start with a letter, and use at most 64 letters, digits, `-`, `_` and `.`";
-        return refuse(message, hint);
+        return instruction_error(message, hint);
     }
     Ok(FromInstruction {
         image: image.to_owned(),
@@ -267,7 +274,7 @@ fn parse_copy(
     let destination = paths.pop().filter(is_path);
     let Some(destination) = destination.filter(|_| !paths.is_empty()) else {
         let message = format!("{keyword} needs a source and a destination");
-        return refuse(message, format!("write `{keyword} SOURCE DESTINATION`"));
+        return instruction_error(message, format!("write `{keyword} SOURCE DESTINATION`"));
     };
     paths.retain(is_path);
     Ok(CopyInstruction {
@@ -282,7 +289,7 @@ fn parse_copy(
 fn parse_args(rest: &str, escape: char) -> InstructionResult<Vec<(String, Option<String>)>> {
     let words = quoted_words(rest, escape).into_iter();
     let args = words.map(|word| match word.split_once('=') {
-        Some(("", _)) => refuse(
+        Some(("", _)) => instruction_error(
             "ARG has a value without a name",
             "write `NAME=value`, without spaces",
         ),
@@ -307,8 +314,11 @@ fn parse_pairs(
     }
     let pairs = words.into_iter().map(|word| match word.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => refuse(
-            format!("{keyword} takes `NAME=value`, found `{}`", shorten(word)),
+        _ => instruction_error(
+            format!(
+                "{keyword} takes `NAME=value`, found `{}`",
+                shorten_for_message(word)
+            ),
             "put a value with spaces in quotes, and a comment on its own line",
         ),
     });
@@ -320,7 +330,7 @@ fn parse_health_check(rest: &str) -> InstructionResult<Option<CommandForm>> {
     match kind.to_ascii_uppercase().as_str() {
         "NONE" if command.is_empty() => Ok(None),
         "CMD" => CommandForm::parse_filled("HEALTHCHECK", command).map(Some),
-        _ => refuse(
+        _ => instruction_error(
             "HEALTHCHECK takes `CMD` with a command, or `NONE` alone",
             "write `HEALTHCHECK [OPTIONS] CMD COMMAND`",
         ),

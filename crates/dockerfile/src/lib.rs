@@ -25,10 +25,11 @@ mod words;
 
 use std::collections::BTreeMap;
 
-pub use encoding::decode;
+pub use encoding::decode_dockerfile;
 pub use error::DockerfileError;
 pub use expand::{
-    DOCKERFILE_BYTES_MAX, DockerfileExpansion, RepositoryFiles, check, expand, names_below,
+    DOCKERFILE_BYTES_MAX, DockerfileExpansion, RepositoryFiles, check_dockerfile, expand,
+    names_below,
 };
 pub use lower::lower;
 use oast_model::container::ContainerConfig;
@@ -38,7 +39,7 @@ pub use summary::{DockerfileSummary, summary};
 
 /// Reads, expands and lowers arbitrary bytes. A NUL separates the Dockerfile from its
 /// `.dockerignore`.
-pub fn fuzz(bytes: &[u8]) {
+pub fn fuzz_dockerfile(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (text, ignore) = text.split_once('\0').unwrap_or((&text, ""));
     let _ = summary(text);

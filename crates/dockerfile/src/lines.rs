@@ -1,9 +1,9 @@
 //! Splits a Dockerfile into instructions: directives, comments, continued lines and heredocs.
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 
-use crate::error::{DockerfileError, InstructionError, InstructionResult, refuse};
-use crate::words::{first_word, json_list, quoted_words, unquote};
+use crate::error::{DockerfileError, InstructionError, InstructionResult, instruction_error};
+use crate::words::{first_word, json_list, quoted_words, unquote_word};
 
 /// The repositories of the frontends whose language this crate reads.
 const FRONTENDS: [&str; 2] = ["docker/dockerfile", "docker/dockerfile-upstream"];
@@ -35,7 +35,7 @@ impl HeredocMarker {
         let redirection = word.trim_start_matches(|next: char| next.is_ascii_digit());
         let rest = redirection.strip_prefix("<<")?;
         let marker_text = rest.strip_prefix('-').unwrap_or(rest).trim_start();
-        let name = unquote(marker_text, '\\');
+        let name = unquote_word(marker_text, '\\');
         (!name.is_empty() && !name.contains('<')).then(|| HeredocMarker {
             name,
             strips_tabs: rest.starts_with('-'),
@@ -89,7 +89,10 @@ pub(crate) fn heredoc_markers(text: &str) -> Vec<HeredocMarker> {
 }
 
 /// Returns the escape character and the instructions of a file.
-pub(crate) fn split(file: &str, text: &str) -> Result<(char, Vec<LogicalLine>), DockerfileError> {
+pub(crate) fn split_instructions(
+    file: &str,
+    text: &str,
+) -> Result<(char, Vec<LogicalLine>), DockerfileError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let numbered = || (1u32..).zip(text.split_inclusive('\n'));
     if let Some((line, _)) = numbered().find(|(_, text)| text.contains('\0')) {
@@ -99,7 +102,7 @@ pub(crate) fn split(file: &str, text: &str) -> Result<(char, Vec<LogicalLine>), 
     let mut escape = '\\';
     let mut seen_directives = Vec::new();
     for (line, text) in numbered() {
-        let Some((name, value)) = directive(text) else {
+        let Some((name, value)) = parse_directive(text) else {
             break;
         };
         apply_directive(name, value, &mut seen_directives, &mut escape)
@@ -155,15 +158,15 @@ fn read_heredoc<'a>(
         }
         content.push_str(line);
     }
-    let name = shorten(&marker.name);
-    refuse(
+    let name = shorten_for_message(&marker.name);
+    instruction_error(
         format!("the heredoc `{name}` is not terminated"),
         format!("add a line that contains only `{name}`"),
     )
 }
 
 /// The name and value of a line such as `# escape=\`. Any other name makes it a comment.
-fn directive(line: &str) -> Option<(&'static str, &str)> {
+fn parse_directive(line: &str) -> Option<(&'static str, &str)> {
     let (name, value) = line.trim().strip_prefix('#')?.split_once('=')?;
     let mut candidate = ["syntax", "escape", "check"].into_iter();
     let name = candidate.find(|candidate| candidate.eq_ignore_ascii_case(name.trim()))?;
@@ -177,19 +180,25 @@ fn apply_directive(
     escape: &mut char,
 ) -> InstructionResult<()> {
     if seen_directives.contains(&name) {
-        return refuse(format!("the directive `{name}` is repeated"), "keep one");
+        return instruction_error(format!("the directive `{name}` is repeated"), "keep one");
     }
     seen_directives.push(name);
     match (name, value) {
         ("escape", "\\") => *escape = '\\',
         ("escape", "`") => *escape = '`',
         ("escape", _) => {
-            let message = format!("`{}` is not an escape character", shorten(value));
-            return refuse(message, "use a backslash or a backtick");
+            let message = format!(
+                "`{}` is not an escape character",
+                shorten_for_message(value)
+            );
+            return instruction_error(message, "use a backslash or a backtick");
         }
         ("syntax", _) if !is_standard_frontend(value) => {
-            let message = format!("the frontend `{}` is not supported", shorten(value));
-            return refuse(message, "write the file for `docker/dockerfile:1`");
+            let message = format!(
+                "the frontend `{}` is not supported",
+                shorten_for_message(value)
+            );
+            return instruction_error(message, "write the file for `docker/dockerfile:1`");
         }
         // `check` configures Docker's linter, which does not change an image.
         _ => {}
@@ -212,7 +221,7 @@ mod tests {
     use super::*;
 
     fn texts(file: &str) -> Vec<String> {
-        let (_, lines) = split("Dockerfile", file).unwrap();
+        let (_, lines) = split_instructions("Dockerfile", file).unwrap();
         let describe = |one: &LogicalLine| format!("{} {} {:?}", one.line, one.text, one.heredocs);
         lines.iter().map(describe).collect()
     }

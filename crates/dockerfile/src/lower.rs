@@ -12,7 +12,7 @@ use oast_model::pipeline::{
     StepAction,
 };
 
-use crate::error::{DockerfileError, InstructionError, InstructionResult, refuse};
+use crate::error::{DockerfileError, InstructionError, InstructionResult, instruction_error};
 use crate::instruction::Instruction;
 use crate::variables::VariableScope;
 
@@ -57,7 +57,10 @@ fn pipeline_stage(name: &str) -> &str {
 }
 
 /// Reports the mistakes of an instruction that do not depend on the value of a variable.
-pub(crate) fn check(parsed: &Instruction, stored: &DockerInstruction) -> InstructionResult<()> {
+pub(crate) fn check_instruction(
+    parsed: &Instruction,
+    stored: &DockerInstruction,
+) -> InstructionResult<()> {
     let mut state = StageState {
         is_base_unknown: true,
         ..StageState::default()
@@ -103,7 +106,7 @@ impl StageState {
             match &step.action {
                 StepAction::Instruction(stored) => {
                     let lowered = match triggers.first() {
-                        Some(first) => refuse(
+                        Some(first) => instruction_error(
                             format!(
                                 "the base {} has ONBUILD triggers, such as `{first}`",
                                 stage.from
@@ -179,7 +182,10 @@ impl StageState {
 }
 
 /// The files that an instruction's `from` names.
-fn origin(stored: &DockerInstruction, from: &str) -> InstructionResult<(CopySource, BuildContext)> {
+fn resolve_copy_source(
+    stored: &DockerInstruction,
+    from: &str,
+) -> InstructionResult<(CopySource, BuildContext)> {
     let origin = stored.origins.get(from).ok_or_else(|| {
         let message = format!("the source `{from}` was not resolved");
         InstructionError::new(
@@ -198,7 +204,7 @@ fn origin(stored: &DockerInstruction, from: &str) -> InstructionResult<(CopySour
 fn parse_mode(text: &str) -> InstructionResult<u32> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 && !text.starts_with('+') => Ok(mode),
-        _ => refuse(
+        _ => instruction_error(
             format!("`{text}` is not an octal mode"),
             "use a mode such as 0755, or use `RUN chmod` for a symbolic mode",
         ),

@@ -16,7 +16,7 @@ pub(crate) fn clean(path: &str) -> String {
 }
 
 /// The clean absolute form of a path that may be relative to `workdir`.
-pub(crate) fn absolute(workdir: &str, path: &str) -> String {
+pub(crate) fn make_absolute(workdir: &str, path: &str) -> String {
     match path.starts_with('/') {
         true => format!("/{}", clean(path)),
         false => format!("/{}", clean(&format!("{workdir}/{path}"))),
@@ -24,6 +24,6 @@ pub(crate) fn absolute(workdir: &str, path: &str) -> String {
 }
 
 /// A path inside a directory of the repository, which it cannot leave.
-pub(crate) fn inside(directory: &str, path: &str) -> String {
+pub(crate) fn join_inside(directory: &str, path: &str) -> String {
     clean(&format!("{directory}/{}", clean(path)))
 }

@@ -150,7 +150,7 @@ fn path_tokens(pattern: &str) -> Result<Vec<PatternToken>, &'static str> {
                 is_negated: true,
                 ranges: Vec::new(),
             },
-            '[' => class(&mut rest).ok_or("has an empty or unclosed `[`")?,
+            '[' => parse_character_class(&mut rest).ok_or("has an empty or unclosed `[`")?,
             '\\' => PatternToken::Literal(take_char(&mut rest).ok_or("ends with a backslash")?),
             other => PatternToken::Literal(other),
         });
@@ -159,7 +159,7 @@ fn path_tokens(pattern: &str) -> Result<Vec<PatternToken>, &'static str> {
 }
 
 /// Reads a character class after its `[`.
-fn class(rest: &mut &str) -> Option<PatternToken> {
+fn parse_character_class(rest: &mut &str) -> Option<PatternToken> {
     let member = |rest: &mut &str| match take_char(rest)? {
         '\\' => take_char(rest),
         ']' | '-' => None,
@@ -204,7 +204,7 @@ pub(crate) fn match_ends(tokens: &[PatternToken], text: &str) -> Vec<usize> {
     }
     let mut ends = vec![text.len() - rest.len()];
     for token in tokens {
-        ends = advance(token, text, &ends);
+        ends = token_end_offsets(token, text, &ends);
         if ends.is_empty() {
             break;
         }
@@ -213,7 +213,7 @@ pub(crate) fn match_ends(tokens: &[PatternToken], text: &str) -> Vec<usize> {
 }
 
 /// The offsets at which a token can end if it starts at one of `starts`. Both are ascending.
-fn advance(token: &PatternToken, text: &str, starts: &[usize]) -> Vec<usize> {
+fn token_end_offsets(token: &PatternToken, text: &str, starts: &[usize]) -> Vec<usize> {
     let after = |start: usize| {
         let next = text[start..].chars().next()?;
         token.accepts(next).then_some(start + next.len_utf8())

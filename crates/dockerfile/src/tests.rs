@@ -23,7 +23,7 @@ fn expanded(keys: &str, files: &[(&str, &str)]) -> (BakeSpec, DockerfileExpansio
          tools: {{ from: scratch, env: {{ TOOL: cc }}, steps: [{{ workdir: /tools }}] }}\n    \
          web: {{ {keys} }}\npublish: {{ image: web, channel: stable }}\n"
     );
-    let mut bake = pipeline::parse("oast.yaml", &text)
+    let mut bake = pipeline::parse_pipeline("oast.yaml", &text)
         .into_result()
         .unwrap()
         .bake;

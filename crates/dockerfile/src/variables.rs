@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 
-use crate::error::{InstructionError, InstructionResult, refuse};
+use crate::error::{InstructionError, InstructionResult, instruction_error};
 use crate::pattern::{PatternToken, match_ends, take_char, take_prefix};
 
 /// The maximum size of a result, which is the limit of Linux for one argument or variable.
@@ -49,7 +49,7 @@ impl VariableScope<'_> {
             is_deferred: false,
         };
         let result = expander.until(None, false).map_err(|error| {
-            let message = format!("`{}` {}", shorten(text), error.message);
+            let message = format!("`{}` {}", shorten_for_message(text), error.message);
             InstructionError { message, ..error }
         })?;
         match expander.is_deferred {
@@ -82,7 +82,7 @@ impl<'a> WordExpander<'a> {
                 '$' => self.variable(&mut result)?,
                 '\'' if self.has_quotes => {
                     let Some((quoted, rest)) = self.rest.split_once('\'') else {
-                        return unclosed('\'');
+                        return unclosed_error('\'');
                     };
                     result.push_str(quoted);
                     self.rest = rest;
@@ -95,7 +95,7 @@ impl<'a> WordExpander<'a> {
                 _ => result.push(next),
             }
         }
-        end.map_or(Ok(result), unclosed)
+        end.map_or(Ok(result), unclosed_error)
     }
 
     fn double_quoted(&mut self, result: &mut String) -> InstructionResult<()> {
@@ -110,7 +110,7 @@ impl<'a> WordExpander<'a> {
                 _ => result.push(next),
             }
         }
-        unclosed('"')
+        unclosed_error('"')
     }
 
     /// Appends the value of the reference after a `$`.
@@ -119,7 +119,7 @@ impl<'a> WordExpander<'a> {
             self.depth += 1;
             if self.depth > DEPTH_MAX {
                 let message = format!("nests more than {DEPTH_MAX} substitutions");
-                return refuse(message, "give the inner ones names with ARG");
+                return instruction_error(message, "give the inner ones names with ARG");
             }
             result.push_str(&self.substitution()?);
             self.depth -= 1;
@@ -135,7 +135,7 @@ impl<'a> WordExpander<'a> {
     fn check_length(&self, result: &str) -> InstructionResult<()> {
         if result.len() > self.limit {
             let message = format!("expands to more than {} bytes", self.limit);
-            return refuse(message, "keep long values in a file");
+            return instruction_error(message, "keep long values in a file");
         }
         Ok(())
     }
@@ -165,8 +165,8 @@ impl<'a> WordExpander<'a> {
         let has_colon = take_prefix(&mut self.rest, ":");
         let present = value.filter(|value| !has_colon || !value.is_empty());
         match (take_char(&mut self.rest), has_colon) {
-            (None, _) => unclosed('}'),
-            _ if name.is_empty() => refuse("has `${` without a name", "write `${NAME}`"),
+            (None, _) => unclosed_error('}'),
+            _ if name.is_empty() => instruction_error("has `${` without a name", "write `${NAME}`"),
             (Some('}'), false) => Ok(text.to_owned()),
             (Some('-'), _) => {
                 let default = self.until(Some('}'), false)?;
@@ -182,8 +182,11 @@ impl<'a> WordExpander<'a> {
                     return Ok(text.to_owned());
                 }
                 let separator = if note.is_empty() { "" } else { ": " };
-                let message = format!("needs a value for {name}{separator}{}", shorten(&note));
-                refuse(
+                let message = format!(
+                    "needs a value for {name}{separator}{}",
+                    shorten_for_message(&note)
+                );
+                instruction_error(
                     message,
                     "declare it with ARG, and set it in `dockerfile.args`",
                 )
@@ -191,17 +194,17 @@ impl<'a> WordExpander<'a> {
             (Some('#'), false) => {
                 let is_longest = take_prefix(&mut self.rest, "#");
                 let ends = match_ends(&self.pattern('}', text)?, text);
-                Ok(text[choose(&ends, is_longest)..].to_owned())
+                Ok(text[match_length(&ends, is_longest)..].to_owned())
             }
             (Some('%'), false) => {
                 let is_longest = take_prefix(&mut self.rest, "%");
                 let mut tokens = self.pattern('}', text)?;
                 tokens.reverse();
                 let ends = match_ends(&tokens, &text.chars().rev().collect::<String>());
-                Ok(text[..text.len() - choose(&ends, is_longest)].to_owned())
+                Ok(text[..text.len() - match_length(&ends, is_longest)].to_owned())
             }
             (Some('/'), false) => self.replace(text),
-            _ => refuse(
+            _ => instruction_error(
                 "has a substitution that Docker does not support",
                 "use `:-`, `:+`, `:?`, `#`, `%` or `/`, or compute the value in RUN",
             ),
@@ -216,7 +219,7 @@ impl<'a> WordExpander<'a> {
             let message = format!(
                 "has a pattern of more than {pattern_max} bytes, or applies one to more than {value_max}"
             );
-            return refuse(message, "compute the value in RUN");
+            return instruction_error(message, "compute the value in RUN");
         }
         let (mut tokens, mut rest) = (Vec::new(), pattern.as_str());
         while let Some(next) = take_char(&mut rest) {
@@ -259,7 +262,7 @@ impl<'a> WordExpander<'a> {
 }
 
 /// The length of the longest or shortest match; 0 without one.
-fn choose(ends: &[usize], is_longest: bool) -> usize {
+fn match_length(ends: &[usize], is_longest: bool) -> usize {
     let end = if is_longest {
         ends.last()
     } else {
@@ -268,9 +271,9 @@ fn choose(ends: &[usize], is_longest: bool) -> usize {
     end.copied().unwrap_or(0)
 }
 
-fn unclosed<T>(end: char) -> InstructionResult<T> {
+fn unclosed_error<T>(end: char) -> InstructionResult<T> {
     let hint = "add it, or escape the opening character";
-    refuse(format!("lacks a closing `{end}`"), hint)
+    instruction_error(format!("lacks a closing `{end}`"), hint)
 }
 
 #[cfg(test)]

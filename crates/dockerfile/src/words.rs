@@ -1,6 +1,6 @@
 //! Splits the text of an instruction, before any variable is expanded.
 
-use crate::error::{InstructionResult, refuse};
+use crate::error::{InstructionResult, instruction_error};
 use crate::pattern::take_char;
 
 /// The first word, and the rest without surrounding blanks.
@@ -41,7 +41,7 @@ pub(crate) fn word_length(text: &str, escape: char) -> usize {
 }
 
 /// Removes quotes and escape characters, and leaves variables as they are.
-pub(crate) fn unquote(word: &str, escape: char) -> String {
+pub(crate) fn unquote_word(word: &str, escape: char) -> String {
     let (mut result, mut rest, mut quote) = (String::new(), word, None);
     while let Some(next) = take_char(&mut rest) {
         match quote {
@@ -62,10 +62,10 @@ pub(crate) fn json_list(text: &str) -> InstructionResult<Option<Vec<String>>> {
     let strings = values.iter().map(|value| value.as_str().map(str::to_owned));
     match strings.collect::<Option<Vec<String>>>() {
         Some(strings) if strings.iter().any(|one| one.contains('\0')) => {
-            refuse("the list contains a NUL character", "remove `\\u0000`")
+            instruction_error("the list contains a NUL character", "remove `\\u0000`")
         }
         Some(strings) => Ok(Some(strings)),
-        None => refuse(
+        None => instruction_error(
             "the list contains an item that is not a string",
             "put every item in double quotes",
         ),

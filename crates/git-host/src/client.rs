@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::error::{GitHostError, HostFailure};
 use crate::product::{HostApi, HostPermission};
-use crate::text::hex;
+use crate::text::to_hex;
 use app::{AppToken, TokenUse};
 use connections::{HostConnections, refused_address};
 pub(crate) use reply::HostReply;
@@ -104,7 +104,7 @@ impl GitHostConnector {
         }
         GitHostClient {
             connector: self.clone(),
-            account: hex(digest.finish().as_ref()),
+            account: to_hex(digest.finish().as_ref()),
             project,
             login,
         }
@@ -194,7 +194,7 @@ impl GitHostClient {
     pub(crate) async fn send(&self, call: &HostCall) -> Result<HostReply, GitHostError> {
         let authorization = match &self.login {
             HostLogin::Anonymous => None,
-            HostLogin::Token(token) => Some(authorization(self.project.api, token.expose())),
+            HostLogin::Token(token) => Some(authorization_header(self.project.api, token.expose())),
             HostLogin::App { .. } => return self.send_as_installation(call).await,
         };
         self.exchange(call, authorization.as_ref()).await
@@ -305,7 +305,7 @@ impl GitHostClient {
 }
 
 /// The `Authorization` header for a token or `USER:PASSWORD`.
-fn authorization(api: HostApi, login: &str) -> Secret<String> {
+fn authorization_header(api: HostApi, login: &str) -> Secret<String> {
     let login = login.trim();
     let (user, token) = login.split_once(':').unwrap_or(("", login));
     let basic = || format!("Basic {}", BASE64.encode(format!("{user}:{token}")));

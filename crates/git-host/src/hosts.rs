@@ -31,7 +31,7 @@ fn is_same(value: &Value, one: &str, other: &str) -> bool {
 }
 
 /// The entries of a list response.
-fn entries(client: &GitHostClient, mut page: Value) -> Result<Vec<Value>, GitHostError> {
+fn page_entries(client: &GitHostClient, mut page: Value) -> Result<Vec<Value>, GitHostError> {
     let mut fields = ["value", "values", "check_runs"].into_iter();
     let list = match fields.find(|field| page[*field].is_array()) {
         Some(field) => page[field].take(),
@@ -47,7 +47,7 @@ fn entries(client: &GitHostClient, mut page: Value) -> Result<Vec<Value>, GitHos
 }
 
 /// Reads all pages of a list. It builds each URL itself, so that the token stays on its server.
-async fn list(
+async fn fetch_all_pages(
     client: &GitHostClient,
     needs: HostPermission,
     path: &str,
@@ -64,7 +64,7 @@ async fn list(
         let call = HostCall::get(needs, format!("{path}{separator}{paging}"));
         let reply = client.send(&call).await?;
         let has_next = reply.has_next_page();
-        let entries = entries(client, reply.into_json()?)?;
+        let entries = page_entries(client, reply.into_json()?)?;
         // Azure DevOps does not say whether there is more.
         let is_full = client.project.api == HostApi::AzureDevops && entries.len() >= PAGE_SIZE;
         all.extend(entries);
@@ -85,9 +85,9 @@ async fn list_pull_requests(
     client: &GitHostClient,
     path: &str,
 ) -> Result<Vec<Value>, GitHostError> {
-    let mut all = list(client, HostPermission::PullRequests, path).await?;
+    let mut all = fetch_all_pages(client, HostPermission::PullRequests, path).await?;
     if all.len() >= PAGE_SIZE {
-        all.extend(list(client, HostPermission::PullRequests, path).await?);
+        all.extend(fetch_all_pages(client, HostPermission::PullRequests, path).await?);
     }
     Ok(all)
 }

@@ -10,7 +10,7 @@ use crate::report::{
     CheckReport, CommitState, CommitStatus, DeploymentReport, DeploymentState, OpenPullRequest,
     WebhookTarget,
 };
-use crate::text::{is_commit_id, line};
+use crate::text::{is_commit_id, truncate_to_line};
 
 /// Characters of a pull request's title or author that are kept.
 const LABEL_MAX: usize = 200;
@@ -33,8 +33,8 @@ impl GitHostClient {
         let mut by_number = BTreeMap::new();
         for mut pull in listing {
             if pull.number > 0 && is_commit_id(&pull.head) && is_plain_ref(&pull.fetch_ref) {
-                pull.title = line(&pull.title, LABEL_MAX);
-                pull.author = line(&pull.author, LABEL_MAX);
+                pull.title = truncate_to_line(&pull.title, LABEL_MAX);
+                pull.author = truncate_to_line(&pull.author, LABEL_MAX);
                 if !pull.link.starts_with("https://") && !pull.link.starts_with("http://") {
                     pull.link.clear();
                 }
@@ -64,7 +64,7 @@ impl GitHostClient {
     /// [`GitHostError`], also if the client is no GitHub App.
     pub async fn post_check(&self, check: &CheckReport) -> Result<u32, GitHostError> {
         require_commit_id(&check.status.commit)?;
-        checks::post(self, check).await
+        checks::post_check_run(self, check).await
     }
 
     /// The runs of the checks that a commit shows.
@@ -123,7 +123,7 @@ impl GitHostClient {
         let call = match permission {
             // Every token of GitHub can read a repository's description.
             HostPermission::Repository if self.project.api == HostApi::Github => {
-                let path = format!("{}/commits?per_page=1", github::repository(self));
+                let path = format!("{}/commits?per_page=1", github::repository_path(self));
                 HostCall::get(permission, path)
             }
             HostPermission::Repository => return self.check_repository().await,
@@ -176,10 +176,10 @@ impl GitHostClient {
 
     fn repository_path(&self) -> String {
         match self.project.api {
-            HostApi::Github | HostApi::Gitea => github::repository(self),
-            HostApi::AzureDevops => format!("{}?{}", azure::repository(self), azure::VERSION),
-            HostApi::Gitlab => gitlab::repository(self),
-            HostApi::Bitbucket => bitbucket::repository(self),
+            HostApi::Github | HostApi::Gitea => github::repository_path(self),
+            HostApi::AzureDevops => format!("{}?{}", azure::repository_path(self), azure::VERSION),
+            HostApi::Gitlab => gitlab::project_path(self),
+            HostApi::Bitbucket => bitbucket::repository_path(self),
         }
     }
 
@@ -199,7 +199,7 @@ fn require_commit_id(commit: &str) -> Result<(), GitHostError> {
         true => Ok(()),
         false => Err(GitHostError::permanent(format!(
             "`{}` is not a full commit id",
-            line(commit, 70)
+            truncate_to_line(commit, 70)
         ))),
     }
 }

@@ -16,11 +16,11 @@ const ELLIPSIS: &str = "...";
 const BACKTICKS_MAX: usize = 2;
 
 /// Percent-encodes a path segment or query value.
-pub(crate) fn encoded(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");
@@ -41,7 +41,7 @@ fn is_invisible(c: char) -> bool {
 
 /// One line of at most `max` characters. GitHub rejects characters beyond U+FFFF in such fields,
 /// and other hosts count them twice.
-pub(crate) fn line(text: &str, max: usize) -> String {
+pub(crate) fn truncate_to_line(text: &str, max: usize) -> String {
     let visible = text.chars().map(|c| match c {
         c if is_invisible(c) => ' ',
         c if c.len_utf16() > 1 => char::REPLACEMENT_CHARACTER,
@@ -57,7 +57,7 @@ pub(crate) fn line(text: &str, max: usize) -> String {
 }
 
 /// The first lines of `text`, in at most `max` bytes.
-pub(crate) fn lines(text: &str, max: usize) -> String {
+pub(crate) fn first_lines(text: &str, max: usize) -> String {
     let text = text.replace(|c: char| is_invisible(c) && c != '\n' && c != '\t', "");
     if text.len() <= max {
         return text;
@@ -71,7 +71,7 @@ pub(crate) fn lines(text: &str, max: usize) -> String {
 pub(crate) fn code_block(text: &str, max: usize) -> String {
     let (open, close) = ("```text\n", "\n```");
     let (mut safe, mut backticks) = (String::new(), 0);
-    for c in lines(text, usize::MAX).trim_end().chars() {
+    for c in first_lines(text, usize::MAX).trim_end().chars() {
         backticks = if c == '`' { backticks + 1 } else { 0 };
         // A longer run could close the block.
         safe.push(if backticks > BACKTICKS_MAX { '\'' } else { c });
@@ -87,9 +87,12 @@ mod tests {
 
     #[test]
     fn a_line_has_no_control_characters_and_fits_its_limit() {
-        assert_eq!(line("a\r\nb\u{202e}c\u{1f680}\n", 20), "a  b c\u{fffd}");
-        assert_eq!(line("äöüäöü", 6), "äöüäöü");
-        assert_eq!(line("äöüäöüä", 6), "äöü...");
+        assert_eq!(
+            truncate_to_line("a\r\nb\u{202e}c\u{1f680}\n", 20),
+            "a  b c\u{fffd}"
+        );
+        assert_eq!(truncate_to_line("äöüäöü", 6), "äöüäöü");
+        assert_eq!(truncate_to_line("äöüäöüä", 6), "äöü...");
     }
 
     #[test]

@@ -63,13 +63,13 @@ pub struct BranchPush {
     pub commit: Option<String>,
 }
 
-fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
 /// The JSON of a delivery: the body, or a field of its form.
-fn payload<'b>(headers: &HeaderMap, body: &'b [u8]) -> Result<Cow<'b, [u8]>, String> {
-    let kind = header(headers, "content-type").unwrap_or_default();
+fn json_payload<'b>(headers: &HeaderMap, body: &'b [u8]) -> Result<Cow<'b, [u8]>, String> {
+    let kind = header_text(headers, "content-type").unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default();
     if !kind.trim().eq_ignore_ascii_case(FORM) {
         return Ok(Cow::Borrowed(body));
@@ -82,7 +82,7 @@ fn payload<'b>(headers: &HeaderMap, body: &'b [u8]) -> Result<Cow<'b, [u8]>, Str
 
 /// The `OWNER/NAME` that an authenticated delivery to a GitHub App is about.
 pub fn app_delivery_repository(headers: &HeaderMap, body: &[u8]) -> Option<String> {
-    let event: Value = serde_json::from_slice(&payload(headers, body).ok()?).ok()?;
+    let event: Value = serde_json::from_slice(&json_payload(headers, body).ok()?).ok()?;
     Some(event["repository"]["full_name"].as_str()?.to_owned())
 }
 
@@ -95,15 +95,15 @@ pub fn read_webhook(
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<WebhookMeaning, String> {
-    let json = payload(headers, body)?;
+    let json = json_payload(headers, body)?;
     let parsed = serde_json::from_slice::<Value>(&json);
     let name = match api {
-        HostApi::Github => header(headers, "x-github-event"),
+        HostApi::Github => header_text(headers, "x-github-event"),
         HostApi::Gitea => {
-            header(headers, "x-gitea-event").or_else(|| header(headers, "x-github-event"))
+            header_text(headers, "x-gitea-event").or_else(|| header_text(headers, "x-github-event"))
         }
-        HostApi::Gitlab => header(headers, "x-gitlab-event"),
-        HostApi::Bitbucket => header(headers, "x-event-key"),
+        HostApi::Gitlab => header_text(headers, "x-gitlab-event"),
+        HostApi::Bitbucket => header_text(headers, "x-event-key"),
         HostApi::AzureDevops => None,
     };
     let name = name.unwrap_or_default();

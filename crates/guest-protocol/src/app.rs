@@ -53,7 +53,7 @@ impl Default for ImageApp {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ImageService {
-    /// The command of a generated unit; see [`shell`]. It is ignored if `unit` is set.
+    /// The command of a generated unit; see [`shell_argv`]. It is ignored if `unit` is set.
     pub argv: Vec<String>,
     /// A unit that the image already has. `.service` may be omitted.
     pub unit: Option<String>,
@@ -84,7 +84,7 @@ impl ImageService {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImageCommand {
-    /// See [`shell`].
+    /// See [`shell_argv`].
     pub argv: Vec<String>,
     /// Overrides the application's.
     pub workdir: Option<String>,
@@ -159,7 +159,7 @@ pub fn full_unit_name(unit: &str) -> String {
 /// Returns the arguments that run a command line with `/bin/sh`.
 ///
 /// A single command replaces the shell, so that its own exit status and signal are reported.
-pub fn shell(command: &str) -> Vec<String> {
+pub fn shell_argv(command: &str) -> Vec<String> {
     const BUILT_IN: [&str; 14] = [
         "!", ".", ":", "[", "cd", "command", "eval", "exec", "exit", "export", "set", "trap",
         "ulimit", "umask",
@@ -216,13 +216,13 @@ mod tests {
     #[test]
     fn only_a_single_program_replaces_the_shell() {
         assert_eq!(
-            shell("node a.js --port $PORT\n")[2],
+            shell_argv("node a.js --port $PORT\n")[2],
             "exec node a.js --port $PORT"
         );
         for line in [
             "a && b", "a | b", "A=1 b", "exec a", "cd /", "a\nb", "# a", "",
         ] {
-            assert_eq!(shell(line)[2], line);
+            assert_eq!(shell_argv(line)[2], line);
         }
     }
 }

@@ -61,7 +61,10 @@ pub fn error_line(output: &str) -> Option<String> {
 pub fn journal_error_line<'a>(messages: impl IntoIterator<Item = (u8, &'a str)>) -> Option<String> {
     let (priorities, lines): (Vec<u8>, Vec<String>) = messages
         .into_iter()
-        .flat_map(|(priority, text)| text.lines().map(move |line| (priority, plain(line))))
+        .flat_map(|(priority, text)| {
+            text.lines()
+                .map(move |line| (priority, strip_terminal_codes(line)))
+        })
         .filter(|(_, line)| !line.trim().is_empty())
         .unzip();
     let own = (0..lines.len()).rev().filter(|at| !is_echo(&lines[*at]));
@@ -77,11 +80,11 @@ pub fn journal_error_line<'a>(messages: impl IntoIterator<Item = (u8, &'a str)>)
         })
         .or_else(|| last(&|_| true))
         .or_else(|| lines.len().checked_sub(1))?;
-    Some(completed(&lines[at], &lines[at + 1..]))
+    Some(with_continuation(&lines[at], &lines[at + 1..]))
 }
 
 /// Removes colors, and what a carriage return has overwritten.
-fn plain(line: &str) -> String {
+fn strip_terminal_codes(line: &str) -> String {
     let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
     let mut parts = line.split("\u{1b}[");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -160,7 +163,7 @@ fn is_complaint(line: &str) -> bool {
 
 /// Adds what belongs to the line: the message after a colon, as in a Rust panic, or the last of an
 /// indented list of causes.
-fn completed(line: &str, after: &[String]) -> String {
+fn with_continuation(line: &str, after: &[String]) -> String {
     let mut text = line.trim().to_owned();
     if let [heading, causes @ ..] = after
         && heading == "Caused by:"

@@ -74,7 +74,7 @@ impl GuestKeyPair {
 
     /// Returns the key that `seed` determines. The seed is the secret.
     pub fn from_seed(seed: [u8; 32]) -> Self {
-        let public = GuestPublicKey::from_slice(expand(&seed).public_key().as_ref());
+        let public = GuestPublicKey::from_slice(key_pair_from_seed(&seed).public_key().as_ref());
         Self {
             seed,
             public: public.expect("an Ed25519 public key has 32 bytes"),
@@ -86,7 +86,10 @@ impl GuestKeyPair {
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {
-        expand(&self.seed).sign(message).as_ref().to_vec()
+        key_pair_from_seed(&self.seed)
+            .sign(message)
+            .as_ref()
+            .to_vec()
     }
 
     /// The private key as a PKCS #8 document (RFC 8410, section 7).
@@ -102,6 +105,6 @@ impl fmt::Debug for GuestKeyPair {
     }
 }
 
-fn expand(seed: &[u8; 32]) -> Ed25519KeyPair {
+fn key_pair_from_seed(seed: &[u8; 32]) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a seed")
 }

@@ -120,7 +120,7 @@ pub fn service_unit(app: &ImageApp, name: &str, service: &ImageService) -> Strin
         None => format!(
             "User={}\nAmbientCapabilities=CAP_NET_BIND_SERVICE\nNoNewPrivileges=yes\n{}",
             app.user,
-            environment()
+            environment_directives()
         ),
     };
     let stop_timeout = service.stop_timeout_ms.unwrap_or(DEFAULT_STOP_TIMEOUT_MS);
@@ -144,34 +144,34 @@ StandardError=journal
 LogRateLimitIntervalSec=1s
 LogRateLimitBurst=10000
 {supervision}",
-        condition = condition(name),
-        supervision = supervision(name),
+        condition = enabled_condition(name),
+        supervision = supervision_directives(name),
     )
 }
 
 /// The drop-in for a hand-written unit, which keeps its own user and restart policy.
 pub fn drop_in(name: &str, service: &ImageService) -> String {
-    let mut text = format!("[Unit]\n{}", condition(name));
+    let mut text = format!("[Unit]\n{}", enabled_condition(name));
     if service.unit_name(name).ends_with(".service") {
         text.push_str("\n[Service]\n");
-        text.extend([environment(), supervision(name)]);
+        text.extend([environment_directives(), supervision_directives(name)]);
         let timeout = service.stop_timeout_ms.map(|timeout| timeout.max(1));
         text.extend(timeout.map(|timeout| format!("TimeoutStopSec={timeout}ms\n")));
     }
     text
 }
 
-fn condition(name: &str) -> String {
+fn enabled_condition(name: &str) -> String {
     format!("ConditionPathExists={RUN_DIR}/{ENABLED_DIR}/{name}\n")
 }
 
 /// Gives a service its settings.
-fn environment() -> String {
+fn environment_directives() -> String {
     format!("EnvironmentFile={RUN_DIR}/{ENVIRONMENT_FILE}\n")
 }
 
 /// Tells the daemon when a service ends.
-fn supervision(name: &str) -> String {
+fn supervision_directives(name: &str) -> String {
     format!(
         "ExecStopPost=-+{DAEMON_PATH} exited {name}
 MemoryAccounting=yes

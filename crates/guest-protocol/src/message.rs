@@ -255,7 +255,7 @@ pub struct GuestRun {
 pub enum GuestCommand {
     /// One of the image's `app.commands`.
     Named(String),
-    /// See [`crate::app::shell`] for a command line.
+    /// See [`crate::app::shell_argv`] for a command line.
     Argv(Vec<String>),
 }
 

@@ -38,7 +38,7 @@ impl ProofChallenge {
 
     /// The value of `WorkerHello::commitment`.
     pub fn commitment(&self) -> WireBytes {
-        commit(&self.0)
+        commitment_to(&self.0)
     }
 
     /// Returns the frame to send after the daemon's `Hello`, and what the proof must be bound to.
@@ -61,7 +61,7 @@ impl SessionBinding {
         daemon: &WireBytes,
         reveal: &WorkerReveal,
     ) -> Option<Self> {
-        (reveal.random.0.len() == 32 && commit(&reveal.random) == *commitment)
+        (reveal.random.0.len() == 32 && commitment_to(&reveal.random) == *commitment)
             .then(|| Self::of(session, &reveal.random, daemon))
     }
 
@@ -100,6 +100,6 @@ impl SessionBinding {
     }
 }
 
-fn commit(random: &WireBytes) -> WireBytes {
+fn commitment_to(random: &WireBytes) -> WireBytes {
     digest::digest(&digest::SHA256, &random.0).as_ref().into()
 }

@@ -32,7 +32,7 @@ pub(crate) fn stated_level(text: &str) -> Option<bool> {
 }
 
 /// The words of a text, each with what precedes and follows it.
-fn words(text: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+fn words_with_context(text: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     let mut at = 0;
     std::iter::from_fn(move || {
         let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -50,10 +50,10 @@ fn is_among(word: &str, names: &[&str]) -> bool {
 
 /// `level=error`, `"level": "error"`, and pino's `"level":50`.
 fn level_field(text: &str) -> Option<bool> {
-    words(text).find_map(|(_, key, rest)| {
+    words_with_context(text).find_map(|(_, key, rest)| {
         let rest = is_among(key, &LEVEL_KEYS).then_some(rest)?;
         let value = rest.trim_start_matches('"').strip_prefix([':', '='])?;
-        let (_, value, _) = words(value).next()?;
+        let (_, value, _) = words_with_context(value).next()?;
         match value.parse::<u32>() {
             Ok(number) => Some(matches!(number, 50 | 60)),
             Err(_) => Some(is_among(value, &ERROR_LEVELS)),
@@ -63,7 +63,7 @@ fn level_field(text: &str) -> Option<bool> {
 
 /// The first of `ERROR`, `[error]`, `[php:error]` and `error:`, or of the same for another level.
 fn level_marker(text: &str) -> Option<bool> {
-    words(text).find_map(|(before, word, after)| {
+    words_with_context(text).find_map(|(before, word, after)| {
         // A color's escape sequence ends with digits and `m`, which join the word.
         let word = match word.split_once('m') {
             Some((code, word)) if code.parse::<u8>().is_ok() => word,
@@ -86,7 +86,8 @@ fn names_exception(text: &str) -> bool {
             && (after.is_empty() || after.starts_with(':') || after.starts_with(" ["))
     };
     !text.starts_with([' ', '\t'])
-        && (words(text).any(is_exception) || PHRASES.iter().any(|it| text.contains(it)))
+        && (words_with_context(text).any(is_exception)
+            || PHRASES.iter().any(|it| text.contains(it)))
 }
 
 /// An access log's `"GET / HTTP/1.1" 502`.

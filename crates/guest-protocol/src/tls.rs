@@ -25,7 +25,7 @@ const KEY_HEADER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 /// The configuration of a worker that holds `key`.
 pub fn client_config(key: &GuestKeyPair) -> Arc<ClientConfig> {
-    let key = AlwaysResolvesClientRawPublicKeys::new(certified(key));
+    let key = AlwaysResolvesClientRawPublicKeys::new(certified_key(key));
     let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])
         .expect("ring supports TLS 1.3")
@@ -39,7 +39,7 @@ pub fn client_config(key: &GuestKeyPair) -> Arc<ClientConfig> {
 
 /// The configuration of a daemon that holds `key`.
 pub fn server_config(key: &GuestKeyPair) -> Arc<ServerConfig> {
-    let key = AlwaysResolvesServerRawPublicKeys::new(certified(key));
+    let key = AlwaysResolvesServerRawPublicKeys::new(certified_key(key));
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13])
         .expect("ring supports TLS 1.3")
@@ -65,7 +65,7 @@ pub fn session_secret<D>(connection: &ConnectionCommon<D>) -> Result<[u8; 32], r
     connection.export_keying_material([0; 32], b"EXPERIMENTAL oast guest proof", None)
 }
 
-fn certified(key: &GuestKeyPair) -> Arc<CertifiedKey> {
+fn certified_key(key: &GuestKeyPair) -> Arc<CertifiedKey> {
     let private = any_eddsa_type(&PrivatePkcs8KeyDer::from(key.pkcs8()));
     let public = CertificateDer::from([KEY_HEADER, &key.public().0].concat());
     let private = private.expect("the document contains an Ed25519 key");

@@ -3,8 +3,8 @@
 use std::io;
 use std::os::unix::fs::chown;
 
-use crate::machine::{GuestMachine, make_directory, output};
-use crate::sys::failed;
+use crate::machine::{GuestMachine, capture_output, make_directory};
+use crate::sys::error_context;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserAccount {
@@ -88,7 +88,8 @@ impl UserAccount {
         let home = format!("/var/lib/{user}");
         let mut sysusers = machine.program("systemd-sysusers");
         sysusers.arg("--inline").arg(format!("u {user} - - {home}"));
-        output(&mut sysusers).map_err(failed(format_args!("create the user `{user}`")))?;
+        capture_output(&mut sysusers)
+            .map_err(error_context(format_args!("create the user `{user}`")))?;
         let account = Self::find(machine, user)
             .ok_or_else(|| io::Error::other(format!("the image has no user `{user}`")))?;
         let home = machine.path(&home);

@@ -20,7 +20,7 @@ use oast_guest_protocol::layout;
 use crate::account::UserAccount;
 use crate::hosts;
 use crate::machine::{GuestMachine, SEARCH_PATH};
-use crate::sys::{self, failed};
+use crate::sys::{self, error_context};
 use entry::ContainerEntry;
 use tree::ContainerTree;
 
@@ -94,7 +94,7 @@ impl<'a> GuestContainer<'a> {
         let mut command = Command::new(program);
         command.args(arguments).env_clear().envs(&variables);
         sys::start_session(&mut command);
-        let entry = self.entry(user).map_err(failed(format_args!(
+        let entry = self.entry(user).map_err(error_context(format_args!(
             "prepare the container `{}`",
             self.name
         )))?;
@@ -110,7 +110,7 @@ impl<'a> GuestContainer<'a> {
     ) -> io::Result<Vec<String>> {
         match argv {
             [shell, option, line] if shell == "/bin/sh" && option == "-c" && !self.tree.has(shell) => {
-                words::split(line, variables).ok_or_else(|| {
+                words::split_simple_command(line, variables).ok_or_else(|| {
                     io::Error::other(format!(
                         "the container `{}` has no /bin/sh, so it runs only one program with its arguments; `oast fleet exec --host` opens the instance's own shell",
                         self.name
@@ -128,7 +128,7 @@ impl<'a> GuestContainer<'a> {
             self.tree.ensure_directory(directory)?;
         }
         let shared = SHARED.map(|path| (self.machine.path(path), path));
-        let hosts = (hosts::path(self.machine), "/etc/hosts");
+        let hosts = (hosts::hosts_file_path(self.machine), "/etc/hosts");
         let mut mounts: Vec<(PathBuf, PathBuf)> = Vec::new();
         for (source, path) in shared.into_iter().chain([hosts]) {
             let target = match fs::metadata(&source) {
@@ -170,7 +170,11 @@ mod tests {
         let user = container.account(None).unwrap();
         let settings = pairs(&[("PORT", "3000")]);
         let prepare = |line: &str| {
-            container.command(&oast_guest_protocol::app::shell(line), &user, &settings)
+            container.command(
+                &oast_guest_protocol::app::shell_argv(line),
+                &user,
+                &settings,
+            )
         };
 
         let command = prepare("site --port $PORT").unwrap();

@@ -15,9 +15,9 @@ use std::ptr::null_mut;
 use oast_guest_protocol::ProcessEnd;
 
 use crate::container::GuestContainer;
-use crate::process::{self, FINAL_PIECES, PIECE, descriptor, read_piece};
+use crate::process::{self, FINAL_PIECES, PIECE, poll_descriptor, read_piece};
 use crate::settings;
-use crate::sys::{self, check, control};
+use crate::sys::{self, check_errno, prctl};
 
 /// SIGCHLD only wakes this process, and the command receives the others.
 const CAUGHT: [i32; 8] = [
@@ -34,7 +34,7 @@ const CAUGHT: [i32; 8] = [
 const GROUP_POLL_MS: u64 = 50;
 
 /// Runs a service until it ends. If a signal ends it, the same signal ends this process.
-pub(crate) fn run(
+pub(crate) fn run_service(
     container: &GuestContainer<'_>,
     service: &str,
     argv: &[String],
@@ -44,12 +44,12 @@ pub(crate) fn run(
     let user = container.account(None)?;
     let command = container.command(argv, &user, &variables)?;
     let stop_signal = container.description.stop_signal.unwrap_or(libc::SIGTERM);
-    match supervise(command, stop_signal)? {
+    match supervise_command(command, stop_signal)? {
         ProcessEnd::Code(code) => Ok(ExitCode::from(code as u8)),
         ProcessEnd::Signal(signal) => {
             // The command has written its own core dump.
-            control(libc::PR_SET_DUMPABLE, 0, 0)?;
-            block(&[])?;
+            prctl(libc::PR_SET_DUMPABLE, 0, 0)?;
+            block_signals(&[])?;
             // SAFETY: No call takes a pointer, and the default action runs no code of this program.
             unsafe {
                 libc::signal(signal, libc::SIG_DFL);
@@ -60,7 +60,7 @@ pub(crate) fn run(
     }
 }
 
-fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
+fn supervise_command(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
     let (reader, writer) = io::pipe()?;
     let writer = File::from(OwnedFd::from(writer));
     // An entry point may change to any user before it opens /dev/stdout.
@@ -68,10 +68,10 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
     command.stdin(Stdio::null());
     command.stdout(writer.try_clone()?).stderr(writer);
     // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.
-    unsafe { command.pre_exec(|| block(&[]).map(drop)) };
+    unsafe { command.pre_exec(|| block_signals(&[]).map(drop)) };
     let mut signals = catch_signals()?;
-    control(libc::PR_SET_CHILD_SUBREAPER, 1, 0)?;
-    let mut output = Some(sys::nonblocking(reader)?);
+    prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0)?;
+    let mut output = Some(sys::into_nonblocking_file(reader)?);
     let mut buffer = vec![0; PIECE];
     let mut relay = |output: &mut Option<File>| {
         let piece = read_piece(output, &mut buffer);
@@ -79,11 +79,11 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
         let _ = io::stderr().write_all(piece);
         !piece.is_empty()
     };
-    let started = process::spawn(command).map(|child| child.id());
+    let started = process::spawn_command(command).map(|child| child.id());
     let child = started.inspect_err(|_| _ = relay(&mut output))?;
     let (mut status, mut is_stopping) = (None, false);
     let status = loop {
-        let descriptors = [signals.as_raw_fd(), descriptor(output.as_ref())];
+        let descriptors = [signals.as_raw_fd(), poll_descriptor(output.as_ref())];
         let pause_ms = status.map_or(u64::MAX, |_| GROUP_POLL_MS);
         sys::poll(descriptors.map(|fd| (fd, libc::POLLIN)), pause_ms);
         relay(&mut output);
@@ -91,11 +91,11 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
             is_stopping |= signal == libc::SIGTERM;
             match signal {
                 _ if status.is_some() || signal == libc::SIGCHLD => {}
-                libc::SIGTERM => _ = send(child as i32, stop_signal),
-                other => _ = send(child as i32, other),
+                libc::SIGTERM => _ = send_signal(child as i32, stop_signal),
+                other => _ = send_signal(child as i32, other),
             }
         }
-        while let Some((process, exit)) = reap() {
+        while let Some((process, exit)) = reap_child() {
             if process == child {
                 status = Some(exit);
                 // A shell that wraps the server dies without passing the signal on.
@@ -106,7 +106,7 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
         }
         // systemd kills whatever outlives this process or the stop timeout.
         if let Some(status) = status
-            && !(is_stopping && send(-(child as i32), 0))
+            && !(is_stopping && send_signal(-(child as i32), 0))
         {
             break status;
         }
@@ -126,7 +126,7 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
 }
 
 /// Blocks exactly these signals, and returns them as a set.
-fn block(signals: &[i32]) -> io::Result<libc::sigset_t> {
+fn block_signals(signals: &[i32]) -> io::Result<libc::sigset_t> {
     // SAFETY: Zeros are a valid set, and every pointer refers to it.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
@@ -134,17 +134,17 @@ fn block(signals: &[i32]) -> io::Result<libc::sigset_t> {
         for signal in signals {
             libc::sigaddset(&mut set, *signal);
         }
-        check(libc::sigprocmask(libc::SIG_SETMASK, &set, null_mut()))?;
+        check_errno(libc::sigprocmask(libc::SIG_SETMASK, &set, null_mut()))?;
         Ok(set)
     }
 }
 
 /// Returns a file from which the signals of [`CAUGHT`] are read.
 fn catch_signals() -> io::Result<File> {
-    let set = block(&CAUGHT)?;
+    let set = block_signals(&CAUGHT)?;
     let flags = libc::SFD_NONBLOCK | libc::SFD_CLOEXEC;
     // SAFETY: The pointer refers to a live set, and the new descriptor gets exactly one owner.
-    Ok(unsafe { File::from_raw_fd(check(libc::signalfd(-1, &set, flags))?) })
+    Ok(unsafe { File::from_raw_fd(check_errno(libc::signalfd(-1, &set, flags))?) })
 }
 
 fn next_signal(signals: &mut File) -> Option<i32> {
@@ -154,7 +154,7 @@ fn next_signal(signals: &mut File) -> Option<i32> {
 }
 
 /// Collects a child that has ended: the command, or a process that it has orphaned.
-fn reap() -> Option<(u32, ExitStatus)> {
+fn reap_child() -> Option<(u32, ExitStatus)> {
     let mut status = 0;
     // SAFETY: The pointer refers to a live integer.
     let process = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) };
@@ -162,7 +162,7 @@ fn reap() -> Option<(u32, ExitStatus)> {
 }
 
 /// Signals a process, or the group with the negated number. Returns whether it exists.
-fn send(target: i32, signal: i32) -> bool {
+fn send_signal(target: i32, signal: i32) -> bool {
     // SAFETY: The call takes no pointer.
     unsafe { libc::kill(target, signal) == 0 }
 }

@@ -10,7 +10,7 @@ use oast_guest_protocol::{
 };
 
 use crate::machine::GuestMachine;
-use crate::sys::{self, failed};
+use crate::sys::{self, error_context};
 use crate::{process, service};
 
 /// A shell may be ready before the daemon is.
@@ -35,7 +35,7 @@ impl ControlCall {
                     sys::sleep_ms(20);
                 }
                 connected => {
-                    break connected.map_err(failed("reach oast-guest.service as root"))?;
+                    break connected.map_err(error_context("reach oast-guest.service as root"))?;
                 }
             }
         };
@@ -59,24 +59,29 @@ impl ControlCall {
     }
 }
 
-pub(crate) fn status(machine: &GuestMachine) -> io::Result<()> {
+pub(crate) fn print_status(machine: &GuestMachine) -> io::Result<()> {
     let status = ControlCall::open(machine, &GuestRequest::Status)?.status()?;
     writeln!(io::stdout(), "{}", serde_json::to_string_pretty(&status)?)
 }
 
 /// Installs the release in `input`, runs the commands `before`, and then starts the services.
-pub(crate) fn install(machine: &GuestMachine, input: impl Read, before: &[&str]) -> io::Result<()> {
+pub(crate) fn install_release(
+    machine: &GuestMachine,
+    input: impl Read,
+    before: &[&str],
+) -> io::Result<()> {
     let mut json = Vec::new();
     input
         .take(frame::MAX_REQUEST as u64)
         .read_to_end(&mut json)?;
-    let release: Box<GuestRelease> = frame::decode(&json).map_err(failed("read the release"))?;
+    let release: Box<GuestRelease> =
+        frame::decode(&json).map_err(error_context("read the release"))?;
     let mode = GuestMode::Stopped;
     ControlCall::open(machine, &GuestRequest::Install { release, mode })?.status()?;
     for (index, name) in before.iter().enumerate() {
-        let (outcome, ending) = run(machine, &format!("before-{index}-{name}"), name)?;
+        let (outcome, ending) = run_command(machine, &format!("before-{index}-{name}"), name)?;
         if outcome != GuestRunOutcome::Ended(ProcessEnd::Code(0)) {
-            let what = process::describe(&outcome);
+            let what = process::describe_outcome(&outcome);
             let cause = error_line(&String::from_utf8_lossy(&ending));
             let cause = cause
                 .map(|line| format!(": {line:.300}"))
@@ -91,7 +96,7 @@ pub(crate) fn install(machine: &GuestMachine, input: impl Read, before: &[&str])
 }
 
 /// Returns the outcome and the end of the output. The caller's own timeout limits the command.
-fn run(
+fn run_command(
     machine: &GuestMachine,
     operation: &str,
     name: &str,
@@ -121,7 +126,7 @@ fn run(
 }
 
 /// Succeeds once the instance is healthy. Fails at the first crash, with the service's last lines.
-pub(crate) fn wait(machine: &GuestMachine, seconds: u32) -> io::Result<()> {
+pub(crate) fn wait_until_healthy(machine: &GuestMachine, seconds: u32) -> io::Result<()> {
     let deadline_ms = sys::now_ms() + u64::from(seconds) * 1000;
     let request = GuestRequest::Watch {
         interval_ms: 500,
@@ -133,7 +138,8 @@ pub(crate) fn wait(machine: &GuestMachine, seconds: u32) -> io::Result<()> {
         let status = call.status()?;
         for service in &status.services {
             if let Some(exit) = &service.last_exit {
-                let mut message = format!("service {} {}", service.name, service::describe(exit));
+                let mut message =
+                    format!("service {} {}", service.name, service::describe_exit(exit));
                 message.extend(exit.lines.iter().flat_map(|line| ["\n  ", line]));
                 return Err(io::Error::other(message));
             }

@@ -79,7 +79,7 @@ impl<'a> LabelledName<'a> {
         let holds = |(label, operator, expected): &(&str, &str, String)| {
             let value = sample.label(&[label]).unwrap_or_default();
             let is_equal = if operator.ends_with('~') {
-                matches(expected, value)
+                matches_regex(expected, value)
             } else {
                 expected == value
             };
@@ -111,18 +111,22 @@ fn split_quoted(text: &str) -> Option<(String, &str)> {
 
 /// Matches a whole value against a regular expression of literals, `.`, `\d`, `[...]`, `*`, `+`,
 /// `?`, and `|` with parentheses.
-fn matches(pattern: &str, value: &str) -> bool {
+fn matches_regex(pattern: &str, value: &str) -> bool {
     let value: Vec<char> = value.chars().collect();
     let mut starts = vec![false; value.len() + 1];
     starts[0] = true;
-    advance(&mut pattern.chars().peekable(), &value, &starts)[value.len()]
+    match_alternatives(&mut pattern.chars().peekable(), &value, &starts)[value.len()]
 }
 
 type PatternChars<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
 /// Consumes alternatives up to a closing parenthesis. Returns the positions in `value` at which a
 /// match can end, if it begins at one of `starts`.
-fn advance(pattern: &mut PatternChars<'_>, value: &[char], starts: &[bool]) -> Vec<bool> {
+fn match_alternatives(
+    pattern: &mut PatternChars<'_>,
+    value: &[char],
+    starts: &[bool],
+) -> Vec<bool> {
     let join = |all: &mut Vec<bool>, more: &[bool]| {
         all.iter_mut()
             .zip(more)
@@ -164,7 +168,7 @@ fn advance_atom(
     let mut is_negated = false;
     let mut ranges = Vec::new();
     match first {
-        '(' => return advance(pattern, value, starts),
+        '(' => return match_alternatives(pattern, value, starts),
         '^' | '$' => return starts.to_vec(),
         '.' => is_negated = true,
         '\\' => ranges.extend(
@@ -191,7 +195,7 @@ fn advance_atom(
 
 /// Returns the sums, or `None` if the text has no counter of requests. Most libraries create one
 /// only at the first request.
-pub(crate) fn sum(
+pub(crate) fn sum_counters(
     endpoint: &GuestMetricsEndpoint,
     mut text: impl BufRead,
 ) -> io::Result<Option<GuestCounters>> {
@@ -281,7 +285,7 @@ jobs_failed_total 4
             errors: errors.map(str::to_owned),
             ..GuestMetricsEndpoint::default()
         };
-        let counters = sum(&endpoint, text.as_bytes()).unwrap();
+        let counters = sum_counters(&endpoint, text.as_bytes()).unwrap();
         counters.map(|it| (it.requests, it.errors))
     }
 
@@ -314,8 +318,8 @@ jobs_failed_total 4
             ("^[^23]x?x$", "5xx", "2xx"),
             ("(a*)*b", "aaab", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"),
         ] {
-            assert!(matches(pattern, matching), "{pattern}");
-            assert!(!matches(pattern, other), "{pattern}");
+            assert!(matches_regex(pattern, matching), "{pattern}");
+            assert!(!matches_regex(pattern, other), "{pattern}");
         }
     }
 }

@@ -15,49 +15,49 @@ use crate::instance::GuestInstance;
 use crate::machine::GuestMachine;
 use crate::requests::RequestHandler;
 use crate::supervisor::UnitSupervisor;
-use crate::sys::{self, failed};
+use crate::sys::{self, error_context};
 use crate::{follower, probes, server};
 
 type EndlessTask = fn(&GuestInstance) -> !;
 
 pub(crate) fn serve(machine: GuestMachine) -> io::Result<()> {
-    let source = IdentitySource::of(&machine, sys::variable("OAST_GUEST_METADATA"))?;
+    let source = IdentitySource::of(&machine, sys::env_var("OAST_GUEST_METADATA"))?;
     let listen = |port: u16| {
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
-            .map_err(failed(format!("listen on port {port}")))
+            .map_err(error_context(format!("listen on port {port}")))
     };
-    start(machine, source, listen(DAEMON_PORT)?, listen(HEALTH_PORT)?)?;
-    notify_ready().map_err(failed("notify systemd"))?;
+    start_threads(machine, source, listen(DAEMON_PORT)?, listen(HEALTH_PORT)?)?;
+    notify_ready().map_err(error_context("notify systemd"))?;
     loop {
         std::thread::park();
     }
 }
 
 /// Starts every thread of the daemon.
-pub(crate) fn start(
+pub(crate) fn start_threads(
     machine: GuestMachine,
     source: IdentitySource,
     workers: TcpListener,
     health: TcpListener,
 ) -> io::Result<()> {
     let instance = Arc::new(GuestInstance::open(machine.clone())?);
-    let control = control_listener(&machine).map_err(failed("create the control socket"))?;
+    let control = control_listener(&machine).map_err(error_context("create the control socket"))?;
     let credentials = GuestCredentials::new(machine, source);
     let tasks: [(&str, EndlessTask); 4] = [
         ("supervisor", |instance| UnitSupervisor::new(instance).run()),
-        ("follower", follower::run),
+        ("follower", follower::follow_journal_forever),
         ("checks", probes::run_checks),
         ("scrapes", probes::run_scrapes),
     ];
     for (name, task) in tasks {
         let instance = Arc::clone(&instance);
-        sys::spawn(name, move || task(&instance))?;
+        sys::spawn_thread(name, move || task(&instance))?;
     }
     let handler = Arc::new(RequestHandler::new(Arc::clone(&instance)));
     let local = Arc::clone(&handler);
-    sys::spawn("control", move || server::serve_control(&control, &local))?;
-    sys::spawn("health", move || server::serve_health(&health, instance))?;
-    sys::spawn("workers", move || {
+    sys::spawn_thread("control", move || server::serve_control(&control, &local))?;
+    sys::spawn_thread("health", move || server::serve_health(&health, instance))?;
+    sys::spawn_thread("workers", move || {
         server::serve_workers(&workers, handler, credentials)
     })
 }
@@ -76,7 +76,7 @@ fn control_listener(machine: &GuestMachine) -> io::Result<UnixListener> {
 }
 
 fn notify_ready() -> io::Result<()> {
-    let Some(name) = sys::variable("NOTIFY_SOCKET") else {
+    let Some(name) = sys::env_var("NOTIFY_SOCKET") else {
         return Ok(());
     };
     let address = match name.strip_prefix('@') {

@@ -4,18 +4,18 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
 
-use oast_guest_protocol::app::shell;
+use oast_guest_protocol::app::shell_argv;
 use oast_guest_protocol::{
     GuestExec, GuestExecInput, GuestRefusalKind, GuestReply, GuestStream, GuestTerminal,
     ProcessEnd, frame,
 };
 
 use crate::account::UserAccount;
-use crate::instance::{GuestInstance, refusal};
+use crate::instance::{GuestInstance, new_refusal};
 use crate::link::{GuestLink, RequestError};
 use crate::mask::MaskedStream;
 use crate::place::{CommandPlace, in_container};
-use crate::process::{self, EXIT_POLL_MS, FINAL_PIECES, PIECE, descriptor, hand_over};
+use crate::process::{self, EXIT_POLL_MS, FINAL_PIECES, PIECE, hand_over, poll_descriptor};
 use crate::sys;
 
 /// The time between SIGHUP and SIGKILL when the connection has ended.
@@ -37,13 +37,13 @@ struct ExecSession {
     outputs: [Option<File>; 2],
 }
 
-pub(crate) fn serve(
+pub(crate) fn serve_exec(
     instance: &GuestInstance,
     exec: &GuestExec,
     link: &mut GuestLink,
 ) -> Result<(), RequestError> {
-    let invalid = |error| refusal(GuestRefusalKind::Invalid, error);
-    let (command, user) = prepare(instance, exec).map_err(invalid)?;
+    let invalid = |error| new_refusal(GuestRefusalKind::Invalid, error);
+    let (command, user) = prepare_command(instance, exec).map_err(invalid)?;
     let program = command.get_program().display().to_string();
     if let Err(error) = instance.mark_modified() {
         sys::log(format_args!(
@@ -57,7 +57,7 @@ pub(crate) fn serve(
     let mut session = match session {
         Ok(session) => session,
         Err(error) => {
-            let Some((code, mut message)) = unrunnable(&program, &user.name, &error) else {
+            let Some((code, mut message)) = unrunnable_exit(&program, &user.name, &error) else {
                 return Err(invalid(error).into());
             };
             message.push_str(if exec.terminal.is_some() {
@@ -79,9 +79,12 @@ pub(crate) fn serve(
     result
 }
 
-fn prepare(instance: &GuestInstance, exec: &GuestExec) -> io::Result<(Command, UserAccount)> {
+fn prepare_command(
+    instance: &GuestInstance,
+    exec: &GuestExec,
+) -> io::Result<(Command, UserAccount)> {
     let argv = match exec.argv.is_empty() {
-        true => shell(BEST_SHELL),
+        true => shell_argv(BEST_SHELL),
         false => exec.argv.clone(),
     };
     let place = match &exec.service {
@@ -95,9 +98,9 @@ fn prepare(instance: &GuestInstance, exec: &GuestExec) -> io::Result<(Command, U
     // The application's user may be created only with the release.
     let user = match &exec.user {
         None => UserAccount::ensure(&instance.machine, &instance.app.user)?,
-        Some(user) => process::account(instance, Some(user))?,
+        Some(user) => process::find_account(instance, Some(user))?,
     };
-    let mut command = process::command(instance, &argv, &user)?;
+    let mut command = process::host_command(instance, &argv, &user)?;
     let workdir = instance.machine.path(&instance.app.workdir);
     command.current_dir(if workdir.is_dir() {
         workdir
@@ -108,7 +111,7 @@ fn prepare(instance: &GuestInstance, exec: &GuestExec) -> io::Result<(Command, U
 }
 
 /// A shell's exit code and a message, if the program itself is the reason that it did not start.
-fn unrunnable(program: &str, user: &str, error: &io::Error) -> Option<(i32, String)> {
+fn unrunnable_exit(program: &str, user: &str, error: &io::Error) -> Option<(i32, String)> {
     if !process::is_of_program(error) {
         return None;
     }
@@ -132,7 +135,7 @@ impl ExecSession {
         user: &UserAccount,
     ) -> io::Result<Self> {
         let (ours, theirs) = sys::open_terminal()?;
-        let (ours, theirs) = (sys::nonblocking(ours)?, hand_over(theirs, user));
+        let (ours, theirs) = (sys::into_nonblocking_file(ours)?, hand_over(theirs, user));
         sys::resize_terminal(&ours, terminal.rows, terminal.columns);
         let term = Some(terminal.term.as_str()).filter(|term| !term.is_empty());
         command.env("TERM", term.unwrap_or("xterm"));
@@ -153,9 +156,12 @@ impl ExecSession {
         if has_input {
             let (reader, writer) = io::pipe()?;
             command.stdin(hand_over(reader, user));
-            input = Some(sys::nonblocking(writer)?);
+            input = Some(sys::into_nonblocking_file(writer)?);
         }
-        let outputs = [sys::nonblocking(stdout.0)?, sys::nonblocking(stderr.0)?];
+        let outputs = [
+            sys::into_nonblocking_file(stdout.0)?,
+            sys::into_nonblocking_file(stderr.0)?,
+        ];
         Self::start(command, false, input, outputs.map(Some))
     }
 
@@ -166,7 +172,7 @@ impl ExecSession {
         outputs: [Option<File>; 2],
     ) -> io::Result<Self> {
         Ok(Self {
-            child: process::spawn(command)?,
+            child: process::spawn_command(command)?,
             is_terminal,
             input,
             pending: Vec::new(),
@@ -244,9 +250,9 @@ impl ExecSession {
                     libc::POLLIN
                 },
             ),
-            (descriptor(input), libc::POLLOUT),
-            (descriptor(self.outputs[0].as_ref()), libc::POLLIN),
-            (descriptor(self.outputs[1].as_ref()), libc::POLLIN),
+            (poll_descriptor(input), libc::POLLOUT),
+            (poll_descriptor(self.outputs[0].as_ref()), libc::POLLIN),
+            (poll_descriptor(self.outputs[1].as_ref()), libc::POLLIN),
         ];
         sys::poll(descriptors, pause_ms)
     }

@@ -37,8 +37,8 @@ pub(crate) struct ExitRecord {
     pub(crate) counters: Option<GroupCounters>,
 }
 
-pub(crate) fn record(machine: &GuestMachine, service: &str) -> io::Result<()> {
-    let variable = |name| sys::variable(name).unwrap_or_default();
+pub(crate) fn record_service_exit(machine: &GuestMachine, service: &str) -> io::Result<()> {
+    let variable = |name| sys::env_var(name).unwrap_or_default();
     let group = cgroup::own_group(machine).unwrap_or_default();
     let unit = group.rsplit('/').next().unwrap_or_default();
     let expected =
@@ -64,13 +64,13 @@ pub(crate) fn record(machine: &GuestMachine, service: &str) -> io::Result<()> {
         invocation: variable("INVOCATION_ID"),
         counters: UnitGroup::open(machine, &group).and_then(|group| group.counters()),
     };
-    leave(machine, &record)
+    store_record(machine, &record)
 }
 
 /// Stores a record, and wakes the daemon if it runs.
-pub(crate) fn leave(machine: &GuestMachine, record: &ExitRecord) -> io::Result<()> {
+pub(crate) fn store_record(machine: &GuestMachine, record: &ExitRecord) -> io::Result<()> {
     make_directory(&machine.run(DIRECTORY), 0o700)?;
-    if paths(machine).len() < MAX_RECORDS {
+    if record_paths(machine).len() < MAX_RECORDS {
         let name = format!("{:020}-{}", record.at_micros, record.service);
         let path = machine.run(DIRECTORY).join(name);
         replace_file(&path, &serde_json::to_vec(record)?, 0o600)?;
@@ -80,16 +80,16 @@ pub(crate) fn leave(machine: &GuestMachine, record: &ExitRecord) -> io::Result<(
 }
 
 /// Removes and returns the records, oldest first.
-pub(crate) fn take(machine: &GuestMachine) -> Vec<ExitRecord> {
+pub(crate) fn take_records(machine: &GuestMachine) -> Vec<ExitRecord> {
     let read = |path: PathBuf| {
         let json = fs::read(&path).ok()?;
         fs::remove_file(&path).ok()?;
         serde_json::from_slice(&json).ok()
     };
-    paths(machine).into_iter().filter_map(read).collect()
+    record_paths(machine).into_iter().filter_map(read).collect()
 }
 
-fn paths(machine: &GuestMachine) -> Vec<PathBuf> {
+fn record_paths(machine: &GuestMachine) -> Vec<PathBuf> {
     let entries = fs::read_dir(machine.run(DIRECTORY)).into_iter().flatten();
     let complete = entries
         .flatten()

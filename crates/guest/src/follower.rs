@@ -15,19 +15,19 @@ const MAX_GROWTH_KIB: u64 = 1536;
 const ENTRIES_PER_CHECK: u64 = 64;
 const RETRY_MS: u64 = 5000;
 
-pub(crate) fn run(instance: &GuestInstance) -> ! {
+pub(crate) fn follow_journal_forever(instance: &GuestInstance) -> ! {
     loop {
         let state = instance.wait(u64::from(u32::MAX), |state| !state.services.is_empty());
         let units: Vec<String> = state.services.iter().map(|it| it.unit.clone()).collect();
         drop(state);
-        if !units.is_empty() && follow(instance, &units).is_err() {
+        if !units.is_empty() && follow_journal(instance, &units).is_err() {
             sys::sleep_ms(RETRY_MS);
         }
     }
 }
 
 /// Returns without an error when `journalctl` should be replaced.
-fn follow(instance: &GuestInstance, units: &[String]) -> io::Result<()> {
+fn follow_journal(instance: &GuestInstance, units: &[String]) -> io::Result<()> {
     let tally = instance.lock().tally.clone();
     let start = match &tally.cursor {
         Some(cursor) => format!("--cursor={cursor}"),

@@ -6,22 +6,22 @@ use std::path::PathBuf;
 use crate::machine::{GuestMachine, replace_file};
 
 /// The file, in memory.
-pub(crate) fn path(machine: &GuestMachine) -> PathBuf {
+pub(crate) fn hosts_file_path(machine: &GuestMachine) -> PathBuf {
     machine.run("hosts")
 }
 
 /// Writes the file from the machine's own.
-pub(crate) fn write(machine: &GuestMachine) -> io::Result<()> {
+pub(crate) fn write_hosts_file(machine: &GuestMachine) -> io::Result<()> {
     let read = |path: &str| machine.read(path).unwrap_or_default();
-    let text = hosts(
+    let text = container_hosts_text(
         &read("/etc/hosts"),
         read("/proc/sys/kernel/hostname").trim(),
     );
-    replace_file(&path(machine), text.as_bytes(), 0o644)
+    replace_file(&hosts_file_path(machine), text.as_bytes(), 0o644)
 }
 
 /// Adds the names that the machine may resolve through modules, which a container does not have.
-fn hosts(of_machine: &str, hostname: &str) -> String {
+fn container_hosts_text(of_machine: &str, hostname: &str) -> String {
     let mut lines: Vec<String> = of_machine.lines().map(str::to_owned).collect();
     for (address, name) in [("127.0.0.1", "localhost"), ("127.0.1.1", hostname)] {
         let has_name = |line: &String| {
@@ -42,10 +42,10 @@ mod tests {
     #[test]
     fn the_hosts_file_names_localhost_and_the_instance_once() {
         assert_eq!(
-            hosts("10.0.0.9 db # not a-0", "a-0"),
+            container_hosts_text("10.0.0.9 db # not a-0", "a-0"),
             "10.0.0.9 db # not a-0\n127.0.0.1 localhost\n127.0.1.1 a-0\n"
         );
         let complete = "127.0.0.1\tlocalhost a-0\n";
-        assert_eq!(hosts(complete, "a-0"), complete);
+        assert_eq!(container_hosts_text(complete, "a-0"), complete);
     }
 }

@@ -33,11 +33,11 @@ pub(crate) fn get(
     );
     request.push_str("User-Agent: oast-guest\r\n\r\n");
     socket.write_all(request.as_bytes())?;
-    body(BufReader::new(DeadlineReader { socket, deadline }))
+    response_body(BufReader::new(DeadlineReader { socket, deadline }))
 }
 
-fn body(mut response: impl BufRead + 'static) -> io::Result<Box<dyn BufRead>> {
-    let status = line(&mut response)?;
+fn response_body(mut response: impl BufRead + 'static) -> io::Result<Box<dyn BufRead>> {
+    let status = read_line(&mut response)?;
     let status = status
         .strip_prefix("HTTP/")
         .and_then(|it| it.split(' ').nth(1));
@@ -48,7 +48,7 @@ fn body(mut response: impl BufRead + 'static) -> io::Result<Box<dyn BufRead>> {
     }
     let (mut length, mut is_chunked) = (None, false);
     loop {
-        let header = line(&mut response)?.to_ascii_lowercase();
+        let header = read_line(&mut response)?.to_ascii_lowercase();
         match header.split_once(':') {
             Some(("content-length", value)) => length = value.trim().parse().ok(),
             Some(("transfer-encoding", value)) => is_chunked = value.contains("chunked"),
@@ -68,7 +68,7 @@ fn body(mut response: impl BufRead + 'static) -> io::Result<Box<dyn BufRead>> {
     Ok(Box::new(BufReader::new(framed)))
 }
 
-fn line(response: &mut impl BufRead) -> io::Result<String> {
+fn read_line(response: &mut impl BufRead) -> io::Result<String> {
     let mut line = Vec::new();
     response.take(MAX_LINE).read_until(b'\n', &mut line)?;
     if line.last() != Some(&b'\n') {
@@ -88,7 +88,7 @@ impl<R: BufRead> Read for FramedBody<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.left == 0 && self.has_more_chunks {
             // An empty line ends the previous chunk.
-            let size = line(&mut self.response)?;
+            let size = read_line(&mut self.response)?;
             if let Some(size) = size.split(';').next().filter(|size| !size.is_empty()) {
                 self.left = u64::from_str_radix(size, 16).map_err(io::Error::other)?;
                 self.has_more_chunks = self.left > 0;
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     fn read(response: &'static str) -> io::Result<String> {
-        io::read_to_string(body(response.as_bytes())?)
+        io::read_to_string(response_body(response.as_bytes())?)
     }
 
     #[test]

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use crate::http;
 use crate::machine::GuestMachine;
-use crate::sys::{self, failed, lock};
+use crate::sys::{self, error_context, lock_ignoring_poison};
 
 /// The chassis asset tag of every Azure VM.
 const AZURE_ASSET_TAG: &str = "7783-7084-3265-9085-8269-3286-77";
@@ -83,7 +83,7 @@ impl GuestCredentials {
     }
 
     pub(crate) fn identity(&self) -> Result<InstanceIdentity, String> {
-        let mut latest = lock(&self.identity);
+        let mut latest = lock_ignoring_poison(&self.identity);
         match &*latest {
             Some((result, at)) if result.is_ok() || sys::now_ms() < at + RETRY_MS => result.clone(),
             _ => {
@@ -98,9 +98,10 @@ impl GuestCredentials {
         match self.source {
             IdentitySource::Files => fs::read(self.machine.provided(layout::IDENTITY_FILE))
                 .and_then(|json| Ok(InstanceIdentity::from_json(&json)?))
-                .map_err(failed("read the instance's identity")),
+                .map_err(error_context("read the instance's identity")),
             IdentitySource::Metadata(address) => {
-                let text = metadata(address, USER_DATA).map_err(failed("read the user data"))?;
+                let text = fetch_metadata(address, USER_DATA)
+                    .map_err(error_context("read the user data"))?;
                 let data = STANDARD.decode(text.trim_ascii()).unwrap_or_default();
                 InstanceIdentity::from_user_data(&data)
                     .ok_or_else(|| io::Error::other("the instance's user data has no identity"))
@@ -112,25 +113,28 @@ impl GuestCredentials {
     pub(crate) fn prove(&self, binding: &SessionBinding) -> io::Result<InstanceProof> {
         let IdentitySource::Metadata(address) = self.source else {
             let secret = fs::read(self.machine.provided(layout::SECRET_FILE));
-            return Ok(binding.local_proof(&secret.map_err(failed("read the instance's secret"))?));
+            return Ok(
+                binding.local_proof(&secret.map_err(error_context("read the instance's secret"))?)
+            );
         };
         #[derive(Deserialize)]
         struct AttestedDocument {
             signature: String,
         }
-        let mut next = lock(&self.next_document_ms);
+        let mut next = lock_ignoring_poison(&self.next_document_ms);
         sys::sleep_ms(next.saturating_sub(sys::now_ms()));
         *next = sys::now_ms() + DOCUMENT_INTERVAL_MS;
         drop(next);
         let path = format!("{ATTESTED_DOCUMENT}{}", binding.azure_nonce());
-        let document = metadata(address, &path).and_then(|json| Ok(serde_json::from_slice(&json)?));
+        let document =
+            fetch_metadata(address, &path).and_then(|json| Ok(serde_json::from_slice(&json)?));
         let AttestedDocument { signature } =
-            document.map_err(failed("get the attested document"))?;
+            document.map_err(error_context("get the attested document"))?;
         Ok(InstanceProof::Azure { signature })
     }
 }
 
-fn metadata(address: SocketAddr, path: &str) -> io::Result<Vec<u8>> {
+fn fetch_metadata(address: SocketAddr, path: &str) -> io::Result<Vec<u8>> {
     let host = address.to_string();
     let host = host.strip_suffix(":80").unwrap_or(&host);
     let response = http::get(address, path, &[("Host", host), ("Metadata", "true")], 5000)?;

@@ -18,20 +18,20 @@ use crate::machine::{GuestMachine, make_directory, replace_file};
 use crate::mask::SecretMask;
 use crate::service::{self, SelectedService, ServiceTally};
 use crate::store::{self, StoredRelease};
-use crate::sys::{self, failed, lock};
+use crate::sys::{self, error_context, lock_ignoring_poison};
 use crate::{hosts, settings, systemd};
 
 const NO_COUNTER: &str = "it has no request counter yet; `metrics.requests` can name one";
 const TALLY_FILE: &str = "tally";
 const MODIFIED_FILE: &str = "modified";
 
-pub(crate) fn refusal(kind: GuestRefusalKind, message: impl ToString) -> GuestRefusal {
+pub(crate) fn new_refusal(kind: GuestRefusalKind, message: impl ToString) -> GuestRefusal {
     let message = message.to_string();
     GuestRefusal { kind, message }
 }
 
-pub(crate) fn unavailable(error: impl ToString) -> GuestRefusal {
-    refusal(GuestRefusalKind::Unavailable, error)
+pub(crate) fn unavailable_refusal(error: impl ToString) -> GuestRefusal {
+    new_refusal(GuestRefusalKind::Unavailable, error)
 }
 
 /// The parts of the release that never change.
@@ -98,7 +98,10 @@ impl InstanceState {
         // A crash says more than a service that is merely starting.
         let problems = self.services.iter().filter_map(|it| {
             let tally = self.tally.services.get(&it.name)?;
-            Some((tally.restart_ms.is_none(), service::problem(it, tally)?))
+            Some((
+                tally.restart_ms.is_none(),
+                service::service_problem(it, tally)?,
+            ))
         });
         problems.min().map(|(_, problem)| problem)
     }
@@ -162,19 +165,19 @@ impl GuestInstance {
             stored: Mutex::new(None),
             machine,
         };
-        let stored = store::load(&instance.machine).unwrap_or_else(|error| {
+        let stored = store::load_release(&instance.machine).unwrap_or_else(|error| {
             // A worker can deliver it again.
             sys::log(format_args!("<3>The stored release is ignored: {error}."));
             None
         });
         if stored.is_some() {
-            *lock(&instance.stored) = stored;
+            *lock_ignoring_poison(&instance.stored) = stored;
             // The supervisor tries again and reports the error. The daemon must be reachable for that.
             let _ = instance.resume();
         } else if let Ok(json) = fs::read(instance.machine.provided(layout::RELEASE_FILE)) {
             let release = oast_guest_protocol::frame::decode(&json);
-            let release = release.map_err(failed("read the boot test's release"))?;
-            settings::validate(&instance.app, &release).map_err(io::Error::other)?;
+            let release = release.map_err(error_context("read the boot test's release"))?;
+            settings::validate_release(&instance.app, &release).map_err(io::Error::other)?;
             let mode = GuestMode::Serving;
             instance.activate(&StoredRelease { release, mode })?;
         }
@@ -182,7 +185,7 @@ impl GuestInstance {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, InstanceState> {
-        lock(&self.state)
+        lock_ignoring_poison(&self.state)
     }
 
     /// Waits for at most `ms` until `ready` holds.
@@ -213,7 +216,8 @@ impl GuestInstance {
 
     pub(crate) fn installed(&self) -> Result<Arc<InstalledRelease>, GuestRefusal> {
         let installed = self.lock().installed.clone();
-        installed.ok_or_else(|| refusal(GuestRefusalKind::NoRelease, "the instance has no release"))
+        installed
+            .ok_or_else(|| new_refusal(GuestRefusalKind::NoRelease, "the instance has no release"))
     }
 
     pub(crate) fn install(
@@ -221,35 +225,35 @@ impl GuestInstance {
         release: GuestRelease,
         mode: GuestMode,
     ) -> Result<(), GuestRefusal> {
-        let mut stored = lock(&self.stored);
+        let mut stored = lock_ignoring_poison(&self.stored);
         if stored.is_none() && self.installed().is_err() {
-            settings::validate(&self.app, &release)
-                .map_err(|message| refusal(GuestRefusalKind::Invalid, message))?;
+            settings::validate_release(&self.app, &release)
+                .map_err(|message| new_refusal(GuestRefusalKind::Invalid, message))?;
             // Saved first: no service may see a release that a reboot could replace with another.
             let new = StoredRelease {
                 release: release.clone(),
                 mode,
             };
-            store::save(&self.machine, &new).map_err(unavailable)?;
+            store::save_release(&self.machine, &new).map_err(unavailable_refusal)?;
             *stored = Some(new);
         }
         drop(stored);
         self.wake_supervisor();
-        self.resume().map_err(unavailable)?;
+        self.resume().map_err(unavailable_refusal)?;
         let id = &self.installed()?.id;
         if *id != release.id {
             let message = format!(
                 "the instance already has {} with settings revision {} of fleet {}",
                 id.version, id.revision, id.fleet
             );
-            return Err(refusal(GuestRefusalKind::OtherRelease, message));
+            return Err(new_refusal(GuestRefusalKind::OtherRelease, message));
         }
         Ok(())
     }
 
     /// Activates the stored release, unless that is done.
     pub(crate) fn resume(&self) -> io::Result<()> {
-        match &*lock(&self.stored) {
+        match &*lock_ignoring_poison(&self.stored) {
             Some(stored) if self.installed().is_err() => self.activate(stored),
             _ => Ok(()),
         }
@@ -259,10 +263,10 @@ impl GuestInstance {
     fn activate(&self, StoredRelease { release, mode }: &StoredRelease) -> io::Result<()> {
         let user = UserAccount::ensure(&self.machine, &self.app.user)?;
         if !self.app.containers.is_empty() {
-            hosts::write(&self.machine)?;
+            hosts::write_hosts_file(&self.machine)?;
         }
-        settings::write(&self.machine, &self.app, release, &user)?;
-        let mut services: Vec<SelectedService> = settings::selected(&self.app, release)
+        settings::write_settings(&self.machine, &self.app, release, &user)?;
+        let mut services: Vec<SelectedService> = settings::selected_services(&self.app, release)
             .map(|(name, description)| SelectedService {
                 name: name.clone(),
                 unit: description.unit_name(name),
@@ -273,13 +277,13 @@ impl GuestInstance {
         // The journal knows a unit only by its main name. After a restart of the daemon, standby needs
         // the groups of the running services before it stops or starts any.
         let units: Vec<&str> = services.iter().map(|it| it.unit.as_str()).collect();
-        let facts = systemd::show(&self.machine, &units)?;
+        let facts = systemd::query_unit_facts(&self.machine, &units)?;
         for (service, facts) in services.iter_mut().zip(facts) {
             (service.unit, service.control_group) = (facts.id, facts.control_group);
         }
         let installed = InstalledRelease {
             id: release.id.clone(),
-            environment: settings::environment(&self.machine, &self.app, release),
+            environment: settings::release_environment(&self.machine, &self.app, release),
             mask: Arc::new(SecretMask::of(release)),
             ports: release.ports.clone(),
         };
@@ -309,7 +313,7 @@ impl GuestInstance {
     }
 
     pub(crate) fn set_mode(&self, mode: GuestMode) -> Result<(), GuestRefusal> {
-        let mut stored = lock(&self.stored);
+        let mut stored = lock_ignoring_poison(&self.stored);
         self.installed()?;
         self.amend(&mut stored, |stored| stored.mode = mode)?;
         self.update(|state| {
@@ -320,7 +324,7 @@ impl GuestInstance {
     }
 
     pub(crate) fn set_probes(&self, probes: GuestProbes) {
-        let mut stored = lock(&self.stored);
+        let mut stored = lock_ignoring_poison(&self.stored);
         let saved = self.amend(&mut stored, |stored| {
             stored.release.check.clone_from(&probes.check);
             stored.release.metrics.clone_from(&probes.metrics);
@@ -351,7 +355,7 @@ impl GuestInstance {
             let mut changed = stored.clone();
             change(&mut changed);
             if changed != *stored {
-                store::save(&self.machine, &changed).map_err(unavailable)?;
+                store::save_release(&self.machine, &changed).map_err(unavailable_refusal)?;
                 *stored = changed;
             }
         }
@@ -359,7 +363,7 @@ impl GuestInstance {
     }
 
     pub(crate) fn mark_modified(&self) -> io::Result<()> {
-        let _order = lock(&self.stored);
+        let _order = lock_ignoring_poison(&self.stored);
         if !self.lock().modified {
             // A full disk must not keep an operator from getting a shell.
             let write_result = make_directory(&self.machine.state(""), 0o700)

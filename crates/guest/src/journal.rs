@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::process::{Child, ChildStdout, Stdio};
 
 use crate::machine::GuestMachine;
-use crate::sys::{self, failed};
+use crate::sys::{self, error_context};
 
 const FIELDS: &str = "--output-fields=MESSAGE,PRIORITY,UNIT,_PID,_SYSTEMD_UNIT";
 /// The rest of a longer field is skipped. journald splits a service's output at 48 KiB.
@@ -42,7 +42,7 @@ impl JournalReader {
             .args(options)
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        let mut child = command.spawn().map_err(failed("run journalctl"))?;
+        let mut child = command.spawn().map_err(error_context("run journalctl"))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         Ok(Self { child, output })
     }

@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 use crate::container::GuestContainer;
 use crate::container_init;
 use crate::machine::{GuestMachine, make_directory, replace_file};
-use crate::sys::{self, failed};
+use crate::sys::{self, error_context};
 
 const FIRST_DELAY_MS: u64 = 500;
 const LONGEST_DELAY_MS: u64 = 30_000;
@@ -18,10 +18,10 @@ const LONGEST_DELAY_MS: u64 = 30_000;
 const STABLE_MS: u64 = 30_000;
 
 /// Returns only if the command cannot be started, or has ended in a container.
-pub(crate) fn launch(machine: &GuestMachine, service: &str) -> ExitCode {
+pub(crate) fn launch_service(machine: &GuestMachine, service: &str) -> ExitCode {
     let delay = RestartDelay::read(machine, service);
     sys::sleep_ms(delay.until_ms.saturating_sub(sys::now_ms()));
-    run(machine, service).unwrap_or_else(|error| {
+    run_service(machine, service).unwrap_or_else(|error| {
         sys::log(format_args!("error: {error}"));
         // The codes that a shell uses.
         let is_missing = error.kind() == io::ErrorKind::NotFound;
@@ -29,7 +29,7 @@ pub(crate) fn launch(machine: &GuestMachine, service: &str) -> ExitCode {
     })
 }
 
-fn run(machine: &GuestMachine, name: &str) -> io::Result<ExitCode> {
+fn run_service(machine: &GuestMachine, name: &str) -> io::Result<ExitCode> {
     let app = machine.app()?;
     let service = app.services.get(name);
     let Some((service, [program, arguments @ ..])) = service.map(|it| (it, &it.argv[..])) else {
@@ -37,15 +37,15 @@ fn run(machine: &GuestMachine, name: &str) -> io::Result<ExitCode> {
     };
     if let Some(container) = &service.container {
         let container = GuestContainer::find(machine, &app, container)?;
-        return container_init::run(&container, name, &service.argv);
+        return container_init::run_service(&container, name, &service.argv);
     }
     let workdir = service.workdir.as_ref().unwrap_or(&app.workdir);
-    std::env::set_current_dir(workdir).map_err(failed(format_args!(
+    std::env::set_current_dir(workdir).map_err(error_context(format_args!(
         "enter the working directory {workdir}"
     )))?;
     let mut command = Command::new(program);
     let error = command.args(arguments).env("OAST_SERVICE", name).exec();
-    Err(failed(format_args!("run {program}"))(error))
+    Err(error_context(format_args!("run {program}"))(error))
 }
 
 /// The back-off of a service that keeps crashing.

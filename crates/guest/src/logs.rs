@@ -6,7 +6,7 @@
 use oast_guest_protocol::app::full_unit_name;
 use oast_guest_protocol::{GuestLogLine, GuestLogQuery, GuestRefusalKind, GuestReply, severity};
 
-use crate::instance::{GuestInstance, refusal, unavailable};
+use crate::instance::{GuestInstance, new_refusal, unavailable_refusal};
 use crate::journal::{self, JournalEntry, JournalReader};
 use crate::link::{GuestLink, RequestError};
 use crate::sys;
@@ -35,7 +35,7 @@ struct LogSender<'a> {
     position: LogPosition,
 }
 
-pub(crate) fn serve(
+pub(crate) fn serve_logs(
     instance: &GuestInstance,
     query: &GuestLogQuery,
     link: &mut GuestLink,
@@ -53,7 +53,7 @@ pub(crate) fn serve(
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.@\\".contains(c);
         if wanted.is_empty() || wanted.len() > 240 || !wanted.chars().all(is_allowed) {
             let message = format!("{wanted:?} is not the name of a service or a unit");
-            return Err(refusal(GuestRefusalKind::Invalid, message).into());
+            return Err(new_refusal(GuestRefusalKind::Invalid, message).into());
         }
         let service = services.iter().find(|(_, name)| name == wanted);
         units.push(service.map_or_else(|| full_unit_name(wanted), |(unit, _)| unit.clone()));
@@ -109,11 +109,11 @@ impl LogSender<'_> {
             .filter(|until| *until < sys::wall_micros());
         options.extend(until.map(|until| format!("--until=@{}", until / 1_000_000 + 1)));
         let journal = JournalReader::start(&self.instance.machine, &self.units, &options);
-        let mut journal = journal.map_err(unavailable)?;
+        let mut journal = journal.map_err(unavailable_refusal)?;
         let mut match_count = 0;
         while let Some(entry) = journal
             .next()
-            .map_err(unavailable)?
+            .map_err(unavailable_refusal)?
             .filter(|entry| !self.is_too_early(entry))
         {
             self.link.heartbeat()?;
@@ -148,7 +148,7 @@ impl LogSender<'_> {
             }
         });
         let journal = JournalReader::start(&self.instance.machine, &self.units, &options);
-        let mut journal = journal.map_err(unavailable)?;
+        let mut journal = journal.map_err(unavailable_refusal)?;
         let (mut lines, mut bytes) = (Vec::new(), 0);
         loop {
             if bytes >= FRAME_BYTES || !journal.is_ready(0) {
@@ -161,7 +161,7 @@ impl LogSender<'_> {
                 }
                 self.link.wait_for(journal.descriptor(), 1000)?;
             }
-            let entry = journal.next().map_err(unavailable)?;
+            let entry = journal.next().map_err(unavailable_refusal)?;
             let Some(entry) = entry.filter(|entry| !self.has_ended(entry.at_micros)) else {
                 return self.flush(&mut lines);
             };

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use oast_guest_protocol::app::ImageApp;
 use oast_guest_protocol::layout;
 
-use crate::sys::failed;
+use crate::sys::error_context;
 
 /// Where programs are searched for. It is also the default `PATH` of commands.
 pub(crate) const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -63,7 +63,7 @@ impl GuestMachine {
                 self.path(layout::APP_FILE),
             )?)?)
         };
-        read().map_err(failed(format_args!("read {}", layout::APP_FILE)))
+        read().map_err(error_context(format_args!("read {}", layout::APP_FILE)))
     }
 
     /// One of the system's programs, with an empty environment and no input.
@@ -79,9 +79,11 @@ impl GuestMachine {
 }
 
 /// Runs a program and returns its output. A failure contains its error message.
-pub(crate) fn output(command: &mut Command) -> io::Result<String> {
+pub(crate) fn capture_output(command: &mut Command) -> io::Result<String> {
     let program = command.get_program().display().to_string();
-    let output = command.output().map_err(failed(format!("run {program}")))?;
+    let output = command
+        .output()
+        .map_err(error_context(format!("run {program}")))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         let message = message.lines().next().unwrap_or_default();
@@ -94,7 +96,7 @@ pub(crate) fn output(command: &mut Command) -> io::Result<String> {
 pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     fs::create_dir_all(path)
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
-        .map_err(failed(format_args!("create {}", path.display())))
+        .map_err(error_context(format_args!("create {}", path.display())))
 }
 
 /// Replaces a file in one step, durably.
@@ -112,7 +114,7 @@ pub(crate) fn replace_file(path: &Path, content: &[u8], mode: u32) -> io::Result
         fs::rename(&draft, path)?;
         File::open(directory)?.sync_all()
     };
-    write().map_err(failed(format_args!("write {}", path.display())))
+    write().map_err(error_context(format_args!("write {}", path.display())))
 }
 
 /// The number after `key` in text with lines of the form `KEY NUMBER`.

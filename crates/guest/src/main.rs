@@ -67,18 +67,18 @@ fn main() -> ExitCode {
     let machine = GuestMachine::at("/");
     let result = match arguments[..] {
         ["serve"] => daemon::serve(machine),
-        ["launch", service] => return launch::launch(&machine, service),
-        ["exited", service] => exits::record(&machine, service),
-        ["status"] => control::status(&machine),
+        ["launch", service] => return launch::launch_service(&machine, service),
+        ["exited", service] => exits::record_service_exit(&machine, service),
+        ["status"] => control::print_status(&machine),
         ["wait", seconds] => match seconds.parse() {
-            Ok(seconds) => control::wait(&machine, seconds),
-            Err(_) => return usage(),
+            Ok(seconds) => control::wait_until_healthy(&machine, seconds),
+            Err(_) => return print_usage(),
         },
         ["install", ref options @ ..] => match commands_before(options) {
-            Some(before) => control::install(&machine, io::stdin().lock(), &before),
-            None => return usage(),
+            Some(before) => control::install_release(&machine, io::stdin().lock(), &before),
+            None => return print_usage(),
         },
-        _ => return usage(),
+        _ => return print_usage(),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -97,7 +97,7 @@ fn commands_before<'a>(options: &[&'a str]) -> Option<Vec<&'a str>> {
     names.collect()
 }
 
-fn usage() -> ExitCode {
+fn print_usage() -> ExitCode {
     sys::log(USAGE);
     ExitCode::from(2)
 }

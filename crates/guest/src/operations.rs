@@ -18,13 +18,13 @@ use oast_guest_protocol::{
 };
 use ring::digest::{SHA256, digest};
 
-use crate::instance::{GuestInstance, refusal, unavailable};
+use crate::instance::{GuestInstance, new_refusal, unavailable_refusal};
 use crate::link::{GuestLink, HEARTBEAT_MS, RequestError};
 use crate::machine::{make_directory, replace_file};
 use crate::place::CommandPlace;
 use crate::process::{self, CommandLimits};
 use crate::settings;
-use crate::sys::{self, lock};
+use crate::sys::{self, lock_ignoring_poison};
 
 const MAX_RUNNING: usize = 8;
 const GRACE_MS: u64 = 10_000;
@@ -60,11 +60,15 @@ impl OperationTable {
         link.send(&GuestReply::Started { attached })?;
         let mut offset = run.offset;
         loop {
-            let started =
-                sys::wait_until(&self.changed, lock(&self.started), HEARTBEAT_MS, |all| {
+            let started = sys::wait_until(
+                &self.changed,
+                lock_ignoring_poison(&self.started),
+                HEARTBEAT_MS,
+                |all| {
                     all.get(&directory)
                         .is_none_or(|it| it.written > offset || it.outcome.is_some())
-                });
+                },
+            );
             // Read before the output, so that no output is missed.
             let outcome = match started.get(&directory) {
                 Some(progress) => progress.outcome.clone(),
@@ -86,8 +90,8 @@ impl OperationTable {
         run: &GuestRun,
         directory: &Path,
     ) -> Result<bool, GuestRefusal> {
-        let mut started = lock(&self.started);
-        if directory.try_exists().map_err(unavailable)? {
+        let mut started = lock_ignoring_poison(&self.started);
+        if directory.try_exists().map_err(unavailable_refusal)? {
             if let Some(progress) = started.get_mut(directory) {
                 progress.is_cancelled |= run.cancel;
             }
@@ -95,37 +99,37 @@ impl OperationTable {
         }
         if run.cancel {
             // A request to start it may still be on its way.
-            create(directory)
+            create_output_file(directory)
                 .and_then(|_| write_outcome(directory, &GuestRunOutcome::Cancelled))
-                .map_err(unavailable)?;
+                .map_err(unavailable_refusal)?;
             return Ok(false);
         }
         if run.attach_only {
             let message = "the instance has not started this operation";
-            return Err(refusal(GuestRefusalKind::UnknownOperation, message));
+            return Err(new_refusal(GuestRefusalKind::UnknownOperation, message));
         }
         instance.installed()?;
-        let (argv, place) = resolve(instance, &run.command)?;
+        let (argv, place) = resolve_command(instance, &run.command)?;
         if started.values().filter(|it| it.outcome.is_none()).count() >= MAX_RUNNING {
-            return Err(unavailable(format!(
+            return Err(unavailable_refusal(format!(
                 "{MAX_RUNNING} commands are already running"
             )));
         }
-        let output = create(directory).map_err(unavailable)?;
+        let output = create_output_file(directory).map_err(unavailable_refusal)?;
         let (table, instance) = (Arc::clone(self), Arc::clone(instance));
         let (path, timeout_ms) = (directory.to_owned(), run.timeout_ms);
-        let spawned = sys::spawn("operation", move || {
+        let spawned = sys::spawn_thread("operation", move || {
             let limits = CommandLimits {
                 timeout_ms,
                 grace_ms: GRACE_MS,
                 is_cancelled: &|| {
-                    lock(&table.started)
+                    lock_ignoring_poison(&table.started)
                         .get(&path)
                         .is_some_and(|it| it.is_cancelled)
                 },
             };
             let mut output = CappedOutput::new(output, MAX_OUTPUT);
-            let outcome = process::run(&instance, &argv, &place, &limits, &mut |bytes| {
+            let outcome = process::run_command(&instance, &argv, &place, &limits, &mut |bytes| {
                 if output.append(bytes) {
                     table.update(&path, |progress| progress.written = output.written);
                 }
@@ -135,27 +139,29 @@ impl OperationTable {
         });
         if let Err(error) = spawned {
             let _ = fs::remove_dir_all(directory);
-            return Err(unavailable(error));
+            return Err(unavailable_refusal(error));
         }
         started.insert(directory.to_owned(), OperationProgress::default());
         Ok(false)
     }
 
     fn update(&self, directory: &Path, change: impl FnOnce(&mut OperationProgress)) {
-        lock(&self.started).get_mut(directory).map(change);
+        lock_ignoring_poison(&self.started)
+            .get_mut(directory)
+            .map(change);
         self.changed.notify_all();
     }
 
     fn finish(&self, directory: &Path, outcome: GuestRunOutcome) {
         if write_outcome(directory, &outcome).is_ok() {
-            lock(&self.started).remove(directory);
+            lock_ignoring_poison(&self.started).remove(directory);
         }
         self.update(directory, |progress| progress.outcome = Some(outcome));
     }
 }
 
 /// Returns the arguments and the working directory.
-fn resolve(
+fn resolve_command(
     instance: &GuestInstance,
     command: &GuestCommand,
 ) -> Result<(Vec<String>, CommandPlace), GuestRefusal> {
@@ -170,16 +176,16 @@ fn resolve(
                 )
             });
             command_spec.ok_or_else(|| {
-                let command_names = settings::list(commands.keys());
+                let command_names = settings::quoted_list(commands.keys());
                 let message = format!("the image has no command `{name}`; it has {command_names}");
-                refusal(GuestRefusalKind::Invalid, message)
+                new_refusal(GuestRefusalKind::Invalid, message)
             })
         }
     }
 }
 
 /// Creates the directory durably, and returns its file for output.
-fn create(directory: &Path) -> io::Result<File> {
+fn create_output_file(directory: &Path) -> io::Result<File> {
     let create = || {
         make_directory(directory, 0o700)?;
         let output = File::create(directory.join("output"))?;
@@ -210,9 +216,10 @@ fn send_output(directory: &Path, offset: u64, link: &mut GuestLink) -> Result<u6
     let Ok(mut file) = File::open(directory.join("output")) else {
         return Ok(0);
     };
-    file.seek(SeekFrom::Start(offset)).map_err(unavailable)?;
+    file.seek(SeekFrom::Start(offset))
+        .map_err(unavailable_refusal)?;
     let (mut buffer, mut sent) = (vec![0; process::PIECE], 0);
-    while let count @ 1.. = file.read(&mut buffer).map_err(unavailable)? {
+    while let count @ 1.. = file.read(&mut buffer).map_err(unavailable_refusal)? {
         link.send(&GuestReply::Output {
             stream: GuestStream::Stdout,
             data: buffer[..count].into(),

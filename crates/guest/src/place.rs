@@ -37,7 +37,7 @@ impl CommandPlace {
     pub(crate) fn of_service(instance: &GuestInstance, name: &str) -> io::Result<Self> {
         let services = &instance.app.services;
         let service = services.get(name).ok_or_else(|| {
-            let service_names = settings::list(services.keys());
+            let service_names = settings::quoted_list(services.keys());
             io::Error::other(format!(
                 "the image has no service `{name}`; it has {service_names}"
             ))

@@ -133,13 +133,13 @@ fn check_command(
         is_cancelled: &|| false,
     };
     let mut output = Vec::new();
-    let outcome = process::run(instance, argv, place, &limits, &mut |bytes| {
+    let outcome = process::run_command(instance, argv, place, &limits, &mut |bytes| {
         output.extend_from_slice(bytes);
         output.drain(..output.len().saturating_sub(KEPT_OUTPUT));
     });
     let what = match outcome {
         GuestRunOutcome::Ended(ProcessEnd::Code(0)) => return Ok(()),
-        outcome => process::describe(&outcome),
+        outcome => process::describe_outcome(&outcome),
     };
     let output = String::from_utf8_lossy(&output);
     Err(match error_line(&output) {
@@ -157,14 +157,14 @@ pub(crate) fn run_scrapes(instance: &GuestInstance) -> ! {
             continue;
         };
         drop(state);
-        let result = scrape(&endpoint).map_err(|error| {
+        let result = scrape_counters(&endpoint).map_err(|error| {
             let GuestMetricsEndpoint { port, path, .. } = &endpoint;
             format!("failed to read the metrics at port {port}, {path}: {error}")
         });
         instance.update(|state| {
             if state.probes.metrics.as_ref() == Some(&endpoint) {
                 if let Ok(Some(values)) = &result {
-                    accumulate(&mut state.tally, *values);
+                    accumulate_counters(&mut state.tally, *values);
                 }
                 state.scrape = Some(result.map(|values| values.is_some()));
             }
@@ -174,16 +174,16 @@ pub(crate) fn run_scrapes(instance: &GuestInstance) -> ! {
     }
 }
 
-fn scrape(endpoint: &GuestMetricsEndpoint) -> io::Result<Option<GuestCounters>> {
+fn scrape_counters(endpoint: &GuestMetricsEndpoint) -> io::Result<Option<GuestCounters>> {
     let host = endpoint.host.as_deref().unwrap_or("localhost");
     let headers = [("Host", host), ("Accept", "text/plain;version=0.0.4")];
     let get = |address| http::get(address, &endpoint.path, &headers, SCRAPE_TIMEOUT_MS);
     let text = on_loopback(endpoint.port, get)?.take(MAX_SCRAPE);
-    counters::sum(endpoint, text)
+    counters::sum_counters(endpoint, text)
 }
 
 /// Adds what the service has counted since the last scrape.
-fn accumulate(tally: &mut BootTally, values: GuestCounters) {
+fn accumulate_counters(tally: &mut BootTally, values: GuestCounters) {
     let restarts = tally
         .services
         .values()
@@ -215,13 +215,13 @@ mod tests {
         let scrapes = [(0, 100, 1), (0, 90, 0), (0, 120, 3), (1, 10, 1), (1, 15, 1)];
         let sums = scrapes.map(|(restarts, requests, errors)| {
             tally.services.entry("web".to_owned()).or_default().restarts = restarts;
-            accumulate(&mut tally, GuestCounters { requests, errors });
+            accumulate_counters(&mut tally, GuestCounters { requests, errors });
             (tally.counters.requests, tally.counters.errors)
         });
         assert_eq!(sums, [(100, 1), (100, 1), (120, 3), (130, 4), (135, 4)]);
         tally.is_source_new = true;
         for requests in [900, 905] {
-            accumulate(
+            accumulate_counters(
                 &mut tally,
                 GuestCounters {
                     requests,

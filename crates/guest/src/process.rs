@@ -14,7 +14,7 @@ use crate::instance::GuestInstance;
 use crate::machine::SEARCH_PATH;
 use crate::mask::MaskedStream;
 use crate::place::{CommandPlace, in_container};
-use crate::sys::{self, check, failed};
+use crate::sys::{self, check_errno, error_context};
 
 /// The size of one read from a command.
 pub(crate) const PIECE: usize = 16 << 10;
@@ -23,14 +23,17 @@ pub(crate) const EXIT_POLL_MS: u64 = 100;
 /// After the exit, at most so many pieces are read: more than a pipe or a terminal can hold.
 pub(crate) const FINAL_PIECES: usize = 128;
 
-pub(crate) fn account(instance: &GuestInstance, user: Option<&str>) -> io::Result<UserAccount> {
+pub(crate) fn find_account(
+    instance: &GuestInstance,
+    user: Option<&str>,
+) -> io::Result<UserAccount> {
     let user = user.unwrap_or(&instance.app.user);
     UserAccount::find(&instance.machine, user)
         .ok_or_else(|| io::Error::other(format!("the instance has no user `{user}`")))
 }
 
 /// Prepares a command on the machine, in a session of its own.
-pub(crate) fn command(
+pub(crate) fn host_command(
     instance: &GuestInstance,
     argv: &[String],
     user: &UserAccount,
@@ -55,9 +58,9 @@ pub(crate) fn command(
         let switch = move || {
             // SAFETY: The pointer refers to `user`, which the closure owns.
             unsafe {
-                check(libc::setgroups(user.groups.len(), user.groups.as_ptr()))?;
-                check(libc::setgid(user.gid))?;
-                check(libc::setuid(user.uid)).map(drop)
+                check_errno(libc::setgroups(user.groups.len(), user.groups.as_ptr()))?;
+                check_errno(libc::setgid(user.gid))?;
+                check_errno(libc::setuid(user.uid)).map(drop)
             }
         };
         // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.
@@ -67,14 +70,14 @@ pub(crate) fn command(
 }
 
 /// Starts the command, and closes the daemon's copies of its standard streams.
-pub(crate) fn spawn(mut command: Command) -> io::Result<Child> {
+pub(crate) fn spawn_command(mut command: Command) -> io::Result<Child> {
     let program = command.get_program().display().to_string();
     command
         .spawn()
-        .map_err(failed(format_args!("run {program}")))
+        .map_err(error_context(format_args!("run {program}")))
 }
 
-/// Whether an error comes from [`spawn`], and not from the preparations.
+/// Whether an error comes from [`spawn_command`], and not from the preparations.
 pub(crate) fn is_of_program(error: &io::Error) -> bool {
     error.to_string().starts_with("failed to run ")
 }
@@ -103,7 +106,7 @@ pub(crate) fn end_of(status: ExitStatus) -> ProcessEnd {
 }
 
 /// Completes a sentence that starts with a command's name.
-pub(crate) fn describe(outcome: &GuestRunOutcome) -> String {
+pub(crate) fn describe_outcome(outcome: &GuestRunOutcome) -> String {
     match outcome {
         GuestRunOutcome::Ended(end) => end.to_string(),
         GuestRunOutcome::TimedOut => "timed out".to_owned(),
@@ -125,7 +128,7 @@ pub(crate) fn read_piece<'a>(source: &mut Option<File>, buffer: &'a mut [u8]) ->
 }
 
 /// The descriptor to poll, or one that is ignored.
-pub(crate) fn descriptor(file: Option<&File>) -> i32 {
+pub(crate) fn poll_descriptor(file: Option<&File>) -> i32 {
     file.map_or(-1, AsRawFd::as_raw_fd)
 }
 
@@ -142,21 +145,21 @@ fn on_machine(
     argv: &[String],
     workdir: Option<&str>,
 ) -> io::Result<(Command, UserAccount)> {
-    let user = account(instance, None)?;
+    let user = find_account(instance, None)?;
     let workdir = workdir.unwrap_or(&instance.app.workdir);
     let directory = instance.machine.path(workdir);
     let entered = directory.metadata();
-    entered.map_err(failed(format_args!(
+    entered.map_err(error_context(format_args!(
         "enter the working directory {workdir}"
     )))?;
-    let mut command = command(instance, argv, &user)?;
+    let mut command = host_command(instance, argv, &user)?;
     command.current_dir(directory);
     Ok((command, user))
 }
 
 /// Runs a command as the user of its place, and passes its masked output to `sink`. Processes that
 /// it leaves in its group are killed.
-pub(crate) fn run(
+pub(crate) fn run_command(
     instance: &GuestInstance,
     argv: &[String],
     place: &CommandPlace,
@@ -169,10 +172,13 @@ pub(crate) fn run(
             CommandPlace::Container(name) => in_container(instance, name, argv, None)?,
         };
         let (reader, writer) = io::pipe()?;
-        let (output, writer) = (sys::nonblocking(reader)?, hand_over(writer, &user));
+        let (output, writer) = (
+            sys::into_nonblocking_file(reader)?,
+            hand_over(writer, &user),
+        );
         command.stdin(Stdio::null());
         command.stdout(writer.try_clone()?).stderr(writer);
-        io::Result::Ok((spawn(command)?, output))
+        io::Result::Ok((spawn_command(command)?, output))
     };
     let (mut child, mut output) = match start() {
         Ok((child, output)) => (child, Some(output)),
@@ -193,7 +199,7 @@ pub(crate) fn run(
     let mut buffer = vec![0; PIECE];
     let outcome = loop {
         let pause_ms = if output.is_some() { EXIT_POLL_MS } else { 10 };
-        sys::poll([(descriptor(output.as_ref()), libc::POLLIN)], pause_ms);
+        sys::poll([(poll_descriptor(output.as_ref()), libc::POLLIN)], pause_ms);
         sink(&stream.push(&mask, read_piece(&mut output, &mut buffer)));
         match child.try_wait() {
             Ok(Some(status)) => break GuestRunOutcome::Ended(end_of(status)),

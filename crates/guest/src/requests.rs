@@ -8,7 +8,7 @@ use oast_guest_protocol::{
     GuestServiceState, frame,
 };
 
-use crate::instance::{GuestInstance, InstanceState, refusal, unavailable};
+use crate::instance::{GuestInstance, InstanceState, new_refusal, unavailable_refusal};
 use crate::link::{GuestLink, HEARTBEAT_MS, RequestError};
 use crate::operations::OperationTable;
 use crate::{exec, logs, sys};
@@ -27,7 +27,7 @@ impl<'a> LimitSlot<'a> {
     fn take(count: &'a AtomicUsize, limit: usize, what: &str) -> Result<Self, GuestRefusal> {
         let (previous_count, slot) = (count.fetch_add(1, Ordering::Relaxed), Self(count));
         if previous_count >= limit {
-            return Err(unavailable(format!(
+            return Err(unavailable_refusal(format!(
                 "the instance already has {limit} {what}"
             )));
         }
@@ -68,7 +68,7 @@ impl RequestHandler {
         let _connection = LimitSlot::take(&self.connections, MAX_CONNECTIONS, "connections")?;
         let body = link.receive(frame::MAX_REQUEST, sys::now_ms() + REQUEST_TIMEOUT_MS);
         let body = body.map_err(|error| match error.kind() {
-            std::io::ErrorKind::InvalidData => refusal(GuestRefusalKind::Invalid, error).into(),
+            std::io::ErrorKind::InvalidData => new_refusal(GuestRefusalKind::Invalid, error).into(),
             _ => RequestError::Closed,
         })?;
         let request: GuestRequest = frame::decode(&body).map_err(|_| {
@@ -76,13 +76,13 @@ impl RequestHandler {
             let message = format!(
                 "the image's daemon ({version}) does not support this request; bake the image again"
             );
-            refusal(GuestRefusalKind::Unsupported, message)
+            new_refusal(GuestRefusalKind::Unsupported, message)
         })?;
         drop(body);
         let right = request.right();
         if rights.is_some_and(|rights| !rights.contains(&right)) {
             let message = format!("the ticket lacks the right {right:?}");
-            return Err(refusal(GuestRefusalKind::Denied, message).into());
+            return Err(new_refusal(GuestRefusalKind::Denied, message).into());
         }
         self.dispatch(request, link)
     }
@@ -106,11 +106,11 @@ impl RequestHandler {
             }
             GuestRequest::Logs(query) => {
                 let _slot = stream(1, "readers of its logs")?;
-                return logs::serve(instance, &query, link);
+                return logs::serve_logs(instance, &query, link);
             }
             GuestRequest::Exec(command) => {
                 let _slot = stream(2, "interactive commands")?;
-                return exec::serve(instance, &command, link);
+                return exec::serve_exec(instance, &command, link);
             }
             GuestRequest::Run(run) => {
                 let _slot = stream(3, "readers of commands")?;
@@ -157,7 +157,7 @@ impl RequestHandler {
 }
 
 /// Tells the peer about a refusal, and closes the connection.
-pub(crate) fn finish(mut link: GuestLink, result: Result<(), RequestError>) {
+pub(crate) fn finish_request(mut link: GuestLink, result: Result<(), RequestError>) {
     let result = match result {
         Err(RequestError::Refused(refusal)) => link.send(&GuestReply::Refused(refusal)),
         result => result,

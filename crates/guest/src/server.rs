@@ -15,10 +15,10 @@ use rustls::ServerConnection;
 
 use crate::http::DeadlineReader;
 use crate::identity::GuestCredentials;
-use crate::instance::{GuestInstance, refusal, unavailable};
+use crate::instance::{GuestInstance, new_refusal, unavailable_refusal};
 use crate::link::{GuestLink, RequestError};
 use crate::requests::{self, RequestHandler};
-use crate::sys::{self, lock};
+use crate::sys::{self, lock_ignoring_poison};
 
 /// The limit for connections of each port whose peer is unknown.
 pub(crate) const MAX_ANONYMOUS: usize = 32;
@@ -37,12 +37,12 @@ struct AnonymousSlot(AnonymousConnections, u64);
 
 impl Drop for AnonymousSlot {
     fn drop(&mut self) {
-        lock(&self.0).remove(&self.1);
+        lock_ignoring_poison(&self.0).remove(&self.1);
     }
 }
 
 /// Serves each connection in a thread of its own.
-fn accept(
+fn accept_connections(
     listener: &TcpListener,
     serve: impl Fn(TcpStream, AnonymousSlot) + Send + Sync + 'static,
 ) -> ! {
@@ -53,7 +53,7 @@ fn accept(
         let started = listener.accept().and_then(|(socket, _)| {
             socket.set_nodelay(true)?;
             socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
-            let mut connections = lock(&anonymous);
+            let mut connections = lock_ignoring_poison(&anonymous);
             if connections.len() >= MAX_ANONYMOUS
                 && let Some((_, oldest)) = connections.pop_first()
             {
@@ -65,7 +65,7 @@ fn accept(
                 AnonymousSlot(Arc::clone(&anonymous), number),
                 Arc::clone(&serve),
             );
-            sys::spawn("connection", move || serve(socket, slot))
+            sys::spawn_thread("connection", move || serve(socket, slot))
         });
         if started.is_err() {
             // The machine is out of descriptors or memory.
@@ -80,35 +80,36 @@ pub(crate) fn serve_workers(
     credentials: GuestCredentials,
 ) -> ! {
     let config = tls::server_config(&GuestKeyPair::generate());
-    accept(listener, move |socket, slot| {
+    accept_connections(listener, move |socket, slot| {
         let Ok(connection) = ServerConnection::new(Arc::clone(&config)) else {
             return;
         };
         sys::keep_alive(&socket);
         let mut link = GuestLink::new(socket, Some(connection));
-        match authenticate(&mut link, &credentials) {
+        match authenticate_worker(&mut link, &credentials) {
             Ok(ticket) => {
                 drop(slot);
                 let result = handler.serve(&mut link, Some(&ticket.rights));
-                requests::finish(link, result);
+                requests::finish_request(link, result);
             }
-            Err(error) => requests::finish(link, Err(error)),
+            Err(error) => requests::finish_request(link, Err(error)),
         }
     })
 }
 
 /// Checks the worker's ticket, and then gives the instance's proof if the worker asks for it.
-fn authenticate(
+fn authenticate_worker(
     link: &mut GuestLink,
     credentials: &GuestCredentials,
 ) -> Result<GuestTicket, RequestError> {
-    let denied = |message: &dyn ToString| refusal(GuestRefusalKind::Denied, message.to_string());
+    let denied =
+        |message: &dyn ToString| new_refusal(GuestRefusalKind::Denied, message.to_string());
     let deadline_ms = sys::now_ms() + HELLO_TIMEOUT_MS;
     let hello: WorkerHello = frame::decode(&link.receive(frame::MAX_HELLO, deadline_ms)?)?;
     let connection = link.tls().ok_or(RequestError::Closed)?;
     let holder = tls::peer_key(connection).ok_or(RequestError::Closed)?;
     let session = tls::session_secret(connection).map_err(io::Error::other)?;
-    let identity = credentials.identity().map_err(unavailable)?;
+    let identity = credentials.identity().map_err(unavailable_refusal)?;
     let now = sys::wall_micros() / 1_000_000;
     let ticket = GuestTicket::verify(&hello.ticket, &identity, holder, now)
         .map_err(|error| denied(&error))?;
@@ -121,14 +122,14 @@ fn authenticate(
         let reveal: WorkerReveal = frame::decode(&link.receive(frame::MAX_HELLO, deadline_ms)?)?;
         let binding = SessionBinding::accept(&session, commitment, &random, &reveal)
             .ok_or_else(|| denied(&"the challenge does not match its commitment"))?;
-        let proof = credentials.prove(&binding).map_err(unavailable)?;
+        let proof = credentials.prove(&binding).map_err(unavailable_refusal)?;
         link.send(&GuestReply::Proof(proof))?;
     }
     Ok(ticket)
 }
 
 pub(crate) fn serve_health(listener: &TcpListener, instance: Arc<GuestInstance>) -> ! {
-    accept(listener, move |socket, _slot| {
+    accept_connections(listener, move |socket, _slot| {
         drop(answer_health(socket, &instance))
     })
 }
@@ -174,10 +175,10 @@ pub(crate) fn serve_control(listener: &UnixListener, handler: &Arc<RequestHandle
             handler.instance.wake_supervisor();
             socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
             let handler = Arc::clone(handler);
-            sys::spawn("control", move || {
+            sys::spawn_thread("control", move || {
                 let mut link = GuestLink::new(socket, None);
                 let result = handler.serve(&mut link, None);
-                requests::finish(link, result);
+                requests::finish_request(link, result);
             })
         });
         if started.is_err() {

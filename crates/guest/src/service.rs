@@ -48,7 +48,7 @@ impl ServiceTally {
             recent_entry.cpu_micros = recent_entry.cpu_micros.max(reading.cpu_micros);
             recent_entry.oom_kills = recent_entry.oom_kills.max(reading.oom_kills);
         } else {
-            self.earlier = add(self.earlier, self.recent[0]);
+            self.earlier = add_counters(self.earlier, self.recent[0]);
             self.recent = [self.recent[1], reading];
         }
     }
@@ -64,11 +64,11 @@ impl ServiceTally {
     }
 
     fn total(&self) -> GroupCounters {
-        self.recent.into_iter().fold(self.earlier, add)
+        self.recent.into_iter().fold(self.earlier, add_counters)
     }
 }
 
-fn add(a: GroupCounters, b: GroupCounters) -> GroupCounters {
+fn add_counters(a: GroupCounters, b: GroupCounters) -> GroupCounters {
     GroupCounters {
         group: 0,
         cpu_micros: a.cpu_micros + b.cpu_micros,
@@ -77,7 +77,7 @@ fn add(a: GroupCounters, b: GroupCounters) -> GroupCounters {
 }
 
 /// Returns the state, and the time at which it changes if nothing else happens.
-pub(crate) fn state(
+pub(crate) fn service_state(
     facts: &UnitFacts,
     is_wanted: bool,
     restart_ms: Option<u64>,
@@ -110,7 +110,7 @@ pub(crate) fn state(
 }
 
 /// Says in one line why a service that should run does not.
-pub(crate) fn problem(service: &SelectedService, tally: &ServiceTally) -> Option<String> {
+pub(crate) fn service_problem(service: &SelectedService, tally: &ServiceTally) -> Option<String> {
     let name = &service.name;
     let exit = tally
         .last_exit
@@ -119,7 +119,7 @@ pub(crate) fn problem(service: &SelectedService, tally: &ServiceTally) -> Option
     let what = match (service.state, exit) {
         _ if !service.is_wanted => return None,
         (GuestServiceState::Active, _) => return None,
-        (_, Some(exit)) => describe(exit),
+        (_, Some(exit)) => describe_exit(exit),
         (GuestServiceState::Starting | GuestServiceState::Restarting, _) => "is starting".into(),
         (GuestServiceState::Stopping, _) => "is stopping".to_owned(),
         (GuestServiceState::Failed | GuestServiceState::Stopped, _) => "was stopped".to_owned(),
@@ -128,7 +128,7 @@ pub(crate) fn problem(service: &SelectedService, tally: &ServiceTally) -> Option
 }
 
 /// Completes a sentence that starts with a service's name.
-pub(crate) fn describe(exit: &GuestExit) -> String {
+pub(crate) fn describe_exit(exit: &GuestExit) -> String {
     let what = match (exit.result.as_str(), exit.end) {
         ("oom-kill", _) => "ran out of memory".to_owned(),
         ("timeout", _) => "timed out".to_owned(),
@@ -182,7 +182,7 @@ mod tests {
                 ..UnitFacts::default()
             };
             assert_eq!(
-                state(&facts, is_wanted, restart_ms, now_ms),
+                service_state(&facts, is_wanted, restart_ms, now_ms),
                 expected,
                 "{facts:?}"
             );

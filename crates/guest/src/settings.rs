@@ -10,7 +10,7 @@ use oast_guest_protocol::{GuestRelease, layout};
 
 use crate::account::UserAccount;
 use crate::machine::{GuestMachine, make_directory, replace_file};
-use crate::sys::failed;
+use crate::sys::error_context;
 
 /// Linux refuses to start a program with a longer `NAME=VALUE`.
 const MAX_VARIABLE: usize = (128 << 10) - 1;
@@ -18,7 +18,7 @@ const MAX_VARIABLE: usize = (128 << 10) - 1;
 const VARIABLES_FILE: &str = "variables";
 
 /// The image's services that the release selects.
-pub(crate) fn selected<'a>(
+pub(crate) fn selected_services<'a>(
     app: &'a ImageApp,
     release: &'a GuestRelease,
 ) -> impl Iterator<Item = (&'a String, &'a ImageService)> {
@@ -28,10 +28,10 @@ pub(crate) fn selected<'a>(
 }
 
 /// Returns why the release cannot be installed. The message contains no value.
-pub(crate) fn validate(app: &ImageApp, release: &GuestRelease) -> Result<(), String> {
+pub(crate) fn validate_release(app: &ImageApp, release: &GuestRelease) -> Result<(), String> {
     let mut services = release.services.iter().flatten();
     if let Some(name) = services.find(|name| !app.services.contains_key(*name)) {
-        let service_names = list(app.services.keys());
+        let service_names = quoted_list(app.services.keys());
         return Err(format!(
             "the image has no service `{name}`; it has {service_names}"
         ));
@@ -59,7 +59,7 @@ pub(crate) fn validate(app: &ImageApp, release: &GuestRelease) -> Result<(), Str
 }
 
 /// Returns the names in backticks, or `none`.
-pub(crate) fn list<'a>(names: impl Iterator<Item = &'a String>) -> String {
+pub(crate) fn quoted_list<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let names: Vec<String> = names.map(|name| format!("`{name}`")).collect();
     if names.is_empty() {
         return "none".to_owned();
@@ -87,7 +87,7 @@ fn validate_variable(name: &str, value: &str) -> Result<(), String> {
 }
 
 /// The variables of every service and command.
-pub(crate) fn environment(
+pub(crate) fn release_environment(
     machine: &GuestMachine,
     app: &ImageApp,
     release: &GuestRelease,
@@ -114,7 +114,7 @@ pub(crate) fn environment(
 
 /// Writes the files and the environment file. It does nothing if an earlier process has done so
 /// since the boot, because services may be reading them.
-pub(crate) fn write(
+pub(crate) fn write_settings(
     machine: &GuestMachine,
     app: &ImageApp,
     release: &GuestRelease,
@@ -127,8 +127,8 @@ pub(crate) fn write(
     // A container, or a hand-written unit such as Apache's, changes to a user that the daemon does
     // not know.
     let has_containers = !app.containers.is_empty();
-    let is_shared =
-        has_containers || selected(app, release).any(|(_, service)| service.unit.is_some());
+    let is_shared = has_containers
+        || selected_services(app, release).any(|(_, service)| service.unit.is_some());
     let (directory_mode, file_mode) = if is_shared {
         (0o755, 0o444)
     } else {
@@ -137,7 +137,8 @@ pub(crate) fn write(
     let directory = machine.path(layout::FILES_DIR);
     let _ = fs::remove_dir_all(&directory);
     make_directory(&directory, directory_mode)?;
-    let share = |path| chown(path, None, Some(user.gid)).map_err(failed("set a file's group"));
+    let share =
+        |path| chown(path, None, Some(user.gid)).map_err(error_context("set a file's group"));
     share(directory.clone())?;
     for file in &release.files {
         let path = directory.join(&file.name);
@@ -145,7 +146,7 @@ pub(crate) fn write(
         replace_file(&path, &file.content.0, file_mode)?;
         share(path)?;
     }
-    let variables = environment(machine, app, release);
+    let variables = release_environment(machine, app, release);
     if has_containers {
         let json = serde_json::to_vec(&variables)?;
         replace_file(&machine.run(VARIABLES_FILE), &json, 0o600)?;
@@ -156,7 +157,7 @@ pub(crate) fn write(
 
 /// The release's variables, without those that systemd adds for a unit.
 pub(crate) fn read_variables(machine: &GuestMachine) -> io::Result<BTreeMap<String, String>> {
-    let json = fs::read(machine.run(VARIABLES_FILE)).map_err(failed("read the settings"))?;
+    let json = fs::read(machine.run(VARIABLES_FILE)).map_err(error_context("read the settings"))?;
     Ok(serde_json::from_slice(&json)?)
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct StandbyChoice {
 }
 
 /// `ports` are the fleet's traffic and health ports.
-pub(crate) fn choose(
+pub(crate) fn choose_standby(
     services: &[StandbyCandidate],
     ports: &[u16],
     metrics_port: Option<u16>,
@@ -141,7 +141,7 @@ mod tests {
     }
 
     fn kept(services: &[StandbyCandidate], ports: &[u16]) -> (String, bool) {
-        let choice = choose(services, ports, Some(9100));
+        let choice = choose_standby(services, ports, Some(9100));
         (Vec::from_iter(choice.keep).join(" "), choice.is_final)
     }
 

@@ -24,14 +24,14 @@ pub(crate) struct StoredRelease {
     pub(crate) mode: GuestMode,
 }
 
-pub(crate) fn save(machine: &GuestMachine, stored: &StoredRelease) -> io::Result<()> {
+pub(crate) fn save_release(machine: &GuestMachine, stored: &StoredRelease) -> io::Result<()> {
     make_directory(&machine.state(""), 0o700)?;
     if !machine.provided(layout::SECRET_FILE).exists() && !machine.state(KEY_FILE).exists() {
         replace_file(&machine.state(KEY_FILE), &random_bytes::<32>(), 0o600)?;
     }
     let nonce = random_bytes::<NONCE_LEN>();
     let mut sealed = serde_json::to_vec(stored)?;
-    key(machine)?
+    derive_encryption_key(machine)?
         .seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
             Aad::empty(),
@@ -43,20 +43,20 @@ pub(crate) fn save(machine: &GuestMachine, stored: &StoredRelease) -> io::Result
 }
 
 /// Returns `None` if no release was ever saved.
-pub(crate) fn load(machine: &GuestMachine) -> io::Result<Option<StoredRelease>> {
+pub(crate) fn load_release(machine: &GuestMachine) -> io::Result<Option<StoredRelease>> {
     let mut bytes = match fs::read(machine.state(RELEASE_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
     let unreadable = || io::Error::other("it is damaged, or was stored by another machine");
     let (sealed, nonce) = bytes.split_last_chunk_mut().ok_or_else(unreadable)?;
-    let json = key(machine)?
+    let json = derive_encryption_key(machine)?
         .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed)
         .map_err(|_| unreadable())?;
     serde_json::from_slice(json).map_err(|_| unreadable())
 }
 
-fn key(machine: &GuestMachine) -> io::Result<LessSafeKey> {
+fn derive_encryption_key(machine: &GuestMachine) -> io::Result<LessSafeKey> {
     let secret = match fs::read(machine.provided(layout::SECRET_FILE)) {
         Ok(secret) => secret,
         Err(_) => {

@@ -114,7 +114,7 @@ impl<'a> UnitSupervisor<'a> {
         }
         let units: Vec<&str> = services.iter().map(|it| it.unit.as_str()).collect();
         // systemd finishes the exit hook before a unit is down, so these facts miss no record.
-        let facts = systemd::show(&self.instance.machine, &units)?;
+        let facts = systemd::query_unit_facts(&self.instance.machine, &units)?;
         let ends = self.ends(&services, &facts);
         let mut pause_ms = IDLE_PASS_MS;
         if self.standby.as_ref().is_some_and(|choice| !choice.is_final) {
@@ -142,7 +142,7 @@ impl<'a> UnitSupervisor<'a> {
                     .or_default();
                 let now_ms = sys::now_ms();
                 let (new, until) =
-                    service::state(&facts, service.is_wanted, tally.restart_ms, now_ms);
+                    service::service_state(&facts, service.is_wanted, tally.restart_ms, now_ms);
                 match (new, until) {
                     (GuestServiceState::Active | GuestServiceState::Stopped, _) => {
                         tally.restart_ms = None
@@ -196,7 +196,7 @@ impl<'a> UnitSupervisor<'a> {
         let state = self.instance.lock();
         let ports = state.installed.as_ref().map_or(&[][..], |it| &it.ports);
         let metrics_port = state.probes.metrics.as_ref().map(|it| it.port);
-        standby::choose(&candidates, ports, metrics_port)
+        standby::choose_standby(&candidates, ports, metrics_port)
     }
 
     /// Starts or stops a unit, unless that was already ordered.
@@ -220,7 +220,7 @@ impl<'a> UnitSupervisor<'a> {
             Ok(()) => None,
             Err(error) => {
                 // A missing, masked or invalid unit stays so. Anything else is tried again.
-                let facts = systemd::show(machine, &[&service.unit])?;
+                let facts = systemd::query_unit_facts(machine, &[&service.unit])?;
                 if facts.iter().any(|facts| facts.load_state == "loaded") {
                     return Err(error);
                 }
@@ -246,7 +246,7 @@ impl<'a> UnitSupervisor<'a> {
         services: &[SelectedService],
         facts: &[UnitFacts],
     ) -> Vec<(ExitRecord, Option<GuestExit>)> {
-        let records = exits::take(&self.instance.machine);
+        let records = exits::take_records(&self.instance.machine);
         let oom_kills = cgroup::machine_oom_kills(&self.instance.machine);
         if oom_kills > self.oom_kills.0 {
             self.oom_kills = (oom_kills, Some(sys::now_ms()));

@@ -21,7 +21,7 @@ pub(crate) fn log(message: impl Display) {
 }
 
 /// Adds what was attempted to an error.
-pub(crate) fn failed(action: impl Display) -> impl FnOnce(io::Error) -> io::Error {
+pub(crate) fn error_context(action: impl Display) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("failed to {action}: {error}"))
 }
 
@@ -30,21 +30,21 @@ pub(crate) fn failed(action: impl Display) -> impl FnOnce(io::Error) -> io::Erro
     clippy::disallowed_methods,
     reason = "systemd passes its input this way"
 )]
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 /// Milliseconds on the monotonic clock, which all processes and systemd share.
 pub(crate) fn now_ms() -> u64 {
-    micros(libc::CLOCK_MONOTONIC) / 1000
+    clock_micros(libc::CLOCK_MONOTONIC) / 1000
 }
 
 /// Microseconds since 1970.
 pub(crate) fn wall_micros() -> u64 {
-    micros(libc::CLOCK_REALTIME)
+    clock_micros(libc::CLOCK_REALTIME)
 }
 
-fn micros(clock: libc::clockid_t) -> u64 {
+fn clock_micros(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
@@ -63,12 +63,12 @@ pub(crate) fn sleep_ms(ms: u64) {
 }
 
 /// Starts a thread that nobody joins. A panic aborts the daemon, and systemd restarts it.
-pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let thread = std::thread::Builder::new().name(name.to_owned());
     thread.spawn(work).map(drop)
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn is_readable(fd: &impl AsRawFd, ms: u64) -> bool {
     poll([(fd.as_raw_fd(), libc::POLLIN)], ms) != [0]
 }
 
-pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {
+pub(crate) fn check_errno(result: libc::c_int) -> io::Result<libc::c_int> {
     if result < 0 {
         return Err(io::Error::last_os_error());
     }
@@ -109,10 +109,10 @@ pub(crate) fn check(result: libc::c_int) -> io::Result<libc::c_int> {
 }
 
 /// Turns one end of a pipe or terminal into a file whose reads and writes do not block.
-pub(crate) fn nonblocking(fd: impl Into<OwnedFd>) -> io::Result<File> {
+pub(crate) fn into_nonblocking_file(fd: impl Into<OwnedFd>) -> io::Result<File> {
     let file = File::from(fd.into());
     // SAFETY: The descriptor is open, and the call takes no pointer.
-    check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK) })?;
+    check_errno(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK) })?;
     Ok(file)
 }
 
@@ -137,9 +137,9 @@ pub(crate) fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     // SAFETY: No call takes a pointer, and each new descriptor gets exactly one owner.
     unsafe {
-        let ours = OwnedFd::from_raw_fd(check(libc::posix_openpt(flags))?);
-        check(libc::unlockpt(ours.as_raw_fd()))?;
-        let theirs = check(libc::ioctl(ours.as_raw_fd(), libc::TIOCGPTPEER, flags))?;
+        let ours = OwnedFd::from_raw_fd(check_errno(libc::posix_openpt(flags))?);
+        check_errno(libc::unlockpt(ours.as_raw_fd()))?;
+        let theirs = check_errno(libc::ioctl(ours.as_raw_fd(), libc::TIOCGPTPEER, flags))?;
         Ok((ours, OwnedFd::from_raw_fd(theirs)))
     }
 }
@@ -178,7 +178,7 @@ pub(crate) fn start_session(command: &mut Command) {
     let prepare = || {
         // SAFETY: Every pointer refers to a literal.
         unsafe {
-            check(libc::setsid())?;
+            check_errno(libc::setsid())?;
             libc::ioctl(0, libc::TIOCSCTTY, 0);
             // The daemon is protected from the OOM killer, but its commands must not be.
             let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY);
@@ -192,12 +192,12 @@ pub(crate) fn start_session(command: &mut Command) {
 }
 
 /// Calls `prctl` with an option whose arguments are numbers.
-pub(crate) fn control(
+pub(crate) fn prctl(
     option: libc::c_int,
     first: libc::c_ulong,
     second: libc::c_ulong,
 ) -> io::Result<()> {
     let unused: libc::c_ulong = 0;
     // SAFETY: No caller passes an option that takes a pointer.
-    check(unsafe { libc::prctl(option, first, second, unused, unused) }).map(drop)
+    check_errno(unsafe { libc::prctl(option, first, second, unused, unused) }).map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::machine::{GuestMachine, output};
+use crate::machine::{GuestMachine, capture_output};
 
 const PROPERTIES: &str =
     "Id,LoadState,ActiveState,SubState,Job,ControlGroup,ActiveEnterTimestampMonotonic";
@@ -29,24 +29,27 @@ impl UnitFacts {
 }
 
 /// Returns the facts of each unit, in order.
-pub(crate) fn show(machine: &GuestMachine, units: &[&str]) -> io::Result<Vec<UnitFacts>> {
+pub(crate) fn query_unit_facts(
+    machine: &GuestMachine,
+    units: &[&str],
+) -> io::Result<Vec<UnitFacts>> {
     if units.is_empty() {
         return Ok(Vec::new());
     }
     let mut command = machine.program("systemctl");
-    let text = output(
+    let text = capture_output(
         command
             .args(["show", "--property", PROPERTIES, "--"])
             .args(units),
     )?;
-    let facts: Vec<UnitFacts> = text.trim().split("\n\n").map(parse).collect();
+    let facts: Vec<UnitFacts> = text.trim().split("\n\n").map(parse_unit_facts).collect();
     if facts.len() != units.len() {
         return Err(io::Error::other("systemctl did not describe every unit"));
     }
     Ok(facts)
 }
 
-fn parse(block: &str) -> UnitFacts {
+fn parse_unit_facts(block: &str) -> UnitFacts {
     let mut facts = UnitFacts::default();
     for (key, value) in block.lines().filter_map(|line| line.split_once('=')) {
         match key {
@@ -68,7 +71,7 @@ fn parse(block: &str) -> UnitFacts {
 /// Queues the start or stop of a unit.
 pub(crate) fn set_running(machine: &GuestMachine, unit: &str, running: bool) -> io::Result<()> {
     let verb = if running { "start" } else { "stop" };
-    output(
+    capture_output(
         machine
             .program("systemctl")
             .args([verb, "--no-block", "--", unit]),
@@ -79,7 +82,7 @@ pub(crate) fn set_running(machine: &GuestMachine, unit: &str, running: bool) -> 
 /// Whether somebody has asked for the unit to stop or restart, as a shutdown also does.
 pub(crate) fn is_told_to_stop(machine: &GuestMachine, unit: &str) -> bool {
     let mut command = machine.program("systemctl");
-    let jobs = output(command.args(["list-jobs", "--no-legend", "--full", "--", unit]));
+    let jobs = capture_output(command.args(["list-jobs", "--no-legend", "--full", "--", unit]));
     let is_stop = |word: &str| matches!(word, "stop" | "restart" | "try-restart");
     jobs.is_ok_and(|jobs| jobs.split_whitespace().any(is_stop))
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oast_guest_protocol::app::{ImageApp, ImageCommand, ImageService, shell};
+use oast_guest_protocol::app::{ImageApp, ImageCommand, ImageService, shell_argv};
 use oast_guest_protocol::client::BlockingGuestClient;
 use oast_guest_protocol::*;
 use tempfile::TempDir;
@@ -107,7 +107,7 @@ fn image() -> (TempDir, GuestMachine) {
         app.commands.insert(
             name.to_owned(),
             ImageCommand {
-                argv: shell(line),
+                argv: shell_argv(line),
                 ..ImageCommand::default()
             },
         );
@@ -171,7 +171,7 @@ impl TestDaemon {
         let [workers, health] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses = (workers.local_addr().unwrap(), health.local_addr().unwrap());
         let source = IdentitySource::of(&machine, None).unwrap();
-        daemon::start(machine.clone(), source, workers, health).unwrap();
+        daemon::start_threads(machine.clone(), source, workers, health).unwrap();
         Self {
             _root: root,
             machine,
@@ -284,6 +284,6 @@ fn http_server(respond: impl Fn(&str) -> String + Send + 'static) -> SocketAddr 
             let _ = write!(socket, "HTTP/1.0 200 OK\r\n\r\n{}", respond(&head));
         }
     };
-    sys::spawn("server", serve).unwrap();
+    sys::spawn_thread("server", serve).unwrap();
     address
 }

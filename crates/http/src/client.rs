@@ -14,11 +14,11 @@ use http_body_util::Full;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use oast_daemon::clock::{Clock as _, SystemClock};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tracing::info;
 use url::Position;
 
-use crate::dial::{AGENT, HttpDialError, HttpDialer, PoolConnector, cause};
+use crate::dial::{AGENT, HttpDialError, HttpDialer, PoolConnector, underlying_cause};
 use crate::egress::EgressPolicy;
 use crate::error::HttpError;
 use crate::proxy::{ProxyServer, ProxySettings};
@@ -207,9 +207,9 @@ impl HttpClient {
         let response = response.map_err(|error| match error.is_connect() {
             true => HttpError::Connect {
                 host: host.to_owned(),
-                reason: chain(cause(&error)).to_string(),
+                reason: error_chain(underlying_cause(&error)).to_string(),
             },
-            false => HttpError::broken(host, cause(&error)),
+            false => HttpError::broken(host, underlying_cause(&error)),
         })?;
         if let Some(proxy) = proxy
             && response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED

@@ -12,7 +12,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::rt::Executor as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::error::HttpError;
@@ -114,7 +114,7 @@ impl HttpConnection {
             .await
             .map_err(|error| HttpError::Connect {
                 host: host.to_owned(),
-                reason: chain(&error).to_string(),
+                reason: error_chain(&error).to_string(),
             })?;
         let headers = [headers, &[(CONNECTION.as_str(), "close")]].concat();
         connection.get(host, path, &headers).await

@@ -14,8 +14,8 @@ use http::{Request, StatusCode, Uri};
 use http_body_util::Empty;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
-use oast_daemon::clock::{SystemClock, timeout};
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{SystemClock, with_timeout};
+use oast_daemon::telemetry::error_chain;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWrite;
 use tokio_rustls::TlsConnector;
@@ -94,7 +94,9 @@ impl HttpDialer {
                 false => Ok(stream),
             }
         };
-        connecting.await.map_err(|error| unavailable(proxy, &error))
+        connecting
+            .await
+            .map_err(|error| proxy_unavailable_error(proxy, &error))
     }
 
     /// Opens a tunnel through a proxy to `authority`, which is `HOST:PORT`.
@@ -108,8 +110,8 @@ impl HttpDialer {
     ) -> Result<HttpStream, HttpDialError> {
         let stream = self.connect_to_proxy(proxy).await?;
         let opening = request_tunnel(stream, proxy, authority);
-        let outcome = timeout(&SystemClock, self.timeout, opening).await;
-        outcome.map_err(|error| unavailable(proxy, &error))?
+        let outcome = with_timeout(&SystemClock, self.timeout, opening).await;
+        outcome.map_err(|error| proxy_unavailable_error(proxy, &error))?
     }
 
     /// Opens a TCP connection without a proxy.
@@ -121,8 +123,9 @@ impl HttpDialer {
         let uri = format!("http://{}", ProxyDestination { host, port }).parse::<Uri>();
         let uri = uri.map_err(|error| HttpDialError::Tcp(error.to_string()))?;
         let stream = self.tcp.clone().call(uri).await;
-        let stream =
-            stream.map_err(|error| HttpDialError::Tcp(chain(cause(&error)).to_string()))?;
+        let stream = stream.map_err(|error| {
+            HttpDialError::Tcp(error_chain(underlying_cause(&error)).to_string())
+        })?;
         Ok(Box::new(stream.into_inner()))
     }
 
@@ -141,7 +144,7 @@ impl HttpDialer {
         let tls = self
             .tls
             .get_or_init(|| Arc::new(self.trust.client_config()).into());
-        match timeout(&SystemClock, self.timeout, tls.connect(name, stream)).await {
+        match with_timeout(&SystemClock, self.timeout, tls.connect(name, stream)).await {
             Ok(Ok(stream)) => Ok(Box::new(stream)),
             Ok(Err(error)) => Err(failed(&error)),
             Err(error) => Err(failed(&error)),
@@ -150,14 +153,14 @@ impl HttpDialer {
 }
 
 /// The cause of an error whose own message only names the library's layer.
-pub(crate) fn cause<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static) {
+pub(crate) fn underlying_cause<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static) {
     error.source().unwrap_or(error)
 }
 
-fn unavailable(proxy: &ProxyServer, error: &(dyn Error + 'static)) -> HttpDialError {
+fn proxy_unavailable_error(proxy: &ProxyServer, error: &(dyn Error + 'static)) -> HttpDialError {
     HttpDialError::ProxyUnavailable {
         proxy: proxy.to_string(),
-        reason: chain(error).to_string(),
+        reason: error_chain(error).to_string(),
     }
 }
 
@@ -166,7 +169,7 @@ async fn request_tunnel(
     proxy: &ProxyServer,
     authority: &str,
 ) -> Result<HttpStream, HttpDialError> {
-    let broken = |error: hyper::Error| unavailable(proxy, &error);
+    let broken = |error: hyper::Error| proxy_unavailable_error(proxy, &error);
     let mut request = Request::connect(authority)
         .header(HOST, authority)
         .header(USER_AGENT, AGENT);
@@ -174,7 +177,7 @@ async fn request_tunnel(
         request = request.header(PROXY_AUTHORIZATION, credentials);
     }
     let request = request.body(Empty::new());
-    let request = request.map_err(|error| unavailable(proxy, &error))?;
+    let request = request.map_err(|error| proxy_unavailable_error(proxy, &error))?;
     let secrets = secrets_of(request.headers());
     let mut connection: HttpConnection = HttpConnection::open(stream).await.map_err(broken)?;
     let response = connection.send(request).await.map_err(broken)?;

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 
 /// A failed request. The message is complete and contains no credentials.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ impl HttpError {
         let mut causes = std::iter::successors(Some(error), |&error| error.source());
         Self::Broken {
             host: host.to_owned(),
-            reason: chain(error).to_string(),
+            reason: error_chain(error).to_string(),
             io_error: causes.find_map(|cause| cause.downcast_ref().map(io::Error::kind)),
         }
     }

@@ -1,7 +1,7 @@
 //! Extracts a server's own explanation from an error response.
 
 use http::StatusCode;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use serde_json::Value;
 
 /// Maximum length of an explanation, in characters.
@@ -18,27 +18,27 @@ const MESSAGE_FIELDS: [&str; 7] = [
 ];
 
 /// The message of a JSON or XML body, the title of an HTML page, or a plain text, made
-/// [`printable`]. `None` if the body says no more than the status.
+/// [`printable_line`]. `None` if the body says no more than the status.
 #[must_use]
-pub fn explain(status: StatusCode, body: &[u8]) -> Option<String> {
+pub fn explain_response(status: StatusCode, body: &[u8]) -> Option<String> {
     explain_without(status, body, &[])
 }
 
-/// Like [`explain`], and masks `secrets`, because servers quote credentials that they reject.
+/// Like [`explain_response`], and masks `secrets`, because servers quote credentials that they reject.
 pub(crate) fn explain_without(status: StatusCode, body: &[u8], secrets: &[&str]) -> Option<String> {
     // A body that was cut off may end within a character, so only leading text is required.
     let text = body.utf8_chunks().next()?.valid().trim();
     let mut message = match text.chars().next()? {
         // Other fields are not shown, since they may hold tokens.
         '{' | '[' => json_message(text)?,
-        '<' => element(text, "title").or_else(|| element(text, "message"))?,
+        '<' => element_text(text, "title").or_else(|| element_text(text, "message"))?,
         _ if text.contains('\0') => return None,
         _ => text.to_owned(),
     };
     for secret in secrets {
         message = message.replace(secret, "***");
     }
-    let message = printable(&message);
+    let message = printable_line(&message);
     let phrase = message.trim_start_matches(status.as_str()).trim();
     let is_status = phrase.eq_ignore_ascii_case(status.canonical_reason().unwrap_or_default());
     (!is_status && !phrase.is_empty()).then_some(message)
@@ -46,9 +46,9 @@ pub(crate) fn explain_without(status: StatusCode, body: &[u8], secrets: &[&str])
 
 /// Reduces untrusted text to one short line without control characters or credentials in URLs.
 #[must_use]
-pub fn printable(text: &str) -> String {
+pub fn printable_line(text: &str) -> String {
     let is_bidi = |c: char| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let text = redact(text);
+    let text = redact_urls(text);
     let words = text.split(|c: char| c.is_whitespace() || c.is_control() || is_bidi(c));
     let line = words
         .filter(|word| !word.is_empty())
@@ -67,7 +67,7 @@ fn json_message(text: &str) -> Option<String> {
 }
 
 /// The text of the first element with this lower-case name.
-fn element(markup: &str, name: &str) -> Option<String> {
+fn element_text(markup: &str, name: &str) -> Option<String> {
     let tag = format!("<{name}>");
     let start = markup.to_ascii_lowercase().find(&tag)? + tag.len();
     let text = markup[start..].split('<').next()?;
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     fn forbidden(body: &str) -> Option<String> {
-        explain(StatusCode::FORBIDDEN, body.as_bytes())
+        explain_response(StatusCode::FORBIDDEN, body.as_bytes())
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub use connection::{ByteStream, HttpConnection};
 pub use dial::{HttpDialError, HttpDialer, HttpStream};
 pub use egress::{BadDestination, EgressPolicy, EgressRefusal, ProxyDestination};
 pub use error::HttpError;
-pub use explanation::{explain, printable};
+pub use explanation::{explain_response, printable_line};
 pub use http::{HeaderMap, Method, StatusCode, header};
 pub use probe::{InstanceProbe, ProbeFailure, ProbeOptions, ProbeResponse};
 pub use proxy::{InvalidProxy, PROXY_VARIABLES, ProxyServer, ProxySettings};

@@ -21,7 +21,7 @@ use url::{Position, Url};
 use crate::connection::{ByteStream, HttpConnection};
 use crate::dial::HttpStream;
 use crate::error::HttpError;
-use crate::explanation::printable;
+use crate::explanation::printable_line;
 use crate::response::HttpResponse;
 
 /// The `Host` of a probe that names none.
@@ -231,7 +231,7 @@ impl InstanceProbe<'_> {
             let stream = connect(port).await;
             let stream = stream.map_err(|error| ProbeFailure::Connect { port, error })?;
             let response = self.send(Box::new(stream), host, &target).await?;
-            let next = location(&response)
+            let next = redirect_location(&response)
                 .filter(|_| self.options.follow_redirects && followed < REDIRECTS_MAX)
                 .filter(|_| response.status.as_u16() != self.status)
                 .and_then(|location| target.redirected(host, location));
@@ -249,12 +249,12 @@ impl InstanceProbe<'_> {
         target: &RequestTarget,
     ) -> Result<HttpResponse, ProbeFailure> {
         if target.https {
-            stream = tls::start(stream, host).await.map_err(|error| {
+            stream = tls::start_tls(stream, host).await.map_err(|error| {
                 let sent = self.options.describe_with(host);
                 ProbeFailure::Tls { sent, error }
             })?;
         }
-        let span = trace::current().map(|span| span.to_string());
+        let span = trace::current_span().map(|span| span.to_string());
         let mut headers = Vec::new();
         for (name, value) in &self.options.headers {
             headers.push((name.as_str(), value.as_str()));
@@ -320,7 +320,7 @@ impl InstanceProbe<'_> {
 
     /// Says where a redirect leads and why it was not followed; empty for other responses.
     fn explain_redirect(&self, response: &HttpResponse, followed: usize) -> String {
-        let Some(location) = location(response) else {
+        let Some(location) = redirect_location(response) else {
             return String::new();
         };
         let why = match self.options.follow_redirects {
@@ -334,7 +334,7 @@ impl InstanceProbe<'_> {
     /// A URL from the instance, without its query, which may hold a session's secrets.
     fn quote(&self, url: &str) -> String {
         let url = url.split(['?', '#']).next().unwrap_or_default();
-        printable(&self.options.mask(url))
+        printable_line(&self.options.mask(url))
     }
 
     fn broken(&self, host: &str, error: HttpError) -> ProbeFailure {
@@ -378,7 +378,7 @@ fn may_reject_host(result: &Result<ProbeResponse, ProbeFailure>) -> bool {
     }
 }
 
-fn location(response: &HttpResponse) -> Option<&str> {
+fn redirect_location(response: &HttpResponse) -> Option<&str> {
     let location = response.headers.get(LOCATION)?.to_str().ok()?;
     response.status.is_redirection().then_some(location)
 }

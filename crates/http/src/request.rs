@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
@@ -37,7 +37,7 @@ impl fmt::Debug for HttpRequest {
         let names: Vec<&str> = self.headers.keys().map(HeaderName::as_str).collect();
         f.debug_struct("HttpRequest")
             .field("method", &self.method)
-            .field("url", &redact(self.url.as_str()))
+            .field("url", &redact_urls(self.url.as_str()))
             .field("headers", &names)
             .field("body", &self.body.len())
             .field("bypass_proxy", &self.bypass_proxy)

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_daemon::secret::Secret;
 
 use crate::error::HttpError;
@@ -57,7 +57,7 @@ impl RequestLimits {
         if left.is_zero() {
             return Err(expired());
         }
-        timeout(&SystemClock, left, work)
+        with_timeout(&SystemClock, left, work)
             .await
             .map_err(|_| expired())
     }
@@ -163,7 +163,7 @@ impl HttpResponse {
             }
         };
         // A partial body may still explain something.
-        let _ = timeout(&SystemClock, ERROR_BODY_TIMEOUT, reading).await;
+        let _ = with_timeout(&SystemClock, ERROR_BODY_TIMEOUT, reading).await;
         body.truncate(ERROR_BODY_MAX);
         let secrets: Vec<&str> = self
             .secrets

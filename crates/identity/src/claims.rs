@@ -26,7 +26,7 @@ const TELLING: [&str; 6] = [
 pub(crate) struct VerifiedClaims(Map<String, Value>);
 
 /// The token's unverified issuer. Use it only to select the verification keys.
-pub(crate) fn issuer(token: &str) -> Result<String, IdentityError> {
+pub(crate) fn unverified_issuer(token: &str) -> Result<String, IdentityError> {
     let refused = |why: &str| IdentityError::Refused(why.to_owned());
     let decoded = insecure_decode::<VerifiedClaims>(token);
     let VerifiedClaims(claims) = decoded
@@ -45,11 +45,11 @@ pub(crate) fn names_audience(token: &str, audience: &str) -> bool {
 }
 
 /// A claim's values as text.
-fn texts(value: &Value) -> Vec<String> {
+fn claim_strings(value: &Value) -> Vec<String> {
     match value {
         Value::String(text) => vec![text.clone()],
         Value::Bool(_) | Value::Number(_) => vec![value.to_string()],
-        Value::Array(values) => values.iter().flat_map(texts).collect(),
+        Value::Array(values) => values.iter().flat_map(claim_strings).collect(),
         Value::Null | Value::Object(_) => Vec::new(),
     }
 }
@@ -135,7 +135,7 @@ impl VerifiedClaims {
     /// The groups in these claims, and an explanation if the provider sends none.
     pub(crate) fn groups(&self, claims: &[String]) -> (Vec<String>, Option<String>) {
         let group_claims = claims.iter().filter_map(|claim| self.0.get(claim));
-        let mut groups: Vec<String> = group_claims.flat_map(texts).collect();
+        let mut groups: Vec<String> = group_claims.flat_map(claim_strings).collect();
         groups.sort_unstable();
         groups.dedup();
         groups.truncate(GROUPS_MAX);
@@ -167,14 +167,14 @@ impl VerifiedClaims {
         };
         self.0
             .get(name)
-            .is_some_and(|value| texts(value).iter().any(fits))
+            .is_some_and(|value| claim_strings(value).iter().any(fits))
     }
 
     /// The rejection message for a job, quoting its identifying claims. It does not reveal what
     /// other jobs may do.
     pub(crate) fn rejection_message(&self) -> String {
         let claim_texts = TELLING.iter().filter_map(|name| {
-            let value = texts(self.0.get(*name)?);
+            let value = claim_strings(self.0.get(*name)?);
             Some(format!("{name} = `{}`", value.join(", ")))
         });
         let claim_texts: Vec<String> = claim_texts.collect();

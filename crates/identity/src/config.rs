@@ -24,7 +24,7 @@ pub struct OidcConfig {
     #[serde(default)]
     pub client_secret_file: Option<PathBuf>,
     /// Scopes to request. Default: `openid`, `profile`, `email`.
-    #[serde(default = "scopes")]
+    #[serde(default = "default_scopes")]
     pub scopes: Vec<String>,
     /// Claim that holds the user name. Default: the first present of `email`, `preferred_username`
     /// and `sub`. If `email` is unverified, no address is used.
@@ -57,7 +57,7 @@ pub struct WorkloadConfig {
     /// Issuer URL in the CI system's tokens, such as `https://token.actions.githubusercontent.com`.
     pub issuer: String,
     /// Required token audience. Default: `oast`.
-    #[serde(default = "audience")]
+    #[serde(default = "default_audience")]
     pub audience: String,
     /// Required claims, each with a value or pattern: `ref = "refs/heads/release/*"`. At least one
     /// is needed, because a public CI system issues tokens to anyone. Prefer ids to reusable names.
@@ -69,14 +69,14 @@ pub struct WorkloadConfig {
     #[serde(default)]
     pub team_id: Option<u64>,
     /// Role granted to the jobs. Default: `operator`.
-    #[serde(default = "role")]
+    #[serde(default = "default_role")]
     pub role: TeamRole,
     /// Lifetime of a job's access token. Default 1h; 1m to 30d.
     #[serde(default = "workload_life")]
     pub life: TimeSpan,
 }
 
-fn scopes() -> Vec<String> {
+fn default_scopes() -> Vec<String> {
     ["openid", "profile", "email"].map(str::to_owned).to_vec()
 }
 
@@ -84,11 +84,11 @@ fn group_claims() -> Vec<String> {
     ["groups", "roles"].map(str::to_owned).to_vec()
 }
 
-fn audience() -> String {
+fn default_audience() -> String {
     "oast".to_owned()
 }
 
-const fn role() -> TeamRole {
+const fn default_role() -> TeamRole {
     TeamRole::Operator
 }
 
@@ -112,7 +112,7 @@ fn validate_lifetime(field: &str, life: TimeSpan, problems: &mut ConfigProblems)
 }
 
 /// Checks the constraints that the types cannot express.
-pub fn validate(
+pub fn validate_identity_config(
     people: Option<&OidcConfig>,
     workloads: &[WorkloadConfig],
     problems: &mut ConfigProblems,

@@ -50,19 +50,19 @@ pub struct RedirectFlow {
     pub verifier: Secret<String>,
 }
 
-fn text(answer: &Value, name: &str) -> Option<String> {
+fn string_field(answer: &Value, name: &str) -> Option<String> {
     answer.get(name)?.as_str().map(str::to_owned)
 }
 
-fn seconds(answer: &Value, name: &str, default: u64) -> Duration {
+fn seconds_field(answer: &Value, name: &str, default: u64) -> Duration {
     let seconds = answer.get(name).and_then(Value::as_u64);
     Duration::from_secs(seconds.unwrap_or(default))
 }
 
 /// Formats a provider's error response.
-fn refusal(answer: &Value) -> String {
-    let error = text(answer, "error").unwrap_or_else(|| "an unknown error".to_owned());
-    match text(answer, "error_description") {
+fn describe_error_response(answer: &Value) -> String {
+    let error = string_field(answer, "error").unwrap_or_else(|| "an unknown error".to_owned());
+    match string_field(answer, "error_description") {
         Some(why) => format!("the sign-in provider returned {error}: {why}"),
         None => format!("the sign-in provider returned {error}"),
     }
@@ -141,20 +141,20 @@ impl SignIn {
         let (_, answer) =
             provider.post(&of.device_authorization_endpoint, &form, header.as_deref())?;
         let parts = (
-            text(&answer, "device_code"),
-            text(&answer, "user_code"),
-            text(&answer, "verification_uri"),
+            string_field(&answer, "device_code"),
+            string_field(&answer, "user_code"),
+            string_field(&answer, "verification_uri"),
         );
         let (Some(ticket), Some(code), Some(page)) = parts else {
-            return Err(IdentityError::Refused(refusal(&answer)));
+            return Err(IdentityError::Refused(describe_error_response(&answer)));
         };
         Ok(DeviceCode {
             page,
-            whole_page: text(&answer, "verification_uri_complete"),
+            whole_page: string_field(&answer, "verification_uri_complete"),
             code,
             ticket: Secret::new(ticket),
-            life: seconds(&answer, "expires_in", 600),
-            interval: seconds(&answer, "interval", INTERVAL),
+            life: seconds_field(&answer, "expires_in", 600),
+            interval: seconds_field(&answer, "interval", INTERVAL),
         })
     }
 
@@ -170,7 +170,7 @@ impl SignIn {
         let form = [("grant_type", DEVICE_GRANT), ("device_code", ticket)];
         let (_, secret, _) = self.user_provider()?;
         let is_bad_client =
-            |answer: &Value| text(answer, "error").as_deref() == Some("invalid_client");
+            |answer: &Value| string_field(answer, "error").as_deref() == Some("invalid_client");
         let mut answer = self.request_token(&form, secret)?;
         // Entra ID treats a client that redeems a device code as public, so it takes no secret.
         if secret.is_some() && is_bad_client(&answer) {
@@ -295,11 +295,11 @@ impl SignIn {
         now: Duration,
     ) -> Result<AdmittedIdentity, IdentityError> {
         let (people, _, provider) = self.user_provider()?;
-        let Some(token) = text(answer, "id_token") else {
-            return Err(match text(answer, "error").as_deref() {
+        let Some(token) = string_field(answer, "id_token") else {
+            return Err(match string_field(answer, "error").as_deref() {
                 Some("authorization_pending") => IdentityError::Pending { slow_down: false },
                 Some("slow_down") => IdentityError::Pending { slow_down: true },
-                _ => IdentityError::Refused(refusal(answer)),
+                _ => IdentityError::Refused(describe_error_response(answer)),
             });
         };
         let claims = provider.verify(&token, &people.client_id, now)?;
@@ -308,7 +308,7 @@ impl SignIn {
             return Err(IdentityError::Refused(why.to_owned()));
         }
         let place = provider.discovery_document()?.userinfo_endpoint;
-        let access = text(answer, "access_token");
+        let access = string_field(answer, "access_token");
         let (claims, warning) = complete_claims(people, provider, &place, access, claims)?;
         let mut admission = people.admit(&claims)?;
         admission.warnings.extend(warning);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::secret::{Secret, redact};
+use oast_daemon::secret::{Secret, redact_urls};
 use oast_http::{BlockingHttpClient, HttpError, HttpOptions, HttpRequest};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -87,7 +87,7 @@ fn token_request(env: JobEnvLookup<'_>, choice: &JobIdentityChoice) -> Option<To
 ///
 /// # Errors
 /// [`IdentityError::Unreachable`].
-pub fn token(
+pub fn fetch_job_token(
     env: JobEnvLookup<'_>,
     choice: &JobIdentityChoice,
 ) -> Result<Option<Secret<String>>, IdentityError> {
@@ -99,7 +99,7 @@ pub fn token(
         return Ok(None);
     };
     let failed = |why: String| IdentityError::Unreachable {
-        issuer: redact(question.place.split('?').next().unwrap_or_default()).into(),
+        issuer: redact_urls(question.place.split('?').next().unwrap_or_default()).into(),
         why,
     };
     let http_error = |error: HttpError| failed(error.to_string());
@@ -159,11 +159,14 @@ mod tests {
             audience: None,
             service_connection: Some("17".to_owned()),
         };
-        assert_eq!(token(&env, &choice).unwrap().unwrap().expose(), "t");
+        assert_eq!(
+            fetch_job_token(&env, &choice).unwrap().unwrap().expose(),
+            "t"
+        );
         let requests = server.requests();
         assert!(requests[0].contains("/azure?api-version=7.1&serviceconnectionid=17"));
         let elsewhere = |name: &str| (name == "OAST_ID_TOKEN").then(|| "a.b.c".to_owned());
-        assert!(token(&elsewhere, &choice).unwrap().is_none());
+        assert!(fetch_job_token(&elsewhere, &choice).unwrap().is_none());
     }
 
     #[test]
@@ -175,7 +178,9 @@ mod tests {
             "ACTIONS_ID_TOKEN_REQUEST_TOKEN" => Some("s3cret".to_owned()),
             _ => None,
         };
-        let error = token(&env, &for_audience("farm")).unwrap_err().to_string();
+        let error = fetch_job_token(&env, &for_audience("farm"))
+            .unwrap_err()
+            .to_string();
         assert!(
             error.ends_with("403 Forbidden: *** lacks id-token: write"),
             "{error}"
@@ -211,7 +216,7 @@ mod tests {
         );
         assert!(azure.posts);
         let own = |name: &str| (name == "OAST_ID_TOKEN").then(|| " a.b.c\n".to_owned());
-        let token = token(&own, &for_audience("x"))
+        let token = fetch_job_token(&own, &for_audience("x"))
             .expect("no question")
             .expect("a token");
         assert_eq!(token.expose(), "a.b.c");

@@ -129,7 +129,7 @@ impl SignIn {
     /// # Errors
     /// [`IdentityError`].
     pub fn exchange(&self, token: &str, now: Duration) -> Result<AdmittedIdentity, IdentityError> {
-        let issuer = claims::issuer(token)?;
+        let issuer = claims::unverified_issuer(token)?;
         let Some(provider) = self.providers.get(&issuer) else {
             return Err(IdentityError::Refused(format!(
                 "this farm does not accept tokens from {issuer}: a CI job needs a rule under `[[workloads]]` with that `issuer`"

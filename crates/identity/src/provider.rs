@@ -6,7 +6,7 @@ use std::time::Duration;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{DecodingKey, Validation, decode, decode_header};
-use oast_http::{BlockingHttpClient, HttpError, HttpOptions, HttpRequest, explain};
+use oast_http::{BlockingHttpClient, HttpError, HttpOptions, HttpRequest, explain_response};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -80,7 +80,7 @@ fn issuer_mismatch(place: &str, issuer: &str) -> String {
 
 impl OidcProvider {
     pub(crate) fn new(issuer: &str) -> OidcProvider {
-        verify::install();
+        verify::install_crypto_provider();
         let client = |timeout: Duration| {
             BlockingHttpClient::without_cancellation(HttpOptions {
                 follow_redirects: true,
@@ -259,7 +259,7 @@ impl OidcProvider {
             .map_err(|err| self.unreachable(err))?;
         let document = serde_json::from_slice(&body).map_err(|err| {
             // The body of a success may hold tokens.
-            let explanation = explain(status, &body).filter(|_| !status.is_success());
+            let explanation = explain_response(status, &body).filter(|_| !status.is_success());
             let reason =
                 explanation.unwrap_or_else(|| format!("not the expected document ({err})"));
             self.unreachable(format!(

@@ -37,7 +37,12 @@ fn is_named(person: &UserIdentity, kind: ListedKind, name: &str) -> bool {
 }
 
 /// Whether an entry means a user. `matches_both` lets an entry without a prefix mean either kind.
-fn lists(entry: &str, person: &UserIdentity, kinds: &ListedKinds, matches_both: bool) -> bool {
+fn entry_matches_user(
+    entry: &str,
+    person: &UserIdentity,
+    kinds: &ListedKinds,
+    matches_both: bool,
+) -> bool {
     match split_prefix(entry) {
         Some((kind, name)) => is_named(person, kind, name),
         None if matches_both => {
@@ -98,7 +103,7 @@ impl OidcConfig {
             let matches_both = Some(role) <= before_upgrade;
             let is_listed = list
                 .iter()
-                .any(|entry| lists(entry, person, kinds, matches_both));
+                .any(|entry| entry_matches_user(entry, person, kinds, matches_both));
             is_listed.then_some(role)
         })
     }
@@ -121,8 +126,8 @@ impl OidcConfig {
     ) -> Option<String> {
         let (key, entry, _) = self.bare_entries().find(|(_, entry, role)| {
             Some(*role) > person.farm
-                && lists(entry, person, kinds, true)
-                && !lists(entry, person, kinds, false)
+                && entry_matches_user(entry, person, kinds, true)
+                && !entry_matches_user(entry, person, kinds, false)
         })?;
         let (is, other_prefix) = match kind_of(entry, kinds) {
             ListedKind::User => ("user", GROUP),

@@ -32,7 +32,7 @@ static VERIFIES: CryptoProvider = CryptoProvider {
 };
 
 /// Installs the crypto provider. Idempotent.
-pub(crate) fn install() {
+pub(crate) fn install_crypto_provider() {
     // This fails if it is already installed.
     let _ = VERIFIES.install_default();
 }

@@ -40,8 +40,12 @@ impl CloudApi {
     }
 
     async fn act(&self, call: InstanceCall) -> Result<Response<wire::Instance>, Status> {
-        let view = self.cloud.instance(call).await.map_err(status::of)?;
-        Ok(Response::new(convert::instance(&view)))
+        let view = self
+            .cloud
+            .instance(call)
+            .await
+            .map_err(status::error_to_status)?;
+        Ok(Response::new(convert::instance_to_wire(&view)))
     }
 
     async fn find(&self, set: &str, id: &str) -> Result<LocalInstanceView, CloudError> {
@@ -93,13 +97,14 @@ impl LocalCloud for CloudApi {
         request: Request<wire::PutSetRequest>,
     ) -> Result<Response<wire::PutSetResponse>, Status> {
         let call = request.into_inner();
-        let spec = convert::set_spec(call.spec).map_err(|err| status::of(err.into()))?;
+        let spec =
+            convert::set_spec(call.spec).map_err(|err| status::error_to_status(err.into()))?;
         let (view, created) = self
             .cloud
             .put_set(call.operation_id, call.if_match, spec)
             .await
-            .map_err(status::of)?;
-        let set = Some(convert::set(&view));
+            .map_err(status::error_to_status)?;
+        let set = Some(convert::set_to_wire(&view));
         Ok(Response::new(wire::PutSetResponse { set, created }))
     }
 
@@ -111,7 +116,7 @@ impl LocalCloud for CloudApi {
         self.cloud
             .delete_set(call.operation_id, call.if_match, call.set)
             .await
-            .map_err(status::of)?;
+            .map_err(status::error_to_status)?;
         Ok(Response::new(wire::DeleteSetResponse {}))
     }
 
@@ -123,8 +128,8 @@ impl LocalCloud for CloudApi {
             .cloud
             .set(&request.into_inner().set)
             .await
-            .map_err(status::of)?;
-        Ok(Response::new(convert::state(&view)))
+            .map_err(status::error_to_status)?;
+        Ok(Response::new(convert::set_state_to_wire(&view)))
     }
 
     async fn list_sets(
@@ -132,11 +137,11 @@ impl LocalCloud for CloudApi {
         request: Request<wire::ListSetsRequest>,
     ) -> Result<Response<wire::ListSetsResponse>, Status> {
         let fleet = request.into_inner().fleet;
-        let views = self.cloud.sets().await.map_err(status::of)?;
+        let views = self.cloud.sets().await.map_err(status::error_to_status)?;
         let selected_sets = views
             .iter()
             .filter(|v| fleet.is_empty() || v.spec.fleet == fleet);
-        let sets = selected_sets.map(convert::state).collect();
+        let sets = selected_sets.map(convert::set_state_to_wire).collect();
         Ok(Response::new(wire::ListSetsResponse { sets }))
     }
 
@@ -152,9 +157,9 @@ impl LocalCloud for CloudApi {
             id: call.id,
             if_match: String::new(),
             action: InstanceAction::Create {
-                image: call.image.map(convert::image),
+                image: call.image.map(convert::image_from_wire),
                 held: call.held,
-                identity: convert::identity(call.identity),
+                identity: convert::identity_from_wire(call.identity),
             },
         })
         .await
@@ -175,8 +180,8 @@ impl LocalCloud for CloudApi {
             id: call.id,
             if_match: call.if_match,
             action: InstanceAction::Reimage {
-                image: convert::image(image),
-                identity: convert::identity(call.identity),
+                image: convert::image_from_wire(image),
+                identity: convert::identity_from_wire(call.identity),
             },
         })
         .await
@@ -218,7 +223,7 @@ impl LocalCloud for CloudApi {
             Ok(_) | Err(CloudError::NotFound(_) | CloudError::Gone(_)) => {
                 Ok(Response::new(wire::DeleteInstanceResponse {}))
             }
-            Err(err) => Err(status::of(err)),
+            Err(err) => Err(status::error_to_status(err)),
         }
     }
 
@@ -259,8 +264,11 @@ impl LocalCloud for CloudApi {
         request: Request<wire::GetInstanceRequest>,
     ) -> Result<Response<wire::Instance>, Status> {
         let call = request.into_inner();
-        let view = self.find(&call.set, &call.id).await.map_err(status::of)?;
-        Ok(Response::new(convert::instance(&view)))
+        let view = self
+            .find(&call.set, &call.id)
+            .await
+            .map_err(status::error_to_status)?;
+        Ok(Response::new(convert::instance_to_wire(&view)))
     }
 
     async fn list_instances(
@@ -271,8 +279,12 @@ impl LocalCloud for CloudApi {
             .cloud
             .set(&request.into_inner().set)
             .await
-            .map_err(status::of)?;
-        let instances = view.instances.iter().map(convert::instance).collect();
+            .map_err(status::error_to_status)?;
+        let instances = view
+            .instances
+            .iter()
+            .map(convert::instance_to_wire)
+            .collect();
         Ok(Response::new(wire::ListInstancesResponse { instances }))
     }
 
@@ -283,12 +295,19 @@ impl LocalCloud for CloudApi {
         request: Request<wire::WatchRequest>,
     ) -> Result<Response<StateStream>, Status> {
         let set = request.into_inner().set;
-        let views = self.cloud.watch(set.clone()).await.map_err(status::of)?;
-        let states = WatchStream::from_changes(views).map(|view| Ok(convert::state(&view)));
+        let views = self
+            .cloud
+            .watch(set.clone())
+            .await
+            .map_err(status::error_to_status)?;
+        let states =
+            WatchStream::from_changes(views).map(|view| Ok(convert::set_state_to_wire(&view)));
         // The channel closes when the set is deleted, or when the cloud stops and the transport
         // closes anyway.
         let not_found_stream = futures_util::stream::once(async move {
-            Err(status::of(CloudError::NotFound(format!("set {set}"))))
+            Err(status::error_to_status(CloudError::NotFound(format!(
+                "set {set}"
+            ))))
         });
         Ok(Response::new(Box::pin(states.chain(not_found_stream))))
     }
@@ -298,7 +317,7 @@ impl LocalCloud for CloudApi {
         request: Request<wire::ExamineSetRequest>,
     ) -> Result<Response<wire::ExamineSetResponse>, Status> {
         let spec = convert::set_spec(request.into_inner().spec);
-        let spec = spec.map_err(|err| status::of(err.into()))?;
+        let spec = spec.map_err(|err| status::error_to_status(err.into()))?;
         let findings = self.cloud.examine(&spec).into_iter();
         let obstacles =
             findings.map(|SetObstacle { problem, fix }| wire::Obstacle { problem, fix });
@@ -311,7 +330,10 @@ impl LocalCloud for CloudApi {
         request: Request<wire::CheckProofRequest>,
     ) -> Result<Response<wire::CheckProofResponse>, Status> {
         let call = request.into_inner();
-        let view = self.find(&call.set, &call.id).await.map_err(status::of)?;
+        let view = self
+            .find(&call.set, &call.id)
+            .await
+            .map_err(status::error_to_status)?;
         let guest = view.record.guest;
         let valid = guest.is_some_and(|guest| guest.is_proof(&call.binding, &call.proof));
         Ok(Response::new(wire::CheckProofResponse { valid }))
@@ -325,9 +347,9 @@ impl LocalCloud for CloudApi {
         let image = image.ok_or_else(|| Status::invalid_argument("image: is required"))?;
         let began = self.clock.monotonic();
         self.cloud
-            .prefetch(&convert::image(image))
+            .prefetch(&convert::image_from_wire(image))
             .await
-            .map_err(status::of)?;
+            .map_err(status::error_to_status)?;
         let took = self.clock.monotonic().saturating_sub(began);
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         Ok(Response::new(wire::PrefetchResponse { took_ms }))

@@ -28,7 +28,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use oast_daemon::clock::{Clock, SharedClock, timeout};
+use oast_daemon::clock::{Clock, SharedClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 
 use super::backend::{ConnectionGuard, PoolBackend};
@@ -167,7 +167,7 @@ impl BackendPool {
     async fn connect(&self) -> Option<(TcpStream, ConnectionGuard)> {
         let mut tried = Vec::new();
         while let Some(entered) = self.choose(&tried) {
-            let answer = timeout(&*self.clock, DIAL_TIMEOUT, entered.backend.connect()).await;
+            let answer = with_timeout(&*self.clock, DIAL_TIMEOUT, entered.backend.connect()).await;
             match answer {
                 Ok(Ok(stream)) => return Some((stream, entered)),
                 Ok(Err(err)) => {
@@ -189,12 +189,12 @@ impl BackendPool {
         let _ = client.set_nodelay(true);
         let Some((server, entered)) = self.connect().await else {
             self.counters.refused.fetch_add(1, Ordering::Relaxed);
-            reset(&client);
+            reset_on_close(&client);
             return;
         };
         let _ = server.set_nodelay(true);
         entered.count();
-        match pump(client, server, &entered.cut, &*self.clock).await {
+        match relay_both_ways(client, server, &entered.cut, &*self.clock).await {
             RelayEnd::Closed | RelayEnd::ClientGone => {}
             RelayEnd::Cut => {
                 self.counters.cut.fetch_add(1, Ordering::Relaxed);
@@ -218,7 +218,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, BalancerBindError>
 
 /// The balancer's address could not be used.
 #[derive(Debug, thiserror::Error)]
-#[error("listen on {address}: {}", hint(err))]
+#[error("listen on {address}: {}", bind_error_hint(err))]
 pub struct BalancerBindError {
     /// The requested address.
     pub address: SocketAddr,
@@ -226,7 +226,7 @@ pub struct BalancerBindError {
     err: io::Error,
 }
 
-fn hint(err: &io::Error) -> &'static str {
+fn bind_error_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::AddrInUse => {
             "another program listens there; stop it or give the set another `listen` address"
@@ -240,7 +240,7 @@ fn hint(err: &io::Error) -> &'static str {
 }
 
 /// Accepts connections until `stop`, then closes the open ones.
-pub async fn run(
+pub async fn accept_connections(
     listener: TcpListener,
     pool: Arc<BackendPool>,
     tasks: TaskRegistry,
@@ -264,7 +264,7 @@ pub async fn run(
         pool.counters.accepted.fetch_add(1, Ordering::Relaxed);
         if pool.open.load(Ordering::Relaxed) >= CONNECTIONS_MAX {
             pool.counters.refused.fetch_add(1, Ordering::Relaxed);
-            reset(&client);
+            reset_on_close(&client);
             continue;
         }
         let (pool, stop) = (Arc::clone(&pool), stop.clone());
@@ -317,16 +317,17 @@ pub async fn run_direct(
         let (backend, clock, stop) = (Arc::clone(&backend), clock.clone(), stop.clone());
         tasks.spawn("direct connection", TaskPolicy::BACKGROUND, async move {
             // Ignore health and draining, because this address exists to inspect an instance.
-            let Ok(Ok(server)) = timeout(&*clock, DIAL_TIMEOUT, backend.connect_to(port)).await
+            let Ok(Ok(server)) =
+                with_timeout(&*clock, DIAL_TIMEOUT, backend.connect_to(port)).await
             else {
-                reset(&client);
+                reset_on_close(&client);
                 return;
             };
             let _ = (client.set_nodelay(true), server.set_nodelay(true));
             let never = CancellationToken::new();
             tokio::select! {
                 () = stop.cancelled() => {}
-                _ = pump(client, server, &never, &*clock) => {}
+                _ = relay_both_ways(client, server, &never, &*clock) => {}
             }
         });
     }
@@ -334,7 +335,7 @@ pub async fn run_direct(
 
 /// Makes closing `stream` send a reset, so that the client does not mistake it for an empty
 /// response.
-pub(crate) fn reset(stream: &TcpStream) {
+pub(crate) fn reset_on_close(stream: &TcpStream) {
     let _ = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO));
 }
 
@@ -346,7 +347,7 @@ enum RelayEnd {
 }
 
 /// Relays bytes in both directions until both sides have closed or the connection is cut.
-async fn pump(
+async fn relay_both_ways(
     mut client: TcpStream,
     mut server: TcpStream,
     cut: &CancellationToken,
@@ -357,7 +358,7 @@ async fn pump(
         let (mut from_client, mut to_client) = client.split();
         let (mut from_server, mut to_server) = server.split();
         let up = async {
-            copy(&mut from_client, &mut to_server, || {
+            relay_one_way(&mut from_client, &mut to_server, || {
                 moved.record_transfer(true)
             })
             .await
@@ -367,7 +368,7 @@ async fn pump(
             })
         };
         let down = async {
-            copy(&mut from_server, &mut to_client, || {
+            relay_one_way(&mut from_server, &mut to_client, || {
                 moved.record_transfer(false)
             })
             .await
@@ -389,7 +390,7 @@ async fn pump(
     };
     if matches!(outcome, RelayEnd::ServerBroke) {
         // The response may be truncated, and an orderly close would hide that from the client.
-        reset(&client);
+        reset_on_close(&client);
     }
     outcome
 }
@@ -399,7 +400,7 @@ enum RelaySide {
     Write,
 }
 
-async fn copy(
+async fn relay_one_way(
     from: &mut (impl AsyncReadExt + Unpin),
     to: &mut (impl AsyncWriteExt + Unpin),
     note: impl Fn(),

@@ -271,7 +271,7 @@ impl CloudHandle {
     #[must_use]
     pub fn examine(&self, spec: &LocalSetSpec) -> Vec<SetObstacle> {
         let memory_problem = self.runtime.memory_problem();
-        examine::obstacles(&self.permits, spec, memory_problem.as_deref())
+        examine::set_obstacles(&self.permits, spec, memory_problem.as_deref())
     }
 
     async fn send_request<T>(

@@ -139,7 +139,7 @@ impl InstanceDriver {
                         return;
                     }
                 }
-                reason = ended(running.as_mut()) => {
+                reason = wait_for_boot_end(running.as_mut()) => {
                     self.halt(running.take()).await;
                     self.report(DriverReport::Stopped { boot: at, reason }).await;
                 }
@@ -190,7 +190,7 @@ impl InstanceDriver {
     }
 }
 
-async fn ended(running: Option<&mut Box<dyn RunningBoot>>) -> String {
+async fn wait_for_boot_end(running: Option<&mut Box<dyn RunningBoot>>) -> String {
     match running {
         Some(running) => running.ended().await,
         None => std::future::pending().await,

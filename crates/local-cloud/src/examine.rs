@@ -53,7 +53,7 @@ pub fn of_connection(
 
 /// All obstacles of a set. `memory_problem` says why this host cannot limit memory.
 #[must_use]
-pub fn obstacles(
+pub fn set_obstacles(
     permits: &AddressPermits,
     spec: &LocalSetSpec,
     memory_problem: Option<&str>,
@@ -87,13 +87,13 @@ mod tests {
         };
         let mut spec = LocalSetSpec::new("a", "till", "192.0.2.4:80".parse().ok(), 3000);
         spec.connect.insert(5432, "127.0.0.1:6432".to_owned());
-        assert_eq!(obstacles(&permits, &spec, Some("unused")), []);
+        assert_eq!(set_obstacles(&permits, &spec, Some("unused")), []);
 
         spec.listen = "0.0.0.0:80".parse().ok();
         spec.connect.insert(25, "127.0.0.1:7443".to_owned());
         spec.connect.insert(3000, "127.0.0.1:6432".to_owned());
         spec.memory = Some(1 << 30);
-        let found = obstacles(&permits, &spec, Some("no controller"));
+        let found = set_obstacles(&permits, &spec, Some("no controller"));
         let keys = [
             "`permit.listen`",
             "`permit.connect`",

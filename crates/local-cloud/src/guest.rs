@@ -79,7 +79,7 @@ pub(crate) fn stop_timeout(tree: &ImageTree) -> Duration {
 }
 
 /// Adds the credentials, in memory, and the state directory to a boot.
-pub(crate) fn provide(
+pub(crate) fn add_guest_files(
     spec: &mut SandboxSpec,
     credentials: &GuestCredentials,
     state: &Utf8Path,

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use oast_daemon::clock::{Clock, SharedClock, timeout};
+use oast_daemon::clock::{Clock, SharedClock, with_timeout};
 use oast_http::{ByteStream, HttpError, InstanceProbe, ProbeFailure};
 
 use super::backend::{BackendHealth, PoolBackend};
@@ -69,7 +69,7 @@ impl CheckError {
 }
 
 /// Checks `backend` until `stop`, and reports each change.
-pub async fn run(
+pub async fn watch_backend_health(
     backend: Arc<PoolBackend>,
     mut config: watch::Receiver<LocalHealthCheck>,
     verdicts: mpsc::Sender<HealthVerdict>,
@@ -83,7 +83,7 @@ pub async fn run(
             if state.boot != boot {
                 state = ProbeStreak::begin(boot, clock.monotonic());
             }
-            let result = probe(&backend, &check, &*clock).await;
+            let result = probe_backend(&backend, &check, &*clock).await;
             let now = backend.health();
             if now == BackendHealth::Unhealthy && state.last_reported_is(BackendHealth::Healthy) {
                 // The balancer saw a refused connection in the meantime, so earlier successes no
@@ -212,12 +212,12 @@ impl ProbeStreak {
 }
 
 /// One check.
-async fn probe(
+async fn probe_backend(
     backend: &PoolBackend,
     check: &LocalHealthCheck,
     clock: &dyn Clock,
 ) -> Result<(), CheckError> {
-    timeout(clock, check.timeout, send_probe(backend, check))
+    with_timeout(clock, check.timeout, send_probe(backend, check))
         .await
         .unwrap_or(Err(CheckError::Timeout(check.timeout)))
 }
@@ -228,14 +228,14 @@ async fn send_probe(backend: &PoolBackend, check: &LocalHealthCheck) -> Result<(
         return connected.map(drop).map_err(|err| connect_error(&err));
     }
     let port = check.port.unwrap_or_else(|| backend.port());
-    match request(check, port, || backend.connect_to(check.port)).await {
+    match send_check_request(check, port, || backend.connect_to(check.port)).await {
         Err(CheckError::Response(text)) if port == HEALTH_PORT => Err(CheckError::NotReady(text)),
         other => other,
     }
 }
 
 /// Sends the check's request. `connect` opens a connection to `port`.
-async fn request<S, F>(
+async fn send_check_request<S, F>(
     check: &LocalHealthCheck,
     port: u16,
     connect: impl Fn() -> F + Sync,
@@ -358,7 +358,7 @@ mod tests {
             server.write_all(response.as_bytes()).await.unwrap();
             let client = std::sync::Mutex::new(Some(client));
             let connect = || std::future::ready(Ok(client.lock().unwrap().take().unwrap()));
-            request(&check(), 80, connect).await
+            send_check_request(&check(), 80, connect).await
         };
         let head = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n";
         ask(head).await.unwrap();
@@ -371,7 +371,7 @@ mod tests {
         let mut check = check();
         check.options.host = Some("shop.test".to_owned());
         let connect = || tokio::net::TcpStream::connect(server.address);
-        let failure = request(&check, 80, connect).await.unwrap_err();
+        let failure = send_check_request(&check, 80, connect).await.unwrap_err();
         assert_eq!(
             failure.to_string(),
             "GET /: status 400 instead of 200 (Host: shop.test)"

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use futures_util::future::BoxFuture;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_sandbox::netns::NamespaceDialer;
 use oast_sandbox::{
     Cgroup, IdMap, OverlayMount, Sandbox, SandboxLauncher, SandboxOutput, SandboxRoot, SandboxSpec,
@@ -123,7 +123,7 @@ impl SandboxRuntime {
             clock,
             tasks,
         } = options;
-        let groups = cgroup::available();
+        let groups = cgroup::check_available();
         if let (BootPolicy::Init, Err(fault)) = (boot, &groups) {
             let reason = format!("{fault}; `boot = \"auto\"` runs the enabled units instead");
             return Err(BootError::system(
@@ -133,7 +133,8 @@ impl SandboxRuntime {
         }
         if groups.is_ok() {
             // Only a killed cloud leaves groups behind, and their processes died with it.
-            cgroup::sweep(&farm).map_err(|f| BootError::system("sweep control groups", f))?;
+            cgroup::remove_farm_groups(&farm)
+                .map_err(|f| BootError::system("sweep control groups", f))?;
         } else {
             tracing::info!(
                 "This host provides no control groups for instances; running their enabled units instead."
@@ -316,7 +317,7 @@ impl ReadySandbox {
             return Err(BootError::Refused(reason));
         }
         let stop_timeout = guest::stop_timeout(&tree);
-        let units = units::plan(&tree)
+        let units = units::plan_startup(&tree)
             .map_err(|refused| BootError::Refused(refused.to_string()))
             .and_then(|plan| plan.script().map_err(|r| BootError::Refused(r.to_string())));
         let lowers: Vec<PathBuf> = roots.iter().rev().map(|r| r.clone().into()).collect();
@@ -366,8 +367,8 @@ impl ReadySandbox {
         let overlay =
             OverlayMount::prepare(upper.as_std_path(), self.lowers.clone(), self.host.idmap)
                 .map_err(|fault| BootError::system("create the instance's root", fault))?;
-        let hostname = hostname(&self.spec.set, &self.spec.id);
-        personalize(&overlay, &hostname, self.host.idmap)
+        let hostname = instance_hostname(&self.spec.set, &self.spec.id);
+        write_instance_files(&overlay, &hostname, self.host.idmap)
             .map_err(|err| BootError::system("write the instance's host name", err))?;
         hold_agents(&overlay, &self.tree, self.host.idmap)
             .map_err(|err| BootError::system("keep Azure's agents from starting", err))?;
@@ -382,7 +383,7 @@ impl ReadySandbox {
                 };
                 let mut spec = SandboxSpec::instance(root, &hostname, group);
                 if let Some((credentials, state)) = &self.spec.options.guest {
-                    guest::provide(&mut spec, credentials, state, self.host.idmap)
+                    guest::add_guest_files(&mut spec, credentials, state, self.host.idmap)
                         .map_err(|err| BootError::system(format!("prepare {state}"), err))?;
                 }
                 spec.command.extend(INIT_ARGUMENTS.map(str::to_owned));
@@ -404,7 +405,7 @@ impl ReadySandbox {
     async fn boot(&self, mode: BootMode) -> Result<LiveSandbox, BootError> {
         let spec = self.sandbox(mode)?;
         let failed = |doing: &str, err: &(dyn std::error::Error + 'static)| {
-            BootError::system(doing, chain(err))
+            BootError::system(doing, error_chain(err))
         };
         let mut sandbox = self
             .host
@@ -413,7 +414,7 @@ impl ReadySandbox {
             .await
             .map_err(|err| failed("start the instance", &err))?;
         let console = self.folder.with_file_name("console.log");
-        let tail = console::capture(&self.host.tasks, &mut sandbox, console);
+        let tail = console::capture_console(&self.host.tasks, &mut sandbox, console);
         let namespace = sandbox.namespace.take();
         let namespace = namespace.ok_or_else(|| {
             BootError::system(
@@ -425,7 +426,7 @@ impl ReadySandbox {
             .await
             .map_err(|err| failed("enter the instance's network", &err))?;
         let (targets, host) = (&self.spec.options.connect, &self.host);
-        let outbound = outbound::forward(&dialer, targets, &host.clock, &host.tasks).await?;
+        let outbound = outbound::forward_ports(&dialer, targets, &host.clock, &host.tasks).await?;
         Ok(LiveSandbox {
             outbound,
             stop_timeout: self.stop_timeout,
@@ -440,14 +441,18 @@ impl ReadySandbox {
 }
 
 /// The kernel allows 64 bytes. A long set name is truncated, but never the ID.
-fn hostname(set: &str, id: &str) -> String {
+fn instance_hostname(set: &str, id: &str) -> String {
     const LONGEST: usize = 63;
     let cut = set.len().min(LONGEST.saturating_sub(id.len() + 1));
     format!("{}-{id}", set[..cut].trim_end_matches('-'))
 }
 
 /// Writes the files that differ between instances of one image.
-fn personalize(overlay: &OverlayMount, hostname: &str, idmap: IdMap) -> std::io::Result<()> {
+fn write_instance_files(
+    overlay: &OverlayMount,
+    hostname: &str,
+    idmap: IdMap,
+) -> std::io::Result<()> {
     let etc = overlay.upper.join("etc");
     std::fs::create_dir_all(&etc)?;
     let root = Some(idmap.host_id(0));
@@ -545,7 +550,7 @@ struct LiveSandbox {
 impl LiveSandbox {
     /// Waits until an init has stayed up for a moment.
     async fn confirm_started(mut self) -> Result<LiveSandbox, BootError> {
-        match timeout(&*self.host.clock, INIT_PROOF, self.sandbox.wait()).await {
+        match with_timeout(&*self.host.clock, INIT_PROOF, self.sandbox.wait()).await {
             Err(_still_up) => {
                 self.host.init_proven.store(true, Ordering::Release);
                 Ok(self)
@@ -554,7 +559,10 @@ impl LiveSandbox {
                 let words = self.tail.exit_reason(&exit.to_string());
                 Err(BootError::system("boot the image's init", words))
             }
-            Ok(Err(err)) => Err(BootError::system("boot the image's init", chain(&err))),
+            Ok(Err(err)) => Err(BootError::system(
+                "boot the image's init",
+                error_chain(&err),
+            )),
         }
     }
 }
@@ -576,7 +584,7 @@ impl RunningBoot for LiveSandbox {
         Box::pin(async move {
             match self.sandbox.wait().await {
                 Ok(exit) => self.tail.exit_reason(&exit.to_string()),
-                Err(err) => chain(&err).to_string(),
+                Err(err) => error_chain(&err).to_string(),
             }
         })
     }
@@ -606,7 +614,7 @@ impl RunningBoot for LiveSandbox {
             if !has_stopped {
                 sandbox.kill();
                 if let Err(err) = sandbox.wait().await {
-                    tracing::warn!(%folder, err = %chain(&err), "Instance did not shut down cleanly.");
+                    tracing::warn!(%folder, err = %error_chain(&err), "Instance did not shut down cleanly.");
                 }
             }
             drop((sandbox, outbound));

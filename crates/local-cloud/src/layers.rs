@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, Digest};
-use oast_daemon::staging::{hide, remove};
+use oast_daemon::staging::{hide_for_removal, remove_if_exists};
 use oast_disk::layer::manifest::{self, LayerManifestError};
 use oast_disk::layer::{self, LayerUnpackError, StagedLayer};
 
@@ -90,7 +90,7 @@ impl StoreLayers {
             let entry = entry?;
             if entry.file_name().starts_with('.') {
                 // A staging directory left by a process that died.
-                remove(entry.path())?;
+                remove_if_exists(entry.path())?;
             }
         }
         Ok(StoreLayers {
@@ -126,12 +126,13 @@ impl StoreLayers {
             return Ok(root);
         }
         if let Some(Err(err)) = self.farm.as_ref().map(FarmArtifacts::follow) {
-            tracing::warn!(error = %oast_daemon::telemetry::chain(&err), "The store has moved; still reading its folder.");
+            tracing::warn!(error = %oast_daemon::telemetry::error_chain(&err), "The store has moved; still reading its folder.");
         }
-        let record = manifest::get(&self.store, address).map_err(|err| LayerError::Manifest {
-            digest: digest.to_owned(),
-            err: Box::new(err),
-        })?;
+        let record =
+            manifest::read_record(&self.store, address).map_err(|err| LayerError::Manifest {
+                digest: digest.to_owned(),
+                err: Box::new(err),
+            })?;
         if let Err(err) = self.copy_index(digest, record.index) {
             tracing::warn!(digest, %err, "After a restart, this layer will need the store again.");
         }
@@ -147,9 +148,9 @@ impl StoreLayers {
                     return Ok(root);
                 }
                 Err(err) => {
-                    tracing::warn!(digest, error = %oast_daemon::telemetry::chain(&err), "A cached layer is incomplete; unpacking it again.");
+                    tracing::warn!(digest, error = %oast_daemon::telemetry::error_chain(&err), "A cached layer is incomplete; unpacking it again.");
                     // If anything remains, unpacking the new copy fails and reports it.
-                    let _ = hide(&root).and_then(|gone| remove(&gone));
+                    let _ = hide_for_removal(&root).and_then(|gone| remove_if_exists(&gone));
                 }
             }
         }
@@ -185,7 +186,7 @@ impl LayerSource for StoreLayers {
     fn roots(&self, layers: &[String]) -> Result<Vec<Utf8PathBuf>, String> {
         let root = |digest: &String| self.root(digest);
         let roots: Result<Vec<_>, LayerError> = layers.iter().map(root).collect();
-        roots.map_err(|err| oast_daemon::telemetry::chain(&err).to_string())
+        roots.map_err(|err| oast_daemon::telemetry::error_chain(&err).to_string())
     }
 }
 
@@ -227,7 +228,7 @@ mod tests {
             since: None,
         };
         let (record, _) = pack(&store, &root.join("made"), &options).unwrap();
-        let address = manifest::put(&store, &record).unwrap().to_string();
+        let address = manifest::store_record(&store, &record).unwrap().to_string();
         let place = root.join("layers");
         let open = || StoreLayers::open(store.clone(), &place, options.host_base).unwrap();
         let hosts = open().root(&address).unwrap().join("etc/hosts");

@@ -246,7 +246,7 @@ impl RunningCloud {
 ///
 /// # Errors
 /// See [`StartError`].
-pub fn run<'a>(
+pub fn run_local_cloud<'a>(
     config: &'a LocalCloudConfig,
     exe: &'a Utf8Path,
     open_account: OpenAccount,
@@ -282,7 +282,10 @@ async fn run_cloud(
         })?;
         Ok(Arc::new(runtime) as Arc<dyn InstanceRuntime>)
     };
-    start(config, instances, process).await?.ended().await;
+    start_local_cloud(config, instances, process)
+        .await?
+        .ended()
+        .await;
     Ok(())
 }
 
@@ -291,7 +294,7 @@ async fn run_cloud(
 ///
 /// # Errors
 /// See [`StartError`].
-pub async fn start(
+pub async fn start_local_cloud(
     config: &LocalCloudConfig,
     runtime: impl FnOnce() -> Result<Arc<dyn InstanceRuntime>, StartError>,
     process: &ProcessContext,

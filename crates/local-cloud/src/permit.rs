@@ -63,7 +63,7 @@ impl TargetRule {
             && match (&self.hosts, &hosts) {
                 (_, RuleHosts::Network(..)) => false,
                 (RuleHosts::Network(network, bits), RuleHosts::Address(address)) => {
-                    !is_of_this_host(*address) && contains(*network, *bits, *address)
+                    !is_of_this_host(*address) && network_contains(*network, *bits, *address)
                 }
                 (own, other) => own == other,
             }
@@ -79,7 +79,7 @@ fn is_of_this_host(address: IpAddr) -> bool {
         }
 }
 
-fn contains(network: IpAddr, bits: u32, address: IpAddr) -> bool {
+fn network_contains(network: IpAddr, bits: u32, address: IpAddr) -> bool {
     let common = match (network, address) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
         (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),

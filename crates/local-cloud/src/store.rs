@@ -128,20 +128,22 @@ impl CloudStore {
     /// A file cannot be read or parsed.
     pub fn load(&self) -> Result<LoadedCloud, CloudStoreError> {
         let mut loaded = LoadedCloud {
-            spent: read(&self.spent())?.unwrap_or_default(),
+            spent: read_record(&self.spent())?.unwrap_or_default(),
             ..LoadedCloud::default()
         };
-        for folder in list(&self.sets())? {
+        for folder in list_directory(&self.sets())? {
             // A directory without set.json is a deletion that was interrupted at its last step.
-            let Some(set) = read::<SetRecord>(&folder.join("set.json"))? else {
+            let Some(set) = read_record::<SetRecord>(&folder.join("set.json"))? else {
                 remove_tree(&folder)?;
                 continue;
             };
-            for path in list(&folder.join("instances"))? {
+            for path in list_directory(&folder.join("instances"))? {
                 match path.extension() {
-                    Some("json") => loaded.instances.extend(read::<InstanceRecord>(&path)?),
+                    Some("json") => loaded
+                        .instances
+                        .extend(read_record::<InstanceRecord>(&path)?),
                     // A temporary file left by a process that died.
-                    _ => remove(&path)?,
+                    _ => remove_if_exists(&path)?,
                 }
             }
             loaded.sets.push(set);
@@ -156,7 +158,7 @@ impl CloudStore {
     pub fn save_set(&self, record: &SetRecord) -> Result<(), CloudStoreError> {
         let folder = self.sets().join(&record.spec.name);
         make_folder(&folder.join("instances"))?;
-        replace(&folder.join("set.json"), record)
+        replace_record(&folder.join("set.json"), record)
     }
 
     /// Makes an instance's record durable.
@@ -164,7 +166,7 @@ impl CloudStore {
     /// # Errors
     /// The file cannot be written.
     pub fn save_instance(&self, record: &InstanceRecord) -> Result<(), CloudStoreError> {
-        replace(&self.instance(&record.set, &record.id), record)
+        replace_record(&self.instance(&record.set, &record.id), record)
     }
 
     /// Makes the IDs of deleted resources durable.
@@ -172,7 +174,7 @@ impl CloudStore {
     /// # Errors
     /// The file cannot be written.
     pub fn save_spent(&self, spent: &SpentIds) -> Result<(), CloudStoreError> {
-        replace(&self.spent(), spent)
+        replace_record(&self.spent(), spent)
     }
 
     /// The directory in which the guest daemon of an instance's current machine keeps its state.
@@ -187,7 +189,7 @@ impl CloudStore {
     /// A directory cannot be removed.
     pub fn prune_guest_state(&self, record: &InstanceRecord) -> Result<(), CloudStoreError> {
         let current = self.guest_state(record);
-        let all = list(&self.states(&record.set, &record.id))?;
+        let all = list_directory(&self.states(&record.set, &record.id))?;
         let mut earlier = all.iter().filter(|folder| **folder != current);
         earlier.try_for_each(|folder| remove_tree(folder))
     }
@@ -199,7 +201,7 @@ impl CloudStore {
     pub fn remove_instance(&self, set: &str, id: &str) -> Result<(), CloudStoreError> {
         remove_tree(&self.states(set, id))?;
         let path = self.instance(set, id);
-        remove(&path)?;
+        remove_if_exists(&path)?;
         sync_parent(&path)
     }
 
@@ -211,7 +213,7 @@ impl CloudStore {
         let folder = self.sets().join(set);
         let record = folder.join("set.json");
         // Remove the record first. A crash in between leaves a directory that `load` cleans up.
-        remove(&record)?;
+        remove_if_exists(&record)?;
         sync_parent(&record)?;
         remove_tree(&folder)
     }
@@ -245,7 +247,7 @@ fn make_folder(path: &Utf8Path) -> Result<(), CloudStoreError> {
     fs::create_dir_all(path).map_err(io_at("create the directory", path))
 }
 
-fn list(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CloudStoreError> {
+fn list_directory(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CloudStoreError> {
     let entries = match folder.read_dir_utf8() {
         Ok(entries) => entries,
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -259,7 +261,7 @@ fn list(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CloudStoreError> {
     Ok(paths)
 }
 
-fn read<T: DeserializeOwned>(path: &Utf8Path) -> Result<Option<T>, CloudStoreError> {
+fn read_record<T: DeserializeOwned>(path: &Utf8Path) -> Result<Option<T>, CloudStoreError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -273,7 +275,7 @@ fn read<T: DeserializeOwned>(path: &Utf8Path) -> Result<Option<T>, CloudStoreErr
         })
 }
 
-fn replace<T: Serialize>(path: &Utf8Path, record: &T) -> Result<(), CloudStoreError> {
+fn replace_record<T: Serialize>(path: &Utf8Path, record: &T) -> Result<(), CloudStoreError> {
     let bytes = serde_json::to_vec_pretty(record).expect("records have string keys only");
     let draft = StagedPath::of(path);
     fs::write(draft.path(), bytes).map_err(io_at("write", path))?;
@@ -290,7 +292,7 @@ fn sync_parent(path: &Utf8Path) -> Result<(), CloudStoreError> {
         .map_err(io_at("sync", folder))
 }
 
-fn remove(path: &Utf8Path) -> Result<(), CloudStoreError> {
+fn remove_if_exists(path: &Utf8Path) -> Result<(), CloudStoreError> {
     match fs::remove_file(path) {
         Err(err) if err.kind() != io::ErrorKind::NotFound => Err(io_at("remove", path)(err)),
         _ => Ok(()),

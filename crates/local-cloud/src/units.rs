@@ -79,11 +79,11 @@ impl StartupPlan {
 ///
 /// # Errors
 /// One of them cannot be honoured, or there is none.
-pub fn plan(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
-    let of_base = enabled(&tree.base());
-    let all = enabled(tree);
+pub fn plan_startup(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
+    let of_base = enabled_units(&tree.base());
+    let all = enabled_units(tree);
     let mut ours: Vec<String> = all.difference(&of_base).cloned().collect();
-    ours.extend(origin::applications(
+    ours.extend(origin::application_units(
         tree,
         all.intersection(&of_base).cloned(),
     ));
@@ -114,7 +114,7 @@ pub fn plan(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
                 continue;
             }
         }
-        let Some(file) = load(tree, name).map_err(|why| refuse("its file", &why))? else {
+        let Some(file) = load_unit(tree, name).map_err(|why| refuse("its file", &why))? else {
             plan.left_out.push(format!("{name}: masked"));
             continue;
         };
@@ -134,17 +134,17 @@ pub fn plan(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
             ),
         });
     }
-    order(&mut plan.services);
+    sort_by_start_order(&mut plan.services);
     Ok(plan)
 }
 
 /// Names of the units that are enabled in a tree.
-fn enabled(tree: &ImageTree) -> BTreeSet<String> {
+fn enabled_units(tree: &ImageTree) -> BTreeSet<String> {
     WANTS.iter().flat_map(|folder| tree.list(folder)).collect()
 }
 
 /// The unit's assignments with its drop-ins; none when it is masked.
-fn load(tree: &ImageTree, name: &str) -> Result<Option<UnitFile>, String> {
+fn load_unit(tree: &ImageTree, name: &str) -> Result<Option<UnitFile>, String> {
     let template = name.split_once('@').and_then(|(prefix, rest)| {
         rest.rsplit_once('.')
             .map(|(_, kind)| format!("{prefix}@.{kind}"))
@@ -164,7 +164,7 @@ fn load(tree: &ImageTree, name: &str) -> Result<Option<UnitFile>, String> {
             };
             let mut file = UnitFile::default();
             file.add(&text);
-            for dropin in dropins(tree, &names) {
+            for dropin in read_dropins(tree, &names) {
                 file.add(&dropin);
             }
             return Ok(Some(file));
@@ -174,7 +174,7 @@ fn load(tree: &ImageTree, name: &str) -> Result<Option<UnitFile>, String> {
 }
 
 /// Texts of the drop-ins in the order of their file names, each name once.
-fn dropins(tree: &ImageTree, names: &[&str]) -> Vec<String> {
+fn read_dropins(tree: &ImageTree, names: &[&str]) -> Vec<String> {
     let mut dropins = std::collections::BTreeMap::new();
     for folder in FOLDERS.iter().rev() {
         for name in names.iter().rev() {
@@ -192,7 +192,7 @@ fn dropins(tree: &ImageTree, names: &[&str]) -> Vec<String> {
 
 /// Sorts the services by their `After=` relations, and otherwise by name. A cycle is broken at its
 /// first name.
-fn order(services: &mut Vec<ServiceUnit>) {
+fn sort_by_start_order(services: &mut Vec<ServiceUnit>) {
     let mut rest = std::mem::take(services);
     while !rest.is_empty() {
         let waits = |s: &ServiceUnit| {

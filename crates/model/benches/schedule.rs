@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use oast_model::ids::LeaseToken;
 use oast_model::ledger::Command;
 use oast_model::priority::Priority;
-use oast_model::schedule::{LeaseGrant, schedule};
+use oast_model::schedule::{LeaseGrant, assign_tasks};
 
 #[path = "../tests/scheduling/farm.rs"]
 #[allow(dead_code, reason = "the tests use more of it")]
@@ -148,7 +148,7 @@ impl Bench {
             self.farm.drain();
             let view = self.farm.ledger.clone();
             let began = Instant::now();
-            let grants = schedule(
+            let grants = assign_tasks(
                 &view,
                 &self.farm.overlay,
                 &self.farm.sessions,
@@ -220,7 +220,7 @@ fn main() {
     loop {
         let view = bench.farm.ledger.clone();
         let began = Instant::now();
-        let grants = schedule(
+        let grants = assign_tasks(
             &view,
             &bench.farm.overlay,
             &bench.farm.sessions,

@@ -121,7 +121,11 @@ impl fmt::Display for UnmetRule {
                 repository,
                 accepted,
             } => {
-                write!(f, "it was built from {}; ", describe(repository.as_ref()))?;
+                write!(
+                    f,
+                    "it was built from {}; ",
+                    describe_repository(repository.as_ref())
+                )?;
                 let names: Vec<&str> = accepted.iter().map(RepositoryName::as_str).collect();
                 if !names.is_empty() {
                     write!(f, "build it from `{}`, or ", names.join("` or `"))?;
@@ -135,7 +139,7 @@ impl fmt::Display for UnmetRule {
             UnmetRule::ParentRepository { parent, repository } => write!(
                 f,
                 "it contains {parent}, which was built from {}; build that image from the repository that published it first, or extend `sources.repositories`",
-                describe(repository.as_ref())
+                describe_repository(repository.as_ref())
             ),
             UnmetRule::SharedParent { parent } => write!(
                 f,
@@ -163,7 +167,7 @@ impl fmt::Display for UnmetRule {
     }
 }
 
-fn describe(repository: Option<&RepositoryName>) -> String {
+fn describe_repository(repository: Option<&RepositoryName>) -> String {
     match repository {
         Some(name) => format!("repository `{name}`"),
         None => "an unregistered repository".to_owned(),

@@ -106,7 +106,7 @@ impl DemandMemory {
             true => (desired_size.min(allowed), &demand.cause),
             false => (peak.size.min(size), &peak.cause),
         };
-        let spread = spread::resize(&fleet.spec, observation, goal);
+        let spread = spread::resize_sets(&fleet.spec, observation, goal);
         let detail = match (spread.obstacle, hold) {
             (Some(obstacle), _) => Some(obstacle),
             _ if desired_size > allowed => Some(format!(

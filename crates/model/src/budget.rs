@@ -111,7 +111,7 @@ struct TokenBucket {
     line: i64,
 }
 
-fn between(from: u64, to: u64) -> i64 {
+fn elapsed_between(from: u64, to: u64) -> i64 {
     i64::try_from(to.saturating_sub(from)).unwrap_or(i64::MAX)
 }
 
@@ -120,14 +120,14 @@ impl TokenBucket {
     /// leave.
     fn share(&self, now: u64) -> i64 {
         self.share.map_or(WHOLE, |share| {
-            let grown = between(share.since, now).min(FORGIVEN) * WHOLE / FORGIVEN;
+            let grown = elapsed_between(share.since, now).min(FORGIVEN) * WHOLE / FORGIVEN;
             (share.thousandths + grown).min(WHOLE)
         })
     }
 
     fn fill(&mut self, now: u64) {
         self.later.retain(|at| *at > now);
-        let elapsed = between(self.at, now).min(LONG);
+        let elapsed = elapsed_between(self.at, now).min(LONG);
         let later = i64::try_from(self.later.len()).unwrap_or(i64::MAX);
         let filled = self.level + elapsed * self.per_minute * self.share(now) / WHOLE;
         // If the capacity has dropped below the level, keep the excess.
@@ -295,7 +295,7 @@ impl CallBudget {
         let began = self.began;
         self.buckets.retain(|_, bucket| {
             bucket.fill(now);
-            let fresh = between(began, now).min(LONG) * bucket.per_minute;
+            let fresh = elapsed_between(began, now).min(LONG) * bucket.per_minute;
             let is_full = bucket.level >= fresh.min(bucket.brim);
             !is_full || !bucket.later.is_empty() || bucket.share(now) < WHOLE
         });

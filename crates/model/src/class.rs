@@ -148,7 +148,7 @@ mod tests {
             let text = format!(
                 "apiVersion: oast/v1\nname: web\nteam: shop\nbake: {{ from: {from} }}\ntest: [{test}]\npublish: {{ image: web, channel: stable }}\n"
             );
-            let parsed = pipeline::parse("oast.yaml", &text);
+            let parsed = pipeline::parse_pipeline("oast.yaml", &text);
             let pipeline = parsed.value;
             GuestKind::of(&pipeline.unwrap_or_else(|| panic!("{:?}", parsed.problems)))
         };

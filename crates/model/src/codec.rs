@@ -23,11 +23,11 @@ pub struct DecodeError {
 /// Never for the farm's own types, which MessagePack can always represent.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
-    put(&mut bytes, value);
+    encode_into(&mut bytes, value);
     bytes
 }
 
-fn put<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) {
+fn encode_into<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) {
     let encoded = rmp_serde::encode::write_named(bytes, value);
     encoded.expect("the farm's types hold nothing unencodable");
 }
@@ -47,7 +47,7 @@ impl RecordEncoder {
     pub(crate) fn encode<T: Serialize + ?Sized>(&mut self, before: &[u8], value: &T) -> Vec<u8> {
         self.room.clear();
         self.room.extend_from_slice(before);
-        put(&mut self.room, value);
+        encode_into(&mut self.room, value);
         self.room.as_slice().to_vec()
     }
 }

@@ -13,13 +13,15 @@ mod status;
 pub use notice::NoticeText;
 pub use planner::{DeliveryPlan, DeliveryPlanner, PlannedDelivery};
 pub use problems::{DestinationProblem, delivery_problems};
-pub use status::{SourceAnnotation, annotations, describe_rollout, describe_run, summarize_run};
+pub use status::{
+    SourceAnnotation, describe_rollout, describe_run, failure_annotations, summarize_run,
+};
 
 use crate::terminal;
 
 /// A text as one line without escape sequences, control characters or changes of direction.
 fn one_line(text: &str) -> String {
-    let words: Vec<String> = text.split_whitespace().map(terminal::plain).collect();
+    let words: Vec<String> = text.split_whitespace().map(terminal::plain_text).collect();
     let is_hidden =
         |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     words.join(" ").replace(is_hidden, "").trim().to_owned()

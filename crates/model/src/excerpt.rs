@@ -56,7 +56,7 @@ const GAP: usize = 6;
 
 /// Whether a line of output names an error.
 pub fn names_error(line: &str) -> bool {
-    let text = terminal::plain(line).to_lowercase();
+    let text = terminal::plain_text(line).to_lowercase();
     let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     (has(&ERRORS) || text.starts_with("e: ")) && !has(&ECHOES)
 }
@@ -72,17 +72,19 @@ pub fn error_line(lines: &[String]) -> Option<&str> {
 }
 
 fn is_traceback(line: &str) -> bool {
-    terminal::plain(line).to_lowercase().contains(TRACEBACK)
+    terminal::plain_text(line)
+        .to_lowercase()
+        .contains(TRACEBACK)
 }
 
 /// The position of the exception that ends the traceback at `header`: the first line that is not
 /// indented. Tools put the same prefix, such as `web | `, before every line.
 fn exception_after(lines: &[String], header: usize) -> Option<usize> {
-    let margin = terminal::plain(&lines[header])
+    let margin = terminal::plain_text(&lines[header])
         .find("Traceback")
         .unwrap_or(0);
     (header + 1..lines.len()).find(|position| {
-        let line = terminal::plain(&lines[*position]);
+        let line = terminal::plain_text(&lines[*position]);
         let text = line.get(margin..).unwrap_or(&line);
         !line.starts_with(OMISSION) && text.starts_with(|letter: char| !letter.is_whitespace())
     })

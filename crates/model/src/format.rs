@@ -69,7 +69,7 @@ pub(crate) use scalars::*;
 pub(crate) use schema::*;
 pub(crate) use serde_json::{Value as JsonValue, json};
 
-pub(crate) use crate::document::reader::shorten;
+pub(crate) use crate::document::reader::shorten_for_message;
 pub(crate) use crate::document::rules::TextRule;
 pub(crate) use crate::document::{DiagnosticCode, DocumentReader, YamlNode};
 pub(crate) use crate::feature::{Feature, UsesFeatures};

@@ -148,7 +148,7 @@ fn special_of(word: &str) -> Result<Option<KeyAction>, String> {
     if let Some(length) = lower.strip_prefix("wait") {
         return Ok(match length {
             "" => Some(KeyAction::Wait(WAIT)),
-            length => pause(length)?.map(KeyAction::Wait),
+            length => parse_pause(length)?.map(KeyAction::Wait),
         });
     }
     if let Some(name) = lower.strip_suffix("on").and_then(key_by_name) {
@@ -162,7 +162,7 @@ fn special_of(word: &str) -> Result<Option<KeyAction>, String> {
 }
 
 /// Parses `5` (seconds), `10s`, `1m30s` or `500ms`. Returns `None` for any other text.
-fn pause(text: &str) -> Result<Option<TimeSpan>, String> {
+fn parse_pause(text: &str) -> Result<Option<TimeSpan>, String> {
     let mut milliseconds = 0_u64;
     let mut rest = text;
     while !rest.is_empty() {

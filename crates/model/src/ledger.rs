@@ -210,7 +210,7 @@ use crate::meter::TeamMeter;
 use crate::names::{
     FleetName, ImageName, PipelineName, RepositoryName, SecretName, TeamName, WorkerName,
 };
-use crate::principal::{AccessVerb, Principal, authorize};
+use crate::principal::{AccessVerb, Principal, authorize_access};
 use crate::release::SettingsRevision;
 use crate::site::WorkerSite;
 use crate::table::{RecordChange, RecordTable, StateDigest};
@@ -550,7 +550,7 @@ impl Ledger {
             let result = self.apply_new(&cx, request);
             if result.is_ok() {
                 self.fill_outbox(&cx);
-                metering::follow(self, &cx, settings);
+                metering::update_holdings(self, &cx, settings);
             }
             if let Some(fingerprint) = fingerprint {
                 self.store_result(&cx, fingerprint, &result);
@@ -625,9 +625,11 @@ impl Ledger {
         verb: AccessVerb,
         team: Option<&TeamName>,
     ) -> Result<(), CommandRejection> {
-        authorize(who, verb, team).map_err(|denied| match self.has(Feature::TeamBoundaries) {
-            true => CommandRejection::Denied(denied),
-            false => CommandRejection::Denied(denied.in_version_2_wording(who, verb)),
+        authorize_access(who, verb, team).map_err(|denied| {
+            match self.has(Feature::TeamBoundaries) {
+                true => CommandRejection::Denied(denied),
+                false => CommandRejection::Denied(denied.in_version_2_wording(who, verb)),
+            }
         })
     }
 
@@ -642,7 +644,7 @@ impl Ledger {
         match self.check_access(who, verb, Some(team)) {
             Err(_)
                 if self.has(Feature::TeamBoundaries)
-                    && authorize(who, AccessVerb::View, Some(team)).is_err() =>
+                    && authorize_access(who, AccessVerb::View, Some(team)).is_err() =>
             {
                 Err(not_found())
             }

@@ -203,7 +203,7 @@ pub struct AccessDenied {
 
 /// Decides whether `principal` may perform `verb` on objects of `team`, or on farm-wide objects if
 /// `team` is `None`.
-pub fn authorize(
+pub fn authorize_access(
     principal: &Principal,
     verb: AccessVerb,
     team: Option<&TeamName>,
@@ -290,10 +290,14 @@ mod tests {
     fn roles_grow_and_teams_bound_them() {
         let pay = TeamName::new("payments").expect("a name");
         let ads = TeamName::new("ads").expect("a name");
-        assert!(authorize(&user(TeamRole::Viewer, None), AccessVerb::View, Some(&pay)).is_ok());
-        assert!(authorize(&user(TeamRole::Viewer, None), AccessVerb::Run, Some(&pay)).is_err());
         assert!(
-            authorize(
+            authorize_access(&user(TeamRole::Viewer, None), AccessVerb::View, Some(&pay)).is_ok()
+        );
+        assert!(
+            authorize_access(&user(TeamRole::Viewer, None), AccessVerb::Run, Some(&pay)).is_err()
+        );
+        assert!(
+            authorize_access(
                 &user(TeamRole::Operator, Some("payments")),
                 AccessVerb::Run,
                 Some(&pay)
@@ -301,16 +305,18 @@ mod tests {
             .is_ok()
         );
         assert!(
-            authorize(
+            authorize_access(
                 &user(TeamRole::Operator, Some("payments")),
                 AccessVerb::Run,
                 Some(&ads)
             )
             .is_err()
         );
-        assert!(authorize(&user(TeamRole::Operator, None), AccessVerb::Manage, None).is_err());
-        assert!(authorize(&user(TeamRole::Admin, None), AccessVerb::Manage, None).is_ok());
-        assert!(authorize(&user(TeamRole::Admin, None), AccessVerb::Lead, None).is_err());
+        assert!(
+            authorize_access(&user(TeamRole::Operator, None), AccessVerb::Manage, None).is_err()
+        );
+        assert!(authorize_access(&user(TeamRole::Admin, None), AccessVerb::Manage, None).is_ok());
+        assert!(authorize_access(&user(TeamRole::Admin, None), AccessVerb::Lead, None).is_err());
     }
 
     #[test]
@@ -322,12 +328,13 @@ mod tests {
         };
         let grants = vec![grant(TeamRole::Admin, &ads), grant(TeamRole::Viewer, &pay)];
         let ann = Principal::with("ann", grants).expect("somebody");
-        assert!(authorize(&ann, AccessVerb::Manage, Some(&ads)).is_ok());
-        assert!(authorize(&ann, AccessVerb::View, Some(&pay)).is_ok());
-        assert!(authorize(&ann, AccessVerb::View, None).is_ok());
-        assert!(authorize(&ann, AccessVerb::View, Some(&ops)).is_err());
+        assert!(authorize_access(&ann, AccessVerb::Manage, Some(&ads)).is_ok());
+        assert!(authorize_access(&ann, AccessVerb::View, Some(&pay)).is_ok());
+        assert!(authorize_access(&ann, AccessVerb::View, None).is_ok());
+        assert!(authorize_access(&ann, AccessVerb::View, Some(&ops)).is_err());
         assert_eq!(ann.own_team(), None, "she has to say which");
-        let denied = authorize(&ann, AccessVerb::Run, Some(&pay)).expect_err("she looks there");
+        let denied =
+            authorize_access(&ann, AccessVerb::Run, Some(&pay)).expect_err("she looks there");
         assert_eq!(
             denied.to_string(),
             "`ann` may not start or cancel runs in team `payments`: it needs the role operator there"
@@ -339,14 +346,14 @@ mod tests {
     fn a_denial_across_teams_names_the_role_that_would_allow_the_call() {
         let pay = named("payments");
         for role in [TeamRole::Viewer, TeamRole::Admin] {
-            let denied = authorize(&user(role, Some("ads")), AccessVerb::Run, Some(&pay));
+            let denied = authorize_access(&user(role, Some("ads")), AccessVerb::Run, Some(&pay));
             assert_eq!(
                 denied.expect_err("another team").to_string(),
                 "`ann` may not start or cancel runs in team `payments`: it needs the role operator there, and this token acts for team `ads` only"
             );
         }
         let admin = user(TeamRole::Admin, Some("ads"));
-        let denied = authorize(&admin, AccessVerb::Manage, None).expect_err("farm-wide");
+        let denied = authorize_access(&admin, AccessVerb::Manage, None).expect_err("farm-wide");
         assert!(denied.rule.contains("role admin of the whole farm"));
         let stored = denied.in_version_2_wording(&admin, AccessVerb::Manage);
         assert_eq!(stored.rule, "this token acts for team `ads` only");
@@ -355,9 +362,9 @@ mod tests {
     #[test]
     fn a_workers_token_reports_and_nothing_else() {
         let worker = Principal::worker("w1");
-        assert!(authorize(&worker, AccessVerb::Report, None).is_ok());
-        assert!(authorize(&worker, AccessVerb::Run, None).is_err());
-        assert!(authorize(&worker, AccessVerb::View, None).is_err());
-        assert!(authorize(&user(TeamRole::Admin, None), AccessVerb::Report, None).is_err());
+        assert!(authorize_access(&worker, AccessVerb::Report, None).is_ok());
+        assert!(authorize_access(&worker, AccessVerb::Run, None).is_err());
+        assert!(authorize_access(&worker, AccessVerb::View, None).is_err());
+        assert!(authorize_access(&user(TeamRole::Admin, None), AccessVerb::Report, None).is_err());
     }
 }

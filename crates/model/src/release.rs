@@ -120,7 +120,7 @@ impl ReleaseSettings {
     /// The variables that Oast sets.
     pub(crate) fn own_variables(&self) -> [(&'static str, String); 4] {
         // A key includes its team only if another team took the name first.
-        let bare = |key: String| scoped::bare(&key).to_owned();
+        let bare = |key: String| scoped::strip_team(&key).to_owned();
         [
             ("OAST_FLEET", bare(self.fleet.to_string())),
             ("OAST_VERSION", bare(self.release.version.to_string())),
@@ -210,7 +210,7 @@ impl fmt::Display for SettingsProblem {
             SettingsMismatch::Missing(names) => write!(
                 f,
                 "{version} needs {}, which fleet `{fleet}` does not set: add to `settings.env` or `settings.files` what `app.needs` lists",
-                quoted(names)
+                quoted_list(names)
             ),
             SettingsMismatch::UnknownSecrets(names) => {
                 let name = match names.as_slice() {
@@ -220,13 +220,13 @@ impl fmt::Display for SettingsProblem {
                 write!(
                     f,
                     "fleet `{fleet}` has no secret {}: run `oast secret set {name} --fleet {fleet}`",
-                    quoted(names)
+                    quoted_list(names)
                 )
             }
             SettingsMismatch::UnknownService { name, known } => write!(
                 f,
                 "fleet `{fleet}` selects the service `{name}`, which {version} does not have; it has {}: correct `services`, or use `oast apply --hold` to keep it for the next version",
-                quoted(known)
+                quoted_list(known)
             ),
             SettingsMismatch::StoredSecret(name) => write!(
                 f,
@@ -249,7 +249,7 @@ impl fmt::Display for SettingsProblem {
     }
 }
 
-fn quoted<T: fmt::Display>(names: &[T]) -> String {
+fn quoted_list<T: fmt::Display>(names: &[T]) -> String {
     let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
     match names.is_empty() {
         true => "none".to_owned(),

@@ -28,7 +28,7 @@ mod statuses;
 mod team;
 
 pub use azure::*;
-pub use check::parse;
+pub use check::parse_resources;
 pub use commands::{FleetHook, FleetHooks, FleetJob, HookCondition};
 pub use definition::*;
 pub use diff::{FieldChange, diff};

@@ -63,7 +63,7 @@ impl RetentionSweep {
     pub fn begin(ledger: &Ledger, farm: &RetentionPolicy) -> RetentionSweep {
         let mut excess = BTreeMap::new();
         for (team, finished) in ledger.finished().iter() {
-            let most = u64::from(policy(ledger, team, farm).runs);
+            let most = u64::from(effective_policy(ledger, team, farm).runs);
             let counts = [
                 (RUN, finished.runs),
                 (crate::ledger::ROLLOUT, finished.rollouts),
@@ -94,7 +94,7 @@ impl RetentionSweep {
             let key = (record.team.clone(), record.kind);
             let excess = self.excess.get_mut(&key).filter(|excess| **excess > 0);
             let surplus = excess.map(|excess| *excess -= 1).is_some();
-            let days = policy(ledger, &record.team, farm).days;
+            let days = effective_policy(ledger, &record.team, farm).days;
             let age = now.since(record.at);
             if !(surplus || age > DAY * days)
                 || ledger.referenced_by(record.kind, record.id).is_some()
@@ -199,7 +199,7 @@ pub fn old_audits(
 }
 
 /// The team's own policy, else the farm's.
-fn policy(ledger: &Ledger, team: &TeamName, farm: &RetentionPolicy) -> RetentionPolicy {
+fn effective_policy(ledger: &Ledger, team: &TeamName, farm: &RetentionPolicy) -> RetentionPolicy {
     let own = ledger
         .teams()
         .get(ledger.current_team(team))

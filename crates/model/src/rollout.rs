@@ -37,13 +37,13 @@ pub use compare::{CanaryComparison, FLOOR, SampleCounts, compare};
 pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
 pub use log_errors::{LogCounts, LogSide, compare_log_errors};
 pub use plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, plan};
-pub use quota::{early_deletions, shortage};
-pub use readiness::obstacles;
+pub use quota::{describe_shortage, early_deletions};
+pub use readiness::describe_obstacles;
 pub use remaining::{RemainingWork, remaining_work};
 pub use track::{StopState, TrackInput, TrackStop, approval_effect, rejection_effect, track_stops};
 pub use unhealthy::{ReplacementInput, UnhealthyInstances};
 pub use waits::{RolloutWait, WaitContext};
+pub use window::evaluate_window_gates;
 pub(crate) use window::is_window_open;
-pub use window::windows;
 
 pub use crate::fleet::instances::{instance_names, spare_names, spares_max, unavailable};

@@ -54,7 +54,7 @@ use slots::{SlotPool, TaskAffinity};
 
 pub use outdated::{review_failure, unsupported_leases};
 pub use pending::{PendingGrants, VirtualTimeStep};
-pub use pool::{PoolDemand, instance_of, needs};
+pub use pool::{PoolDemand, instance_of, pool_demands};
 pub use waiting::{QueueAhead, WaitReason, is_unplaceable, wait_reason};
 
 /// The default number of slots kept free for repairs and rollbacks.
@@ -201,7 +201,7 @@ pub struct SchedulingPlan {
 }
 
 /// Assigns ready tasks to workers.
-pub fn schedule<'a>(
+pub fn assign_tasks<'a>(
     ledger: &'a Ledger,
     overlay: &'a PendingGrants,
     sessions: impl IntoIterator<Item = &'a SchedulableWorker>,

@@ -2,7 +2,7 @@
 //!
 //! Replicas of all versions must store the same bytes, so the reasons and rejections that `apply`
 //! writes cannot change in the ledger. The API, notifications, Git statuses and the displayed audit
-//! log pass them through [`reword`] instead.
+//! log pass them through [`reword_stored_text`] instead.
 
 /// Each stored phrase and its replacement. A reason can quote a user's words, so a phrase must be
 /// specific enough not to occur in those.
@@ -246,7 +246,7 @@ const PHRASES: &[(&str, &str)] = &[
 
 /// Returns a stored reason or rejection in the terms of the manual.
 #[must_use]
-pub fn reword(stored: &str) -> String {
+pub fn reword_stored_text(stored: &str) -> String {
     let mut text = stored.to_owned();
     for &(phrase, replacement) in PHRASES {
         if text.contains(phrase) {
@@ -265,20 +265,20 @@ mod tests {
         // Stored text.
         let stored = "fleet `web` went back to web:1: gate shut: 3 errors";
         let expected = "fleet `web` rolled back to web:1: gate failed: 3 errors";
-        assert_eq!(reword(stored), expected);
+        assert_eq!(reword_stored_text(stored), expected);
     }
 
     #[test]
     fn other_text_is_unchanged() {
         let reason = "aborted by alice: the cart is empty";
-        assert_eq!(reword(reason), reason);
+        assert_eq!(reword_stored_text(reason), reason);
     }
 
     #[test]
     fn no_phrase_changes_another_phrase_or_a_replacement() {
         for &(phrase, replacement) in PHRASES {
-            assert_eq!(reword(phrase), replacement);
-            assert_eq!(reword(replacement), replacement);
+            assert_eq!(reword_stored_text(phrase), replacement);
+            assert_eq!(reword_stored_text(replacement), replacement);
         }
     }
 }

@@ -11,7 +11,7 @@ fn example(name: &str) -> String {
 
 #[test]
 fn the_web_pipeline_is_right() {
-    let checked = oast_model::pipeline::parse("oast.yaml", &example("web/oast.yaml"));
+    let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &example("web/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
     let copied = pipeline
@@ -32,7 +32,7 @@ fn the_web_pipeline_is_right() {
 
 #[test]
 fn the_golden_image_is_right() {
-    let checked = oast_model::pipeline::parse("oast.yaml", &example("golden/oast.yaml"));
+    let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &example("golden/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
     for step in &pipeline.bake.steps {
@@ -49,7 +49,7 @@ fn the_golden_image_is_right() {
     let policies = checked.value.expect("policies without problems");
     let own = pipeline.bake.steps.len();
     let mut sealed = pipeline;
-    oast_model::pipeline::policy::inject(&mut sealed, &policies);
+    oast_model::pipeline::policy::inject_policy_steps(&mut sealed, &policies);
     assert_eq!(sealed.bake.steps.len(), own + 1);
     assert_eq!(
         sealed.bake.steps[own].title(),
@@ -59,7 +59,7 @@ fn the_golden_image_is_right() {
 
 #[test]
 fn the_workers_are_right() {
-    let checked = oast_model::pipeline::parse("oast.yaml", &example("workers/oast.yaml"));
+    let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &example("workers/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
     let steps = pipeline.bake.steps.iter();
@@ -73,21 +73,23 @@ fn the_workers_are_right() {
             "{source} is needed and must be there"
         );
     }
-    let checked = oast_model::resource::parse("fleet.yaml", &example("workers/fleet.yaml"));
+    let checked =
+        oast_model::resource::parse_resources("fleet.yaml", &example("workers/fleet.yaml"));
     assert_eq!(checked.problems, []);
     assert_eq!(checked.value.map(|resources| resources.len()), Some(1));
 }
 
 #[test]
 fn the_web_farm_is_right() {
-    let checked = oast_model::resource::parse("farm.yaml", &example("web/farm.yaml"));
+    let checked = oast_model::resource::parse_resources("farm.yaml", &example("web/farm.yaml"));
     assert_eq!(checked.problems, []);
     assert_eq!(checked.value.map(|resources| resources.len()), Some(2));
 }
 
 #[test]
 fn the_azure_pipeline_is_right() {
-    let checked = oast_model::pipeline::parse("oast.yaml", &example("azure/web/oast.yaml"));
+    let checked =
+        oast_model::pipeline::parse_pipeline("oast.yaml", &example("azure/web/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/azure/web");
@@ -112,8 +114,8 @@ fn the_complete_files_in_the_readme_and_the_guides_are_right() {
         let file = blocks.find(|block| block.starts_with("apiVersion"));
         let file = file.expect("a complete file");
         let problems = match file.contains("kind: Fleet") {
-            true => oast_model::resource::parse("farm.yaml", file).problems,
-            false => oast_model::pipeline::parse("oast.yaml", file).problems,
+            true => oast_model::resource::parse_resources("farm.yaml", file).problems,
+            false => oast_model::pipeline::parse_pipeline("oast.yaml", file).problems,
         };
         assert_eq!(problems, [], "{page}");
     }
@@ -124,9 +126,9 @@ fn each_application_is_valid_and_has_at_most_70_lines() {
     for name in ["base", "dockerfile", "go", "java", "node", "php"] {
         let pipeline = example(&format!("{name}/oast.yaml"));
         let farm = example(&format!("{name}/farm.yaml"));
-        let problems = oast_model::pipeline::parse("oast.yaml", &pipeline).problems;
+        let problems = oast_model::pipeline::parse_pipeline("oast.yaml", &pipeline).problems;
         assert_eq!(problems, [], "{name}");
-        let problems = oast_model::resource::parse("farm.yaml", &farm).problems;
+        let problems = oast_model::resource::parse_resources("farm.yaml", &farm).problems;
         assert_eq!(problems, [], "{name}");
         let lines = pipeline.lines().count() + farm.lines().count();
         assert!(lines <= 70, "{name} has {lines} lines");

@@ -76,7 +76,7 @@ fn mistakes_in_pipelines_are_explained() {
                 }
             }
         }
-        let checked = pipeline::parse("oast.yaml", &text);
+        let checked = pipeline::parse_pipeline("oast.yaml", &text);
         assert_eq!(
             checked.value.is_some(),
             !said(&checked.problems).contains("error["),
@@ -90,7 +90,7 @@ fn mistakes_in_pipelines_are_explained() {
 #[test]
 fn mistakes_in_resources_are_explained_and_secrets_not_shown() {
     golden("resource_mistakes.txt", |_, input| {
-        let said = said(&resource::parse("farm.yaml", input).problems);
+        let said = said(&resource::parse_resources("farm.yaml", input).problems);
         assert!(
             !said.contains("topsecret") && !said.contains("hunter2"),
             "{said}"

@@ -794,7 +794,7 @@ proptest! {
     #[test]
     fn a_printed_pipeline_is_read_back_as_the_same(pipeline in any_pipeline()) {
         let yaml = pipeline::file::to_yaml(&pipeline);
-        let checked = pipeline::parse("oast.yaml", &yaml);
+        let checked = pipeline::parse_pipeline("oast.yaml", &yaml);
         let errors: Vec<String> = checked
             .problems
             .iter()
@@ -813,7 +813,7 @@ proptest! {
 
     #[test]
     fn a_right_pipeline_follows_the_schema(pipeline in any_pipeline()) {
-        let breaches = rules::breaches(&pipeline::file::schema(), &pipeline::file::to_value(&pipeline));
+        let breaches = rules::breaches(&pipeline::file::pipeline_schema(), &pipeline::file::to_value(&pipeline));
         prop_assert!(breaches.is_empty(), "{breaches:#?}");
     }
 
@@ -837,10 +837,10 @@ proptest! {
             yaml[..at].iter().copied().chain(put.chars()).chain(yaml.iter().copied().skip(at + cut)).collect()
         }),
     ]) {
-        let checked = pipeline::parse("oast.yaml", &text);
+        let checked = pipeline::parse_pipeline("oast.yaml", &text);
         let error = checked.problems.iter().any(|p| p.severity == document::DiagnosticSeverity::Error);
         prop_assert_eq!(checked.value.is_none(), error);
-        for problem in checked.problems.iter().chain(&resource::parse("farm.yaml", &text).problems) {
+        for problem in checked.problems.iter().chain(&resource::parse_resources("farm.yaml", &text).problems) {
             let end = problem.place.offset + problem.place.length;
             prop_assert!(text.get(problem.place.offset..end).is_some(), "{problem:?}");
             prop_assert!(problem.place.line >= 1 && problem.place.column >= 1);
@@ -887,10 +887,10 @@ rollout:
     strategy: { waves: [{ zones: ["${{ inputs.n }}"] }] }
     gates: [{ http: { path: "/${{ inputs.v }}", contains: "${{ inputs.v }}" } }]
 "#;
-    let checked = pipeline::parse("oast.yaml", file);
+    let checked = pipeline::parse_pipeline("oast.yaml", file);
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("right");
-    let resolved = pipeline::resolve(&pipeline, &BTreeMap::new()).expect("defaults");
+    let resolved = pipeline::resolve_inputs(&pipeline, &BTreeMap::new()).expect("defaults");
     let resolved = pipeline::file::to_yaml(&resolved);
     // Everything that was a place for an input has been filled in; only the escaped one reads `${{`
     // now.
@@ -900,7 +900,7 @@ rollout:
 
     let given = |name: &str, value: &str| BTreeMap::from([(name.to_owned(), value.to_owned())]);
     let refused = |name: &str, value: &str| {
-        let errors = pipeline::resolve(&pipeline, &given(name, value)).expect_err("refused");
+        let errors = pipeline::resolve_inputs(&pipeline, &given(name, value)).expect_err("refused");
         errors.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(
@@ -923,7 +923,7 @@ rollout:
             .any(|e| e.starts_with("at bake.packages[0]: `../../etc` is not a package name"))
     );
     // A value is a value: it is not read for inputs again.
-    let literal = pipeline::resolve(&pipeline, &given("n", "3")).expect("a number");
+    let literal = pipeline::resolve_inputs(&pipeline, &given("n", "3")).expect("a number");
     assert_eq!(literal.bake.env["A"], "x1");
 }
 
@@ -931,8 +931,10 @@ rollout:
 fn a_required_input_must_be_given() {
     let file = "{apiVersion: oast/v1, name: a, team: b, inputs: {v: {required: true, description: the version}}, \
                 bake: {from: debian-12}, publish: {image: a, channel: c}}";
-    let pipeline = pipeline::parse("oast.yaml", file).value.expect("right");
-    let errors = pipeline::resolve(&pipeline, &BTreeMap::new()).expect_err("missing");
+    let pipeline = pipeline::parse_pipeline("oast.yaml", file)
+        .value
+        .expect("right");
+    let errors = pipeline::resolve_inputs(&pipeline, &BTreeMap::new()).expect_err("missing");
     assert_eq!(
         errors[0].to_string(),
         "the input `v` is required (the version): pass --var v=..."
@@ -956,16 +958,19 @@ fn a_file_of_20000_steps_is_read_in_bounded_time() {
     #[expect(clippy::disallowed_methods, reason = "this measures real time")]
     let now = std::time::Instant::now;
     let start = now();
-    let checked = pipeline::parse("oast.yaml", &file(20_000));
+    let checked = pipeline::parse_pipeline("oast.yaml", &file(20_000));
     let took = start.elapsed();
     assert_eq!(checked.value.expect("right").bake.steps.len(), 20_000);
     assert!(took.as_secs() < 20, "{took:?}");
     // And as many mistakes: the list stops, the time stays.
     let start = now();
     let bad = file(20_000).replace("- workdir", "- wrokdir");
-    assert!(pipeline::parse("oast.yaml", &bad).problems.len() <= document::reader::PROBLEMS_MAX);
+    assert!(
+        pipeline::parse_pipeline("oast.yaml", &bad).problems.len()
+            <= document::reader::PROBLEMS_MAX
+    );
     assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
-    let one_more = pipeline::parse("oast.yaml", &file(20_001));
+    let one_more = pipeline::parse_pipeline("oast.yaml", &file(20_001));
     assert!(one_more.value.is_none());
 }
 
@@ -984,7 +989,7 @@ fn an_image_that_the_kernel_could_not_put_together_is_refused_in_the_file() {
         (499, golden, true),
         (500, golden, false),
     ] {
-        let checked = pipeline::parse("oast.yaml", &file(steps, from));
+        let checked = pipeline::parse_pipeline("oast.yaml", &file(steps, from));
         assert_eq!(checked.value.is_some(), is_right, "{steps} steps on {from}");
         let said: String = checked.problems.iter().map(ToString::to_string).collect();
         assert_eq!(said.contains("the limit is 500"), !is_right, "{said}");
@@ -999,7 +1004,7 @@ fn aliases_cannot_grow_without_bound() {
         let list = vec![format!("*a{}", level - 1); 10].join(", ");
         writeln!(text, "a{level}: &a{level} [{list}]").expect("a String takes everything");
     }
-    let checked = pipeline::parse("oast.yaml", &text);
+    let checked = pipeline::parse_pipeline("oast.yaml", &text);
     assert!(
         checked
             .problems
@@ -1009,7 +1014,7 @@ fn aliases_cannot_grow_without_bound() {
         checked.problems
     );
     let deep = "[".repeat(100_000);
-    assert!(pipeline::parse("oast.yaml", &deep).value.is_none());
+    assert!(pipeline::parse_pipeline("oast.yaml", &deep).value.is_none());
     let deep = format!("{}x", "- ".repeat(5_000));
-    assert!(pipeline::parse("oast.yaml", &deep).value.is_none());
+    assert!(pipeline::parse_pipeline("oast.yaml", &deep).value.is_none());
 }

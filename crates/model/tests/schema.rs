@@ -30,12 +30,18 @@ fn same_as_committed(name: &str, schema: &Value) {
 
 #[test]
 fn the_committed_schemas_are_those_of_the_program() {
-    same_as_committed("pipeline.v1.json", &oast_model::pipeline::file::schema());
+    same_as_committed(
+        "pipeline.v1.json",
+        &oast_model::pipeline::file::pipeline_schema(),
+    );
     same_as_committed(
         "policy.v1.json",
         &oast_model::pipeline::file::policy_schema(),
     );
-    same_as_committed("resource.v1.json", &oast_model::resource::file::schema());
+    same_as_committed(
+        "resource.v1.json",
+        &oast_model::resource::file::resource_schema(),
+    );
 }
 
 #[test]
@@ -46,11 +52,11 @@ fn the_examples_follow_the_schemas() {
             .join(name);
         std::fs::read_to_string(path).expect(name)
     };
-    let schema = oast_model::pipeline::file::schema();
+    let schema = oast_model::pipeline::file::pipeline_schema();
     for document in rules::documents(&read("oast.yaml")) {
         assert_eq!(rules::breaches(&schema, &document), Vec::<String>::new());
     }
-    let schema = oast_model::resource::file::schema();
+    let schema = oast_model::resource::file::resource_schema();
     for document in rules::documents(&read("farm.yaml")) {
         assert_eq!(rules::breaches(&schema, &document), Vec::<String>::new());
     }
@@ -58,7 +64,7 @@ fn the_examples_follow_the_schemas() {
 
 #[test]
 fn the_schema_refuses_what_an_editor_should_underline() {
-    let schema = oast_model::pipeline::file::schema();
+    let schema = oast_model::pipeline::file::pipeline_schema();
     let good = "{apiVersion: oast/v1, name: a, team: b, bake: {from: debian-12}, publish: {image: a, channel: c}}";
     let documents = rules::documents(good);
     assert_eq!(

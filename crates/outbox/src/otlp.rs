@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderValue, Method};
 use oast_daemon::clock::SharedClock;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_http::{HttpClient, HttpOptions, HttpRequest, ProxySettings, retry_after};
 use oast_proto::v1;
 use oast_types::time::Timestamp;
@@ -73,7 +73,7 @@ impl SpanData<'_> {
             "kind": 1,
             "startTimeUnixNano": nanos(self.began_ms),
             "endTimeUnixNano": nanos(self.ended_ms.max(self.began_ms)),
-            "attributes": attributes(&about),
+            "attributes": attributes_json(&about),
             "status": {"code": code, "message": self.reason},
         });
         if let Some(parent) = self.parent {
@@ -83,7 +83,7 @@ impl SpanData<'_> {
     }
 }
 
-fn attributes(about: &[(&str, &str)]) -> Value {
+fn attributes_json(about: &[(&str, &str)]) -> Value {
     let present_fields = about.iter().filter(|(_, value)| !value.is_empty());
     present_fields
         .map(|(key, value)| json!({"key": key, "value": {"stringValue": value}}))
@@ -92,7 +92,7 @@ fn attributes(about: &[(&str, &str)]) -> Value {
 
 /// Builds the collector request for a finished run and its rollouts. None if the run has no trace
 /// context because it comes from an older member.
-fn request(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Option<Value> {
+fn collector_request(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Option<Value> {
     let whole: TraceSpan = run.trace.parse().ok()?;
     let mut spans = vec![SpanData {
         span: whole,
@@ -182,7 +182,7 @@ fn request(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Option<Value>
     }
     let spans: Vec<Value> = spans.iter().map(SpanData::json).collect();
     Some(json!({"resourceSpans": [{
-        "resource": {"attributes": attributes(&[("service.name", "oast"), ("oast.farm", farm)])},
+        "resource": {"attributes": attributes_json(&[("service.name", "oast"), ("oast.farm", farm)])},
         "scopeSpans": [{"scope": {"name": "oast", "version": env!("CARGO_PKG_VERSION")}, "spans": spans}],
     }]}))
 }
@@ -199,8 +199,12 @@ pub enum TraceExportError {
 }
 
 /// The compressed request for a finished run and its rollouts.
-fn body(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Option<Bytes> {
-    gzip_body(request(farm, run, rollouts)?.to_string().as_bytes())
+fn compressed_request(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Option<Bytes> {
+    gzip_body(
+        collector_request(farm, run, rollouts)?
+            .to_string()
+            .as_bytes(),
+    )
 }
 
 /// An OpenTelemetry collector.
@@ -276,7 +280,9 @@ impl ActivityEncoder for SpanEncoder {
             return Vec::new();
         };
         let stream = STREAM;
-        Vec::from_iter(body(&self.farm, run, rollouts).map(|bytes| ExportBody { stream, bytes }))
+        Vec::from_iter(
+            compressed_request(&self.farm, run, rollouts).map(|bytes| ExportBody { stream, bytes }),
+        )
     }
 
     fn flush(&mut self) -> Vec<ExportBody> {
@@ -320,7 +326,7 @@ impl TraceExporter {
         run: &v1::Run,
         rollouts: &[v1::Rollout],
     ) -> Result<(), SpoolError> {
-        match body(farm, run, rollouts) {
+        match compressed_request(farm, run, rollouts) {
             Some(body) => self.spool.put(STREAM, body).await,
             None => Ok(()),
         }
@@ -331,7 +337,7 @@ impl TraceExporter {
     /// # Errors
     /// The directory cannot be read.
     pub async fn run(&self) -> Result<std::convert::Infallible, SpoolError> {
-        let address = redact(self.collector.address.as_str());
+        let address = redact_urls(self.collector.address.as_str());
         loop {
             let waiting = self.spool.oldest().await?;
             match self.collector.post(waiting.body.clone()).await {
@@ -450,7 +456,7 @@ mod tests {
             batches: vec![batch.clone(), batch],
             ..v1::Rollout::default()
         };
-        let told = request("prod", &run, &[rollout]).expect("told");
+        let told = collector_request("prod", &run, &[rollout]).expect("told");
         let spans = told["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array();
         let spans = spans.expect("spans");
         let column = |name: &str| -> Vec<&str> {

@@ -291,7 +291,7 @@ pub fn gzip_body(text: &[u8]) -> Option<Bytes> {
 mod tests {
     use std::time::Duration;
 
-    use oast_daemon::clock::{SystemClock, timeout};
+    use oast_daemon::clock::{SystemClock, with_timeout};
 
     use super::*;
 
@@ -302,7 +302,7 @@ mod tests {
         let spool = LogSpool::open(folder.path(), 1000).expect("a spool");
         spool.put("a", body(1)).await.expect("kept");
         let full = spool.put("b", body(2));
-        let waited = timeout(&SystemClock, Duration::from_millis(50), full).await;
+        let waited = with_timeout(&SystemClock, Duration::from_millis(50), full).await;
         assert!(waited.is_err(), "there is no room");
         spool.save_position(7).await.expect("kept");
         drop(spool);

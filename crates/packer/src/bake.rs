@@ -60,7 +60,7 @@ impl TemplateRequest {
 ///
 /// # Errors
 /// All errors and unsupported features in the template.
-pub fn expand(
+pub fn expand_template(
     bake: &BakeSpec,
     files: &dyn TemplateFiles,
     now: Timestamp,
@@ -211,9 +211,9 @@ mod tests {
             let text = format!(
                 "apiVersion: oast/v1\nname: web\nteam: demo\nbake:\n  arch: {arch}\n  packer: {{ template: web.pkr.hcl }}\npublish: {{ image: web, channel: candidate }}\n"
             );
-            let checked = oast_model::pipeline::parse("oast.yaml", &text);
+            let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &text);
             let pipeline = checked.value.expect("a pipeline");
-            expand(&pipeline.bake, &files, Timestamp(0), true).is_ok()
+            expand_template(&pipeline.bake, &files, Timestamp(0), true).is_ok()
         };
         assert_eq!([baked("arm64"), baked("amd64")], [true, false]);
     }

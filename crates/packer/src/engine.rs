@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use crate::environment::EvalEnvironment;
 use crate::functions::{self, times};
@@ -64,7 +64,7 @@ const NAMES: [&str; 19] = [
 ];
 
 /// Expands a template string. A string without `{{` is returned unchanged.
-pub fn fill(text: &str, context: ActionContext<'_>) -> Result<HclValue, String> {
+pub fn expand_template_string(text: &str, context: ActionContext<'_>) -> Result<HclValue, String> {
     if !text.contains("{{") {
         return Ok(HclValue::from(text));
     }
@@ -94,7 +94,7 @@ pub fn fill(text: &str, context: ActionContext<'_>) -> Result<HclValue, String> 
             let _ = write!(output, "{{{{ {action} }}}}");
             continue;
         }
-        match pipeline(action, context)? {
+        match evaluate_pipeline(action, context)? {
             HclValue::Later(later) => {
                 if !output.is_empty() {
                     pieces.push(DeferredPiece::Text(std::mem::take(&mut output)));
@@ -146,7 +146,7 @@ enum ActionWord {
     Pipe,
 }
 
-fn words(action: &str) -> Result<Vec<ActionWord>, String> {
+fn split_action_words(action: &str) -> Result<Vec<ActionWord>, String> {
     let mut words = Vec::new();
     let mut rest = action.trim_start();
     while let Some(c) = rest.chars().next() {
@@ -188,8 +188,8 @@ fn words(action: &str) -> Result<Vec<ActionWord>, String> {
 }
 
 /// `user "x" | upper`: the result of each part is the last argument of the next.
-fn pipeline(action: &str, context: ActionContext<'_>) -> Result<HclValue, String> {
-    let words = words(action)?;
+fn evaluate_pipeline(action: &str, context: ActionContext<'_>) -> Result<HclValue, String> {
+    let words = split_action_words(action)?;
     let mut carried: Option<HclValue> = None;
     for part in words.split(|word| *word == ActionWord::Pipe) {
         let Some((first, arguments)) = part.split_first() else {
@@ -199,7 +199,7 @@ fn pipeline(action: &str, context: ActionContext<'_>) -> Result<HclValue, String
         for argument in arguments {
             values.push(match argument {
                 ActionWord::Text(text) => HclValue::from(text.as_str()),
-                ActionWord::Bare(bare) if bare.starts_with('.') => field(bare, context)?,
+                ActionWord::Bare(bare) if bare.starts_with('.') => look_up_field(bare, context)?,
                 ActionWord::Bare(bare) => match crate::value::HclNumber::parse(bare) {
                     Some(number) => HclValue::Number(number),
                     None => return Err(format!("`{bare}` is not allowed here")),
@@ -211,16 +211,16 @@ fn pipeline(action: &str, context: ActionContext<'_>) -> Result<HclValue, String
         carried = Some(match first {
             ActionWord::Text(text) if values.is_empty() => HclValue::from(text.as_str()),
             ActionWord::Bare(name) if name.starts_with('.') && values.is_empty() => {
-                field(name, context)?
+                look_up_field(name, context)?
             }
-            ActionWord::Bare(name) => call(name, &values, context)?,
+            ActionWord::Bare(name) => call_function(name, &values, context)?,
             _ => return Err(format!("`{{{{{action}}}}}` cannot be parsed")),
         });
     }
     carried.ok_or_else(|| "`{{}}` is empty".to_owned())
 }
 
-fn field(field_text: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
+fn look_up_field(field_text: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
     let name = field_text.trim_start_matches('.');
     let entry = known.fields.iter().find(|(field, _)| *field == name);
     if let Some((_, value)) = entry {
@@ -240,7 +240,11 @@ fn field(field_text: &str, known: ActionContext<'_>) -> Result<HclValue, String>
     ))
 }
 
-fn call(name: &str, values: &[HclValue], context: ActionContext<'_>) -> Result<HclValue, String> {
+fn call_function(
+    name: &str,
+    values: &[HclValue],
+    context: ActionContext<'_>,
+) -> Result<HclValue, String> {
     if let Some(later) = values.iter().find_map(HclValue::find_deferred) {
         return Ok(HclValue::Later(later.derived()));
     }
@@ -249,8 +253,9 @@ fn call(name: &str, values: &[HclValue], context: ActionContext<'_>) -> Result<H
         text.ok_or_else(|| format!("`{name}` needs another string argument"))
     };
     let now = context.around.now;
-    let changed =
-        |function: &str, values: &[HclValue]| functions::call(function, values, context.around);
+    let changed = |function: &str, values: &[HclValue]| {
+        functions::call_function(function, values, context.around)
+    };
     match name {
         "user" => match context.variables {
             Some(variables) => {
@@ -263,7 +268,7 @@ fn call(name: &str, values: &[HclValue], context: ActionContext<'_>) -> Result<H
                             variables: None,
                             ..context
                         };
-                        fill(text, inner)
+                        expand_template_string(text, inner)
                     }
                     _ => Ok(value),
                 }
@@ -285,12 +290,12 @@ fn call(name: &str, values: &[HclValue], context: ActionContext<'_>) -> Result<H
         "build" => {
             let name = text(0)?;
             let unknown = DeferredReference::Machine(format!("build.{name}"));
-            Ok(field(&name, context)
+            Ok(look_up_field(&name, context)
                 .unwrap_or_else(|_| HclValue::Later(DeferredValue::of(unknown))))
         }
         "timestamp" => Ok(HclValue::from(now.as_second())),
         "isotime" => match values {
-            [] => Ok(HclValue::Text(times::rfc3339(now))),
+            [] => Ok(HclValue::Text(times::format_rfc3339(now))),
             _ => changed("legacy_isotime", &values[..1]),
         },
         "strftime" => changed("legacy_strftime", values),
@@ -325,7 +330,7 @@ fn call(name: &str, values: &[HclValue], context: ActionContext<'_>) -> Result<H
             "`{{{{ {name} }}}}` is an unsupported Go template action"
         )),
         _ => {
-            let near = nearest(name, NAMES).map(|near| format!("; did you mean `{near}`?"));
+            let near = nearest_match(name, NAMES).map(|near| format!("; did you mean `{near}`?"));
             Err(format!(
                 "there is no function `{name}`{}",
                 near.unwrap_or_default()

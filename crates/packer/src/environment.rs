@@ -29,6 +29,7 @@ impl std::fmt::Debug for EvalEnvironment<'_> {
 }
 
 /// The path of a file that an expression names.
-pub fn path(around: EvalEnvironment<'_>, raw_path: &str) -> Result<String, String> {
-    files::find(around.files, around.folder, raw_path).map_err(|why| format!("`{raw_path}` {why}"))
+pub fn resolve_file_path(around: EvalEnvironment<'_>, raw_path: &str) -> Result<String, String> {
+    files::resolve_template_path(around.files, around.folder, raw_path)
+        .map_err(|why| format!("`{raw_path}` {why}"))
 }

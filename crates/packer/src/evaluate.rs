@@ -6,10 +6,11 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use self::access::{
-    TextBuilder, expect_bool, field, finite_number, index, number, pairs, unknown_name,
+    TextBuilder, expect_bool, expect_number, finite_number, get_attribute, get_by_index,
+    iteration_pairs, unknown_name,
 };
 use crate::environment::EvalEnvironment;
 use crate::functions;
@@ -184,12 +185,12 @@ impl<'a> HclEvaluator<'a> {
             ExprKind::Name(name) => unknown_name(name, scope, expr.span),
             ExprKind::Field(of, name) => {
                 let value = self.value(of, scope)?;
-                field(value, name, of, expr.span)
+                get_attribute(value, name, of, expr.span)
             }
             ExprKind::Index(of, by) => {
                 let value = self.value(of, scope)?;
                 let by = self.value(by, scope)?;
-                index(value, &by, of, expr.span)
+                get_by_index(value, &by, of, expr.span)
             }
             ExprKind::Splat(of, then) => self.splat(of, then, scope),
             ExprKind::Unary(operator, of) => {
@@ -199,7 +200,7 @@ impl<'a> HclEvaluator<'a> {
                     (UnaryOperator::Not, value) => {
                         expect_bool(value, of.span).map(|truth| HclValue::Bool(!truth))
                     }
-                    (UnaryOperator::Minus, value) => match number(value, of.span)? {
+                    (UnaryOperator::Minus, value) => match expect_number(value, of.span)? {
                         HclNumber::Whole(whole) if whole != i64::MIN => Ok(HclValue::from(-whole)),
                         other => finite_number(-other.float(), expr.span),
                     },
@@ -293,7 +294,7 @@ impl<'a> HclEvaluator<'a> {
                         text.push_deferred(later.derived());
                         continue;
                     }
-                    for (key, item) in pairs(value, items.span)? {
+                    for (key, item) in iteration_pairs(value, items.span)? {
                         let outer = ScopeFrame::new(value_name, &item, scope.frame);
                         let with_key;
                         let frame = match key_name {
@@ -327,8 +328,10 @@ impl<'a> HclEvaluator<'a> {
             for access in then {
                 self.consume_fuel(of.span, 1)?;
                 item = match access {
-                    SplatAccess::Field(name) => field(item, name, of, of.span)?,
-                    SplatAccess::Index(by) => index(item, &self.value(by, scope)?, of, by.span)?,
+                    SplatAccess::Field(name) => get_attribute(item, name, of, of.span)?,
+                    SplatAccess::Index(by) => {
+                        get_by_index(item, &self.value(by, scope)?, of, by.span)?
+                    }
                 };
             }
             Ok(item)
@@ -373,8 +376,8 @@ impl<'a> HclEvaluator<'a> {
             BinaryOperator::NotEqual => return Ok(HclValue::Bool(left != right)),
             _ => {}
         }
-        let left = number(left, left_expr.span)?;
-        let right = number(right, right_expr.span)?;
+        let left = expect_number(left, left_expr.span)?;
+        let right = expect_number(right, right_expr.span)?;
         let (a, b) = (left.float(), right.float());
         let whole = |with: fn(i64, i64) -> Option<i64>| {
             let (left, right) = (left.as_integer()?, right.as_integer()?);
@@ -411,7 +414,7 @@ impl<'a> HclEvaluator<'a> {
         }
         let mut list = Vec::new();
         let mut object: BTreeMap<String, HclValue> = BTreeMap::new();
-        for (key, item) in pairs(items, of.items.span)? {
+        for (key, item) in iteration_pairs(items, of.items.span)? {
             self.consume_fuel(span, 32)?;
             let outer = ScopeFrame::new(&of.value_name, &item, scope.frame);
             let with_key;
@@ -524,7 +527,7 @@ impl<'a> HclEvaluator<'a> {
         }
         let result = match name {
             "templatefile" => return self.template_file(&values, span),
-            _ => functions::call(name, &values, self.around),
+            _ => functions::call_function(name, &values, self.around),
         };
         match result {
             Ok(value) => {
@@ -536,7 +539,7 @@ impl<'a> HclEvaluator<'a> {
                 if !functions::is_known(name) {
                     problem =
                         TemplateProblem::reference(span, format!("there is no function `{name}`"));
-                    if let Some(near) = nearest(name, functions::NAMES) {
+                    if let Some(near) = nearest_match(name, functions::NAMES) {
                         problem = problem.hint(format!("did you mean `{near}`?"));
                     }
                 }

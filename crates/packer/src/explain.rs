@@ -62,11 +62,11 @@ pub struct ExplainedPart {
 
 /// Explains what each part of a template maps to. `changing` lists the uncacheable parts; see
 /// [`crate::lint::uncacheable_parts`].
-pub fn explain(read: &LoadedTemplate, changing: &[(usize, usize)]) -> ExplainedTemplate {
+pub fn explain_template(read: &LoadedTemplate, changing: &[(usize, usize)]) -> ExplainedTemplate {
     let mut builds: Vec<ExplainedBuild> = read
         .recipes
         .iter()
-        .map(|recipe| build(recipe, read))
+        .map(|recipe| explain_build(recipe, read))
         .collect();
     for (recipe, part) in changing {
         let part = &mut builds[*recipe].parts[*part];
@@ -79,7 +79,7 @@ pub fn explain(read: &LoadedTemplate, changing: &[(usize, usize)]) -> ExplainedT
     ExplainedTemplate { builds }
 }
 
-fn build(recipe: &BuildRecipe, read: &LoadedTemplate) -> ExplainedBuild {
+fn explain_build(recipe: &BuildRecipe, read: &LoadedTemplate) -> ExplainedBuild {
     let mut number = 0;
     let parts = recipe.parts.iter().map(|part| {
         let steps = match &part.fate {
@@ -88,7 +88,7 @@ fn build(recipe: &BuildRecipe, read: &LoadedTemplate) -> ExplainedBuild {
         };
         let steps = steps.iter().map(|step| {
             number += 1;
-            (number, title(step))
+            (number, step_title(step))
         });
         let steps = steps.collect();
         explain_part(part, steps, read)
@@ -129,7 +129,7 @@ fn explain_part(
 }
 
 /// A step's shortened title, with its notable settings.
-fn title(step: &BakeStep) -> String {
+fn step_title(step: &BakeStep) -> String {
     let mut title: String = step.title().chars().take(70).collect();
     if let StepAction::Run(run) = &step.action {
         let lines = run.command.trim().lines().count();
@@ -195,7 +195,7 @@ impl ExplainedTemplate {
 }
 
 /// What a template declares, laid out as `packer inspect` does it.
-pub fn inspect(read: &LoadedTemplate) -> String {
+pub fn inspect_template(read: &LoadedTemplate) -> String {
     let mut text = String::from("> input-variables:\n\n");
     let mut variables: Vec<&str> = read
         .template

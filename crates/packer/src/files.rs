@@ -69,7 +69,7 @@ pub fn folder_of(path: &str) -> &str {
 }
 
 /// Joins a directory and a path.
-pub fn join(folder: &str, path: &str) -> String {
+pub fn join_path(folder: &str, path: &str) -> String {
     match folder {
         "" | "." => path.to_owned(),
         _ => format!("{folder}/{path}"),
@@ -81,7 +81,11 @@ pub fn join(folder: &str, path: &str) -> String {
 /// Packer resolves it against its working directory, which a template does not specify. That is
 /// nearly always the template's own directory or an ancestor, so the nearest one that contains the
 /// path is used.
-pub fn find(files: &dyn TemplateFiles, folder: &str, path: &str) -> Result<String, String> {
+pub fn resolve_template_path(
+    files: &dyn TemplateFiles,
+    folder: &str,
+    path: &str,
+) -> Result<String, String> {
     if path.starts_with('/') || path.starts_with('~') {
         return Err(
             "is a host-specific path; a template can use only files in the repository".to_owned(),
@@ -91,7 +95,7 @@ pub fn find(files: &dyn TemplateFiles, folder: &str, path: &str) -> Result<Strin
         (!folder.is_empty()).then(|| folder_of(folder))
     });
     let mut places = folders
-        .filter_map(|folder| normalize_path(&join(folder, path)))
+        .filter_map(|folder| normalize_path(&join_path(folder, path)))
         .peekable();
     if places.peek().is_none() {
         return Err("points outside the repository".to_owned());
@@ -110,13 +114,13 @@ mod tests {
         let names = ["images/a.sh", "a.sh", "ci/b.sh", "images/x/c"];
         let files: BTreeMap<String, Vec<u8>> =
             names.map(|name| (name.to_owned(), Vec::new())).into();
-        let at = |path| find(&files, "images", path);
+        let at = |path| resolve_template_path(&files, "images", path);
         assert_eq!(at("./a.sh").as_deref(), Ok("images/a.sh"));
         assert_eq!(at("ci/b.sh").as_deref(), Ok("ci/b.sh"));
         assert_eq!(at("../ci/b.sh").as_deref(), Ok("ci/b.sh"));
         assert_eq!(at("images/x/").as_deref(), Ok("images/x"));
         assert_eq!(at(".").as_deref(), Ok("images"));
-        let deeper = find(&files, "images/x/y", "./a.sh");
+        let deeper = resolve_template_path(&files, "images/x/y", "./a.sh");
         assert_eq!(deeper.as_deref(), Ok("images/a.sh"));
         assert!(at("/etc/passwd").unwrap_err().contains("host-specific"));
         assert!(at("../../x").unwrap_err().contains("points outside"));

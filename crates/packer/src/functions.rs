@@ -14,7 +14,7 @@ pub mod times;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::environment::{EvalEnvironment, path};
+use crate::environment::{EvalEnvironment, resolve_file_path};
 use crate::files::FILE_BYTES_MAX;
 use crate::value::{DeferredValue, HclNumber, HclType, HclValue};
 
@@ -38,10 +38,10 @@ const TABLE: [(&str, usize, usize, BuiltinFunction); 100] = [
     ("ceil", 1, 1, numbers::ceil),
     ("chomp", 1, 1, texts::chomp),
     ("chunklist", 2, 2, collections::chunklist),
-    ("cidrhost", 2, 2, networks::host),
-    ("cidrnetmask", 1, 1, networks::netmask),
-    ("cidrsubnet", 3, 3, networks::subnet),
-    ("cidrsubnets", 1, MANY, networks::subnets),
+    ("cidrhost", 2, 2, networks::cidrhost),
+    ("cidrnetmask", 1, 1, networks::cidrnetmask),
+    ("cidrsubnet", 3, 3, networks::cidrsubnet),
+    ("cidrsubnets", 1, MANY, networks::cidrsubnets),
     ("clean_resource_name", 1, 1, texts::clean_resource_name),
     ("coalesce", 1, MANY, collections::coalesce),
     ("coalescelist", 1, MANY, collections::coalescelist),
@@ -247,7 +247,7 @@ pub fn deferred_argument<'a>(name: &str, values: &'a [HclValue]) -> Option<&'a D
 }
 
 /// Calls a function.
-pub fn call(name: &str, values: &[HclValue], around: EvalEnvironment<'_>) -> Result {
+pub fn call_function(name: &str, values: &[HclValue], around: EvalEnvironment<'_>) -> Result {
     if let Some((_, why)) = REFUSED.iter().find(|(known, _)| *known == name) {
         return Err((*why).to_owned());
     }
@@ -279,12 +279,12 @@ pub fn call(name: &str, values: &[HclValue], around: EvalEnvironment<'_>) -> Res
 
 /// A file of the repository as a text.
 pub fn read_text(around: EvalEnvironment<'_>, raw_path: &str) -> Result<String> {
-    let bytes = read(around, raw_path)?;
+    let bytes = read_file(around, raw_path)?;
     String::from_utf8(bytes).map_err(|_| format!("`{raw_path}` is not UTF-8 text"))
 }
 
-fn read(around: EvalEnvironment<'_>, raw_path: &str) -> Result<Vec<u8>> {
-    let resolved_path = path(around, raw_path)?;
+fn read_file(around: EvalEnvironment<'_>, raw_path: &str) -> Result<Vec<u8>> {
+    let resolved_path = resolve_file_path(around, raw_path)?;
     let bytes = around.files.read(&resolved_path);
     let bytes = bytes.map_err(|why| format!("`{raw_path}` cannot be read: {why}"))?;
     if bytes.len() > FILE_BYTES_MAX {

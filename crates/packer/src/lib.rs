@@ -93,7 +93,7 @@ impl LoadedTemplate {
 }
 
 /// Converts the farm's time to the type that template functions use.
-fn time(now: Timestamp) -> jiff::Timestamp {
+fn to_jiff_timestamp(now: Timestamp) -> jiff::Timestamp {
     let milliseconds = i64::try_from(now.0).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(milliseconds).unwrap_or(jiff::Timestamp::MAX)
 }
@@ -118,7 +118,7 @@ build { sources = ["qemu.debian", "qemu.ubuntu", "qemu.disk"] }
 
 /// Processes arbitrary bytes as a template, an answer file or cloud-init data, through every stage.
 /// Used by the fuzzer and the tests: it must return for any input.
-pub fn fuzz(bytes: &[u8]) {
+pub fn fuzz_template(bytes: &[u8]) {
     let (form, text) = bytes.split_first().unwrap_or((&0, &[]));
     let (name, template) = match form % 4 {
         0 => ("t.json", text),
@@ -140,10 +140,10 @@ pub fn fuzz(bytes: &[u8]) {
     };
     request.given.is_open = form % 2 == 0;
     let read = read(&files, Timestamp(1_767_323_045_000), &request);
-    let _ = lint::lint(&files, Timestamp(1_767_323_045_000), &request, &read);
-    let _ = explain::inspect(&read);
-    let _ = explain::explain(&read, &[]).text();
-    let _ = pipeline::sections(&read, name, "web");
+    let _ = lint::lint_template(&files, Timestamp(1_767_323_045_000), &request, &read);
+    let _ = explain::inspect_template(&read);
+    let _ = explain::explain_template(&read, &[]).text();
+    let _ = pipeline::pipeline_sections(&read, name, "web");
 }
 
 /// Reads a template, evaluates it and maps its builds.
@@ -154,18 +154,18 @@ pub fn read(
 ) -> LoadedTemplate {
     let mut sources = SourceFiles::default();
     let mut problems = TemplateProblems::default();
-    let mut template = read::template(files, &request.template, &mut sources, &mut problems);
+    let mut template = read::read_template(files, &request.template, &mut sources, &mut problems);
     let folder = template.folder.clone();
     let around = EvalEnvironment {
         files,
         folder: &folder,
-        now: time(now),
+        now: to_jiff_timestamp(now),
         environment: None,
     };
     let inputs = &request.given;
-    let values = variables::resolve(&template, inputs, around, &mut sources, &mut problems);
+    let values = variables::resolve_values(&template, inputs, around, &mut sources, &mut problems);
     map::resolve_builds(&mut template, &values, around, &mut problems);
-    let recipes = map::recipes(
+    let recipes = map::map_builds(
         &template,
         &values,
         around,

@@ -16,16 +16,16 @@ use crate::{LoadedTemplate, TemplateRequest};
 const LATER: u64 = 40 * 24 * 60 * 60 * 1000 + 3_723_000;
 
 /// All warnings other than the problems found while reading, by file and line.
-pub fn lint(
+pub fn lint_template(
     files: &dyn TemplateFiles,
     now: Timestamp,
     request: &TemplateRequest,
     read: &LoadedTemplate,
 ) -> Vec<Diagnostic> {
     let mut problems = TemplateProblems::default();
-    secrets(read, &mut problems);
-    unused(read, &mut problems);
-    plugins(read, &mut problems);
+    lint_secrets(read, &mut problems);
+    lint_unused(read, &mut problems);
+    lint_plugin_versions(read, &mut problems);
     for (recipe, part) in uncacheable_parts(files, now, request, read) {
         let part = &read.recipes[recipe].parts[part];
         let message = format!(
@@ -42,13 +42,13 @@ pub fn lint(
     read.sources.diagnostics(&problems)
 }
 
-fn secret(problem: TemplateProblem, problems: &mut TemplateProblems) {
+fn push_secret_warning(problem: TemplateProblem, problems: &mut TemplateProblems) {
     let mut problem = problem.warning();
     problem.code = DiagnosticCode::Secret;
     problems.push(problem);
 }
 
-fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
+fn lint_secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
     for variable in &read.template.variables {
         let default = variable
             .default
@@ -58,7 +58,7 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
         if is_there && (variable.is_sensitive || looks_secret(&variable.name)) {
             let message = format!("the secret `{}` is written in the template", variable.name);
             let hint = "remove the default, and pass the value where the template is used";
-            secret(
+            push_secret_warning(
                 TemplateProblem::refused(variable.span, message).hint(hint),
                 problems,
             );
@@ -68,7 +68,7 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
                 variable.name
             );
             let hint = "add `sensitive = true`, so that it is never printed";
-            secret(
+            push_secret_warning(
                 TemplateProblem::refused(variable.span, message).hint(hint),
                 problems,
             );
@@ -85,7 +85,7 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
                     attribute.name
                 );
                 let hint = "make it a variable with `sensitive = true`";
-                secret(
+                push_secret_warning(
                     TemplateProblem::refused(attribute.span, message).hint(hint),
                     problems,
                 );
@@ -94,7 +94,7 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
     }
 }
 
-fn unused(read: &LoadedTemplate, problems: &mut TemplateProblems) {
+fn lint_unused(read: &LoadedTemplate, problems: &mut TemplateProblems) {
     // JSON templates refer to variables inside strings, which are not analysed here.
     if read.template.is_json {
         return;
@@ -160,7 +160,7 @@ fn unused(read: &LoadedTemplate, problems: &mut TemplateProblems) {
     }
 }
 
-fn plugins(read: &LoadedTemplate, problems: &mut TemplateProblems) {
+fn lint_plugin_versions(read: &LoadedTemplate, problems: &mut TemplateProblems) {
     for (name, written) in &read.template.plugins {
         if !written.contains(|c: char| c.is_ascii_digit()) {
             let span = read.template.start();

@@ -46,7 +46,7 @@ use crate::TemplateRequest;
 use crate::environment::EvalEnvironment;
 use crate::evaluate::{EvalScope, HclEvaluator, ScopeFrame};
 use crate::problem::{SourceFiles, TemplateProblem, TemplateProblems};
-use crate::read::{BuildBlock, BuildSource, ParsedTemplate, reference};
+use crate::read::{BuildBlock, BuildSource, ParsedTemplate, normalize_source_ref};
 use crate::settings::{self, BlockSettings};
 use crate::syntax::{HclBlock, HclSpan};
 use crate::value::{DeferredReference, DeferredValue, HclValue};
@@ -62,7 +62,7 @@ const STEPS_MAX: usize = 50_000;
 
 pub use play::CHECK_PLAYS;
 pub use source::ImageDestination;
-pub(crate) use source::download;
+pub(crate) use source::download_entry;
 
 /// One build of one source: one image.
 #[derive(Debug, Clone)]
@@ -177,7 +177,7 @@ pub fn resolve_builds(
                 continue;
             };
             let named_sources = names.iter().map(|name| BuildSource {
-                reference: reference(name),
+                reference: normalize_source_ref(name),
                 span,
                 body: crate::syntax::HclBody::default(),
                 item: None,
@@ -207,7 +207,7 @@ fn dynamic_sources(
             ..scope
         };
         Ok(BuildSource {
-            reference: reference(&dynamic_block.labels(evaluator, scope)?.join(".")),
+            reference: normalize_source_ref(&dynamic_block.labels(evaluator, scope)?.join(".")),
             span: block.span,
             body: dynamic_block.content.clone(),
             item: Some((dynamic_block.iterator.to_owned(), item.clone())),
@@ -229,7 +229,7 @@ struct ChosenBuild<'a> {
 }
 
 /// Maps the requested builds.
-pub fn recipes(
+pub fn map_builds(
     template: &ParsedTemplate,
     values: &TemplateValues,
     around: EvalEnvironment<'_>,
@@ -240,7 +240,7 @@ pub fn recipes(
     // All builds share one evaluation budget.
     let evaluator = HclEvaluator::new(around);
     let json = template.is_json.then_some(JsonExpansion { values, around });
-    let (chosen, names) = choose(template, values, &evaluator, json, request, problems);
+    let (chosen, names) = select_builds(template, values, &evaluator, json, request, problems);
     let parts = chosen.iter().map(|chosen| {
         let processors: usize = chosen.build.processors.iter().map(Vec::len).sum();
         1 + chosen.build.provisioners.len() + processors
@@ -308,8 +308,8 @@ pub fn recipes(
         if let Some(json) = json {
             json.apply(&mut settings);
         }
-        let build_start = source::map(&mut mapper, &settings, request, &build.provisioners);
-        let account = login::choose(&mut mapper, &settings, request.user.as_deref());
+        let build_start = source::map_source(&mut mapper, &settings, request, &build.provisioners);
+        let account = login::choose_login_account(&mut mapper, &settings, request.user.as_deref());
         let user = mapper.account.as_deref().map(HclValue::from);
         roots.insert(
             "build.User",
@@ -317,7 +317,7 @@ pub fn recipes(
         );
         let scope = EvalScope::of(&roots);
         let provisioners =
-            settings::blocks(&evaluator, &build.provisioners, scope, mapper.problems);
+            settings::evaluate_blocks(&evaluator, &build.provisioners, scope, mapper.problems);
         // A `dynamic` block can expand to any number of provisioners.
         size += provisioners.len().saturating_sub(build.provisioners.len());
         let mut parts: Vec<TemplatePart> = build_start.told.into_iter().collect();
@@ -327,7 +327,7 @@ pub fn recipes(
                 json.apply(&mut provisioner);
             }
             unused::warn_about_filters(&mut mapper, &provisioner, &names);
-            if let Some(part) = provision(&mut mapper, &mut provisioner) {
+            if let Some(part) = map_provisioner(&mut mapper, &mut provisioner) {
                 parts.push(part);
             }
         }
@@ -335,10 +335,10 @@ pub fn recipes(
             login::warn_about_root(&mut mapper, &settings, &parts[first_own..]);
         }
         login::add_parts(&mapper, &settings, account, &mut parts, first_own);
-        processors(&mut mapper, &evaluator, build, scope, request, &mut parts);
+        map_post_processors(&mut mapper, &evaluator, build, scope, request, &mut parts);
         // The settings of a rejected source were not read to the end.
         if build_start.base.is_some() {
-            parts.extend(unused::report(&mut mapper, &settings));
+            parts.extend(unused::report_unused_settings(&mut mapper, &settings));
         }
         let recipe = BuildRecipe {
             name: one.full.clone(),
@@ -374,7 +374,7 @@ fn of_machine(name: &str) -> HclValue {
 }
 
 /// The selected builds, and the names of all builds.
-fn choose<'a>(
+fn select_builds<'a>(
     template: &'a ParsedTemplate,
     values: &TemplateValues,
     evaluator: &HclEvaluator<'_>,
@@ -533,7 +533,7 @@ fn report_undeclared_source(
 ) {
     let message = format!("no source `{}` is declared", used.reference);
     let names = declared.keys().map(String::as_str);
-    let near = oast_model::document::suggest::nearest(&used.reference, names);
+    let near = oast_model::document::suggest::nearest_match(&used.reference, names);
     let hint = match near {
         Some(near) => format!("did you mean `{near}`?"),
         None => "it may be in another file: specify the template's directory".to_owned(),
@@ -542,7 +542,10 @@ fn report_undeclared_source(
 }
 
 /// Maps a provisioner, unless it does not apply to this source.
-fn provision(mapper: &mut BuildMapper<'_>, settings: &mut BlockSettings) -> Option<TemplatePart> {
+fn map_provisioner(
+    mapper: &mut BuildMapper<'_>,
+    settings: &mut BlockSettings,
+) -> Option<TemplatePart> {
     if !mapper.applies_to_source(settings) {
         return None;
     }
@@ -570,20 +573,20 @@ fn provision(mapper: &mut BuildMapper<'_>, settings: &mut BlockSettings) -> Opti
         Err(crate::problem::ErrorReported)
     } else {
         match settings.label.as_str() {
-            "shell" => shell::map(mapper, settings, &mut notes),
-            "file" => upload::map(mapper, settings, &mut notes),
+            "shell" => shell::map_shell_provisioner(mapper, settings, &mut notes),
+            "file" => upload::map_file_provisioner(mapper, settings, &mut notes),
             "ansible" | "ansible-local" if mapper.os == OsFamily::Windows => {
                 settings.ignore_all();
                 let message = "Ansible can manage Windows only remotely, and a bake cannot connect to its Azure VM";
                 let hint = "do the same in `powershell` provisioners";
                 Err(mapper.refuse(settings.span, message, hint))
             }
-            "ansible" | "ansible-local" => play::map(mapper, settings, &mut notes),
+            "ansible" | "ansible-local" => play::map_ansible(mapper, settings, &mut notes),
             "powershell" | "windows-shell" if mapper.os == OsFamily::Windows => {
-                windows::scripts(mapper, settings, &mut notes)
+                windows::map_script_provisioner(mapper, settings, &mut notes)
             }
             "windows-update" if mapper.os == OsFamily::Windows => {
-                windows::updates(mapper, settings)
+                windows::map_windows_update(mapper, settings)
             }
             "windows-restart" if mapper.os == OsFamily::Windows => {
                 settings.ignore_all();
@@ -629,7 +632,7 @@ fn provision(mapper: &mut BuildMapper<'_>, settings: &mut BlockSettings) -> Opti
     })
 }
 
-fn processors(
+fn map_post_processors(
     mapper: &mut BuildMapper<'_>,
     evaluator: &HclEvaluator<'_>,
     build: &BuildBlock,
@@ -650,7 +653,7 @@ fn processors(
         });
     }
     for row in &build.processors {
-        for mut told in settings::blocks(evaluator, row, scope, mapper.problems) {
+        for mut told in settings::evaluate_blocks(evaluator, row, scope, mapper.problems) {
             if mapper.template.is_json {
                 let (values, around) = (mapper.values, mapper.around);
                 JsonExpansion { values, around }.apply(&mut told);
@@ -665,7 +668,7 @@ fn processors(
                 continue;
             }
             let mut notes = Vec::new();
-            let fate = match processor::map(mapper, &told, &mut notes) {
+            let fate = match processor::map_post_processor(mapper, &told, &mut notes) {
                 Ok(()) => PartOutcome::Nothing,
                 Err(_) => PartOutcome::Refused,
             };

@@ -7,12 +7,12 @@ use oast_model::pipeline::{Arch, BaseImage};
 use serde_json::json;
 
 use crate::LoadedTemplate;
-use crate::map::{BuildRecipe, download};
+use crate::map::{BuildRecipe, download_entry};
 
 /// The sections `bake:` and `publish:` for a template.
 ///
 /// `path` is the template's path from the repository root, and `name` is the pipeline's name.
-pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
+pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
     let mut text = String::from("bake:\n");
     let chosen = read.recipes.iter().find(|recipe| recipe.is_supported());
     let chosen = chosen.or_else(|| read.recipes.first());
@@ -80,7 +80,7 @@ pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
         }
     }
     for file in chosen.iter().flat_map(|recipe| &recipe.absent) {
-        let place = download(file).replace('`', "");
+        let place = download_entry(file).replace('`', "");
         let _ = writeln!(
             text,
             "    # Workers do not have this file; specify where to download it:\n    # {place}"
@@ -109,11 +109,15 @@ pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
         true => "boot: { in: azure }",
         false => "static: {}",
     };
-    let _ = write!(text, "\ntest:\n  - {test}\n\n{}", publish(chosen, name));
+    let _ = write!(
+        text,
+        "\ntest:\n  - {test}\n\n{}",
+        publish_section(chosen, name)
+    );
     text
 }
 
-fn publish(recipe: Option<&BuildRecipe>, name: &str) -> String {
+fn publish_section(recipe: Option<&BuildRecipe>, name: &str) -> String {
     let destination = recipe.map(|recipe| &recipe.destination);
     let image = destination
         .and_then(|destination| destination.image.as_deref())

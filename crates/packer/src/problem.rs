@@ -163,7 +163,7 @@ pub struct TemplateSource {
     lines: Vec<usize>,
 }
 
-fn cut(text: &str) -> String {
+fn truncate_message(text: &str) -> String {
     match text.char_indices().nth(MESSAGE_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
@@ -245,8 +245,8 @@ impl SourceFiles {
                 .map_or_else(|| "<template>".to_owned(), |file| file.name.clone()),
             place: self.place(problem.span),
             path: String::new(),
-            message: cut(&problem.message),
-            hint: problem.hint.as_deref().map(cut),
+            message: truncate_message(&problem.message),
+            hint: problem.hint.as_deref().map(truncate_message),
         }
     }
 

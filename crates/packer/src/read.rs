@@ -5,7 +5,7 @@ mod json;
 
 use oast_model::document::text::decode;
 
-use crate::files::{FILE_BYTES_MAX, FileKind, TemplateFiles, folder_of, join, normalize_path};
+use crate::files::{FILE_BYTES_MAX, FileKind, TemplateFiles, folder_of, join_path, normalize_path};
 use crate::problem::{SourceFiles, TemplateProblem, TemplateProblems};
 use crate::syntax::{HclAttribute, HclBlock, HclBody, HclExpr, HclSpan};
 use crate::value::HclType;
@@ -89,7 +89,7 @@ pub struct LocalValue {
 }
 
 /// Normalizes a source reference such as `source.qemu.web`, whatever prefix precedes the type.
-pub fn reference(raw_reference: &str) -> String {
+pub fn normalize_source_ref(raw_reference: &str) -> String {
     match raw_reference.splitn(3, '.').collect::<Vec<_>>().as_slice() {
         [_, kind, name] => format!("{kind}.{name}"),
         _ => raw_reference.to_owned(),
@@ -131,7 +131,7 @@ pub struct BuildSource {
 }
 
 /// Reads the template at a path: a file, or all templates of a folder.
-pub fn template(
+pub fn read_template(
     files: &dyn TemplateFiles,
     path: &str,
     sources: &mut SourceFiles,
@@ -175,7 +175,7 @@ pub fn template(
         }
     }
     for name in names {
-        if let Some((file, text)) = text(files, &name, sources, problems) {
+        if let Some((file, text)) = read_source_text(files, &name, sources, problems) {
             if name.ends_with(".pkr.json") {
                 let span = HclSpan {
                     file,
@@ -185,9 +185,9 @@ pub fn template(
                 let hint = "write it as HCL; JSON templates with `builders` are supported";
                 problems.push(TemplateProblem::refused(span, message).hint(hint));
             } else if name.ends_with(".json") || is_json(&text) {
-                json::read(&text, file, &mut template, problems);
+                json::read_declarations(&text, file, &mut template, problems);
             } else {
-                hcl::read(&text, file, &mut template, problems);
+                hcl::read_declarations(&text, file, &mut template, problems);
             }
         }
     }
@@ -195,7 +195,7 @@ pub fn template(
 }
 
 /// Reads a file and keeps its text for messages.
-pub fn text(
+pub fn read_source_text(
     files: &dyn TemplateFiles,
     path: &str,
     sources: &mut SourceFiles,
@@ -234,9 +234,14 @@ fn is_json(text: &str) -> bool {
 }
 
 /// Parses a variable file: `name = value` lines or a JSON object.
-pub fn values(text: &str, path: &str, file: u16, problems: &mut TemplateProblems) -> HclBody {
+pub fn parse_variable_file(
+    text: &str,
+    path: &str,
+    file: u16,
+    problems: &mut TemplateProblems,
+) -> HclBody {
     if path.ends_with(".json") || is_json(text) {
-        return json::values(text, file, problems);
+        return json::parse_variable_file(text, file, problems);
     }
     let body = crate::syntax::parser::HclParser::new(text, file, problems).file();
     for block in &body.blocks {
@@ -249,5 +254,5 @@ pub fn values(text: &str, path: &str, file: u16, problems: &mut TemplateProblems
 
 /// The path of a file relative to the template's directory.
 pub fn sibling_path(template: &ParsedTemplate, path: &str) -> String {
-    join(&template.folder, path)
+    join_path(&template.folder, path)
 }

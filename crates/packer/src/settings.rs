@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use crate::evaluate::{EvalScope, HclEvaluator, ScopeFrame};
 use crate::problem::{TemplateProblem, TemplateProblems};
@@ -111,7 +111,7 @@ impl BlockSettings {
     /// The known setting name closest to an unknown one.
     pub fn suggestion(&self, name: &str) -> Option<String> {
         let read_names = self.asked.borrow();
-        nearest(name, read_names.iter().map(String::as_str)).map(str::to_owned)
+        nearest_match(name, read_names.iter().map(String::as_str)).map(str::to_owned)
     }
 }
 
@@ -122,7 +122,7 @@ pub fn evaluate_block(
     scope: EvalScope<'_>,
     problems: &mut TemplateProblems,
 ) -> BlockSettings {
-    let mut settings = body(evaluator, &block.body, scope, problems);
+    let mut settings = evaluate_body(evaluator, &block.body, scope, problems);
     settings.kind.clone_from(&block.kind);
     settings.label = block
         .labels
@@ -132,7 +132,7 @@ pub fn evaluate_block(
     settings
 }
 
-fn body(
+fn evaluate_body(
     evaluator: &HclEvaluator<'_>,
     body: &HclBody,
     scope: EvalScope<'_>,
@@ -149,13 +149,13 @@ fn body(
             None => settings.is_broken = true,
         }
     }
-    settings.blocks = blocks(evaluator, &body.blocks, scope, problems);
+    settings.blocks = evaluate_blocks(evaluator, &body.blocks, scope, problems);
     settings.is_broken |= settings.blocks.iter().any(|block| block.is_broken);
     settings
 }
 
 /// Evaluates blocks and expands `dynamic` ones.
-pub fn blocks(
+pub fn evaluate_blocks(
     evaluator: &HclEvaluator<'_>,
     source_blocks: &[HclBlock],
     scope: EvalScope<'_>,
@@ -167,7 +167,7 @@ pub fn blocks(
             all.push(evaluate_block(evaluator, block, scope, problems));
             continue;
         }
-        if let Err(problem) = dynamic(evaluator, block, scope, problems, &mut all) {
+        if let Err(problem) = expand_dynamic_block(evaluator, block, scope, problems, &mut all) {
             problems.push(*problem);
             // The expansion is incomplete, so mark the result as broken.
             all.push(BlockSettings {
@@ -278,7 +278,7 @@ impl<'b> DynamicBlock<'b> {
     }
 }
 
-fn dynamic(
+fn expand_dynamic_block(
     evaluator: &HclEvaluator<'_>,
     block: &HclBlock,
     scope: EvalScope<'_>,
@@ -296,7 +296,7 @@ fn dynamic(
             frame: Some(&frame),
             ..scope
         };
-        let mut settings = body(evaluator, dynamic_block.content, scope, problems);
+        let mut settings = evaluate_body(evaluator, dynamic_block.content, scope, problems);
         dynamic_block.kind.clone_into(&mut settings.kind);
         settings.span = block.span;
         let labels = dynamic_block.labels(evaluator, scope)?;

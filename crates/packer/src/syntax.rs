@@ -194,7 +194,7 @@ impl HclExpr {
         let below = match &kind {
             ExprKind::Null | ExprKind::Bool(_) | ExprKind::Number(_) | ExprKind::Name(_) => 0,
             ExprKind::Template(parts) => highest_part(parts),
-            ExprKind::List(items) => highest(items),
+            ExprKind::List(items) => max_height(items),
             ExprKind::Object(items) => items
                 .iter()
                 .map(|(key, value)| key.height.max(value.height))
@@ -209,8 +209,8 @@ impl HclExpr {
                 });
                 of.height.max(then.max().unwrap_or(0))
             }
-            ExprKind::Conditional(three) => highest(three.as_slice()),
-            ExprKind::Call { arguments, .. } => highest(arguments),
+            ExprKind::Conditional(three) => max_height(three.as_slice()),
+            ExprKind::Call { arguments, .. } => max_height(arguments),
             ExprKind::For(of) => {
                 let optional = [&of.key, &of.condition];
                 let optional = optional.into_iter().flatten().map(|expr| expr.height).max();
@@ -325,7 +325,7 @@ fn part_references<'a>(
     }
 }
 
-fn highest(items: &[HclExpr]) -> u16 {
+fn max_height(items: &[HclExpr]) -> u16 {
     items.iter().map(|item| item.height).max().unwrap_or(0)
 }
 

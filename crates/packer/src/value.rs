@@ -303,12 +303,12 @@ impl fmt::Display for HclValue {
         match self {
             Self::Text(text) => f.write_str(text),
             Self::Later(later) => later.fmt(f),
-            other => nested(other, f, 0),
+            other => write_indented(other, f, 0),
         }
     }
 }
 
-fn nested(value: &HclValue, f: &mut fmt::Formatter<'_>, depth: usize) -> fmt::Result {
+fn write_indented(value: &HclValue, f: &mut fmt::Formatter<'_>, depth: usize) -> fmt::Result {
     let inner = "  ".repeat(depth + 1);
     let outer = "  ".repeat(depth);
     match value {
@@ -323,7 +323,7 @@ fn nested(value: &HclValue, f: &mut fmt::Formatter<'_>, depth: usize) -> fmt::Re
             f.write_str("[\n")?;
             for item in items {
                 f.write_str(&inner)?;
-                nested(item, f, depth + 1)?;
+                write_indented(item, f, depth + 1)?;
                 f.write_str(",\n")?;
             }
             write!(f, "{outer}]")
@@ -332,7 +332,7 @@ fn nested(value: &HclValue, f: &mut fmt::Formatter<'_>, depth: usize) -> fmt::Re
             f.write_str("{\n")?;
             for (key, item) in items {
                 write!(f, "{inner}{} = ", json!(key))?;
-                nested(item, f, depth + 1)?;
+                write_indented(item, f, depth + 1)?;
                 f.write_str("\n")?;
             }
             write!(f, "{outer}}}")

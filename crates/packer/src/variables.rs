@@ -7,13 +7,13 @@ mod dependency;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 use oast_model::names::SecretName;
 
 use crate::engine::{self, ActionContext};
 use crate::environment::EvalEnvironment;
 use crate::evaluate::{EvalScope, HclEvaluator, RootNames};
-use crate::files::{TemplateFiles, find};
+use crate::files::{TemplateFiles, resolve_template_path};
 use crate::problem::{SourceFiles, TemplateProblem, TemplateProblems};
 use crate::read::{self, ParsedTemplate, VariableBlock};
 use crate::syntax::parser::HclParser;
@@ -80,7 +80,7 @@ impl TemplateValues {
 }
 
 /// Resolves all values.
-pub fn resolve(
+pub fn resolve_values(
     template: &ParsedTemplate,
     inputs: &VariableInputs,
     around: EvalEnvironment<'_>,
@@ -146,7 +146,7 @@ fn read_variable_files(
     let named_files = inputs
         .files
         .iter()
-        .map(|path| (path, find(files, &template.folder, path)));
+        .map(|path| (path, resolve_template_path(files, &template.folder, path)));
     let own = template
         .value_files
         .iter()
@@ -166,10 +166,10 @@ fn read_variable_files(
                 continue;
             }
         };
-        let Some((file, text)) = read::text(files, &path, sources, problems) else {
+        let Some((file, text)) = read::read_source_text(files, &path, sources, problems) else {
             continue;
         };
-        for attribute in read::values(&text, &path, file, problems).attributes {
+        for attribute in read::parse_variable_file(&text, &path, file, problems).attributes {
             let roots = RootNames::new();
             if let Some(value) =
                 problems.take(evaluator.value(&attribute.value, EvalScope::of(&roots)))
@@ -187,7 +187,7 @@ fn read_variable_files(
                         .variables
                         .iter()
                         .map(|variable| variable.name.as_str());
-                    if let Some(near) = nearest(&attribute.name, names) {
+                    if let Some(near) = nearest_match(&attribute.name, names) {
                         problem = problem.hint(format!("did you mean `{near}`?"));
                     }
                     problems.push(problem);
@@ -227,7 +227,7 @@ impl ValueResolver<'_> {
                     format!("a value is given for `{name}`, but no such variable is declared");
                 let span = self.template.start();
                 let mut problem = TemplateProblem::reference(span, message);
-                if let Some(near) = nearest(name, names()) {
+                if let Some(near) = nearest_match(name, names()) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 self.problems.push(problem);
@@ -444,7 +444,7 @@ impl ValueResolver<'_> {
                     build: None,
                     leaves_fields: true,
                 };
-                match engine::fill(&text, context) {
+                match engine::expand_template_string(&text, context) {
                     _ if waits.get() => left.push((variable, value)),
                     Ok(HclValue::Text(filled))
                         if filled.is_empty() && text.contains("env ") && !is_proxy(variable) =>

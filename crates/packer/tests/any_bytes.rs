@@ -160,7 +160,7 @@ fn every_text_is_read_to_an_end() {
             // Read it when the process was ended.
             std::fs::write(&last, &input).expect("write the input");
         }
-        oast_packer::fuzz(&input);
+        oast_packer::fuzz_template(&input);
         count += 1;
     }
     let _ = std::fs::remove_file(&last);

@@ -102,12 +102,12 @@ fn values() -> (TemplateValues, SourceFiles) {
     };
     let mut sources = SourceFiles::default();
     let mut problems = TemplateProblems::default();
-    let template = read::template(&files, "judged.pkr.hcl", &mut sources, &mut problems);
+    let template = read::read_template(&files, "judged.pkr.hcl", &mut sources, &mut problems);
     let given = VariableInputs {
         is_open: true,
         ..VariableInputs::default()
     };
-    let values = variables::resolve(&template, &given, around, &mut sources, &mut problems);
+    let values = variables::resolve_values(&template, &given, around, &mut sources, &mut problems);
     assert!(!problems.failed(), "{problems:?}");
     (values, sources)
 }

@@ -44,7 +44,7 @@ fn told(name: &str, template: &str, is_open: bool) -> String {
     };
     let read = oast_packer::read(&all, NOW, &request);
     let changing = lint::uncacheable_parts(&all, NOW, &request, &read);
-    let mut text = explain::explain(&read, &changing).text();
+    let mut text = explain::explain_template(&read, &changing).text();
     for recipe in &read.recipes {
         for step in recipe.steps() {
             let _ = writeln!(
@@ -66,12 +66,12 @@ fn told(name: &str, template: &str, is_open: bool) -> String {
             let _ = writeln!(text, "  hint: {hint}");
         }
     }
-    let first = pipeline::sections(&read, template, "web");
+    let first = pipeline::pipeline_sections(&read, template, "web");
     let file = format!("apiVersion: oast/v1\nname: web\nteam: demo\n{first}");
-    let checked = oast_model::pipeline::parse("oast.yaml", &file);
+    let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &file);
     assert_eq!(checked.problems, [], "{file}");
     text.push_str(&first);
-    for problem in lint::lint(&all, NOW, &request, &read) {
+    for problem in lint::lint_template(&all, NOW, &request, &read) {
         let _ = writeln!(text, "lint: {problem}");
     }
     text

@@ -40,7 +40,7 @@ fn a_template_of_a_thousand_lines_is_explained() {
     for _ in 0..10 {
         let begun = SystemClock.monotonic();
         let read = oast_packer::read(&files, Timestamp(1_767_323_045_000), &request);
-        let said = explain::explain(&read, &[]).text();
+        let said = explain::explain_template(&read, &[]).text();
         let took = SystemClock.monotonic() - begun;
         best = Some(best.map_or(took, |best: std::time::Duration| best.min(took)));
         assert!(

@@ -50,9 +50,9 @@ impl BlobCache {
     }
 
     pub(crate) fn slot(&self, scope: &str, digest: &str) -> Result<BlobSlot, RegistryError> {
-        let scope = digest::of(scope.as_bytes());
-        let scope = &digest::digits(&scope)?[..SCOPE_DIGITS];
-        let name = format!("{scope}-{}", digest::digits(digest)?);
+        let scope = digest::sha256_of(scope.as_bytes());
+        let scope = &digest::hex_digits(&scope)?[..SCOPE_DIGITS];
+        let name = format!("{scope}-{}", digest::hex_digits(digest)?);
         Ok(BlobSlot {
             path: self.folder.join(name),
             digest: digest.to_owned(),
@@ -141,7 +141,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = BlobCache::new(Utf8Path::from_path(folder.path()).unwrap(), 8);
         let [first, second, third] = [b"1111", b"2222", b"3333"].map(|bytes| {
-            let slot = cache.slot("hub", &digest::of(bytes)).unwrap();
+            let slot = cache.slot("hub", &digest::sha256_of(bytes)).unwrap();
             slot.store(bytes).unwrap();
             slot
         });

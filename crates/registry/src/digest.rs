@@ -11,8 +11,8 @@ use crate::error::RegistryError;
 pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
 /// The digest of `bytes`, as `sha256:...`.
-pub(crate) fn of(bytes: &[u8]) -> String {
-    finish(Sha256::new_with_prefix(bytes))
+pub(crate) fn sha256_of(bytes: &[u8]) -> String {
+    finish_digest(Sha256::new_with_prefix(bytes))
 }
 
 /// The digest of everything that `reader` has left.
@@ -20,13 +20,13 @@ pub(crate) fn of_stream(mut reader: impl Read) -> io::Result<String> {
     let (mut hasher, mut buffer) = (Sha256::new(), vec![0; BUFFER_BYTES]);
     loop {
         match reader.read(&mut buffer)? {
-            0 => return Ok(finish(hasher)),
+            0 => return Ok(finish_digest(hasher)),
             read => hasher.update(&buffer[..read]),
         }
     }
 }
 
-pub(crate) fn finish(hasher: Sha256) -> String {
+pub(crate) fn finish_digest(hasher: Sha256) -> String {
     let mut text = "sha256:".to_owned();
     for byte in hasher.finalize() {
         // Writing to a String does not fail.
@@ -36,7 +36,7 @@ pub(crate) fn finish(hasher: Sha256) -> String {
 }
 
 /// The hexadecimal digits of a digest. They are safe in a path and in a URL.
-pub(crate) fn digits(digest: &str) -> Result<&str, RegistryError> {
+pub(crate) fn hex_digits(digest: &str) -> Result<&str, RegistryError> {
     let is_digit = |b: u8| matches!(b, b'0'..=b'9' | b'a'..=b'f');
     let digits = digest.strip_prefix("sha256:");
     let digits = digits.filter(|digits| digits.len() == 64 && digits.bytes().all(is_digit));

@@ -114,7 +114,7 @@ impl RemoteRepository {
                 return Err(error);
             }
         }
-        digest::verify(&layer.digest, digest::finish(transfer.hasher))
+        digest::verify(&layer.digest, digest::finish_digest(transfer.hasher))
     }
 }
 

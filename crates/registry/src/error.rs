@@ -3,7 +3,7 @@
 use std::io;
 
 use camino::Utf8PathBuf;
-use oast_http::{BlockingHttpResponse, HttpError, StatusCode, printable};
+use oast_http::{BlockingHttpResponse, HttpError, StatusCode, printable_line};
 
 /// A failed pull. Messages contain no credentials, and text from a registry is safe to print.
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +93,7 @@ impl RegistryError {
 
     /// `reason` may quote the registry.
     pub(crate) fn invalid(reason: impl AsRef<str>) -> Self {
-        let reason = printable(reason.as_ref());
+        let reason = printable_line(reason.as_ref());
         Self::Invalid { reason }
     }
 

@@ -81,7 +81,7 @@ impl LoginChallenge {
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
-        let mut parameters = parameters(rest);
+        let mut parameters = parse_parameters(rest);
         match scheme.to_ascii_lowercase().as_str() {
             "basic" => Some(Self::Basic),
             "bearer" => Some(Self::Bearer {
@@ -142,12 +142,12 @@ impl LoginChallenge {
 }
 
 /// Reads `name=value, name="value"`. Names are in lowercase.
-fn parameters(mut text: &str) -> BTreeMap<String, String> {
+fn parse_parameters(mut text: &str) -> BTreeMap<String, String> {
     let mut parameters = BTreeMap::new();
     while let Some((name, rest)) = text.split_once('=') {
         let rest = rest.trim_start();
         let (value, rest) = match rest.strip_prefix('"') {
-            Some(quoted) => unquote(quoted),
+            Some(quoted) => take_quoted(quoted),
             None => {
                 let (value, rest) = rest.split_once(',').unwrap_or((rest, ""));
                 (value.trim().to_owned(), rest)
@@ -161,7 +161,7 @@ fn parameters(mut text: &str) -> BTreeMap<String, String> {
 }
 
 /// The text up to the closing quote, and what follows it.
-fn unquote(text: &str) -> (String, &str) {
+fn take_quoted(text: &str) -> (String, &str) {
     let (mut value, mut characters) = (String::new(), text.chars());
     while let Some(c) = characters.next() {
         match c {

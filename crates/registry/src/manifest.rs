@@ -1,12 +1,12 @@
 //! Indexes, manifests and configurations, in the formats of OCI and of Docker.
 
-use oast_http::printable;
+use oast_http::printable_line;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::digest;
 use crate::error::RegistryError;
-use crate::settings::{OciSettings, nullable};
+use crate::settings::{OciSettings, null_as_default};
 
 /// The value of `Accept` for a manifest or an index.
 pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
@@ -40,10 +40,10 @@ pub struct RemoteLayer {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ManifestDocument {
     schema_version: u32,
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     manifests: Vec<BlobDescriptor>,
     config: Option<BlobDescriptor>,
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     layers: Vec<BlobDescriptor>,
 }
 
@@ -70,7 +70,7 @@ struct ImagePlatform {
 pub(crate) struct ConfigDocument {
     #[serde(flatten)]
     platform: ImagePlatform,
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub(crate) config: OciSettings,
     rootfs: LayerContents,
 }
@@ -78,7 +78,7 @@ pub(crate) struct ConfigDocument {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct LayerContents {
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     diff_ids: Vec<String>,
 }
 
@@ -89,7 +89,10 @@ pub(crate) enum NextDocument<'a> {
     Config(&'a str),
 }
 
-pub(crate) fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, RegistryError> {
+pub(crate) fn parse_json<T: DeserializeOwned>(
+    what: &str,
+    bytes: &[u8],
+) -> Result<T, RegistryError> {
     serde_json::from_slice(bytes)
         .map_err(|err| RegistryError::invalid(format!("its {what} is invalid: {err}")))
 }
@@ -154,7 +157,7 @@ impl ManifestDocument {
         Err(match names.is_empty() {
             true => RegistryError::invalid("its manifest lists no image"),
             false => RegistryError::Platform {
-                found: printable(&names.join(", ")),
+                found: printable_line(&names.join(", ")),
                 wanted: architecture.to_owned(),
             },
         })
@@ -168,7 +171,7 @@ impl ManifestDocument {
     ) -> Result<Vec<RemoteLayer>, RegistryError> {
         if !config.platform.fits(architecture) {
             return Err(RegistryError::Platform {
-                found: printable(&config.platform.name()),
+                found: printable_line(&config.platform.name()),
                 wanted: architecture.to_owned(),
             });
         }
@@ -196,8 +199,8 @@ impl ManifestDocument {
             if blob.media_type.ends_with("+encrypted") {
                 return Err(RegistryError::invalid("its layers are encrypted"));
             }
-            digest::digits(&blob.digest)?;
-            digest::digits(content)?;
+            digest::hex_digits(&blob.digest)?;
+            digest::hex_digits(content)?;
             layers.push(RemoteLayer {
                 digest: blob.digest.clone(),
                 size: blob.size,
@@ -215,7 +218,7 @@ mod tests {
     use super::*;
 
     fn document<T: DeserializeOwned>(value: &Value) -> T {
-        parse("document", value.to_string().as_bytes()).unwrap()
+        parse_json("document", value.to_string().as_bytes()).unwrap()
     }
 
     #[test]
@@ -259,7 +262,7 @@ mod tests {
 
     #[test]
     fn layers_need_valid_digests_and_a_content_each() {
-        let good = digest::of(b"layer");
+        let good = digest::sha256_of(b"layer");
         let config: ConfigDocument = document(&json!({
             "os": "linux", "architecture": "amd64", "config": null, "rootfs": { "diff_ids": [good] }
         }));

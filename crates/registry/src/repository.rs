@@ -77,17 +77,17 @@ impl RemoteRepository {
     /// See [`RegistryError`].
     pub fn resolve(&self, version: &str, architecture: &str) -> Result<RemoteImage, RegistryError> {
         let mut bytes = self.top_document(version)?;
-        let top = digest::of(&bytes);
+        let top = digest::sha256_of(&bytes);
         for _ in 0..DEPTH_MAX {
-            let document: ManifestDocument = manifest::parse("manifest", &bytes)?;
+            let document: ManifestDocument = manifest::parse_json("manifest", &bytes)?;
             match document.next(architecture)? {
                 NextDocument::Manifest(inner) => bytes = self.document("manifests", inner)?,
                 NextDocument::Config(config) => {
                     let config = self.document("blobs", config)?;
-                    let config: ConfigDocument = manifest::parse("configuration", &config)?;
+                    let config: ConfigDocument = manifest::parse_json("configuration", &config)?;
                     return Ok(RemoteImage {
                         digest: top,
-                        manifest: digest::of(&bytes),
+                        manifest: digest::sha256_of(&bytes),
                         layers: document.layers(&config, architecture)?,
                         settings: config.config,
                     });
@@ -118,7 +118,7 @@ impl RemoteRepository {
     }
 
     fn document(&self, kind: &str, digest: &str) -> Result<Vec<u8>, RegistryError> {
-        digest::digits(digest)?;
+        digest::hex_digits(digest)?;
         match self.cached_document(digest) {
             Some(bytes) => Ok(bytes),
             None => self.fetch_document(kind, digest, Some(digest)),
@@ -143,7 +143,7 @@ impl RemoteRepository {
             return Err(RegistryError::of_response(response));
         }
         let bytes = response.into_bytes(DOCUMENT_BYTES_MAX)?;
-        let actual_digest = digest::of(&bytes);
+        let actual_digest = digest::sha256_of(&bytes);
         if let Some(expected) = expected {
             digest::verify(expected, actual_digest.clone())?;
         }

@@ -9,39 +9,39 @@ use serde::{Deserialize, Deserializer};
 #[serde(default, rename_all = "PascalCase")]
 pub struct OciSettings {
     /// `NAME=VALUE` entries.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub env: Vec<String>,
     /// The user, with an optional group.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub user: String,
     /// The working directory.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub working_dir: String,
     /// The shell for instructions in shell form.
-    #[serde(deserialize_with = "words")]
+    #[serde(deserialize_with = "deserialize_word_list")]
     pub shell: Vec<String>,
     /// The program and its first arguments.
-    #[serde(deserialize_with = "words")]
+    #[serde(deserialize_with = "deserialize_word_list")]
     pub entrypoint: Vec<String>,
     /// The default arguments.
-    #[serde(deserialize_with = "words")]
+    #[serde(deserialize_with = "deserialize_word_list")]
     pub cmd: Vec<String>,
     /// The signal that stops the program.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub stop_signal: String,
     /// Ports such as `80/tcp`.
-    #[serde(deserialize_with = "keys")]
+    #[serde(deserialize_with = "deserialize_go_set")]
     pub exposed_ports: Vec<String>,
     /// The health check.
     pub healthcheck: Option<OciHealthCheck>,
     /// The paths of volumes.
-    #[serde(deserialize_with = "keys")]
+    #[serde(deserialize_with = "deserialize_go_set")]
     pub volumes: Vec<String>,
     /// The labels.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub labels: BTreeMap<String, String>,
     /// Instructions for builds that start from the image.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub on_build: Vec<String>,
 }
 
@@ -50,7 +50,7 @@ pub struct OciSettings {
 #[serde(default, rename_all = "PascalCase")]
 pub struct OciHealthCheck {
     /// `NONE`, `CMD` or `CMD-SHELL`, and the command.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "null_as_default")]
     pub test: Vec<String>,
     /// The time between checks.
     pub interval: u64,
@@ -65,7 +65,7 @@ pub struct OciHealthCheck {
 }
 
 /// Reads `null` as the default.
-pub(crate) fn nullable<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+pub(crate) fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de> + Default,
@@ -74,13 +74,15 @@ where
 }
 
 /// Reads a set, which Go writes as a map with empty values.
-fn keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    let map: BTreeMap<String, serde_json::Value> = nullable(deserializer)?;
+fn deserialize_go_set<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let map: BTreeMap<String, serde_json::Value> = null_as_default(deserializer)?;
     Ok(map.into_keys().collect())
 }
 
 /// Reads a list. Docker also accepts a single word.
-fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+fn deserialize_word_list<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum OneOrMany {

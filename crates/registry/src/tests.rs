@@ -50,7 +50,7 @@ fn downloads(repository: &RemoteRepository, image: &RemoteImage) -> Vec<bool> {
 
 /// An image with one layer, whose blob is `content`.
 fn one_layer(content: &str) -> RemoteImage {
-    let digest = digest::of(content.as_bytes());
+    let digest = digest::sha256_of(content.as_bytes());
     RemoteImage {
         layers: vec![RemoteLayer {
             digest: digest.clone(),
@@ -200,10 +200,11 @@ fn the_stand_ins_can_be_pushed_and_pulled() {
 #[test]
 fn a_cached_image_costs_one_head_request() {
     let config = json!({ "os": "linux", "architecture": "amd64" }).to_string();
-    let manifest = json!({ "config": { "digest": digest::of(config.as_bytes()) } }).to_string();
+    let manifest =
+        json!({ "config": { "digest": digest::sha256_of(config.as_bytes()) } }).to_string();
     let head = format!(
         "200 OK\r\nDocker-Content-Digest: {}",
-        digest::of(manifest.as_bytes())
+        digest::sha256_of(manifest.as_bytes())
     );
     let server = ScriptedServer::start(&[
         ("502 Bad Gateway", ""),
@@ -237,7 +238,7 @@ fn a_rate_limit_and_a_substituted_manifest_are_named() {
         "the registry's rate limit was reached (429 Too Many Requests: pull limit reached)"
     );
     let error = repository
-        .resolve(&digest::of(b"other"), "amd64")
+        .resolve(&digest::sha256_of(b"other"), "amd64")
         .unwrap_err();
     assert!(
         matches!(error, RegistryError::WrongDigest { .. }),

@@ -40,8 +40,8 @@ pub mod time;
 pub mod transport;
 
 /// An error and its causes in one line.
-pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    oast_daemon::telemetry::chain(error).to_string()
+pub fn format_error_chain(error: &(dyn std::error::Error + 'static)) -> String {
+    oast_daemon::telemetry::error_chain(error).to_string()
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ const REBOOT: i32 = 5;
 
 /// Boots, runs the command and shuts down. Returns only on failure. `upper` is the overlay's upper
 /// directory.
-pub(crate) fn run(
+pub(crate) fn boot_and_run(
     spec: &SandboxSpec,
     plan: &BootPlan,
     upper: &OwnedFd,
@@ -112,7 +112,7 @@ fn run_step(
     let had_linger_folder = traces::has_linger_folder();
     let prepared = BootTraces::record(path_of(upper));
     traces::write_temporary_files(&plan.files)?;
-    let start = boot(supervisor, plan, kind)?;
+    let start = boot_without_services(supervisor, plan, kind)?;
     let traces = prepared.added();
     let mut runtime_files = carried::runtime_files();
     if let Some(state) = &resumed {
@@ -120,7 +120,7 @@ fn run_step(
         run_hook(supervisor, &plan.restore)?;
         if !state.ended.is_empty() {
             let ended_processes = state.ended.join(", ");
-            note(&format!(
+            print_note(&format!(
                 "the previous step's background processes are not running: {ended_processes}"
             ));
         }
@@ -143,21 +143,21 @@ fn run_step(
     let (mut state, mut end) = shut_down(supervisor, plan)?;
     if end == SystemEnd::Restart || state.is_none() {
         if plan.must_finish && !exit.success() {
-            note(
+            print_note(
                 "the system went down before the play had finished; use the module `reboot`, or reboot in a step of its own",
             );
         } else if is_interruption(exit) {
-            note("the system went down, which ended the script as it ends an SSH session");
+            print_note("the system went down, which ended the script as it ends an SSH session");
             exit = SandboxExit::Code(0);
         }
         state = None;
     }
     if end == SystemEnd::Restart && exit.success() {
-        note("the system is restarting");
+        print_note("the system is restarting");
         for (place, options) in [("/run", "mode=0755"), ("/dev/shm", "mode=1777")] {
-            mounting::tmpfs(Path::new(place), options, MountFlags::empty())?;
+            mounting::mount_tmpfs(Path::new(place), options, MountFlags::empty())?;
         }
-        let start = boot(supervisor, plan, BootKind::Restart)?;
+        let start = boot_without_services(supervisor, plan, BootKind::Restart)?;
         runtime_files = carried::runtime_files();
         run_hook(supervisor, &plan.reset)?;
         start_services(supervisor, &start)?;
@@ -185,13 +185,13 @@ fn path_of(folder: &OwnedFd) -> PathBuf {
 }
 
 /// Adds a line to the step's output.
-fn note(text: &str) {
+fn print_note(text: &str) {
     // Nobody reads it if the launcher is gone.
     let _ = std::io::stderr().write_all(format!("oast: {text}\n").as_bytes());
 }
 
 /// Boots the system without its services, and returns those.
-fn boot(
+fn boot_without_services(
     supervisor: &mut Supervisor<'_>,
     plan: &BootPlan,
     kind: BootKind<'_>,
@@ -200,7 +200,7 @@ fn boot(
     traces::provide_machine_id().at("write", "/etc/machine-id")?;
     let mut start = StartList::of(root, kind);
     start.units.extend(plan.login_units.iter().cloned());
-    units::configure(root, kind, &start, &plan.service_env).named("configure the boot")?;
+    units::write_boot_config(root, kind, &start, &plan.service_env).named("configure the boot")?;
     supervisor.boot(&plan.systemd)?;
     units::remove_boot_masks(root).named("configure the boot")?;
     units::add_services(root, kind, &start).named("configure the boot")?;
@@ -217,7 +217,7 @@ fn start_services(
     }
     let command = ["systemctl", "start", units::SERVICES_TARGET];
     if supervisor.ask(&command, SERVICES_MS)?.is_none() && supervisor.is_running() {
-        note("some services are still starting; `systemctl list-jobs` shows them");
+        print_note("some services are still starting; `systemctl list-jobs` shows them");
     }
     if !start.finished.is_empty() {
         units::remove_skips(Path::new("/"), start).named("configure the boot")?;
@@ -226,7 +226,7 @@ fn start_services(
     let mut failed = failed_units(supervisor)?;
     failed.retain(|unit| start.units.contains(unit));
     for unit in &failed {
-        note(&format!(
+        print_note(&format!(
             "{unit} failed to start with the system; `journalctl -u {unit}` shows why"
         ));
     }
@@ -262,7 +262,7 @@ fn check_shutdown_hooks(
             );
             return Err(SyscallError::refused(BOOT_CALL, "the image's systemd", why));
         }
-        note(&format!("{early}, and is starting again"));
+        print_note(&format!("{early}, and is starting again"));
     }
     Ok(())
 }
@@ -276,7 +276,7 @@ fn report_kernel_services(supervisor: &mut Supervisor<'_>) -> Result<(), Syscall
             SERVICES_MS,
         )?;
         if asked_at.is_some_and(|time| !matches!(time.trim(), "" | "0")) {
-            note(&format!(
+            print_note(&format!(
                 "{unit} needs a kernel of its own, so it stays stopped until the image boots"
             ));
         }
@@ -290,10 +290,10 @@ fn explain_failed_units(supervisor: &mut Supervisor<'_>) -> Result<(), SyscallEr
         let command = ["journalctl", "--lines=5", "--output=cat", "--unit", unit];
         let journal = supervisor.ask(&command, SERVICES_MS)?.unwrap_or_default();
         for line in journal.lines() {
-            note(&format!("{unit} failed: {line}"));
+            print_note(&format!("{unit} failed: {line}"));
         }
         if unit.ends_with(".mount") || unit.ends_with(".swap") {
-            note(&format!(
+            print_note(&format!(
                 "{unit} needs a kernel of its own; only enable the services that depend on it, or bake with `engine: azure-vm`"
             ));
         }
@@ -308,14 +308,14 @@ fn wait_for_listeners(
     state: &CarriedState,
 ) -> Result<(), SyscallError> {
     let missing = || -> Vec<String> {
-        let listening = carried::listeners();
+        let listening = carried::listening_sockets();
         state.listeners.difference(&listening).cloned().collect()
     };
     if supervisor.spec.network != SandboxNetwork::Host
         && !supervisor.wait_until(LISTEN_MS, |_| missing().is_empty())?
     {
         let missing = missing().join(", ");
-        note(&format!(
+        print_note(&format!(
             "no service is listening on {missing}, although one was after the previous step"
         ));
     }
@@ -334,7 +334,7 @@ fn run_session(
     supervisor: &mut Supervisor<'_>,
     monitor: BorrowedFd<'_>,
 ) -> Result<SandboxExit, SyscallError> {
-    let (ours, theirs) = wire::pair().named("socketpair")?;
+    let (ours, theirs) = wire::socket_pair().named("socketpair")?;
     if supervisor.fork_inside()? == ForkSide::Child {
         system::close_all_except(theirs.as_fd());
         let fault = init::run(supervisor.spec, theirs.as_fd());

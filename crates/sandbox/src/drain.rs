@@ -89,7 +89,11 @@ impl OutputDrain {
             && (WITH_OUTPUT.is_over(idle_ms, total_ms)
                 || !left.iter().any(|process| holds_output(*process)));
         if is_over {
-            for line in left.iter().filter_map(|id| describe(*id)).take(NAMED_MAX) {
+            for line in left
+                .iter()
+                .filter_map(|id| describe_process(*id))
+                .take(NAMED_MAX)
+            {
                 let advice = match self.is_booted {
                     true => "; to keep it for the next step, start it with `systemd-run`",
                     false => "",
@@ -116,7 +120,7 @@ pub(crate) fn is_outside_services(process: u32) -> bool {
     group.is_some_and(|group| !group.contains(".service") && !group.ends_with("/init.scope"))
 }
 
-fn descriptors(process: u32) -> impl Iterator<Item = fs::DirEntry> {
+fn open_descriptors(process: u32) -> impl Iterator<Item = fs::DirEntry> {
     let entries = fs::read_dir(format!("/proc/{process}/fd"));
     entries.into_iter().flatten().flatten()
 }
@@ -125,7 +129,7 @@ fn descriptors(process: u32) -> impl Iterator<Item = fs::DirEntry> {
 fn holds_output(process: u32) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     let output = ["/proc/self/fd/1", "/proc/self/fd/2"].map(|path| identity(Path::new(path)));
-    let mut open = descriptors(process).map(|entry| identity(&entry.path()));
+    let mut open = open_descriptors(process).map(|entry| identity(&entry.path()));
     open.any(|file| file.is_some() && output.contains(&file))
 }
 
@@ -139,13 +143,13 @@ fn bytes_written(process: u32) -> u64 {
 }
 
 /// The log's line about a process, with the files that it has open for writing.
-fn describe(process: u32) -> Option<String> {
+fn describe_process(process: u32) -> Option<String> {
     let name = fs::read_to_string(format!("/proc/{process}/comm")).ok()?;
     // The mode of a descriptor's link shows how the file was opened.
     let is_written = |entry: &fs::DirEntry| {
         entry.metadata().is_ok_and(|link| link.mode() & 0o200 != 0) && entry.path().is_file()
     };
-    let files = descriptors(process).filter(is_written);
+    let files = open_descriptors(process).filter(is_written);
     let files = files.filter_map(|entry| fs::read_link(entry.path()).ok());
     let mut files: Vec<String> = files.map(|path| path.display().to_string()).collect();
     files.dedup();

@@ -17,7 +17,7 @@ use crate::isolate::proc::{self, ForkSide};
 use crate::isolate::{SyscallContext, SyscallError, wire};
 
 /// Runs the command until it exits, or until the launcher cancels it or disconnects.
-pub(super) fn run(
+pub(super) fn run_command(
     visit: &ExecRequest,
     launcher: BorrowedFd<'_>,
 ) -> Result<SandboxExit, SyscallError> {

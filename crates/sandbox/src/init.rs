@@ -40,7 +40,7 @@ const PASSED_ON: [i32; 6] = [
 /// Replaces this process with the image's init. Returns only on failure, with the reason.
 pub(crate) fn become_command(spec: &SandboxSpec) -> SyscallError {
     proc::default_signals();
-    exec(spec)
+    exec_program(spec)
 }
 
 /// Starts the command and reaps until it ends. Returns only when it could not be started.
@@ -64,10 +64,10 @@ fn start_and_reap(
 ) -> Result<(SandboxExit, WatchReport), SyscallError> {
     let mut watched = PASSED_ON.to_vec();
     watched.push(libc::SIGCHLD);
-    let signals = proc::signals(&watched)?;
-    watch::prepare(spec);
+    let signals = proc::open_signal_fd(&watched)?;
+    watch::prepare_for_guard(spec);
     // Carries the reason when the command cannot be started; closed by a successful exec.
-    let (ours, theirs) = wire::pair().named("socketpair")?;
+    let (ours, theirs) = wire::socket_pair().named("socketpair")?;
     let command = match proc::fork(0)? {
         ForkSide::Parent { child } => child,
         ForkSide::Child => {
@@ -141,7 +141,7 @@ fn start_and_reap(
                 }
                 continue;
             }
-            if let Some(exit) = reap(command) {
+            if let Some(exit) = reap_children(command) {
                 exit_state.get_or_insert_with(|| (exit, OutputDrain::new(spec.boot.is_some())));
             }
         }
@@ -155,7 +155,7 @@ fn start_and_reap(
 }
 
 /// Reaps all dead children. Returns the command's exit status if it was among them.
-fn reap(command: Pid) -> Option<SandboxExit> {
+fn reap_children(command: Pid) -> Option<SandboxExit> {
     let mut exit_state = None;
     while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
         if pid == command {
@@ -169,7 +169,7 @@ fn reap(command: Pid) -> Option<SandboxExit> {
 /// with the reason.
 fn exec_command(spec: &SandboxSpec, init: BorrowedFd<'_>) -> SyscallError {
     match prepare_process(spec, init) {
-        Ok(()) => exec(spec),
+        Ok(()) => exec_program(spec),
         Err(fault) => fault,
     }
 }
@@ -248,7 +248,7 @@ fn attach_terminal() -> Result<(), SyscallError> {
     (0..=2).try_for_each(|number| proc::put_at(&terminal, number))
 }
 
-fn exec(spec: &SandboxSpec) -> SyscallError {
+fn exec_program(spec: &SandboxSpec) -> SyscallError {
     let Some(name) = spec.command.first() else {
         return SyscallError::refused("execve", "", "the command is empty");
     };

@@ -23,8 +23,8 @@ use super::init;
 use super::loopback;
 use super::message::{FromInside, ToInside};
 use super::mounting::{
-    MASKED, attach, clone_tree, detached, ensure_mount_point, place_file, terminal, tmpfs,
-    write_file,
+    MASKED, attach_mount, clone_tree, create_detached_mount, ensure_mount_point, mount_tmpfs,
+    open_terminal, place_file, write_file,
 };
 use super::mounts::{self, StagedMounts};
 use super::proxy::PROXY_PORT;
@@ -35,10 +35,10 @@ use crate::isolate::{SyscallContext, SyscallError, proc, wire};
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 
 /// Runs in the child; never returns.
-pub(crate) fn run(spec: &SandboxSpec, monitor: OwnedFd) -> ! {
-    let fault = match prepare(spec, monitor.as_fd()) {
+pub(crate) fn run_child(spec: &SandboxSpec, monitor: OwnedFd) -> ! {
+    let fault = match prepare_sandbox(spec, monitor.as_fd()) {
         Ok(upper) => match (spec.boot.as_ref().zip(upper), spec.init) {
-            (Some((plan, upper)), _) => boot::run(spec, plan, &upper, monitor.as_fd()),
+            (Some((plan, upper)), _) => boot::boot_and_run(spec, plan, &upper, monitor.as_fd()),
             (None, InitMode::Ours) => init::run(spec, monitor.as_fd()),
             (None, InitMode::Own) => init::become_command(spec),
         },
@@ -51,7 +51,10 @@ pub(crate) fn run(spec: &SandboxSpec, monitor: OwnedFd) -> ! {
 
 /// Sets up everything that is needed to start the command. Returns the overlay's upper directory if
 /// a system will boot on it.
-fn prepare(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<Option<OwnedFd>, SyscallError> {
+fn prepare_sandbox(
+    spec: &SandboxSpec,
+    monitor: BorrowedFd<'_>,
+) -> Result<Option<OwnedFd>, SyscallError> {
     let stage = match wire::recv::<ToInside>(monitor).named("receive from monitor")? {
         Some((ToInside::Go { stage }, _)) => stage,
         None => proc::exit(1),
@@ -84,9 +87,9 @@ fn prepare(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<Option<OwnedFd
         create_cwd(spec)?;
     }
     if spec.init == InitMode::Own {
-        console(monitor)?;
+        set_up_console(monitor)?;
     } else if spec.terminal {
-        let (controller, _) = terminal()?;
+        let (controller, _) = open_terminal()?;
         wire::send(monitor, &FromInside::Console, &[controller.as_fd()])
             .named("send to monitor")?;
     }
@@ -132,7 +135,7 @@ fn leave_session_keyring() {
 
 fn set_up_network(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), SyscallError> {
     if spec.network != SandboxNetwork::Host {
-        loopback::up(&spec.addresses)?;
+        loopback::bring_up(&spec.addresses)?;
     }
     let namespace = rustix::fs::open(
         "/proc/self/ns/net",
@@ -168,16 +171,16 @@ impl MountSources {
         let plain = MountAttrFlags::MOUNT_ATTR_NOSUID
             | MountAttrFlags::MOUNT_ATTR_NODEV
             | MountAttrFlags::MOUNT_ATTR_NOEXEC;
-        let proc = detached("proc", plain).map_err(|fault| {
+        let proc = create_detached_mount("proc", plain).map_err(|fault| {
             fault.hint("a container that hides parts of /proc forbids this: run it with --security-opt systempaths=unconfined")
         })?;
         // Without its own network namespace, or with parts of /sys hidden, sysfs cannot be mounted;
         // few programs need it.
-        let sys = detached("sysfs", plain | MountAttrFlags::MOUNT_ATTR_RDONLY).ok();
+        let sys = create_detached_mount("sysfs", plain | MountAttrFlags::MOUNT_ATTR_RDONLY).ok();
         let cgroup = spec
             .cgroup
             .is_some()
-            .then(|| detached("cgroup2", plain))
+            .then(|| create_detached_mount("cgroup2", plain))
             .transpose()?;
         let devices = DEVICES
             .iter()
@@ -225,11 +228,11 @@ impl MountSources {
 
     /// Attaches everything inside. `/` is the sandbox's root by now.
     fn attach_all(self, spec: &SandboxSpec) -> Result<(), SyscallError> {
-        attach(&self.proc, Path::new("/proc"), true)?;
+        attach_mount(&self.proc, Path::new("/proc"), true)?;
         match &self.sys {
-            Some(sys) => attach(sys, Path::new("/sys"), true)?,
+            Some(sys) => attach_mount(sys, Path::new("/sys"), true)?,
             None => {
-                tmpfs(Path::new("/sys"), "mode=0555,size=0", MountFlags::empty())?;
+                mount_tmpfs(Path::new("/sys"), "mode=0555,size=0", MountFlags::empty())?;
                 if self.cgroup.is_some() {
                     ensure_mount_point(Path::new("/sys/fs/cgroup"), true)?;
                 }
@@ -238,17 +241,17 @@ impl MountSources {
             }
         }
         if let Some(cgroup) = &self.cgroup {
-            attach(cgroup, Path::new("/sys/fs/cgroup"), true)?;
+            attach_mount(cgroup, Path::new("/sys/fs/cgroup"), true)?;
         }
         device_folder()?;
         for (name, device) in &self.devices {
-            attach(device, &Path::new("/dev").join(name), false)?;
+            attach_mount(device, &Path::new("/dev").join(name), false)?;
         }
         for (path, null) in &self.masks {
-            attach(null, Path::new(path), false)?;
+            attach_mount(null, Path::new(path), false)?;
         }
         if let Some(resolver) = &self.resolver {
-            attach(resolver, Path::new("/etc/resolv.conf"), false)?;
+            attach_mount(resolver, Path::new("/etc/resolv.conf"), false)?;
         }
         // Outer mounts come first, because they would hide those inside them.
         let depth = |target: &Path| target.components().count();
@@ -258,12 +261,12 @@ impl MountSources {
             for wanted in &spec.tmpfs {
                 if depth(&wanted.target) == level {
                     let options = format!("mode={:o},size={}", wanted.mode, wanted.size_bytes);
-                    tmpfs(&wanted.target, &options, MountFlags::empty())?;
+                    mount_tmpfs(&wanted.target, &options, MountFlags::empty())?;
                 }
             }
             for (target, is_folder, tree) in &self.binds {
                 if depth(target) == level {
-                    attach(tree, target, *is_folder)?;
+                    attach_mount(tree, target, *is_folder)?;
                 }
             }
         }
@@ -345,7 +348,7 @@ fn device_folder() -> Result<(), SyscallError> {
         c"newinstance,ptmxmode=0666,mode=0620,gid=5",
     )
     .at("mount devpts", &terminals)?;
-    tmpfs(&dev.join("shm"), "mode=1777,size=64m", MountFlags::empty())
+    mount_tmpfs(&dev.join("shm"), "mode=1777,size=64m", MountFlags::empty())
 }
 
 fn write_secrets(spec: &SandboxSpec) -> Result<(), SyscallError> {
@@ -388,10 +391,10 @@ fn create_cwd(spec: &SandboxSpec) -> Result<(), SyscallError> {
 
 /// Gives an image's init a terminal as `/dev/console` and as its standard streams; the monitor
 /// copies what it prints.
-fn console(monitor: BorrowedFd<'_>) -> Result<(), SyscallError> {
-    let (controller, name) = terminal()?;
+fn set_up_console(monitor: BorrowedFd<'_>) -> Result<(), SyscallError> {
+    let (controller, name) = open_terminal()?;
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-    attach(&clone_tree(&name)?, Path::new("/dev/console"), false)?;
+    attach_mount(&clone_tree(&name)?, Path::new("/dev/console"), false)?;
     let console =
         rustix::fs::open("/dev/console", flags, Mode::empty()).at("open", "/dev/console")?;
     wire::send(monitor, &FromInside::Console, &[controller.as_fd()]).named("send to monitor")?;

@@ -12,7 +12,9 @@ pub mod idmap;
 pub mod proc;
 pub mod wire;
 
-pub use enter::{EnterOutcome, enter, remove_entry};
-pub use farm::{ChildSpec, FarmError, FarmEvent, FarmEvents, FarmNamespace, FarmSpec, entry};
+pub use enter::{EnterOutcome, enter_farm_namespace, remove_entry};
+pub use farm::{
+    ChildSpec, FarmError, FarmEvent, FarmEvents, FarmNamespace, FarmSpec, farm_init_main,
+};
 pub use fault::{SyscallContext, SyscallError};
 pub use idmap::{ID_COUNT, ID_MAX, IdMap, IdMapError, highest_id, host_id, image_id};

@@ -3,7 +3,7 @@
 //! [`SandboxLauncher::spawn`] starts a monitor (the re-executed binary, see [`super::monitor`]) and
 //! returns once the command is running or a system call has failed. Dropping a [`Sandbox`] kills
 //! it. So does the launcher's death, which closes a socket that only the launcher holds. Resources
-//! that the caller holds ([`oast_daemon::task::holding`]), such as the directory that the sandbox
+//! that the caller holds ([`oast_daemon::task::run_holding`]), such as the directory that the sandbox
 //! writes to, are released only once the sandbox is completely gone.
 
 use std::io;
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use oast_daemon::clock::{SystemClock, timeout};
-use oast_daemon::task::linger;
+use oast_daemon::clock::{SystemClock, with_timeout};
+use oast_daemon::task::hold_until;
 use rustix::thread::CpuSet;
 use serde::Serialize;
 use thiserror::Error;
@@ -111,7 +111,7 @@ pub enum SandboxError {
 }
 
 impl SandboxLauncher {
-    /// `exe` is our own binary: it must call [`super::entry`] for `internal sandbox`.
+    /// `exe` is our own binary: it must call [`super::monitor_main`] for `internal sandbox`.
     pub fn new(exe: impl Into<PathBuf>, idmap: IdMap) -> Self {
         Self {
             exe: exe.into(),
@@ -128,7 +128,7 @@ impl SandboxLauncher {
     /// as in [`Cgroup::farm`].
     #[must_use]
     pub fn with_boots(mut self, farm: impl Into<String>) -> Self {
-        self.boots = match cgroup::available() {
+        self.boots = match cgroup::check_available() {
             Ok(()) => Ok(farm.into()),
             Err(fault) => Err(format!("it cannot create control groups ({fault})")),
         };
@@ -202,7 +202,7 @@ impl SandboxLauncher {
             return Err(SandboxError::HostNetwork);
         }
         if spec.network == SandboxNetwork::Proxy {
-            for (key, value) in super::proxy::environment() {
+            for (key, value) in super::proxy::proxy_variables() {
                 spec.env.entry(key).or_insert(value);
             }
         }
@@ -264,7 +264,7 @@ impl SandboxLauncher {
             exe: self.exe.clone(),
             source,
         };
-        let (ours, theirs) = wire::pair().map_err(start)?;
+        let (ours, theirs) = wire::socket_pair().map_err(start)?;
         rustix::io::ioctl_fionbio(&ours, true).map_err(|errno| start(errno.into()))?;
         let order = wire::memory_file("oast-sandbox", order).map_err(start)?;
         wire::send(&ours, message, &[order.as_fd()]).map_err(start)?;
@@ -458,8 +458,8 @@ impl Drop for Sandbox {
             && !matches!(monitor.try_wait(), Ok(Some(_)))
         {
             self.kill();
-            linger(async move {
-                if timeout(&SystemClock, GONE_WITHIN, monitor.wait())
+            hold_until(async move {
+                if with_timeout(&SystemClock, GONE_WITHIN, monitor.wait())
                     .await
                     .is_err()
                 {

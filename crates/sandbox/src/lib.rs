@@ -53,7 +53,7 @@ pub use isolate::cgroup::{self, Cgroup};
 pub use isolate::{IdMap, SyscallError};
 pub use launch::{FinishedCommand, Sandbox, SandboxError, SandboxLauncher, SandboxOutput};
 pub use message::SandboxExit;
-pub use monitor::entry;
+pub use monitor::monitor_main;
 pub use spec::{
     BindMount, BootPlan, DEFAULT_PATH, InitMode, LimitOf, OverlayMount, PlacedFile, Rlimit,
     SandboxNetwork, SandboxRoot, SandboxSpec, SecretFile, TmpfsMount,

@@ -9,7 +9,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use crate::isolate::{SyscallContext, SyscallError};
 
 /// Brings `lo` up and adds the addresses, for the calling process's network namespace.
-pub(crate) fn up(addresses: &[Ipv4Addr]) -> Result<(), SyscallError> {
+pub(crate) fn bring_up(addresses: &[Ipv4Addr]) -> Result<(), SyscallError> {
     let socket = rustix::net::socket_with(
         AddressFamily::INET,
         SocketType::DGRAM,
@@ -17,11 +17,11 @@ pub(crate) fn up(addresses: &[Ipv4Addr]) -> Result<(), SyscallError> {
         None,
     )
     .named("socket for the loopback device")?;
-    let mut request = request("lo");
+    let mut request = interface_request("lo");
     request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
     ioctl(&socket, libc::SIOCSIFFLAGS, &mut request).named("bring up the loopback device")?;
     for (index, address) in addresses.iter().enumerate() {
-        let mut request = self::request(&format!("lo:{}", index + 1));
+        let mut request = interface_request(&format!("lo:{}", index + 1));
         let address_in = libc::sockaddr_in {
             sin_family: libc::AF_INET as libc::sa_family_t,
             sin_port: 0,
@@ -39,7 +39,7 @@ pub(crate) fn up(addresses: &[Ipv4Addr]) -> Result<(), SyscallError> {
     Ok(())
 }
 
-fn request(name: &str) -> libc::ifreq {
+fn interface_request(name: &str) -> libc::ifreq {
     // SAFETY: all zeroes is a valid ifreq.
     let mut request = unsafe { std::mem::zeroed::<libc::ifreq>() };
     for (to, from) in request

@@ -34,9 +34,9 @@ impl MemoryMeter {
         if now_ms() < self.next_ms {
             return false;
         }
-        let processes = processes();
+        let processes = other_processes();
         // This counts shared memory repeatedly, so it is a cheap upper bound.
-        let at_most: u64 = processes.iter().map(|id| resident(id)).sum();
+        let at_most: u64 = processes.iter().map(|id| resident_bytes(id)).sum();
         let exceeded = at_most > self.limit
             && processes
                 .iter()
@@ -60,7 +60,7 @@ pub(super) fn now_ms() -> i64 {
 }
 
 /// Every process but this one.
-fn processes() -> Vec<String> {
+fn other_processes() -> Vec<String> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names
@@ -69,7 +69,7 @@ fn processes() -> Vec<String> {
 }
 
 /// A process's resident memory in bytes, including file-backed and shared pages.
-fn resident(process: &str) -> u64 {
+fn resident_bytes(process: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/{process}/statm")).unwrap_or_default();
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse().ok());
     pages.unwrap_or(0_u64) * rustix::param::page_size() as u64

@@ -31,8 +31,8 @@ use crate::isolate::{SyscallContext, SyscallError, cgroup, wire};
 const CONSOLE_PIECE: usize = 4096;
 
 /// The monitor's entry point: `oast internal sandbox`. Call it before spawning any thread.
-pub fn entry() -> ! {
-    let code = match serve() {
+pub fn monitor_main() -> ! {
+    let code = match serve_launcher() {
         Ok(()) => 0,
         Err(fault) => {
             // Report on stderr, because the socket itself failed.
@@ -43,7 +43,7 @@ pub fn entry() -> ! {
     proc::exit(code)
 }
 
-fn serve() -> Result<(), SyscallError> {
+fn serve_launcher() -> Result<(), SyscallError> {
     let launcher = proc::take_stdin()?;
     proc::close_on_exec_from(3)?;
     // Detach from the launcher's terminal, so that only the launcher handles Ctrl-C. The call fails
@@ -66,7 +66,7 @@ fn serve() -> Result<(), SyscallError> {
         }
         ToMonitor::Visit => {
             let order: ExecRequest = wire::read_memory_file(order).named("read the order")?;
-            exec::run(&order, launcher.as_fd())
+            exec::run_command(&order, launcher.as_fd())
         }
         ToMonitor::Signal(_) | ToMonitor::Kill => return Ok(()),
     };
@@ -84,17 +84,17 @@ fn serve() -> Result<(), SyscallError> {
 /// Creates and supervises the sandbox, and cleans up however it ends.
 fn run_sandbox(order: &LaunchRequest, launcher: &OwnedFd) -> Result<SandboxExit, SyscallError> {
     mounts::unshare_mounts()?;
-    let (inside, theirs) = wire::pair().named("socketpair")?;
+    let (inside, theirs) = wire::socket_pair().named("socketpair")?;
     let child = match proc::fork(libc::CLONE_NEWUSER | libc::CLONE_NEWPID)? {
         ForkSide::Parent { child } => child,
         ForkSide::Child => {
             drop(inside);
-            inside::run(&order.spec, theirs)
+            inside::run_child(&order.spec, theirs)
         }
     };
     drop(theirs);
     let group = order.spec.cgroup.as_ref();
-    let result = prepare(order, child, &inside).and_then(|()| {
+    let result = prepare_child(order, child, &inside).and_then(|()| {
         MonitorLoop::new(order.spec.init, launcher.as_fd(), inside, child)?.run_until_exit()
     });
     // Harmless if the child is already dead: it has not been reaped, so its PID cannot have been
@@ -102,7 +102,7 @@ fn run_sandbox(order: &LaunchRequest, launcher: &OwnedFd) -> Result<SandboxExit,
     let _ = rustix::process::kill_process(child, Signal::KILL);
     let status = proc::wait_for(child);
     if let Some(group) = group {
-        cgroup::remove(group)?;
+        cgroup::remove_group(group)?;
     }
     let exit = result?;
     let status = status?;
@@ -110,16 +110,16 @@ fn run_sandbox(order: &LaunchRequest, launcher: &OwnedFd) -> Result<SandboxExit,
 }
 
 /// Performs the setup that only the monitor may do for the child, then signals it to start.
-fn prepare(order: &LaunchRequest, child: Pid, inside: &OwnedFd) -> Result<(), SyscallError> {
+fn prepare_child(order: &LaunchRequest, child: Pid, inside: &OwnedFd) -> Result<(), SyscallError> {
     let pid = child.as_raw_nonzero().get();
     order.idmap.write(pid)?;
     let path = format!("/proc/{pid}/ns/user");
     let namespace = rustix::fs::open(&path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
         .at("open", &path)?;
     if let Some(group) = &order.spec.cgroup {
-        cgroup::make(group, order.idmap, pid)?;
+        cgroup::create_group(group, order.idmap, pid)?;
     }
-    let stage = mounts::stage(&order.spec, order.idmap, namespace.as_fd())?;
+    let stage = mounts::stage_mounts(&order.spec, order.idmap, namespace.as_fd())?;
     wire::send(inside, &ToInside::Go { stage }, &[]).named("send to the sandbox")
 }
 

@@ -18,7 +18,10 @@ use crate::spec::{PlacedFile, SecretFile};
 pub(crate) const MASKED: [&str; 3] = ["/proc/kcore", "/proc/keys", "/proc/timer_list"];
 
 /// A new file system that is not attached yet.
-pub(crate) fn detached(kind: &str, attributes: MountAttrFlags) -> Result<OwnedFd, SyscallError> {
+pub(crate) fn create_detached_mount(
+    kind: &str,
+    attributes: MountAttrFlags,
+) -> Result<OwnedFd, SyscallError> {
     let call = format!("mount {kind}");
     let context = rustix::mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC).named(&call)?;
     rustix::mount::fsconfig_create(&context).named(&call)?;
@@ -32,7 +35,11 @@ pub(crate) fn clone_tree(path: &Path) -> Result<OwnedFd, SyscallError> {
     rustix::mount::open_tree(CWD, path, flags).at("open_tree", path)
 }
 
-pub(crate) fn attach(tree: &OwnedFd, target: &Path, is_folder: bool) -> Result<(), SyscallError> {
+pub(crate) fn attach_mount(
+    tree: &OwnedFd,
+    target: &Path,
+    is_folder: bool,
+) -> Result<(), SyscallError> {
     ensure_mount_point(target, is_folder)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
     rustix::mount::move_mount(tree, "", CWD, target, flags).at("move_mount", target)
@@ -60,11 +67,15 @@ pub(crate) fn write_file(
 pub(crate) fn place_file(placed: &PlacedFile) -> Result<(), SyscallError> {
     let draft = Path::new("/dev/shm/placed");
     write_file(draft, &placed.file, placed.uid, placed.gid)?;
-    attach(&clone_tree(draft)?, &placed.file.target, false)?;
+    attach_mount(&clone_tree(draft)?, &placed.file.target, false)?;
     fs::remove_file(draft).at("unlink", draft)
 }
 
-pub(crate) fn tmpfs(target: &Path, options: &str, flags: MountFlags) -> Result<(), SyscallError> {
+pub(crate) fn mount_tmpfs(
+    target: &Path,
+    options: &str,
+    flags: MountFlags,
+) -> Result<(), SyscallError> {
     ensure_mount_point(target, true)?;
     let options = std::ffi::CString::new(options).unwrap_or_default();
     rustix::mount::mount(
@@ -101,7 +112,7 @@ pub(crate) fn ensure_mount_point(target: &Path, is_folder: bool) -> Result<(), S
 }
 
 /// Opens a new terminal and returns its controlling end and its name.
-pub(crate) fn terminal() -> Result<(OwnedFd, PathBuf), SyscallError> {
+pub(crate) fn open_terminal() -> Result<(OwnedFd, PathBuf), SyscallError> {
     let ptmx = Path::new("/dev/pts/ptmx");
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let controller = rustix::fs::open(ptmx, flags, Mode::empty()).at("open", ptmx)?;

@@ -50,7 +50,7 @@ pub(crate) fn unshare_mounts() -> Result<(), SyscallError> {
 }
 
 /// Stages everything of `spec`. `user_namespace` is the sandbox's, for mapped binds.
-pub(crate) fn stage(
+pub(crate) fn stage_mounts(
     spec: &SandboxSpec,
     idmap: IdMap,
     user_namespace: BorrowedFd<'_>,

@@ -51,7 +51,9 @@ impl NamespaceDialer {
                 }
                 while let Some(request) = queue.blocking_recv() {
                     // A caller that stopped waiting drops its socket unused.
-                    let _ = request.answer.send(socket(request.family, request.kind));
+                    let _ = request
+                        .answer
+                        .send(nonblocking_socket(request.family, request.kind));
                 }
             })?;
         entered.await.map_err(|_gone| thread_gone())??;
@@ -117,12 +119,12 @@ impl NamespaceDialer {
 ///
 /// # Errors
 /// The descriptor is not a socket, or there is no runtime.
-pub fn adopt(listener: StdListener) -> io::Result<TcpListener> {
+pub fn adopt_listener(listener: StdListener) -> io::Result<TcpListener> {
     listener.set_nonblocking(true)?;
     TcpListener::from_std(listener)
 }
 
-fn socket(family: AddressFamily, kind: SocketType) -> io::Result<OwnedFd> {
+fn nonblocking_socket(family: AddressFamily, kind: SocketType) -> io::Result<OwnedFd> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     Ok(rustix::net::socket_with(family, kind, flags, None)?)
 }

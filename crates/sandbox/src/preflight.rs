@@ -18,7 +18,7 @@ use crate::isolate::SyscallError;
 mod fix;
 mod probe;
 
-pub use probe::entry;
+pub use probe::preflight_main;
 
 /// The findings of one preflight are a few lines. More output would be a bug.
 const MAX_ANSWER_BYTES: u64 = 1 << 20;
@@ -104,7 +104,7 @@ impl PreflightFinding {
 }
 
 /// Whether the findings allow a farm to run.
-pub fn allows(findings: &[PreflightFinding]) -> bool {
+pub fn can_run_farm(findings: &[PreflightFinding]) -> bool {
     findings.iter().all(|finding| {
         matches!(
             finding.outcome,

@@ -52,7 +52,7 @@ const KEPT_REFUSALS: usize = 32;
 type ProxyBody = BoxBody<Bytes, hyper::Error>;
 
 /// The variables that make programs use the proxy.
-pub fn environment() -> [(String, String); 9] {
+pub fn proxy_variables() -> [(String, String); 9] {
     let proxy = format!("http://127.0.0.1:{PROXY_PORT}");
     let inside = "localhost,127.0.0.1,::1";
     // Java reads no proxy variable. JAVA_TOOL_OPTIONS would reach every JVM, but each prints it.
@@ -155,7 +155,7 @@ impl EgressProxy {
     /// # Errors
     /// The descriptor cannot be used by this runtime.
     pub fn serve(&self, listener: StdListener) -> io::Result<EgressHandle> {
-        let listener = super::netns::adopt(listener)?;
+        let listener = super::netns::adopt_listener(listener)?;
         let shared = self.shared();
         let serving = shared.clone();
         let task = self.accept(listener, move |stream| {
@@ -283,7 +283,7 @@ impl ProxyState {
             if status != StatusCode::FORBIDDEN {
                 self.failed.fetch_add(1, Ordering::Relaxed);
             }
-            let mut response = Response::new(full(format!("oast: {text}\n")));
+            let mut response = Response::new(text_body(format!("oast: {text}\n")));
             *response.status_mut() = status;
             response
         })
@@ -293,7 +293,7 @@ impl ProxyState {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<ProxyBody>, (StatusCode, String)> {
-        let destination = destination(request.uri(), None)?;
+        let destination = parse_destination(request.uri(), None)?;
         let mut remote = self
             .dial(&destination)
             .await
@@ -311,7 +311,7 @@ impl ProxyState {
                 debug!(%error, "a tunnel ended early");
             }
         });
-        Ok(Response::new(full(String::new())))
+        Ok(Response::new(text_body(String::new())))
     }
 
     async fn forward(
@@ -323,7 +323,7 @@ impl ProxyState {
         let destination = match origin {
             Some(origin) => origin,
             None if request.uri().scheme_str() == Some("http") => {
-                destination(request.uri(), Some(80))?
+                parse_destination(request.uri(), Some(80))?
             }
             None => {
                 let text = "only http:// addresses and CONNECT go through this proxy".to_owned();
@@ -346,7 +346,7 @@ impl ProxyState {
             Some(last) => last,
             None => self.open(&destination).await?,
         };
-        readdress(&mut request, &destination, next.proxy.as_ref())?;
+        rewrite_for_next_hop(&mut request, &destination, next.proxy.as_ref())?;
         let response = next.connection.send(request).await.map_err(|error| {
             (
                 StatusCode::BAD_GATEWAY,
@@ -400,7 +400,7 @@ impl ProxyState {
 }
 
 /// Rewrites a client's request for the next hop: the destination, or the company's `proxy`.
-fn readdress(
+fn rewrite_for_next_hop(
     request: &mut Request<Incoming>,
     destination: &ProxyDestination,
     proxy: Option<&ProxyServer>,
@@ -447,7 +447,10 @@ fn readdress(
     Ok(())
 }
 
-fn destination(uri: &Uri, default: Option<u16>) -> Result<ProxyDestination, (StatusCode, String)> {
+fn parse_destination(
+    uri: &Uri,
+    default: Option<u16>,
+) -> Result<ProxyDestination, (StatusCode, String)> {
     let bad = || {
         (
             StatusCode::BAD_REQUEST,
@@ -493,7 +496,7 @@ fn strip_hop_by_hop(headers: &mut http::HeaderMap) {
     }
 }
 
-fn full(text: String) -> ProxyBody {
+fn text_body(text: String) -> ProxyBody {
     Full::new(Bytes::from(text))
         .map_err(|never| match never {})
         .boxed()

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, XattrFlags, lgetxattr, llistxattr, lremovexattr, lsetxattr};
 
-/// The system calls that [`prepare`] handles.
+/// The system calls that [`make_dirs_movable`] handles.
 pub(crate) const CALLS: &[libc::c_long] = &[
     #[cfg(target_arch = "x86_64")]
     libc::SYS_rename,
@@ -43,7 +43,7 @@ const NEVER_EMPTY: [&str; 5] = ["etc", "usr", "bin", "lib", "var"];
 
 /// Makes the directories that a thread is about to rename movable. After a failure they are as
 /// before, and the call fails as it would have.
-pub(crate) fn prepare(thread: u32, call: libc::c_long, args: [u64; 6]) {
+pub(crate) fn make_dirs_movable(thread: u32, call: libc::c_long, args: [u64; 6]) {
     let [first, second, third, fourth, flags, _] = args;
     let mut moved = match call {
         RENAMEAT | libc::SYS_renameat2 => vec![(first as i32, second)],

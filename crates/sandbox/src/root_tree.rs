@@ -84,7 +84,7 @@ impl RootTree {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_empty() => {}
             other => return other,
         }
-        let (parent, name) = split(path);
+        let (parent, name) = split_last_component(path);
         let parent = self.make_folders(parent)?;
         match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
             Ok(()) => {
@@ -139,7 +139,7 @@ impl RootTree {
         path: &[u8],
         attributes: EntryAttributes,
     ) -> io::Result<()> {
-        let (parent, name) = split(path);
+        let (parent, name) = split_last_component(path);
         let name = if name.is_empty() { b"." } else { name };
         let parent = self.folder(parent)?;
         self.chown_at(parent.as_fd(), name, attributes)?;
@@ -211,7 +211,7 @@ impl RootTree {
 
     /// Writes a file, replacing any existing one. A link is replaced, not followed.
     pub fn write(&self, path: &str, bytes: &[u8], attributes: EntryAttributes) -> io::Result<()> {
-        let (parent, name) = split(path.as_bytes());
+        let (parent, name) = split_last_component(path.as_bytes());
         let parent = self.make_folders(parent)?;
         self.remove_at(parent.as_fd(), name)?;
         let mut file = self.create_at(parent.as_fd(), name)?;
@@ -234,7 +234,7 @@ impl RootTree {
 
     /// Creates a link, replacing any existing entry.
     pub fn link(&self, path: &str, target: &str, modified: i64) -> io::Result<()> {
-        let (parent, name) = split(path.as_bytes());
+        let (parent, name) = split_last_component(path.as_bytes());
         let parent = self.make_folders(parent)?;
         self.remove_at(parent.as_fd(), name)?;
         let attributes = EntryAttributes::root(0o777, modified);
@@ -263,7 +263,7 @@ impl RootTree {
 
     /// Removes a file or link if it exists.
     pub fn remove(&self, path: &str) -> io::Result<()> {
-        let (parent, name) = split(path.as_bytes());
+        let (parent, name) = split_last_component(path.as_bytes());
         match self.folder(parent) {
             Ok(parent) => self.remove_at(parent.as_fd(), name),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -328,7 +328,7 @@ impl RootTree {
 }
 
 /// Splits a relative path into its folder and its last part.
-pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
+pub fn split_last_component(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(at) => (&path[..at], &path[at + 1..]),
         None => (b"", path),

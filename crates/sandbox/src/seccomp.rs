@@ -63,7 +63,7 @@ const MOVE: libc::c_long = libc::SYS_sched_setaffinity;
 const MOVE_NARROW: u32 = 241;
 
 /// Builds the filter for both 64-bit and 32-bit programs.
-fn filter(pinned: bool, is_guarded: bool) -> Vec<libc::sock_filter> {
+fn build_filter(pinned: bool, is_guarded: bool) -> Vec<libc::sock_filter> {
     let one = |code, k, jt, jf| libc::sock_filter { code, jt, jf, k };
     let errno = u32::try_from(libc::EPERM).unwrap_or_default();
     let (allow, refuse) = (
@@ -110,7 +110,7 @@ fn filter(pinned: bool, is_guarded: bool) -> Vec<libc::sock_filter> {
 /// Installs the filter for this process and its descendants. With `pinned`, it also denies changes
 /// of CPU affinity.
 pub(super) fn install_filter(pinned: bool, is_guarded: bool) -> io::Result<()> {
-    let mut filter = filter(pinned, is_guarded);
+    let mut filter = build_filter(pinned, is_guarded);
     let program = libc::sock_fprog {
         len: u16::try_from(filter.len()).unwrap_or_default(),
         filter: filter.as_mut_ptr(),
@@ -141,7 +141,7 @@ mod tests {
 
     /// What the kernel would answer, by the rules of its filters.
     fn answer(machine: u32, number: u32) -> u32 {
-        reply(&filter(false, false), machine, number)
+        reply(&build_filter(false, false), machine, number)
     }
 
     fn reply(filter: &[libc::sock_filter], machine: u32, number: u32) -> u32 {
@@ -174,7 +174,7 @@ mod tests {
                 }
             };
             assert_eq!(answer(MACHINE, number), wanted(own), "{number}");
-            let guarded = reply(&filter(false, true), MACHINE, number);
+            let guarded = reply(&build_filter(false, true), MACHINE, number);
             assert_eq!(guarded, wanted(REFUSED.contains(&call)), "{number}");
             let narrow = REFUSED_NARROW.contains(&number);
             assert_eq!(
@@ -187,8 +187,11 @@ mod tests {
         assert_eq!(answer(0x8, 1), refused, "another machine");
         let moves = u32::try_from(MOVE).expect("positive");
         for (pinned, wanted) in [(false, libc::SECCOMP_RET_ALLOW), (true, refused)] {
-            assert_eq!(reply(&filter(pinned, false), MACHINE, moves), wanted);
-            assert_eq!(reply(&filter(pinned, false), NARROW, MOVE_NARROW), wanted);
+            assert_eq!(reply(&build_filter(pinned, false), MACHINE, moves), wanted);
+            assert_eq!(
+                reply(&build_filter(pinned, false), NARROW, MOVE_NARROW),
+                wanted
+            );
         }
     }
 }

@@ -100,7 +100,7 @@ impl ServiceAddress {
     fn is_served(&self) -> bool {
         match self {
             Self::Socket(path) => is_served(path),
-            Self::Port(port) => ports::listening().contains(port),
+            Self::Port(port) => ports::listening_ports().contains(port),
             Self::Systemd => false,
         }
     }
@@ -168,14 +168,14 @@ impl ServiceWatch {
         let reply = match libc::c_long::from(call.data.nr) {
             libc::SYS_connect => {
                 self.forget_started();
-                if let Some(service) = service(call.pid, first, second, third) {
+                if let Some(service) = connect_target_service(call.pid, first, second, third) {
                     self.connects(call.pid, service);
                 }
                 None
             }
             libc::SYS_exit_group => self.on_exit(call.pid, first & 0xff != 0),
             number if crate::rename::CALLS.contains(&number) => {
-                crate::rename::prepare(call.pid, number, call.data.args);
+                crate::rename::make_dirs_movable(call.pid, number, call.data.args);
                 None
             }
             _ => (self.kernel.as_mut()).and_then(|kernel| kernel.on_call(call.pid, &call.data)),
@@ -213,7 +213,7 @@ impl ServiceWatch {
     fn forget_started(&mut self) {
         let is_port = |service: &ServiceAddress| matches!(service, ServiceAddress::Port(_));
         if self.failed.keys().any(is_port) {
-            for port in ports::listening() {
+            for port in ports::listening_ports() {
                 self.failed.remove(&ServiceAddress::Port(port));
                 self.reached.insert(port);
             }
@@ -285,7 +285,7 @@ impl ServiceWatch {
 }
 
 /// Prepares the sandbox for the guard, before the command starts.
-pub(super) fn prepare(spec: &SandboxSpec) {
+pub(super) fn prepare_for_guard(spec: &SandboxSpec) {
     if spec
         .guard
         .as_ref()
@@ -301,7 +301,12 @@ fn is_booted() -> bool {
 }
 
 /// The service that a `connect` call addresses; none for other addresses.
-fn service(thread: u32, descriptor: u64, address: u64, len: u64) -> Option<ServiceAddress> {
+fn connect_target_service(
+    thread: u32,
+    descriptor: u64,
+    address: u64,
+    len: u64,
+) -> Option<ServiceAddress> {
     let mut bytes = vec![0; ADDRESS_BYTES.min(usize::try_from(len).ok()?)];
     process::read_memory(thread, address, &mut bytes)?;
     let (family, path) = bytes.split_first_chunk::<2>()?;

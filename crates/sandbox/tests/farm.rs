@@ -19,11 +19,11 @@ fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["internal", "farm-init"] => oast_sandbox::isolate::entry(),
+        ["internal", "farm-init"] => oast_sandbox::isolate::farm_init_main(),
         ["internal", "farm-remove", folder] => {
             oast_sandbox::isolate::remove_entry(Path::new(folder))
         }
-        ["internal", "preflight", _] => oast_sandbox::preflight::entry(),
+        ["internal", "preflight", _] => oast_sandbox::preflight::preflight_main(),
         ["hold", folder] => return runtime()?.block_on(hold(Path::new(folder))),
         _ => {}
     }

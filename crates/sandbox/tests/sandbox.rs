@@ -32,10 +32,10 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if args.first().is_some_and(|arg| arg == "internal") {
-        oast_sandbox::entry();
+        oast_sandbox::monitor_main();
     }
     // An ordinary user becomes root of the farm namespace first, like `oast worker` does.
-    oast_sandbox::isolate::enter()?;
+    oast_sandbox::isolate::enter_farm_namespace()?;
     if let [mode, marker, folder] = args.as_slice()
         && mode == "hold"
     {
@@ -539,7 +539,7 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
         let systemd = "/usr/lib/systemd/systemd";
         if !have(Path::new(systemd).exists(), systemd, "own init")
             || !have(
-                cgroup::available().is_ok(),
+                cgroup::check_available().is_ok(),
                 "a writable cgroup2 hierarchy",
                 "own init",
             )
@@ -607,7 +607,7 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
             Some((_, group)) => {
                 format!("/sys/fs/cgroup/memory{group}/memory.limit_in_bytes").into()
             }
-            None => cgroup::hierarchy()?.join(format!("oast-{farm}/own/memory.max")),
+            None => cgroup::v2_mount_point()?.join(format!("oast-{farm}/own/memory.max")),
         };
         if let Some(bytes) = memory {
             let written = fs::read_to_string(&limit)?;
@@ -620,7 +620,7 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
             rest
         );
         say(&format!("and powers off with {}", exit??));
-        let group = cgroup::hierarchy()?.join(format!("oast-{farm}"));
+        let group = cgroup::v2_mount_point()?.join(format!("oast-{farm}"));
         ensure!(!group.exists(), "its control group is left");
         ensure!(memory.is_none() || !limit.exists(), "{limit:?} is left");
 
@@ -637,7 +637,7 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
         unsafe { libc::kill(monitor, libc::SIGKILL) };
         until(|| Ok(!Path::new(&format!("/proc/{init}")).exists())).await?;
         ensure!(group.exists(), "nothing to sweep");
-        cgroup::sweep(&farm)?;
+        cgroup::remove_farm_groups(&farm)?;
         ensure!(!group.exists(), "the sweep left it");
         Ok(())
     }

@@ -35,22 +35,22 @@ const UNIMPLEMENTED: &str = "UNIMPLEMENTED";
 
 /// Wraps a response so that it is counted when its status is sent. A call that the client abandons
 /// has no status.
-pub(crate) fn counted(answer: Response, path: String, calls: CounterFamily) -> Response {
-    if let Some(code) = code(answer.headers()) {
-        count(&calls, &path, code);
+pub(crate) fn with_call_counter(answer: Response, path: String, calls: CounterFamily) -> Response {
+    if let Some(code) = status_code_name(answer.headers()) {
+        count_call(&calls, &path, code);
         return answer;
     }
     answer.map(|body| {
         Body::new(body.map_frame(move |frame| {
-            if let Some(code) = frame.trailers_ref().and_then(code) {
-                count(&calls, &path, code);
+            if let Some(code) = frame.trailers_ref().and_then(status_code_name) {
+                count_call(&calls, &path, code);
             }
             frame
         }))
     })
 }
 
-fn count(calls: &CounterFamily, path: &str, code: &'static str) {
+fn count_call(calls: &CounterFamily, path: &str, code: &'static str) {
     let method = match code {
         UNIMPLEMENTED => oast_daemon::metrics::OTHER,
         _ => path.trim_start_matches('/'),
@@ -58,7 +58,7 @@ fn count(calls: &CounterFamily, path: &str, code: &'static str) {
     calls.with(&[method, code]).inc();
 }
 
-fn code(headers: &HeaderMap) -> Option<&'static str> {
+fn status_code_name(headers: &HeaderMap) -> Option<&'static str> {
     let number = headers.get(STATUS)?.to_str().ok()?.parse::<usize>().ok()?;
     Some(CODES.get(number).copied().unwrap_or("UNKNOWN"))
 }
@@ -87,7 +87,7 @@ mod tests {
 
         let mut refused = Answer::new(Body::new(Full::new(Bytes::new())));
         *refused.headers_mut() = status("5");
-        counted(refused, path(), calls.clone());
+        with_call_counter(refused, path(), calls.clone());
 
         let frames = [
             Frame::data(Bytes::from_static(b"x")),
@@ -95,7 +95,7 @@ mod tests {
         ];
         let frames = frames.map(Ok::<_, std::convert::Infallible>);
         let body = Body::new(StreamBody::new(tokio_stream::iter(frames)));
-        let answer = counted(Answer::new(body), path(), calls.clone());
+        let answer = with_call_counter(Answer::new(body), path(), calls.clone());
         let calls_of = |code: &str| {
             let line = format!(
                 "oast_grpc_requests_total{{code=\"{code}\",method=\"oast.v1.Runs/GetRun\"}} 1\n"
@@ -114,7 +114,7 @@ mod tests {
         let mut answer = Answer::new(Body::empty());
         *answer.headers_mut() = status("12");
         let calls = metrics.counters(Metric::GrpcRequests);
-        counted(answer, "/made.up/Name".to_owned(), calls);
+        with_call_counter(answer, "/made.up/Name".to_owned(), calls);
         let text = metrics.render();
         assert!(!text.contains("made.up"), "{text}");
         assert!(text.contains("method=\"other\"} 1\n"), "{text}");

@@ -10,11 +10,11 @@ const LISTEN: &str = "0A";
 const MOST_PROCESSES: usize = 20_000;
 
 /// Describes the listener on `port`, or explains how to find it.
-pub(crate) fn describe(port: u16) -> String {
+pub(crate) fn describe_listener(port: u16) -> String {
     let Some(inode) = listener_inode(port) else {
         return "another process".to_owned();
     };
-    match owner(inode) {
+    match socket_owner(inode) {
         Some((pid, command)) => format!("process {pid} ({command})"),
         None => format!("a process of another user (see: ss -ltnp 'sport = :{port}')"),
     }
@@ -46,7 +46,7 @@ fn listening_on(line: &str, port: u16) -> Option<u64> {
 }
 
 /// The process that has the socket open, if we have permission to inspect it.
-fn owner(inode: u64) -> Option<(u32, String)> {
+fn socket_owner(inode: u64) -> Option<(u32, String)> {
     let link_target = format!("socket:[{inode}]");
     fs::read_dir("/proc")
         .ok()?

@@ -50,7 +50,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::config::{ConfigProblems, TimeSpan, Validate};
 use oast_daemon::metrics::{
     Counter, CounterFamily, Gauge, HistogramFamily, Metric, MetricsRegistry,
@@ -231,7 +231,7 @@ impl BoundPort {
         let refused = |err: io::Error| match err.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse {
                 address,
-                holder: holder::describe(address.port()),
+                holder: holder::describe_listener(address.port()),
             },
             _ => BindError::Refused { address, err },
         };
@@ -452,7 +452,7 @@ impl ServedConnection {
         } = self;
         let clock = service.clock.clone();
         let _open = ConnectionGuard::count(&service.counts.connections);
-        let mut builder = builder(&limits);
+        let mut builder = connection_builder(&limits);
         let role = service.who.as_ref().map(CertificateName::role);
         if role == Some(CertificateRole::Worker) {
             builder
@@ -466,7 +466,7 @@ impl ServedConnection {
             () = shutdown.cancelled() => {
                 // Send GOAWAY and `connection: close`, and let open streams finish.
                 serving.as_mut().graceful_shutdown();
-                match timeout(&*clock, limits.drain.duration(), serving.as_mut()).await {
+                match with_timeout(&*clock, limits.drain.duration(), serving.as_mut()).await {
                     Ok(result) => result,
                     Err(_) => Ok(()),
                 }
@@ -495,7 +495,7 @@ impl Drop for ConnectionGuard {
     }
 }
 
-fn builder(limits: &PortLimits) -> auto::Builder<TokioExecutor> {
+fn connection_builder(limits: &PortLimits) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -562,7 +562,7 @@ impl Service<Request<Incoming>> for CountedRouter {
                 .with(&[kind])
                 .observe(clock.monotonic().saturating_sub(started_at));
             Ok(match call {
-                Some(path) => grpc::counted(answer, path, counts.calls.clone()),
+                Some(path) => grpc::with_call_counter(answer, path, counts.calls.clone()),
                 None => answer,
             })
         })

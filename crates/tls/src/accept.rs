@@ -13,11 +13,11 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use super::certificate::Certificate;
-use super::identity::{TlsIdentity, unix};
+use super::identity::{TlsIdentity, to_unix_time};
 use super::name::CertificateName;
 use super::problem::CertificateProblem;
 use super::verify::capture_problem;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric};
 
 /// The first byte of a TLS connection: a handshake record.
@@ -74,7 +74,7 @@ impl PortAcceptor {
     /// Performs the handshake. A failure is counted and logged here, once.
     pub async fn accept(&self, stream: TcpStream, peer: SocketAddr) -> Option<AcceptedConnection> {
         let clock = self.identity.clock().clone();
-        let shaken = timeout(&*clock, self.patience, self.handshake(stream)).await;
+        let shaken = with_timeout(&*clock, self.patience, self.handshake(stream)).await;
         let problem = match shaken.unwrap_or(Err(CertificateProblem::Slow)) {
             Ok(accepted) => return Some(accepted),
             Err(problem) => problem,
@@ -119,7 +119,7 @@ impl PortAcceptor {
                 // A resumed session reuses the original verification, but the certificate may have
                 // expired since.
                 Some(chain) if resumed => {
-                    let now = unix(self.identity.clock().wall());
+                    let now = to_unix_time(self.identity.clock().wall());
                     let admitted = current.callers.admit(chain, now);
                     Some(admitted.map_err(|err| io::Error::new(io::ErrorKind::InvalidData, err))?)
                 }

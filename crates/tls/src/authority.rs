@@ -114,7 +114,7 @@ impl CertificateAuthority {
     ) -> Result<CertificateAuthority, IssueError> {
         let name = CertificateName::new(farm, CertificateRole::Authority, ROOT_NAME)?;
         let key = PrivateKey::generate()?;
-        let mut params = params(&name, now, now + life)?;
+        let mut params = certificate_params(&name, now, now + life)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let signed_certificate = params
@@ -161,7 +161,8 @@ impl CertificateAuthority {
         );
         // Issued certificates name their issuer with the subject as it is generated here, so it
         // must match.
-        if !signs || !certificate.is_authority() || certificate.subject_name() != subject(&name) {
+        if !signs || !certificate.is_authority() || certificate.subject_name() != common_name(&name)
+        {
             return Err(ours);
         }
         if key.public()? != certificate.public_key() {
@@ -206,7 +207,7 @@ impl CertificateAuthority {
             return Err(IssueError::Hosts);
         }
         let (from, until) = self.validity_period(order.now, order.life)?;
-        let mut params = params(&order.name, from, until)?;
+        let mut params = certificate_params(&order.name, from, until)?;
         for host in &order.hosts {
             params.subject_alt_names.push(host_name(host)?);
         }
@@ -236,7 +237,7 @@ impl CertificateAuthority {
         let name = CertificateName::new(self.name.farm(), CertificateRole::Issuer, member)?;
         let key = PrivateKey::generate()?;
         let (from, until) = self.validity_period(now, life)?;
-        let mut params = params(&name, from, until)?;
+        let mut params = certificate_params(&name, from, until)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let public = PublicKey::read(&key.public()?).map_err(IssueError::ReadBack)?;
@@ -267,7 +268,7 @@ impl CertificateAuthority {
     }
 
     fn sign(&self, params: &CertificateParams, key: &PublicKey) -> Result<Certificate, IssueError> {
-        let own = self::params(
+        let own = certificate_params(
             &self.name,
             self.certificate.not_before(),
             self.certificate.not_after(),
@@ -279,24 +280,24 @@ impl CertificateAuthority {
 }
 
 /// The common name, which other tools display and which is used to build chains.
-fn subject(name: &CertificateName) -> String {
+fn common_name(name: &CertificateName) -> String {
     format!("oast {} {} {}", name.farm(), name.role(), name.name())
 }
 
-fn params(
+fn certificate_params(
     name: &CertificateName,
     from: Timestamp,
     until: Timestamp,
 ) -> Result<CertificateParams, IssueError> {
     let mut params = CertificateParams::default();
     let mut distinguished = DistinguishedName::new();
-    distinguished.push(DnType::CommonName, subject(name));
+    distinguished.push(DnType::CommonName, common_name(name));
     params.distinguished_name = distinguished;
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     // Certificates store only whole seconds, so round outwards.
     params.not_before = epoch + Duration::from_secs(from.as_millis() / 1000);
     params.not_after = epoch + Duration::from_secs(until.as_millis().div_ceil(1000));
-    params.serial_number = Some(serial());
+    params.serial_number = Some(random_serial_number());
     let uri = name.to_string();
     let uri = uri.clone().try_into().map_err(|_| IssueError::Host(uri))?;
     params.subject_alt_names = vec![SanType::URI(uri)];
@@ -305,7 +306,7 @@ fn params(
 }
 
 /// 127 random bits, positive.
-fn serial() -> SerialNumber {
+fn random_serial_number() -> SerialNumber {
     let mut bytes: [u8; 16] = random::bytes();
     bytes[0] = bytes[0] & 0x7f | 0x40;
     SerialNumber::from_slice(&bytes)

@@ -54,15 +54,15 @@ impl Certificate {
         let mut all = outer.inside(der::SEQUENCE)?;
         outer.expect_end()?;
         let mut body = all.inside(der::SEQUENCE)?;
-        if body.tag() == Some(der::explicit(0)) {
-            body.value(der::explicit(0))?;
+        if body.tag() == Some(der::explicit_tag(0)) {
+            body.value(der::explicit_tag(0))?;
         }
         let serial = body.value(der::INTEGER)?.to_vec();
         body.value(der::SEQUENCE)?;
         let issuer = body.value_with_header(der::SEQUENCE)?;
         let mut validity = body.inside(der::SEQUENCE)?;
-        let not_before = time(&mut validity)?;
-        let not_after = time(&mut validity)?;
+        let not_before = read_timestamp(&mut validity)?;
+        let not_after = read_timestamp(&mut validity)?;
         let subject = body.value_with_header(der::SEQUENCE)?;
         let key = body.value_with_header(der::SEQUENCE)?.to_vec();
         let mut read = Certificate {
@@ -82,7 +82,7 @@ impl Certificate {
         };
         while !body.is_empty() {
             let (tag, contents) = body.any()?;
-            if tag == der::explicit(3) {
+            if tag == der::explicit_tag(3) {
                 read.extensions(contents)?;
             }
         }
@@ -111,7 +111,7 @@ impl Certificate {
                         let mut entry = entries.inside(der::SEQUENCE)?;
                         let method = entry.value(der::OID)?;
                         let (tag, place) = entry.any()?;
-                        if method == CA_ISSUERS && tag == der::implicit(6) {
+                        if method == CA_ISSUERS && tag == der::implicit_tag(6) {
                             let url = String::from_utf8_lossy(place).into_owned();
                             self.issuer_urls.push(url);
                         }
@@ -131,11 +131,11 @@ impl Certificate {
     /// Records DNS names, addresses and URIs, and ignores other kinds.
     fn alternative(&mut self, (tag, value): (u8, &[u8])) {
         let text = || String::from_utf8_lossy(value).into_owned();
-        if tag == der::implicit(2) {
+        if tag == der::implicit_tag(2) {
             self.hosts.push(text());
-        } else if tag == der::implicit(6) {
+        } else if tag == der::implicit_tag(6) {
             self.uris.push(text());
-        } else if tag == der::implicit(7) {
+        } else if tag == der::implicit_tag(7) {
             let address = match value.len() {
                 4 => <[u8; 4]>::try_from(value).ok().map(IpAddr::from),
                 16 => <[u8; 16]>::try_from(value).ok().map(IpAddr::from),
@@ -312,7 +312,7 @@ fn common_name(name: &[u8]) -> Result<String, MalformedDer> {
 }
 
 /// `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`; other forms are not allowed in certificates.
-fn time(reader: &mut DerReader<'_>) -> Result<Timestamp, MalformedDer> {
+fn read_timestamp(reader: &mut DerReader<'_>) -> Result<Timestamp, MalformedDer> {
     let (tag, text) = reader.any()?;
     let digits = text.strip_suffix(b"Z").ok_or(MalformedDer)?;
     if !digits.iter().all(u8::is_ascii_digit) {
@@ -376,7 +376,7 @@ mod tests {
     fn read_time(tag: u8, text: &str) -> Result<u64, MalformedDer> {
         let mut bytes = vec![tag, u8::try_from(text.len()).expect("short")];
         bytes.extend(text.as_bytes());
-        time(&mut DerReader::new(&bytes)).map(|t| t.as_millis() / 1000)
+        read_timestamp(&mut DerReader::new(&bytes)).map(|t| t.as_millis() / 1000)
     }
 
     #[test]

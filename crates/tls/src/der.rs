@@ -27,12 +27,12 @@ pub(crate) const UTC_TIME: u8 = 0x17;
 pub(crate) const GENERAL_TIME: u8 = 0x18;
 
 /// Constructed, context-specific.
-pub(crate) const fn explicit(number: u8) -> u8 {
+pub(crate) const fn explicit_tag(number: u8) -> u8 {
     0xa0 | number
 }
 
 /// Primitive, context-specific.
-pub(crate) const fn implicit(number: u8) -> u8 {
+pub(crate) const fn implicit_tag(number: u8) -> u8 {
     0x80 | number
 }
 

@@ -199,7 +199,7 @@ impl MemberDialer {
     /// An I/O error whose inner error is [`ConnectionRefusal`] when TLS is the reason.
     pub async fn dial(&self, address: &str) -> io::Result<DialedStream> {
         let (config, own) = match &self.how {
-            DialMode::Plain => return Ok(DialedStream::Plain(connect(address).await?)),
+            DialMode::Plain => return Ok(DialedStream::Plain(connect_tcp(address).await?)),
             DialMode::Farm(identity) => {
                 let current = identity.current();
                 let own = current.certificate();
@@ -218,7 +218,7 @@ impl MemberDialer {
             }
             DialMode::Stranger(config) => (config.clone(), None),
         };
-        let tcp = connect(address).await?;
+        let tcp = connect_tcp(address).await?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned())
@@ -246,7 +246,7 @@ impl MemberDialer {
     }
 }
 
-async fn connect(address: &str) -> io::Result<TcpStream> {
+async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     Ok(tcp)
@@ -262,7 +262,9 @@ fn refusal_error(address: &str, problem: CertificateProblem) -> io::Error {
 
 /// Finds the TLS failure in an error's source chain, if there is one.
 #[must_use]
-pub fn reason<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e ConnectionRefusal> {
+pub fn find_tls_refusal<'e>(
+    error: &'e (dyn std::error::Error + 'static),
+) -> Option<&'e ConnectionRefusal> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(refused) = error.downcast_ref::<ConnectionRefusal>() {

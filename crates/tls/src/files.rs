@@ -57,9 +57,10 @@ impl CertificateFiles {
         lives: CertificateLifetime,
     ) -> Result<CertificateFiles, IssueError> {
         let issuer = root.delegate(name, lives.now, lives.issuer)?;
-        let (key, signed) = sign(&issuer, CertificateRole::Member, name, hosts, lives)?;
+        let (key, signed) =
+            issue_with_new_key(&issuer, CertificateRole::Member, name, hosts, lives)?;
         Ok(CertificateFiles {
-            ca: roots(root.certificate()),
+            ca: root_bundle(root.certificate()),
             identity: PemBundle {
                 chain: vec![signed, issuer.certificate().clone()],
                 key: Some(key),
@@ -78,9 +79,9 @@ impl CertificateFiles {
         name: &str,
         lives: CertificateLifetime,
     ) -> Result<CertificateFiles, IssueError> {
-        let (key, signed) = sign(root, CertificateRole::Worker, name, &[], lives)?;
+        let (key, signed) = issue_with_new_key(root, CertificateRole::Worker, name, &[], lives)?;
         Ok(CertificateFiles {
-            ca: roots(root.certificate()),
+            ca: root_bundle(root.certificate()),
             identity: PemBundle {
                 chain: vec![signed],
                 key: Some(key),
@@ -152,14 +153,14 @@ impl CertificateFiles {
     }
 }
 
-fn roots(root: &Certificate) -> PemBundle {
+fn root_bundle(root: &Certificate) -> PemBundle {
     PemBundle {
         chain: vec![root.clone()],
         key: None,
     }
 }
 
-fn sign(
+fn issue_with_new_key(
     authority: &CertificateAuthority,
     role: CertificateRole,
     name: &str,

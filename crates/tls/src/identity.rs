@@ -29,7 +29,7 @@ use super::authority::{CertificateAuthority, IssueError};
 use super::certificate::Certificate;
 use super::key::{KeyError, PrivateKey};
 use super::name::{CertificateName, CertificateRole};
-use super::pem::{FileError, FileStamp, PemBundle, stamp};
+use super::pem::{FileError, FileStamp, PemBundle, file_stamp};
 use super::verify::{CallerVerifier, MemberVerifier};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
@@ -200,7 +200,7 @@ impl TlsIdentity {
     /// [`TlsIdentityError`], each naming the file and what to do. An expired certificate is not an
     /// error: it may still be renewed.
     pub fn open(options: IdentityOptions) -> Result<TlsIdentity, TlsIdentityError> {
-        let loaded = load(&options)?;
+        let loaded = load_certificates(&options)?;
         let expiry = options.metrics.gauges(Metric::TlsCertificateExpiry);
         let identity = TlsIdentity {
             inner: Arc::new(IdentityInner {
@@ -240,7 +240,7 @@ impl TlsIdentity {
     /// Whether any file has changed since it was loaded.
     #[must_use]
     pub fn changed(&self) -> bool {
-        stamps(&self.inner.options.folder) != self.current().stamps
+        identity_file_stamps(&self.inner.options.folder) != self.current().stamps
     }
 
     /// Reloads the directory. On error, the current certificates stay in use.
@@ -248,7 +248,7 @@ impl TlsIdentity {
     /// # Errors
     /// As [`TlsIdentity::open`].
     pub fn reload(&self) -> Result<(), TlsIdentityError> {
-        let loaded = load(&self.inner.options)?;
+        let loaded = load_certificates(&self.inner.options)?;
         self.inner.current.store(Arc::new(loaded));
         self.update_gauges();
         Ok(())
@@ -324,8 +324,8 @@ impl TlsIdentity {
     }
 }
 
-fn stamps(folder: &Path) -> FileStamps {
-    [CA_FILE, IDENTITY_FILE, ISSUER_FILE, PEOPLE_FILE].map(|file| stamp(&folder.join(file)))
+fn identity_file_stamps(folder: &Path) -> FileStamps {
+    [CA_FILE, IDENTITY_FILE, ISSUER_FILE, PEOPLE_FILE].map(|file| file_stamp(&folder.join(file)))
 }
 
 /// Builds a [`RootCertStore`] from CA certificates.
@@ -339,10 +339,10 @@ pub(crate) fn root_store<'a>(
     Ok(store)
 }
 
-fn load(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityError> {
+fn load_certificates(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityError> {
     let folder = &options.folder;
     // Take the stamps first, so that the next check detects a change made during the load.
-    let stamps = stamps(folder);
+    let stamps = identity_file_stamps(folder);
     let roots = read_roots(&folder.join(CA_FILE), options.role)?;
     let path = folder.join(IDENTITY_FILE);
     if stamps[1].is_none() {
@@ -381,9 +381,9 @@ fn load(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityErro
     verify_own_chain(&path, &callers, &chain, &clock)?;
 
     // Servers also present the root, because a joining worker knows only its key hash.
-    let mut presented_chain = ders(&chain);
+    let mut presented_chain = chain_to_der(&chain);
     presented_chain.extend(signing_root(&chain, &roots).map(|root| root.der().clone()));
-    let mut farm = server(&provider, &clock, true)
+    let mut farm = server_config_builder(&provider, &clock, true)
         .map_err(setup)?
         .with_client_cert_verifier(callers.clone())
         .with_single_cert(presented_chain.clone(), key.for_tls())
@@ -392,10 +392,10 @@ fn load(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityErro
     farm.ticketer = ring::Ticketer::new().map_err(setup)?;
     let people_certificate = people.as_ref().map(|(_, chain)| chain[0].clone());
     let (people_chain, people_key) = match &people {
-        Some((key, chain)) => (ders(chain), key.for_tls()),
+        Some((key, chain)) => (chain_to_der(chain), key.for_tls()),
         None => (presented_chain, key.for_tls()),
     };
-    let mut people = server(&provider, &clock, false)
+    let mut people = server_config_builder(&provider, &clock, false)
         .map_err(setup)?
         .with_no_client_auth()
         .with_single_cert(people_chain, people_key)
@@ -407,7 +407,7 @@ fn load(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityErro
         .map_err(setup)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(members))
-        .with_client_auth_cert(ders(&chain), key.for_tls())
+        .with_client_auth_cert(chain_to_der(&chain), key.for_tls())
         .map_err(setup)?;
     calls.alpn_protocols = vec![HTTP_2.to_vec()];
     Ok(LoadedCertificates {
@@ -424,7 +424,7 @@ fn load(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityErro
     })
 }
 
-fn server(
+fn server_config_builder(
     provider: &Arc<CryptoProvider>,
     clock: &SharedClock,
     newest_only: bool,
@@ -450,7 +450,7 @@ fn missing_file_hint(role: CertificateRole) -> &'static str {
 }
 
 fn read_roots(path: &Path, role: CertificateRole) -> Result<Vec<Certificate>, TlsIdentityError> {
-    if stamp(path).is_none() {
+    if file_stamp(path).is_none() {
         return Err(TlsIdentityError::Missing {
             path: path.to_owned(),
             way_out: missing_file_hint(role),
@@ -566,8 +566,8 @@ fn verify_own_chain(
     clock: &SharedClock,
 ) -> Result<(), TlsIdentityError> {
     use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-    let now = unix(clock.wall());
-    match callers.admit(&ders(chain), now) {
+    let now = to_unix_time(clock.wall());
+    match callers.admit(&chain_to_der(chain), now) {
         Ok(_)
         | Err(rustls::Error::InvalidCertificate(
             Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
@@ -586,7 +586,7 @@ fn signing_root<'a>(chain: &[Certificate], roots: &'a [Certificate]) -> Option<&
     roots.iter().find(|root| top.names_as_issuer(root))
 }
 
-fn ders(chain: &[Certificate]) -> Vec<CertificateDer<'static>> {
+fn chain_to_der(chain: &[Certificate]) -> Vec<CertificateDer<'static>> {
     chain
         .iter()
         .map(|certificate| certificate.der().clone())
@@ -594,7 +594,7 @@ fn ders(chain: &[Certificate]) -> Vec<CertificateDer<'static>> {
 }
 
 /// Converts a timestamp to webpki's time type.
-pub(crate) fn unix(at: Timestamp) -> UnixTime {
+pub(crate) fn to_unix_time(at: Timestamp) -> UnixTime {
     UnixTime::since_unix_epoch(std::time::Duration::from_millis(at.as_millis()))
 }
 
@@ -604,6 +604,6 @@ pub(crate) struct RustlsClock(pub(crate) SharedClock);
 
 impl TimeProvider for RustlsClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(unix(self.0.wall()))
+        Some(to_unix_time(self.0.wall()))
     }
 }

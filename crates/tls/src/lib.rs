@@ -50,7 +50,8 @@ pub use authority::{
 pub use certificate::{Certificate, PIN_PREFIX};
 pub use der::MalformedDer;
 pub use dial::{
-    ConnectionRefusal, DialConnector, DialError, DialedStream, MemberDialer, TlsConnection, reason,
+    ConnectionRefusal, DialConnector, DialError, DialedStream, MemberDialer, TlsConnection,
+    find_tls_refusal,
 };
 pub use files::{CertificateFiles, CertificateLifetime};
 pub use identity::{
@@ -59,7 +60,7 @@ pub use identity::{
 };
 pub use key::{KeyError, PrivateKey, PublicKey};
 pub use name::{BadName, CertificateName, CertificateRole};
-pub use pem::{FileError, PemBundle, certificates, create_key_directory};
+pub use pem::{FileError, PemBundle, create_key_directory, encode_certificates};
 pub use problem::CertificateProblem;
 pub use renewal::{CertificateRenewer, OwnIssuer, RenewError, SignedChain, keep_renewed};
 pub use signed_data::{SignedMessage, SignedMessageError};

@@ -150,10 +150,10 @@ impl PemBundle {
         let chain: usize = self.chain.iter().map(|one| encoded_size(one.der())).sum();
         text.reserve(key + chain);
         if let Some(key) = &self.key {
-            push(&mut text, "PRIVATE KEY", key.pkcs8().expose());
+            push_pem_block(&mut text, "PRIVATE KEY", key.pkcs8().expose());
         }
         for certificate in &self.chain {
-            push(&mut text, "CERTIFICATE", certificate.der());
+            push_pem_block(&mut text, "CERTIFICATE", certificate.der());
         }
         text
     }
@@ -239,7 +239,7 @@ pub fn create_key_directory(path: &Path) -> Result<(), FileError> {
 
 /// Certificates as PEM text, for messages and the command line's file of contexts.
 #[must_use]
-pub fn certificates(chain: &[Certificate]) -> String {
+pub fn encode_certificates(chain: &[Certificate]) -> String {
     let bundle = PemBundle {
         chain: chain.to_vec(),
         key: None,
@@ -252,7 +252,7 @@ fn encoded_size(der: &[u8]) -> usize {
     der.len() * 4 / 3 + der.len() / LINE * 2 + 128
 }
 
-fn push(out: &mut SecretText, kind: &str, der: &[u8]) {
+fn push_pem_block(out: &mut SecretText, kind: &str, der: &[u8]) {
     let body = Zeroizing::new(STANDARD.encode(der));
     out.push_str("-----BEGIN ");
     out.push_str(kind);
@@ -275,7 +275,7 @@ pub(crate) struct FileStamp {
 }
 
 /// Returns `None` if the file does not exist.
-pub(crate) fn stamp(path: &Path) -> Option<FileStamp> {
+pub(crate) fn file_stamp(path: &Path) -> Option<FileStamp> {
     let metadata = fs::metadata(path).ok()?;
     Some(FileStamp {
         inode: metadata.ino(),

@@ -240,7 +240,9 @@ impl CertificateProblem {
             .get_ref()
             .and_then(|inner| inner.downcast_ref::<Error>());
         match inner {
-            Some(Error::AlertReceived(alert)) => CertificateProblem::Refused(refusal(*alert, own)),
+            Some(Error::AlertReceived(alert)) => {
+                CertificateProblem::Refused(explain_alert(*alert, own))
+            }
             Some(Error::InvalidMessage(
                 InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
             )) => CertificateProblem::Plain("is the address right, and is TLS configured there?"),
@@ -282,7 +284,7 @@ pub(crate) fn describe_owner(certificate: Option<&Certificate>) -> String {
 }
 
 /// Explains an alert from the peer.
-fn refusal(alert: AlertDescription, own: Option<&Certificate>) -> String {
+fn explain_alert(alert: AlertDescription, own: Option<&Certificate>) -> String {
     let description = match own {
         Some(own) => format!(
             "{} (signed by `{}`, valid from {} to {})",

@@ -16,7 +16,7 @@ use super::key::{KeyError, PrivateKey};
 use super::request::{self, RequestError};
 use oast_daemon::metrics::{CounterFamily, Metric};
 use oast_daemon::random;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 
 /// How often the files are polled for changes.
 const LOOK: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ impl OwnIssuer {
         let order = CertificateOrder {
             name: current.name().clone(),
             hosts: current.certificate().hosts().to_vec(),
-            key: request::check(request)?,
+            key: request::verify_signing_request(request)?,
             now: self.identity.clock().wall(),
             life: self.life,
         };
@@ -122,7 +122,7 @@ struct RenewalPlan {
 }
 
 /// Decides whether renewal is due. `retry_at` is the end of the backoff after a failure.
-fn plan(now: Timestamp, renew_at: Timestamp, retry_at: Option<Timestamp>) -> RenewalPlan {
+fn plan_renewal(now: Timestamp, renew_at: Timestamp, retry_at: Option<Timestamp>) -> RenewalPlan {
     // A backoff that ends later than the longest one began before the clock was set back.
     let retry_at = retry_at.filter(|end| *end <= now + PAUSE_MAX);
     let due = renew_at.max(retry_at.unwrap_or(Timestamp::EPOCH));
@@ -151,29 +151,29 @@ pub async fn keep_renewed(
     let mut last_message = String::new();
     loop {
         if identity.changed() {
-            reload(&identity, &mut last_message);
+            reload_identity(&identity, &mut last_message);
         }
         let current = identity.current();
         let now = clock.wall();
-        let planned = plan(now, renewer.due_at(current.certificate(), now), retry_at);
+        let planned = plan_renewal(now, renewer.due_at(current.certificate(), now), retry_at);
         let mut wait = planned.look_again;
         if planned.renew {
             let renewed = tokio::select! {
-                renewed = renew(&identity, &renewer) => renewed,
+                renewed = renew_certificate(&identity, &renewer) => renewed,
                 // A certificate that a member signs in the meantime is useless without the key.
                 () = shutdown.cancelled() => return,
             };
             match renewed {
                 Ok(()) => {
-                    count(&renewals, "renewed");
+                    count_renewal(&renewals, "renewed");
                     (pause, retry_at) = (PAUSE, None);
                     let until = identity.current().certificate().not_after();
                     info!(%until, "Renewed the certificate.");
                 }
                 Err(err) => {
-                    count(&renewals, "failed");
+                    count_renewal(&renewals, "failed");
                     let until = current.certificate().not_after();
-                    warn!(%until, error = %chain(&err), "The certificate could not be renewed; will try again.");
+                    warn!(%until, error = %error_chain(&err), "The certificate could not be renewed; will try again.");
                     // Add jitter, so that workers do not retry at the same moment.
                     let share = u32::try_from(random::number() % 1000).expect("below 1000");
                     retry_at = Some(clock.wall() + pause / 2 + pause * share / 2000);
@@ -193,7 +193,7 @@ pub async fn keep_renewed(
     }
 }
 
-fn reload(identity: &TlsIdentity, last_message: &mut String) {
+fn reload_identity(identity: &TlsIdentity, last_message: &mut String) {
     match identity.reload() {
         Ok(()) => {
             last_message.clear();
@@ -203,7 +203,7 @@ fn reload(identity: &TlsIdentity, last_message: &mut String) {
         }
         Err(err) => {
             // Files that are replaced one at a time may be briefly inconsistent.
-            let text = chain(&err).to_string();
+            let text = error_chain(&err).to_string();
             if *last_message != text {
                 error!(error = %text, "The certificate files have changed and cannot be used; the old ones stay in use.");
                 *last_message = text;
@@ -212,18 +212,18 @@ fn reload(identity: &TlsIdentity, last_message: &mut String) {
     }
 }
 
-async fn renew(
+async fn renew_certificate(
     identity: &TlsIdentity,
     renewer: &impl CertificateRenewer,
 ) -> Result<(), RenewError> {
     // Use a new key each time, so that a leaked key is useless after renewal.
     let key = PrivateKey::generate()?;
-    let request = request::make(&key, identity.current().name().name())?;
+    let request = request::create_signing_request(&key, identity.current().name().name())?;
     let signed = renewer.renew(request).await?;
     identity.install(key, signed).map_err(RenewError::Install)
 }
 
-fn count(renewals: &CounterFamily, outcome: &str) {
+fn count_renewal(renewals: &CounterFamily, outcome: &str) {
     renewals.with(&[outcome]).inc();
 }
 
@@ -242,13 +242,13 @@ mod tests {
             renew: true,
             look_again: Duration::ZERO,
         };
-        assert_eq!(plan(at(0), at(100), None), wait(5));
-        assert_eq!(plan(at(97), at(100), None), wait(3));
-        assert_eq!(plan(at(100), at(100), None), renew);
-        assert_eq!(plan(at(5_000), at(100), None), renew);
+        assert_eq!(plan_renewal(at(0), at(100), None), wait(5));
+        assert_eq!(plan_renewal(at(97), at(100), None), wait(3));
+        assert_eq!(plan_renewal(at(100), at(100), None), renew);
+        assert_eq!(plan_renewal(at(5_000), at(100), None), renew);
         // After a failure not before the pause is over.
-        assert_eq!(plan(at(101), at(100), Some(at(103))), wait(2));
-        assert_eq!(plan(at(103), at(100), Some(at(103))), renew);
-        assert_eq!(plan(at(103), at(100), Some(at(90_000))), renew);
+        assert_eq!(plan_renewal(at(101), at(100), Some(at(103))), wait(2));
+        assert_eq!(plan_renewal(at(103), at(100), Some(at(103))), renew);
+        assert_eq!(plan_renewal(at(103), at(100), Some(at(90_000))), renew);
     }
 }

@@ -40,7 +40,7 @@ impl From<MalformedDer> for RequestError {
 ///
 /// # Errors
 /// [`KeyError`].
-pub fn make(key: &PrivateKey, subject: &str) -> Result<Vec<u8>, KeyError> {
+pub fn create_signing_request(key: &PrivateKey, subject: &str) -> Result<Vec<u8>, KeyError> {
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, subject);
@@ -53,7 +53,7 @@ pub fn make(key: &PrivateKey, subject: &str) -> Result<Vec<u8>, KeyError> {
 ///
 /// # Errors
 /// [`RequestError`].
-pub fn check(request: &[u8]) -> Result<PublicKey, RequestError> {
+pub fn verify_signing_request(request: &[u8]) -> Result<PublicKey, RequestError> {
     if request.len() > REQUEST_MAX {
         return Err(RequestError::TooLong);
     }
@@ -87,15 +87,21 @@ mod tests {
     #[test]
     fn a_request_gives_its_key_only_while_no_bit_of_it_is_changed() {
         let key = PrivateKey::generate().expect("a key");
-        let request = make(&key, "w1").expect("a request");
-        let found = check(&request).expect("good");
+        let request = create_signing_request(&key, "w1").expect("a request");
+        let found = verify_signing_request(&request).expect("good");
         assert_eq!(found.info(), key.public().expect("the public half"));
         for place in 0..request.len() {
             let mut bad = request.clone();
             bad[place] ^= 1;
-            assert!(check(&bad).is_err(), "byte {place}");
-            assert!(check(&request[..place]).is_err(), "cut at {place}");
+            assert!(verify_signing_request(&bad).is_err(), "byte {place}");
+            assert!(
+                verify_signing_request(&request[..place]).is_err(),
+                "cut at {place}"
+            );
         }
-        assert_eq!(check(&vec![0; REQUEST_MAX + 1]), Err(RequestError::TooLong));
+        assert_eq!(
+            verify_signing_request(&vec![0; REQUEST_MAX + 1]),
+            Err(RequestError::TooLong)
+        );
     }
 }

@@ -67,23 +67,25 @@ impl SignedMessage {
         if envelope.value(der::OID)? != SIGNED_DATA {
             return Err(SignedMessageError::Malformed);
         }
-        let mut body = envelope.inside(der::explicit(0))?.inside(der::SEQUENCE)?;
+        let mut body = envelope
+            .inside(der::explicit_tag(0))?
+            .inside(der::SEQUENCE)?;
         body.value(der::INTEGER)?;
         body.value(der::SET)?;
         let mut wrapped = body.inside(der::SEQUENCE)?;
         wrapped.value(der::OID)?;
-        let content = wrapped.inside(der::explicit(0))?.value(der::OCTETS)?;
+        let content = wrapped.inside(der::explicit_tag(0))?.value(der::OCTETS)?;
 
         let mut enclosed = Vec::new();
-        if body.tag() == Some(der::explicit(0)) {
-            let mut list = body.inside(der::explicit(0))?;
+        if body.tag() == Some(der::explicit_tag(0)) {
+            let mut list = body.inside(der::explicit_tag(0))?;
             while !list.is_empty() {
                 let certificate = list.value_with_header(der::SEQUENCE)?;
                 enclosed.push(Certificate::read(&CertificateDer::from(certificate))?);
             }
         }
         // Revocation lists.
-        if body.tag() == Some(der::explicit(1)) {
+        if body.tag() == Some(der::explicit_tag(1)) {
             body.any()?;
         }
         let mut signers = body.inside(der::SET)?;
@@ -160,9 +162,9 @@ fn check_signature(
         _ => return Err(SignedMessageError::Signature),
     };
     let mut signed = content.to_vec();
-    if info.tag() == Some(der::explicit(0)) {
+    if info.tag() == Some(der::explicit_tag(0)) {
         // The signature covers the attributes, tagged as a set, and one of them covers the content.
-        signed = info.value_with_header(der::explicit(0))?.to_vec();
+        signed = info.value_with_header(der::explicit_tag(0))?.to_vec();
         signed[0] = der::SET;
         if digest_attribute(&signed)? != digest.as_slice() {
             return Err(SignedMessageError::Signature);

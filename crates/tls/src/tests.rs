@@ -121,7 +121,7 @@ async fn meet(acceptor: &PortAcceptor, dialer: &MemberDialer) -> Met {
 }
 
 async fn call(dialer: &MemberDialer, address: SocketAddr) -> Result<String, String> {
-    let told = |error: std::io::Error| match reason(&error) {
+    let told = |error: std::io::Error| match find_tls_refusal(&error) {
         Some(refused) => refused.problem.to_string(),
         None => error.to_string(),
     };

@@ -41,12 +41,12 @@ fn record_problem(problem: CertificateProblem) {
     let _ = NOTE.try_with(|note| note.replace(Some(problem)));
 }
 
-fn at(now: UnixTime) -> Timestamp {
+fn to_timestamp(now: UnixTime) -> Timestamp {
     Timestamp::from_millis(now.as_secs().saturating_mul(1_000))
 }
 
 /// Checks the peer's identity after webpki has verified the chain.
-fn admit(
+fn check_peer_identity(
     checked: Result<(), Error>,
     end: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
@@ -61,7 +61,7 @@ fn admit(
             certificate.as_ref(),
             called,
             Some(ours),
-            at(now),
+            to_timestamp(now),
         );
         record_problem(problem);
         return Err(match error {
@@ -144,7 +144,7 @@ impl ServerCertVerifier for MemberVerifier {
             now,
         );
         let called = server_name.to_str();
-        let name = admit(
+        let name = check_peer_identity(
             checked.map(drop),
             end_entity,
             intermediates,
@@ -196,7 +196,7 @@ impl CallerVerifier {
             return Err(Error::NoCertificatesPresented);
         };
         let checked = self.inner.verify_client_cert(end, intermediates, now);
-        admit(checked.map(drop), end, intermediates, None, &self.ours, now)
+        check_peer_identity(checked.map(drop), end, intermediates, None, &self.ours, now)
     }
 }
 
@@ -220,7 +220,7 @@ impl ClientCertVerifier for CallerVerifier {
         let checked = self
             .inner
             .verify_client_cert(end_entity, intermediates, now);
-        admit(
+        check_peer_identity(
             checked.map(drop),
             end_entity,
             intermediates,
@@ -321,7 +321,7 @@ impl ServerCertVerifier for ExternalVerifier {
                     certificate.as_ref(),
                     Some(&called),
                     None,
-                    at(now),
+                    to_timestamp(now),
                 ),
             };
             record_problem(problem);

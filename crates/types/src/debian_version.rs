@@ -59,15 +59,15 @@ impl VersionRelation {
 
 /// Compares two whole versions: epoch, then upstream version, then revision.
 pub fn compare(left: &str, right: &str) -> Ordering {
-    let (left_epoch, left_upstream, left_revision) = split(left);
-    let (right_epoch, right_upstream, right_revision) = split(right);
+    let (left_epoch, left_upstream, left_revision) = split_version(left);
+    let (right_epoch, right_upstream, right_revision) = split_version(right);
     compare_digits(left_epoch.as_bytes(), right_epoch.as_bytes())
         .then_with(|| compare_part(left_upstream, right_upstream))
         .then_with(|| compare_part(left_revision, right_revision))
 }
 
 /// Splits `epoch:upstream-revision`; an absent epoch or revision is empty, which compares as 0.
-fn split(version: &str) -> (&str, &str, &str) {
+fn split_version(version: &str) -> (&str, &str, &str) {
     let version = version.trim();
     let (epoch, rest) = version.split_once(':').unwrap_or(("", version));
     let (upstream, revision) = rest.rsplit_once('-').unwrap_or((rest, ""));
@@ -80,8 +80,8 @@ fn compare_part(left: &str, right: &str) -> Ordering {
     let (mut left, mut right) = (left.as_bytes(), right.as_bytes());
     while !left.is_empty() || !right.is_empty() {
         loop {
-            let left_weight = weight(left.first());
-            let right_weight = weight(right.first());
+            let left_weight = sort_weight(left.first());
+            let right_weight = sort_weight(right.first());
             if left_weight != right_weight {
                 return left_weight.cmp(&right_weight);
             }
@@ -92,8 +92,8 @@ fn compare_part(left: &str, right: &str) -> Ordering {
             left = &left[1..];
             right = &right[1..];
         }
-        let left_digits = digits(left);
-        let right_digits = digits(right);
+        let left_digits = leading_digit_count(left);
+        let right_digits = leading_digit_count(right);
         let order = compare_digits(&left[..left_digits], &right[..right_digits]);
         if order.is_ne() {
             return order;
@@ -106,7 +106,7 @@ fn compare_part(left: &str, right: &str) -> Ordering {
 
 /// dpkg's order of characters: `~` before the end, the end and digits alike, then letters, then
 /// everything else.
-fn weight(byte: Option<&u8>) -> i32 {
+fn sort_weight(byte: Option<&u8>) -> i32 {
     match byte {
         None => 0,
         Some(byte) if byte.is_ascii_digit() => 0,
@@ -116,7 +116,7 @@ fn weight(byte: Option<&u8>) -> i32 {
     }
 }
 
-fn digits(text: &[u8]) -> usize {
+fn leading_digit_count(text: &[u8]) -> usize {
     text.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 

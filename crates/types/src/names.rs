@@ -25,7 +25,7 @@ pub enum NameError {
     #[error("a name has at most {NAME_MAX} characters, this has {0}")]
     TooLong(usize),
     /// A character outside `a-z 0-9 -`.
-    #[error("a name is made of a-z, 0-9 and '-', not {}", quoted(*.0))]
+    #[error("a name is made of a-z, 0-9 and '-', not {}", quote_char(*.0))]
     Character(char),
     /// Starts with a digit or hyphen, or ends with a hyphen.
     #[error("a name starts with a letter and ends with a letter or digit")]
@@ -34,7 +34,7 @@ pub enum NameError {
 
 /// Quotes a character, adding its code point if it could be mistaken for an ASCII letter, such as
 /// the Cyrillic `а`.
-fn quoted(c: char) -> String {
+fn quote_char(c: char) -> String {
     match c.is_ascii() {
         true => format!("{c:?}"),
         false => format!("{c:?} (U+{:04X})", u32::from(c)),

@@ -4,11 +4,14 @@
 const WORD_MAX: usize = 64;
 
 /// The candidate of which `word` is probably a typo, if any.
-pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest_match<'a>(
+    word: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     if word.len() > WORD_MAX {
         return None;
     }
-    let folded_word = fold(word);
+    let folded_word = normalize_word(word);
     if folded_word.is_empty() {
         return None;
     }
@@ -19,7 +22,12 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     };
     candidates
         .into_iter()
-        .map(|candidate| (distance(&folded_word, &fold(candidate)), candidate))
+        .map(|candidate| {
+            (
+                edit_distance(&folded_word, &normalize_word(candidate)),
+                candidate,
+            )
+        })
         .filter(|(distance, candidate)| {
             *distance <= allowed && *distance < candidate.chars().count()
         })
@@ -28,7 +36,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 }
 
 /// Normalizes a word so that `max_unavailable`, `max-unavailable` and `maxUnavailable` are equal.
-fn fold(word: &str) -> Vec<char> {
+fn normalize_word(word: &str) -> Vec<char> {
     word.chars()
         .filter(|c| !matches!(c, '_' | '-' | ' '))
         .flat_map(char::to_lowercase)
@@ -37,7 +45,7 @@ fn fold(word: &str) -> Vec<char> {
 
 /// The edit distance, counting insertions, deletions, substitutions and adjacent swaps (optimal
 /// string alignment).
-fn distance(a: &[char], b: &[char]) -> usize {
+fn edit_distance(a: &[char], b: &[char]) -> usize {
     let width = b.len() + 1;
     let mut before: Vec<usize> = vec![0; width];
     let mut above: Vec<usize> = (0..width).collect();
@@ -83,7 +91,7 @@ mod tests {
             ("x", None),
             ("", None),
         ] {
-            assert_eq!(nearest(word, keys), meant, "{word}");
+            assert_eq!(nearest_match(word, keys), meant, "{word}");
         }
     }
 }

@@ -14,7 +14,7 @@ pub enum LinePiece<'t> {
 
 /// Splits a line into its pieces. For an overwritten line, such as a progress bar, only the last
 /// state remains. Everything except text and colours is dropped.
-pub fn pieces(line: &str) -> LinePieces<'_> {
+pub fn split_pieces(line: &str) -> LinePieces<'_> {
     let line = line.trim_end_matches('\r');
     LinePieces {
         rest: line.rsplit('\r').next().unwrap_or(line),
@@ -22,15 +22,15 @@ pub fn pieces(line: &str) -> LinePieces<'_> {
 }
 
 /// The line's text alone.
-pub fn plain(line: &str) -> String {
-    let text = pieces(line).filter_map(|piece| match piece {
+pub fn plain_text(line: &str) -> String {
+    let text = split_pieces(line).filter_map(|piece| match piece {
         LinePiece::Text(text) => Some(text),
         LinePiece::Look(_) => None,
     });
     text.collect()
 }
 
-/// See [`pieces`].
+/// See [`split_pieces`].
 #[derive(Clone, Debug)]
 pub struct LinePieces<'t> {
     rest: &'t str,
@@ -47,7 +47,7 @@ impl<'t> Iterator for LinePieces<'t> {
                 self.rest = rest;
                 return Some(LinePiece::Text(text));
             }
-            let (look, rest) = control(self.rest)?;
+            let (look, rest) = parse_control_sequence(self.rest)?;
             self.rest = rest;
             if let Some(codes) = look {
                 return Some(LinePiece::Look(codes));
@@ -64,7 +64,7 @@ fn is_control_char(letter: char) -> bool {
 
 /// Parses the control sequence at the start. Returns its codes if it sets a colour, and the
 /// remaining text. An unterminated sequence hides the rest.
-fn control(text: &str) -> Option<(Option<&str>, &str)> {
+fn parse_control_sequence(text: &str) -> Option<(Option<&str>, &str)> {
     let mut letters = text.chars();
     let first = letters.next()?;
     let rest = letters.as_str();
@@ -114,9 +114,9 @@ mod tests {
 
     #[test]
     fn only_the_last_state_of_a_line_is_seen() {
-        assert_eq!(plain("progress 10%\rprogress 100%\r"), "progress 100%");
-        assert_eq!(plain("\u{1b}[2K10%\r\u{1b}[2K20%"), "20%");
-        assert_eq!(plain("\r"), "");
+        assert_eq!(plain_text("progress 10%\rprogress 100%\r"), "progress 100%");
+        assert_eq!(plain_text("\u{1b}[2K10%\r\u{1b}[2K20%"), "20%");
+        assert_eq!(plain_text("\r"), "");
     }
 
     #[test]
@@ -134,13 +134,13 @@ mod tests {
             ("a\u{1b}[31", "a"),
             ("one\ttwo\u{202e}", "one\ttwo"),
         ] {
-            assert_eq!(plain(line), text, "{line:?}");
+            assert_eq!(plain_text(line), text, "{line:?}");
         }
     }
 
     #[test]
     fn colours_are_pieces_of_their_own() {
-        let found: Vec<LinePiece<'_>> = pieces("a\u{1b}[1;31mb\u{1b}[m\u{1b}[?25l").collect();
+        let found: Vec<LinePiece<'_>> = split_pieces("a\u{1b}[1;31mb\u{1b}[m\u{1b}[?25l").collect();
         let wanted = [
             LinePiece::Text("a"),
             LinePiece::Look("1;31"),

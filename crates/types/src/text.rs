@@ -40,7 +40,7 @@ enum ByteOrder {
 
 /// Detects UTF-16 and returns the bytes without the byte order mark. Without a mark, detection
 /// relies on the first character being ASCII, so that one of its bytes is zero.
-fn utf16(bytes: &[u8]) -> Option<(&[u8], ByteOrder)> {
+fn detect_utf16(bytes: &[u8]) -> Option<(&[u8], ByteOrder)> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => Some((rest, ByteOrder::Little)),
         [0xfe, 0xff, rest @ ..] => Some((rest, ByteOrder::Big)),
@@ -68,8 +68,8 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
     if is_utf32(&bytes) {
         return Err(TextError::Utf32);
     }
-    let Some((units, order)) = utf16(&bytes) else {
-        let text = utf8(bytes)?;
+    let Some((units, order)) = detect_utf16(&bytes) else {
+        let text = decode_utf8(bytes)?;
         return Ok(match text.strip_prefix('\u{feff}') {
             Some(rest) => rest.to_owned(),
             None => text,
@@ -90,12 +90,12 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
 ///
 /// # Errors
 /// [`TextError`].
-pub fn utf8(bytes: Vec<u8>) -> Result<String, TextError> {
+pub fn decode_utf8(bytes: Vec<u8>) -> Result<String, TextError> {
     if bytes.starts_with(&[0x1f, 0x8b]) {
         return Err(TextError::Gzip);
     }
     // UTF-16 without a mark may also be valid UTF-8, with a zero after each letter.
-    if utf16(&bytes).is_some() {
+    if detect_utf16(&bytes).is_some() {
         return Err(TextError::Utf16);
     }
     String::from_utf8(bytes).map_err(|error| {
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(decode(b"a\0\0\0".to_vec()), Err(TextError::Utf32));
         assert_eq!(decode(b"\x1f\x8b\x08".to_vec()), Err(TextError::Gzip));
         assert_eq!(
-            utf8(units("\u{feff}a: ü", u16::to_le_bytes)),
+            decode_utf8(units("\u{feff}a: ü", u16::to_le_bytes)),
             Err(TextError::Utf16)
         );
     }

@@ -43,7 +43,7 @@ impl Timestamp {
 }
 
 /// Whole milliseconds of a duration, saturating at the end of the range.
-fn millis(d: Duration) -> u64 {
+fn saturating_millis(d: Duration) -> u64 {
     u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -51,7 +51,7 @@ impl Add<Duration> for Timestamp {
     type Output = Timestamp;
 
     fn add(self, d: Duration) -> Timestamp {
-        Timestamp(self.0.saturating_add(millis(d)))
+        Timestamp(self.0.saturating_add(saturating_millis(d)))
     }
 }
 
@@ -65,7 +65,7 @@ impl Sub<Duration> for Timestamp {
     type Output = Timestamp;
 
     fn sub(self, d: Duration) -> Timestamp {
-        Timestamp(self.0.saturating_sub(millis(d)))
+        Timestamp(self.0.saturating_sub(saturating_millis(d)))
     }
 }
 

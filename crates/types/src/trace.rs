@@ -29,19 +29,19 @@ pub struct ParseSpanError(String);
 impl TraceSpan {
     /// The root span of a trace, derived from a unique name.
     pub fn root(name: &str) -> TraceSpan {
-        let [trace, id, ..] = halves(name);
+        let [trace, id, ..] = digest_halves(name);
         TraceSpan {
             trace: trace.max(1),
-            id: low(id),
+            id: nonzero_low_bits(id),
         }
     }
 
     /// A child span, derived from a name that is unique among its siblings.
     pub fn child(self, name: &str) -> TraceSpan {
-        let [id, ..] = halves(&format!("{self} {name}"));
+        let [id, ..] = digest_halves(&format!("{self} {name}"));
         TraceSpan {
             trace: self.trace,
-            id: low(id),
+            id: nonzero_low_bits(id),
         }
     }
 
@@ -56,7 +56,7 @@ impl TraceSpan {
     }
 }
 
-fn halves(name: &str) -> [u128; 2] {
+fn digest_halves(name: &str) -> [u128; 2] {
     let digest = Digest::of(name.as_bytes());
     let (first, second) = digest.as_bytes().split_at(16);
     [first, second].map(|half| {
@@ -66,7 +66,7 @@ fn halves(name: &str) -> [u128; 2] {
 }
 
 /// The low 64 bits, but never zero, which means "no span".
-fn low(number: u128) -> u64 {
+fn nonzero_low_bits(number: u128) -> u64 {
     let [.., a, b, c, d, e, f, g, h] = number.to_be_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h]).max(1)
 }

@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    oast_dockerfile::fuzz(bytes);
+    oast_dockerfile::fuzz_dockerfile(bytes);
 });

@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    let _ = oast_coordinator::decoders::offer(bytes);
+    let _ = oast_coordinator::decoders::decode_snapshot_offer(bytes);
 });

@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    oast_packer::fuzz(bytes);
+    oast_packer::fuzz_template(bytes);
 });

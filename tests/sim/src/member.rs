@@ -328,7 +328,7 @@ impl Member {
         let incarnation = self.id << 32 | u64::from(self.life);
         let counters = Arc::new(RaftCounters::default());
         let replica: SimReplica =
-            open::replica(stores, options, (incarnation, &address), counters)?;
+            open::open_replica(stores, options, (incarnation, &address), counters)?;
         let meta = replica.log().meta();
         let known = meta.map(|meta| meta.known_stamps.clone());
         let roster = PeerRoster::new(

@@ -317,7 +317,7 @@ impl Plan {
             }
             let token = match self.has_earlier_state() {
                 true => fs::read_to_string(&path)?,
-                false => random::token().expose().clone(),
+                false => random::access_token().expose().clone(),
             };
             fs::write(path, &token)?;
             tokens.insert(name.to_owned(), token);

@@ -92,7 +92,7 @@ impl MachineHost {
     pub async fn stop(self) -> Result<()> {
         self.stop.cancel();
         let followed = self.task.await?;
-        cgroup::sweep(&self.cgroups)?;
+        cgroup::remove_farm_groups(&self.cgroups)?;
         followed
     }
 }

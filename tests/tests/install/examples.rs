@@ -81,7 +81,7 @@ fn provide(hosts: &Hosts, key: &str, value: &Value) -> Result<()> {
             .try_for_each(|(key, value)| provide(hosts, key, value)),
         Value::Array(items) => items.iter().try_for_each(|item| provide(hosts, key, item)),
         Value::String(path) if key.contains("_file") && !hosts.path("op", path)?.exists() => {
-            hosts.write("op", path, oast_daemon::random::token().expose())
+            hosts.write("op", path, oast_daemon::random::access_token().expose())
         }
         Value::String(address) if address.contains(':') => {
             let address = address.rsplit("://").next().unwrap_or(address);

@@ -11,7 +11,7 @@ use oast_replication::store::state::memory::{MemoryRoot, MemoryState};
 use oast_replication::store::state::tree::{TreeOptions, TreeRoot, TreeState};
 use oast_replication::store::state::{
     AppliedMark, HistoryTail, StateChanges, StateRoot as _, StateStore, StateSyncer, next_name,
-    tombstone,
+    tombstone_of,
 };
 use oast_tests::dice::Dice;
 
@@ -88,7 +88,7 @@ fn ensure_same(found: &impl StateStore, wanted: &MemoryState) -> Result<()> {
     let (found, wanted) = (found.read(1, usize::MAX)?, wanted.read(1, usize::MAX)?);
     // A later write, which comes again, may have pruned it already.
     let same =
-        |(found, wanted): (&Vec<u8>, &Vec<u8>)| found == wanted || *found == tombstone(wanted);
+        |(found, wanted): (&Vec<u8>, &Vec<u8>)| found == wanted || *found == tombstone_of(wanted);
     ensure!(
         found.len() == wanted.len() && found.iter().zip(&wanted).all(same),
         "other records in the history"

@@ -64,13 +64,13 @@ fn main() -> Result<()> {
         .filter(|arg| arg != "--bench")
         .collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["internal", ..] => oast_sandbox::entry(),
+        ["internal", ..] => oast_sandbox::monitor_main(),
         ["worker", config] => {
-            oast_sandbox::isolate::enter()?;
+            oast_sandbox::isolate::enter_farm_namespace()?;
             worker(Path::new(config))
         }
         _ => {
-            oast_sandbox::isolate::enter()?;
+            oast_sandbox::isolate::enter_farm_namespace()?;
             let number = |name: &str, usual| {
                 let place = args.iter().position(|arg| arg == name);
                 let value = place.and_then(|place| args.get(place + 1)?.parse().ok());

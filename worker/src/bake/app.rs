@@ -12,9 +12,9 @@ use oast_model::container::ContainerConfig;
 use oast_model::pipeline::{AppSpec, Arch};
 
 use super::ActiveBake;
-use crate::check::quoted;
+use crate::check::shell_quote;
 use crate::runner::AttemptError;
-use description::{ContainerConfigs, describe};
+use description::{ContainerConfigs, describe_app};
 
 mod description;
 mod order;
@@ -82,7 +82,7 @@ impl AppLayer {
     pub fn new(app: &ImageApp, daemon: GuestDaemon) -> AppLayer {
         let mut layer = AppLayer {
             files: Vec::new(),
-            script: checks(app, daemon),
+            script: app_check_script(app, daemon),
         };
         let _ = writeln!(
             layer.script,
@@ -95,20 +95,25 @@ impl AppLayer {
                     layer.install(path, "0644", Cow::Owned(content.into_bytes()));
                 }
                 GuestImageEntry::Symlink { path, target } => {
-                    let folder = quoted(path.rsplit_once('/').map_or("/", |(folder, _)| folder));
-                    let (path, target) = (quoted(&path), quoted(&target));
+                    let folder =
+                        shell_quote(path.rsplit_once('/').map_or("/", |(folder, _)| folder));
+                    let (path, target) = (shell_quote(&path), shell_quote(&target));
                     let _ = writeln!(layer.script, "mkdir -p {folder}; ln -sfn {target} {path}");
                 }
             }
         }
-        let paths: Vec<String> = layer.files.iter().map(|file| quoted(&file.path)).collect();
+        let paths: Vec<String> = layer
+            .files
+            .iter()
+            .map(|file| shell_quote(&file.path))
+            .collect();
         let paths = paths.join(" ");
         let _ = writeln!(layer.script, "printf '%s\\n' {paths} > {FILE_LIST}");
         layer
     }
 
     fn install(&mut self, path: String, mode: &str, content: Cow<'static, [u8]>) {
-        let (name, target) = (self.files.len().to_string(), quoted(&path));
+        let (name, target) = (self.files.len().to_string(), shell_quote(&path));
         let _ = writeln!(
             self.script,
             "install -D -m {mode} \"$from/{name}\" {target}"
@@ -130,10 +135,10 @@ impl AppLayer {
 }
 
 /// The part of the script that fails if the image cannot run the app.
-fn checks(app: &ImageApp, daemon: GuestDaemon) -> String {
+fn app_check_script(app: &ImageApp, daemon: GuestDaemon) -> String {
     let mut script = PRELUDE.to_owned();
     let mut require = |test: String, problem: String| {
-        let _ = writeln!(script, "{test} || fail {}", quoted(&problem));
+        let _ = writeln!(script, "{test} || fail {}", shell_quote(&problem));
     };
     let (architecture, workdir) = (daemon.architecture, &app.workdir);
     require(
@@ -143,7 +148,7 @@ fn checks(app: &ImageApp, daemon: GuestDaemon) -> String {
         ),
     );
     require(
-        format!("[ -d {} ]", quoted(workdir)),
+        format!("[ -d {} ]", shell_quote(workdir)),
         format!(
             "`app.workdir` is {workdir}, and the image has no such directory: create it in a step"
         ),
@@ -151,7 +156,7 @@ fn checks(app: &ImageApp, daemon: GuestDaemon) -> String {
     for (name, service) in &app.services {
         if let Some(unit) = &service.unit {
             require(
-                format!("has_unit {}", quoted(unit)),
+                format!("has_unit {}", shell_quote(unit)),
                 format!(
                     "`app.services.{name}` names {unit}, and the image has no such unit: install it in a step"
                 ),
@@ -187,7 +192,7 @@ impl ActiveBake<'_> {
         for name in app.stages() {
             configs.insert(name.as_str(), self.container_config(name)?);
         }
-        let described = describe(app, &configs).map_err(AttemptError::failed)?;
+        let described = describe_app(app, &configs).map_err(AttemptError::failed)?;
         Ok(AppLayer::new(&described, daemon))
     }
 
@@ -229,7 +234,10 @@ mod tests {
     }
 
     fn layer_of(app: &AppSpec, daemon: GuestDaemon) -> AppLayer {
-        AppLayer::new(&describe(app, &ContainerConfigs::new()).unwrap(), daemon)
+        AppLayer::new(
+            &describe_app(app, &ContainerConfigs::new()).unwrap(),
+            daemon,
+        )
     }
 
     /// Runs the script with a directory in place of the image's root.

@@ -18,9 +18,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, Digest};
-use oast_daemon::staging::{StagedPath, remove};
-use oast_daemon::task::{TaskRegistry, holding};
-use oast_daemon::telemetry::chain;
+use oast_daemon::staging::{StagedPath, remove_if_exists};
+use oast_daemon::task::{TaskRegistry, run_holding};
+use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::manifest::{self, LayerManifestError};
 use oast_disk::layer::{
     LayerDamage, LayerIndex, LayerIndexError, LayerRecord, LayerUnpackError, UnpackedLayer,
@@ -87,7 +87,10 @@ pub struct LayerCache {
     relocations: Relocations,
 }
 
-fn at<'a>(doing: &'static str, path: &'a Utf8Path) -> impl FnOnce(io::Error) -> CacheError + 'a {
+fn io_error_at<'a>(
+    doing: &'static str,
+    path: &'a Utf8Path,
+) -> impl FnOnce(io::Error) -> CacheError + 'a {
     move |err| CacheError::Io {
         doing,
         path: path.to_owned(),
@@ -96,7 +99,7 @@ fn at<'a>(doing: &'static str, path: &'a Utf8Path) -> impl FnOnce(io::Error) -> 
 }
 
 /// The current boot id.
-pub(crate) fn boot() -> String {
+pub(crate) fn current_boot_id() -> String {
     fs::read_to_string(BOOT_ID).unwrap_or_default()
 }
 
@@ -104,38 +107,41 @@ pub(crate) fn boot() -> String {
 /// quickly moved aside, and [`empty_trash`] deletes them.
 pub(crate) fn open_folder(folder: &Utf8Path) -> Result<(), CacheError> {
     use std::os::unix::fs::PermissionsExt;
-    fs::create_dir_all(folder).map_err(at("make", folder))?;
+    fs::create_dir_all(folder).map_err(io_error_at("make", folder))?;
     // A sandbox's mapped root must traverse it to reach the lower directories.
     fs::set_permissions(folder, fs::Permissions::from_mode(0o711))
-        .map_err(at("open up", folder))?;
+        .map_err(io_error_at("open up", folder))?;
     let mark = folder.join(BOOT_FILE);
-    let boot = boot();
+    let boot = current_boot_id();
     let is_torn = fs::read_to_string(&mark).ok().as_deref() != Some(boot.as_str());
     // Names that start with a dot are a dead worker's drafts or half-deleted entries.
-    clear(folder, |name| is_torn || name.starts_with(b"."))?;
-    fs::write(&mark, boot).map_err(at("write", &mark))
+    clear_matching_entries(folder, |name| is_torn || name.starts_with(b"."))?;
+    fs::write(&mark, boot).map_err(io_error_at("write", &mark))
 }
 
 /// Moves the entries whose names `goes` selects out of a directory.
-pub(crate) fn clear(folder: &Utf8Path, goes: impl Fn(&[u8]) -> bool) -> Result<(), CacheError> {
+pub(crate) fn clear_matching_entries(
+    folder: &Utf8Path,
+    goes: impl Fn(&[u8]) -> bool,
+) -> Result<(), CacheError> {
     let trash_dir = folder.with_file_name(GONE);
-    for entry in fs::read_dir(folder).map_err(at("list", folder))? {
-        let entry = entry.map_err(at("list", folder))?;
+    for entry in fs::read_dir(folder).map_err(io_error_at("list", folder))? {
+        let entry = entry.map_err(io_error_at("list", folder))?;
         if !goes(entry.file_name().as_encoded_bytes()) {
             continue;
         }
         let aside = trash_dir.join(format!("{:016x}", oast_daemon::random::number()));
-        fs::create_dir_all(&trash_dir).map_err(at("make", &trash_dir))?;
+        fs::create_dir_all(&trash_dir).map_err(io_error_at("make", &trash_dir))?;
         // The rename can fail if the directory is on a separate disk.
         if fs::rename(entry.path(), &aside).is_err() {
             let path = Utf8PathBuf::from(entry.path().to_string_lossy().into_owned());
-            remove(&path).map_err(at("remove", &path))?;
+            remove_if_exists(&path).map_err(io_error_at("remove", &path))?;
         }
     }
     Ok(())
 }
 
-/// Deletes the entries that [`open_folder`] and [`clear`] moved out of the directories in `parent`.
+/// Deletes the entries that [`open_folder`] and [`clear_matching_entries`] moved out of the directories in `parent`.
 /// Blocks until done or until `stop`, which can take minutes if a cache was full.
 pub(crate) fn empty_trash(parent: &Utf8Path, stop: &CancellationToken) {
     let trash_dir = parent.join(GONE);
@@ -144,7 +150,7 @@ pub(crate) fn empty_trash(parent: &Utf8Path, stop: &CancellationToken) {
             return;
         }
         let path = entry.path();
-        if let Err(error) = remove(path) {
+        if let Err(error) = remove_if_exists(path) {
             warn!(%path, %error, "Cannot remove files left by an earlier process; will retry at the next start.");
         }
     }
@@ -173,7 +179,7 @@ impl LayerCache {
     ) -> Result<LayerCache, CacheError> {
         open_folder(&folder)?;
         lru.restore(CacheEntryKind::Layer, &folder)
-            .map_err(at("list", &folder))?;
+            .map_err(io_error_at("list", &folder))?;
         Ok(LayerCache {
             folder,
             store,
@@ -240,11 +246,11 @@ impl LayerCache {
         }
         let cache = self.clone();
         let work = move || cache.load(manifest);
-        holding(turn, self.tasks.blocking("unpack-layer", work)).await?
+        run_holding(turn, self.tasks.blocking("unpack-layer", work)).await?
     }
 
     fn load(&self, manifest: Digest) -> Result<UnpackedLayer, CacheError> {
-        let record = manifest::get(&self.store, manifest)?;
+        let record = manifest::read_record(&self.store, manifest)?;
         if self.lru.has(&self.root(manifest)) {
             let index = read_index(&self.store, record.index)?.into();
             if let Some(layer) = self.verify_leftover(manifest, &record, &index) {
@@ -260,7 +266,7 @@ impl LayerCache {
             );
         }
         let placed = self.lru.place(CacheEntryKind::Layer, unpacked_layer.folder);
-        let pin = placed.map_err(at("name a layer", &unpacked_layer.layer.root))?;
+        let pin = placed.map_err(io_error_at("name a layer", &unpacked_layer.layer.root))?;
         let layer = UnpackedLayer {
             held: Some(pin),
             ..unpacked_layer.layer
@@ -280,7 +286,7 @@ impl LayerCache {
         let root = self.root(manifest);
         let pin = self.lru.pin(&root)?;
         if let Err(damage) = verify(&root, index, self.host_base) {
-            warn!(layer = %manifest, damage = %chain(&damage), "A cached layer is incomplete; unpacking it again.");
+            warn!(layer = %manifest, damage = %error_chain(&damage), "A cached layer is incomplete; unpacking it again.");
             self.lru.discard(&root);
             return None;
         }
@@ -319,7 +325,7 @@ impl LayerCache {
         let turn = self.turns.take(manifest).await;
         let cache = self.clone();
         let work = move || cache.keep(manifest, &record, &index, folder);
-        holding(turn, self.tasks.blocking("adopt-layer", work)).await?
+        run_holding(turn, self.tasks.blocking("adopt-layer", work)).await?
     }
 
     fn keep(
@@ -339,7 +345,7 @@ impl LayerCache {
         let staged_path = StagedPath::from_existing(folder, &root);
         let staged_path = staged_path.verify(|folder| verify(folder, index, self.host_base))?;
         let placed = self.lru.place(CacheEntryKind::Layer, staged_path);
-        let pin = placed.map_err(at("move a layer to", &root))?;
+        let pin = placed.map_err(io_error_at("move a layer to", &root))?;
         let layer = UnpackedLayer {
             key: record.key,
             content: record.content(),

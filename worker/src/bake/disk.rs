@@ -225,7 +225,7 @@ impl DiskInputs {
     }
 }
 
-pub(super) fn at<'a>(
+pub(super) fn io_error_at<'a>(
     doing: &'static str,
     path: &'a Utf8Path,
 ) -> impl FnOnce(io::Error) -> MakeError + 'a {
@@ -270,7 +270,7 @@ impl DiskCache {
         }
         let maker = DiskToolchain::of(&chain.boot, &self.file_systems)?;
         let counts = 1..=chain.layers.len();
-        Ok(counts.map(|count| key(chain, count, &maker)).collect())
+        Ok(counts.map(|count| disk_key(chain, count, &maker)).collect())
     }
 
     fn path(&self, key: Digest) -> Utf8PathBuf {
@@ -396,8 +396,8 @@ impl DiskCache {
         path: &Utf8Path,
         known_content: KnownContent,
     ) -> Result<StoredDisk, MakeError> {
-        let file = File::open(path).map_err(at("open", path))?;
-        let size = file.metadata().map_err(at("read", path))?.len();
+        let file = File::open(path).map_err(io_error_at("open", path))?;
+        let size = file.metadata().map_err(io_error_at("read", path))?.len();
         let KnownContent { before, written } = known_content;
         let known_content = before.as_ref().and_then(|values| values.manifest(size));
         let stored = match known_content.zip(written) {
@@ -407,11 +407,11 @@ impl DiskCache {
             None => store.put_sparse_file(path)?,
         };
         let manifest = store.manifest(stored.blob)?;
-        let hashed = incremental_hash::hash(&file, &manifest, before.as_ref());
-        let (digest, values) = hashed.map_err(at("read", path))?;
+        let hashed = incremental_hash::hash_file(&file, &manifest, before.as_ref());
+        let (digest, values) = hashed.map_err(io_error_at("read", path))?;
         // This file is only an optimization, and a torn one is detected on read.
         let tree = path.with_extension("tree");
-        fs::write(&tree, values.encode()).map_err(at("write", &tree))?;
+        fs::write(&tree, values.encode()).map_err(io_error_at("write", &tree))?;
         Ok(StoredDisk {
             blob: stored.blob,
             size,
@@ -442,7 +442,7 @@ impl DiskCache {
         // Like the hashes, this file need not be durable.
         let json = path.with_extension("json");
         let text = serde_json::to_vec(&built_disk).expect("a record has text keys only");
-        fs::write(&json, text).map_err(at("write", &json))?;
+        fs::write(&json, text).map_err(io_error_at("write", &json))?;
         Ok(built_disk)
     }
 }
@@ -468,10 +468,10 @@ fn has_expected_size(chain: &DiskInputs, path: &Utf8Path) -> bool {
 /// which are checked separately.
 fn ensure_bootable(chain: &DiskInputs, path: &Utf8Path) -> Result<(), MakeError> {
     if let BootOrigin::Made(tools) = &chain.boot
-        && image::check(path).is_err()
+        && image::check_disk(path).is_err()
     {
         let options = chain.options();
-        image::build(&chain.layers, tools, &options, DiskPurpose::Image, path)?;
+        image::build_disk(&chain.layers, tools, &options, DiskPurpose::Image, path)?;
     }
     Ok(())
 }
@@ -484,7 +484,7 @@ struct DiskToolchain {
 
 impl DiskToolchain {
     fn of(boot: &BootOrigin, file_systems: &FileSystemMaker) -> Result<DiskToolchain, MakeError> {
-        let unread = |(path, err)| at("read", path)(err);
+        let unread = |(path, err)| io_error_at("read", path)(err);
         Ok(DiskToolchain {
             boot: match boot {
                 BootOrigin::Made(tools) => tools.hashes().map_err(unread)?,
@@ -497,7 +497,7 @@ impl DiskToolchain {
 
 /// The hash of everything that determines the bytes and metadata of the disk for the chain's
 /// `count` lowest layers.
-fn key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
+fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
     // Destructure the inputs, so that a new field cannot be forgotten here.
     let DiskInputs {
         layers,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use oast_artifacts::Digest;
 use oast_daemon::metrics::{CounterFamily, HistogramFamily, Metric};
-use oast_daemon::task::holding;
+use oast_daemon::task::run_holding;
 use oast_model::bake::{BakedImage, CachedLayer};
 use oast_model::pipeline::{OsFamily, StepAction};
 use oast_model::task::TaskReport;
@@ -33,7 +33,7 @@ use super::steps::run::StepLabel;
 use crate::runner::AttemptError;
 
 /// Runs one bake. Dropping the future stops it; finished steps stay finished.
-pub async fn run(
+pub async fn run_bake(
     bake: &ActiveBake<'_>,
     backend: &mut dyn BakeBackend,
 ) -> Result<BakedImage, AttemptError> {
@@ -328,7 +328,7 @@ impl<'a> BakeDriver<'a> {
         }
         let in_flight = &self.bake.context.in_flight;
         let lock = in_flight.locks.take(key).await;
-        holding(lock, async {
+        run_holding(lock, async {
             if let Some(layer) = self.usable_layer(in_flight.get(key)).await? {
                 return Ok(StepResult::cached(layer));
             }

@@ -15,7 +15,7 @@ use camino::Utf8PathBuf;
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::staging::ScratchFolder;
-use oast_daemon::task::{JobHandle, TaskRegistry, holding};
+use oast_daemon::task::{JobHandle, TaskRegistry, run_holding};
 use oast_debian::archive::AptArchiveError;
 use oast_debian::confine::SandboxedRunner;
 use oast_debian::solve::SolveError;
@@ -146,10 +146,10 @@ impl DiskEngine {
         let (workspace, folder) = self.workspace(attempt)?;
         let cancel = CancellationToken::new();
         let mut backend = SandboxBackend::new(self, &bake, keyring, folder, cancel.clone());
-        let image = holding(workspace, async move {
+        let image = run_holding(workspace, async move {
             // Blocking work notices when this future is dropped.
             let _guard = cancel.drop_guard();
-            driver::run(backend.bake, &mut backend).await
+            driver::run_bake(backend.bake, &mut backend).await
         });
         self.beside_stages(&bake, Box::pin(image)).await
     }
@@ -227,7 +227,7 @@ fn allow_traversal(path: &std::path::Path) -> std::io::Result<()> {
 }
 
 fn base_attempt_error(err: &BaseError) -> AttemptError {
-    let text = oast_daemon::telemetry::chain(err).to_string();
+    let text = oast_daemon::telemetry::error_chain(err).to_string();
     match err {
         BaseError::Distribution { .. }
         | BaseError::Architecture { .. }
@@ -389,7 +389,7 @@ impl<'a> SandboxBackend<'a> {
             mirror,
             tools: match self.is_stage() {
                 true => Vec::new(),
-                false => loader::packages(bake.disk.boot),
+                false => loader::boot_packages(bake.disk.boot),
             },
         })
     }
@@ -403,7 +403,9 @@ impl<'a> SandboxBackend<'a> {
             .engine
             .store
             .read_file(&self.bake.tree, normal_path(path), KEYRING_MAX)
-            .map_err(|err| AttemptError::failed(oast_daemon::telemetry::chain(&err).to_string()))?;
+            .map_err(|err| {
+                AttemptError::failed(oast_daemon::telemetry::error_chain(&err).to_string())
+            })?;
         // The file extension determines whether it is armoured.
         let name = path.rsplit('/').next().unwrap_or("keyring.gpg");
         let file = self.path(&format!("keyring-{name}"));
@@ -421,9 +423,9 @@ impl<'a> SandboxBackend<'a> {
         // Cache the result for identical requests.
         let question = format!("resolve {request:?}");
         let turn = self.engine.locks.take(Digest::of(question.as_bytes()));
-        let resolved = holding(
+        let resolved = run_holding(
             turn.await,
-            oast_debian::resolve(&request, &self.base_context),
+            oast_debian::resolve_base(&request, &self.base_context),
         )
         .await
         .map_err(|err| self.unresolved_packages_error(&err))?;
@@ -432,7 +434,7 @@ impl<'a> SandboxBackend<'a> {
             request.distribution,
             resolved.packages.len()
         ));
-        let key = key::base(
+        let key = key::for_base(
             self.bake.key_scope(),
             &self.request.bake,
             self.keyring,

@@ -41,7 +41,7 @@ pub struct LayerFileHasher<'a> {
     data: Option<BlobReader>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Nothing under these locks panics.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -56,14 +56,14 @@ impl LayerIndexes {
         store: &ArtifactStore,
         address: Digest,
     ) -> Result<Arc<IndexedLayer>, CacheError> {
-        let cached_layer = lock(&self.kept)
+        let cached_layer = lock_ignoring_poison(&self.kept)
             .iter()
             .find(|(cache_entry, _)| *cache_entry == address)
             .map(|(_, layer)| layer.clone());
         let layer = match cached_layer {
             Some(layer) => layer,
             None => {
-                let record = manifest::get(store, address)?;
+                let record = manifest::read_record(store, address)?;
                 Arc::new(IndexedLayer {
                     index: read_index(store, record.index)?.into(),
                     record,
@@ -71,7 +71,7 @@ impl LayerIndexes {
                 })
             }
         };
-        let mut cache_entry = lock(&self.kept);
+        let mut cache_entry = lock_ignoring_poison(&self.kept);
         cache_entry.retain(|(other, _)| *other != address);
         let mut total: u64 = cache_entry
             .iter()
@@ -107,7 +107,8 @@ impl<'a> LayerFileHasher<'a> {
     /// # Errors
     /// The layer's data cannot be read.
     pub fn digest(&mut self, offset: u64, size: u64) -> Result<Digest, StoreError> {
-        if let Some(cached_digest) = lock(&self.layer.digests).get(&(offset, size)) {
+        if let Some(cached_digest) = lock_ignoring_poison(&self.layer.digests).get(&(offset, size))
+        {
             return Ok(*cached_digest);
         }
         let blob = self.layer.record.data;
@@ -117,7 +118,7 @@ impl<'a> LayerFileHasher<'a> {
         };
         let digest = hash_range(self.data.insert(data), offset, size)
             .map_err(|err| StoreError::io("read a file of the layer", blob.to_string(), err))?;
-        lock(&self.layer.digests).insert((offset, size), digest);
+        lock_ignoring_poison(&self.layer.digests).insert((offset, size), digest);
         Ok(digest)
     }
 }

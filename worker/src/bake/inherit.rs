@@ -17,7 +17,7 @@ pub(crate) type BaseConfigs<'a> = dyn Fn(&BaseImage) -> ContainerConfig + Sync +
 
 /// Turns the instructions of Dockerfiles into ordinary steps, and returns each stage's final
 /// configuration.
-pub(crate) fn lower(
+pub(crate) fn lower_dockerfiles(
     bake: &mut BakeSpec,
     base_config: &BaseConfigs<'_>,
 ) -> Result<BTreeMap<StageName, ContainerConfig>, AttemptError> {
@@ -69,7 +69,7 @@ pub(crate) fn recipe_at(
             stage.steps.clear();
         }
     }
-    let configs = lower(&mut lowered, &base_config)?;
+    let configs = lower_dockerfiles(&mut lowered, &base_config)?;
     let recipe = stage_recipe(&lowered, name, &configs, &base_config);
     Ok((recipe.ok_or_else(unknown)?, index))
 }
@@ -119,7 +119,7 @@ pub(crate) fn from_parts(parts: &BTreeMap<String, String>) -> ContainerConfig {
 
 #[cfg(test)]
 mod tests {
-    use oast_model::pipeline::parse;
+    use oast_model::pipeline::parse_pipeline;
 
     use super::*;
 
@@ -138,8 +138,11 @@ mod tests {
     #[test]
     fn a_stage_starts_with_the_settings_of_all_that_is_below_it() {
         let text = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  stages:\n    deps:\n      from: { registry: \"localhost/node:22\" }\n      env: { MODE: deps }\n      steps: [{ run: first }, { workdir: /src }, { env: { CI: \"1\" } }]\n    build: { from: { stage: deps }, steps: [{ run: second }] }\n  from: debian-12\n  env: { IMAGE: only }\npublish: { image: web, channel: stable }\n";
-        let mut bake = parse("oast.yaml", text).into_result().expect("valid").bake;
-        let configs = lower(&mut bake, &|_| base()).expect("lowered");
+        let mut bake = parse_pipeline("oast.yaml", text)
+            .into_result()
+            .expect("valid")
+            .bake;
+        let configs = lower_dockerfiles(&mut bake, &|_| base()).expect("lowered");
         let start = |name: &str| {
             let recipe = stage_recipe(&bake, name, &configs, &|_| base()).expect("a stage");
             let state = StepEnvironment::at(&recipe, 0);

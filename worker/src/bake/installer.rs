@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use oast_artifacts::LogStream;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::task::TaskRegistry;
 use oast_model::keystrokes::{KeyAction, parse_keystrokes};
 use oast_model::pipeline::{DriveInterface, IsoInstallation, VmFirmware};
@@ -31,7 +31,9 @@ use oast_sandbox::{BindMount, Sandbox, SandboxExit};
 
 use super::steps::run::StepLabel;
 use crate::runner::{AttemptError, TaskAttempt};
-use crate::vm::{self, CONSOLE, FILES, FIRMWARE, Hypervisor, StartedVm, VmFolders, printable};
+use crate::vm::{
+    self, CONSOLE, FILES, FIRMWARE, Hypervisor, StartedVm, VmFolders, strip_cursor_controls,
+};
 use monitor::QemuMonitor;
 
 /// The default disk size. Only written data uses space.
@@ -92,7 +94,7 @@ impl IsoInstaller<'_> {
         };
         let egress = self.proxy.serve_machine(&machine.dialer).await;
         let egress = egress.map_err(|err| AttemptError::errored(format!("serve the VM: {err}")))?;
-        let files = web::serve(&machine.dialer, self.tasks, self.attempt, &order.answers);
+        let files = web::serve_directory(&machine.dialer, self.tasks, self.attempt, &order.answers);
         let typing = self.type_all(&machine.dialer, installation, &keys, pace);
         let mut console = SerialConsole {
             path: place.files.join(CONSOLE),
@@ -106,7 +108,7 @@ impl IsoInstaller<'_> {
             }
         };
         let limit = installation.timeout;
-        let outcome = timeout(&**self.clock, limit.duration(), installing).await;
+        let outcome = with_timeout(&**self.clock, limit.duration(), installing).await;
         console.copy_to_log(self.attempt);
         for refused in egress.refusals() {
             self.log(format!(
@@ -135,17 +137,17 @@ impl IsoInstaller<'_> {
     ) -> Result<StartedVm, AttemptError> {
         let installation = order.installation;
         let firmware = (installation.firmware == VmFirmware::Uefi).then_some(FIRMWARE);
-        vm::check(firmware, "installers")?;
+        vm::check_vm_programs(firmware, "installers")?;
         let (work_place, disc, disk_bytes) = (place.clone(), order.disc.clone(), order.disk_bytes);
         let preparing = move || {
             // The file is private to the worker, but QEMU runs as another user.
             fs::set_permissions(&disc, Permissions::from_mode(0o644))?;
-            prepare(&work_place, disk_bytes, firmware)
+            create_vm_files(&work_place, disk_bytes, firmware)
         };
         let prepared = self.tasks.blocking("prepare-installer", preparing).await?;
         prepared
             .map_err(|err| AttemptError::errored(format!("prepare the installer's VM: {err}")))?;
-        let mut spec = place.spec(arguments(installation));
+        let mut spec = place.spec(qemu_arguments(installation));
         let binds = [(&order.disc, DISC), (&order.answers, ANSWERS)];
         let binds = binds.map(|(from, to)| BindMount::read_only(from.as_std_path(), to));
         spec.binds.extend(binds);
@@ -216,7 +218,7 @@ impl IsoInstaller<'_> {
         };
         let exit = match limit {
             None => sandbox.wait().await,
-            Some((limit, why)) => timeout(&**self.clock, limit, sandbox.wait())
+            Some((limit, why)) => with_timeout(&**self.clock, limit, sandbox.wait())
                 .await
                 .map_err(|_| why)?,
         };
@@ -257,7 +259,7 @@ impl SerialConsole {
             return;
         };
         for line in String::from_utf8_lossy(&new[..end]).lines() {
-            let line = printable(line);
+            let line = strip_cursor_controls(line);
             if !line.is_empty() {
                 attempt.log.line(0, LogStream::Stdout, line.as_bytes());
             }
@@ -269,12 +271,16 @@ impl SerialConsole {
 fn describe_exit(exit: Result<SandboxExit, oast_sandbox::SandboxError>) -> String {
     match exit {
         Ok(exit) => exit.to_string(),
-        Err(err) => oast_daemon::telemetry::chain(&err).to_string(),
+        Err(err) => oast_daemon::telemetry::error_chain(&err).to_string(),
     }
 }
 
 /// Creates the VM's files: an empty disk, a resolver config and the firmware variables.
-fn prepare(place: &VmFolders, disk_bytes: u64, firmware: Option<[&str; 2]>) -> io::Result<()> {
+fn create_vm_files(
+    place: &VmFolders,
+    disk_bytes: u64,
+    firmware: Option<[&str; 2]>,
+) -> io::Result<()> {
     place.make()?;
     let settings = place.root.join("etc");
     fs::create_dir(&settings)?;
@@ -288,7 +294,7 @@ fn prepare(place: &VmFolders, disk_bytes: u64, firmware: Option<[&str; 2]>) -> i
     Ok(())
 }
 
-fn arguments(installation: &IsoInstallation) -> Vec<String> {
+fn qemu_arguments(installation: &IsoInstallation) -> Vec<String> {
     let mut arguments = vec![
         "-machine".to_owned(),
         "q35".to_owned(),

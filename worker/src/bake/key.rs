@@ -74,7 +74,7 @@ impl KeyScope<'_> {
     }
 }
 
-fn digest(
+fn layer_key_digest(
     scope: KeyScope<'_>,
     parent: Option<Digest>,
     step: &serde_json::Value,
@@ -102,7 +102,12 @@ fn digest(
 }
 
 /// The key of a base. `index` is the digest of the verified package indices.
-pub fn base(scope: KeyScope<'_>, bake: &BakeSpec, keyring: Option<Digest>, index: &str) -> Digest {
+pub fn for_base(
+    scope: KeyScope<'_>,
+    bake: &BakeSpec,
+    keyring: Option<Digest>,
+    index: &str,
+) -> Digest {
     let mirror = bake.mirror.as_ref();
     let mut step = json!({
         "base": bake.from.to_string(),
@@ -124,33 +129,33 @@ pub fn base(scope: KeyScope<'_>, bake: &BakeSpec, keyring: Option<Digest>, index
         .map(|digest| ("keyring".to_owned(), digest))
         .into_iter()
         .collect();
-    digest(scope, None, &step, &BTreeMap::new(), &inputs, index, &trust)
+    layer_key_digest(scope, None, &step, &BTreeMap::new(), &inputs, index, &trust)
 }
 
 /// The key of a registry image, by its repository and digest. The image may be private, so the key
 /// is the team's.
-pub fn registry(scope: KeyScope<'_>, image: &str) -> Digest {
+pub fn for_registry_image(scope: KeyScope<'_>, image: &str) -> Digest {
     let step = json!({ "base": "registry", "image": image });
     let trust = format!("team {}", scope.team);
-    digest(scope, None, &step, &BTreeMap::new(), &[], "", &trust)
+    layer_key_digest(scope, None, &step, &BTreeMap::new(), &[], "", &trust)
 }
 
 /// The key of the empty base.
-pub fn scratch(scope: KeyScope<'_>) -> Digest {
+pub fn for_scratch(scope: KeyScope<'_>) -> Digest {
     let step = json!({ "base": "scratch" });
-    digest(scope, None, &step, &BTreeMap::new(), &[], "", EVERYBODY)
+    layer_key_digest(scope, None, &step, &BTreeMap::new(), &[], "", EVERYBODY)
 }
 
 /// The key of the layer below a package base, which holds the packages before they are configured.
-pub fn unpacked(base: Digest) -> Digest {
+pub fn for_unpacked_base(base: Digest) -> Digest {
     Digest::of(&[b"oast layer unpacked 1", base.as_bytes().as_slice()].concat())
 }
 
 /// The key of a base that is an Azure image. If the image is the latest version, `index` works as
 /// it does for packages.
-pub fn azure(scope: KeyScope<'_>, image: &AzureImage, index: &str) -> Digest {
+pub fn for_azure_image(scope: KeyScope<'_>, image: &AzureImage, index: &str) -> Digest {
     let step = json!({ "azure": image.image.to_string(), "os": image.os.as_str() });
-    digest(scope, None, &step, &BTreeMap::new(), &[], index, EVERYBODY)
+    layer_key_digest(scope, None, &step, &BTreeMap::new(), &[], index, EVERYBODY)
 }
 
 /// The parent key for the first step on top of an image. It identifies the image by content, not by
@@ -166,13 +171,13 @@ pub fn on_image(image: &CachedLayer) -> Digest {
 
 /// The key of a base file with this content. All teams may share it, because its digest is its only
 /// input.
-pub fn file(scope: KeyScope<'_>, format: FileFormat, content: &str) -> Digest {
+pub fn for_base_file(scope: KeyScope<'_>, format: FileFormat, content: &str) -> Digest {
     let step = json!({ "base": format.as_str(), "content": content });
-    digest(scope, None, &step, &BTreeMap::new(), &[], "", EVERYBODY)
+    layer_key_digest(scope, None, &step, &BTreeMap::new(), &[], "", EVERYBODY)
 }
 
 /// Secrets by name and delivery method.
-fn secrets(secrets: &[SecretUse]) -> Vec<serde_json::Value> {
+fn secrets_json(secrets: &[SecretUse]) -> Vec<serde_json::Value> {
     secrets
         .iter()
         .map(|secret| {
@@ -186,7 +191,7 @@ fn secrets(secrets: &[SecretUse]) -> Vec<serde_json::Value> {
 }
 
 /// The key of a `run` step. `files` has its script, when it has one.
-pub fn run(
+pub fn for_run_step(
     scope: KeyScope<'_>,
     parent: Digest,
     run: &RunStep,
@@ -197,7 +202,7 @@ pub fn run(
         "run": run.command,
         "shell": run.shell,
         "network": run.network.as_str(),
-        "secrets": secrets(&run.secrets),
+        "secrets": secrets_json(&run.secrets),
         "workdir": state.workdir,
     });
     // Omit unused fields, so that keys from before they existed stay valid.
@@ -229,16 +234,16 @@ pub fn run(
         step["exec"] = json!(run.exec);
     }
     if let Some(process) = &run.container {
-        let mounts: Vec<_> = process.mounts.iter().map(mount).collect();
+        let mounts: Vec<_> = process.mounts.iter().map(mount_json).collect();
         step["container"] = json!({ "workdir": process.workdir, "user": process.user });
         step["mounts"] = json!(mounts);
     }
     let trust = scope.sharing_scope(&run.secrets, run.uses_caches());
-    digest(scope, Some(parent), &step, &state.env, files, "", &trust)
+    layer_key_digest(scope, Some(parent), &step, &state.env, files, "", &trust)
 }
 
 /// A mount's settings. A bind mount counts by its content, wherever that comes from.
-fn mount(mount: &ContainerMount) -> serde_json::Value {
+fn mount_json(mount: &ContainerMount) -> serde_json::Value {
     match &mount.kind {
         ContainerMountKind::Bind { writable, .. } => {
             json!([mount.target, { "writable": writable }])
@@ -248,7 +253,7 @@ fn mount(mount: &ContainerMount) -> serde_json::Value {
 }
 
 /// The key of a `systemd` step with its unit files.
-pub fn systemd(
+pub fn for_systemd_step(
     scope: KeyScope<'_>,
     parent: Digest,
     units: &SystemdStep,
@@ -256,7 +261,7 @@ pub fn systemd(
 ) -> Digest {
     let step = json!({ "systemd": units.verbs() });
     let trust = scope.plain_scope();
-    digest(
+    layer_key_digest(
         scope,
         Some(parent),
         &step,
@@ -268,9 +273,9 @@ pub fn systemd(
 }
 
 /// The key of the step of `app`, with the digests of what it installs.
-pub fn app(scope: KeyScope<'_>, parent: Digest, files: &[(String, Digest)]) -> Digest {
+pub fn for_app_step(scope: KeyScope<'_>, parent: Digest, files: &[(String, Digest)]) -> Digest {
     let (step, trust) = (json!({ "app": true }), scope.plain_scope());
-    digest(
+    layer_key_digest(
         scope,
         Some(parent),
         &step,
@@ -283,7 +288,7 @@ pub fn app(scope: KeyScope<'_>, parent: Digest, files: &[(String, Digest)]) -> D
 
 /// The key of a `packages` step. `index` is the digest of the indices that it installs from, or the
 /// day on which the cached layer is valid, so an archive update changes the key.
-pub fn packages(
+pub fn for_packages_step(
     scope: KeyScope<'_>,
     parent: Digest,
     packages: &PackagesStep,
@@ -294,7 +299,7 @@ pub fn packages(
         "recommends": packages.recommends,
     });
     let trust = scope.plain_scope();
-    digest(
+    layer_key_digest(
         scope,
         Some(parent),
         &step,
@@ -307,7 +312,7 @@ pub fn packages(
 
 /// The key of an `ansible` step with its directory. `index` works as it does for packages, because
 /// Ansible is installed from them.
-pub fn ansible(
+pub fn for_ansible_step(
     scope: KeyScope<'_>,
     parent: Digest,
     play: &AnsibleStep,
@@ -320,7 +325,7 @@ pub fn ansible(
         "variables": play.variables,
         "tags": play.tags,
         "network": play.network.as_str(),
-        "secrets": secrets(&play.secrets),
+        "secrets": secrets_json(&play.secrets),
     });
     // Omit unused fields, so that keys from before they existed stay valid.
     if !play.skip_tags.is_empty() {
@@ -333,14 +338,14 @@ pub fn ansible(
         step["template"] = json!([play.login, play.inventory, play.arguments]);
     }
     let trust = scope.sharing_scope(&play.secrets, false);
-    digest(scope, Some(parent), &step, &state.env, files, index, &trust)
+    layer_key_digest(scope, Some(parent), &step, &state.env, files, index, &trust)
 }
 
 /// Derives a per-run key from a step's normal key, for steps that must run every time.
 pub fn each_time(scope: KeyScope<'_>, step: Digest, run: &str) -> Digest {
     let trust = scope.plain_scope();
     let always = json!({ "always": run });
-    digest(
+    layer_key_digest(
         scope,
         Some(step),
         &always,
@@ -378,7 +383,7 @@ pub fn selective_copy(
         step["upload"] = json!(copy.from.rsplit('/').next());
     }
     let trust = scope.plain_scope();
-    digest(
+    layer_key_digest(
         scope,
         Some(parent),
         &step,
@@ -392,7 +397,7 @@ pub fn selective_copy(
 /// The key of a `copy` of one whole path; `None` if the source path is not in the tree. `image` is the digest of
 /// the layers that it copies from. The commands' environment and working directory do not affect
 /// it.
-pub fn copy(
+pub fn for_copy_step(
     scope: KeyScope<'_>,
     parent: Digest,
     copy: &CopyFiles,
@@ -430,7 +435,7 @@ pub fn copy(
         }
     }
     let trust = scope.plain_scope();
-    Some(digest(
+    Some(layer_key_digest(
         scope,
         Some(parent),
         &step,
@@ -460,7 +465,7 @@ mod tests {
     }
 
     fn run(scope: KeyScope<'_>, parent: Digest, step: &RunStep, state: &StepEnvironment) -> Digest {
-        super::run(scope, parent, step, state, &[])
+        for_run_step(scope, parent, step, state, &[])
     }
 
     #[test]

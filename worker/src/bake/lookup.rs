@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use oast_artifacts::Digest;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::bake::CachedLayer;
 use oast_model::codec::Packed as _;
 use oast_model::ids::LeaseToken;
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tracing::{debug, warn};
 
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// Total time for all attempts, which is enough for a leader election.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -81,10 +81,10 @@ impl LayerLookup for RemoteLayerLookup {
             return BTreeMap::new();
         }
         let finding = self.find_with_retries(first_step, keys, token);
-        match timeout(&*self.clock, PATIENCE, finding).await {
+        match with_timeout(&*self.clock, PATIENCE, finding).await {
             Ok(found) => found,
             Err(late) => {
-                warn!(error = %chain(&late), "Layer lookup failed; cached steps may run again.");
+                warn!(error = %error_chain(&late), "Layer lookup failed; cached steps may run again.");
                 BTreeMap::new()
             }
         }
@@ -100,10 +100,10 @@ impl LayerLookup for RemoteLayerLookup {
             token: token.as_u64(),
             step: u32::from(step),
         };
-        let mut request = authorized(self.token.as_ref(), wire_request);
+        let mut request = authorized_request(self.token.as_ref(), wire_request);
         request.set_timeout(CLAIM);
         let mut members = WorkersClient::new(open);
-        let answer = timeout(&*self.clock, CLAIM, members.claim_layer(request)).await;
+        let answer = with_timeout(&*self.clock, CLAIM, members.claim_layer(request)).await;
         let answer = match answer {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) => {
@@ -142,7 +142,7 @@ impl RemoteLayerLookup {
                 Err(_) => return BTreeMap::new(),
             };
             if let Some(open) = open {
-                let mut request = authorized(self.token.as_ref(), wire_request.clone());
+                let mut request = authorized_request(self.token.as_ref(), wire_request.clone());
                 request.set_timeout(ANSWER);
                 match WorkersClient::new(open).find_layers(request).await {
                     Ok(answer) => return decode_layers(answer.into_inner()),
@@ -159,7 +159,7 @@ impl RemoteLayerLookup {
 fn decode_layers(answer: wire::FindLayersResponse) -> BTreeMap<Digest, CachedLayer> {
     let layers = answer.layers.iter().filter_map(|body| {
         let layer = CachedLayer::unpack(body)
-            .inspect_err(|err| warn!(error = %chain(err), "A cached layer cannot be read."))
+            .inspect_err(|err| warn!(error = %error_chain(err), "A cached layer cannot be read."))
             .ok()?;
         Some((layer.key, layer))
     });

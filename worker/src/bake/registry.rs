@@ -115,7 +115,7 @@ fn named_images(
     for chain in bake.chains() {
         if let BaseImage::Registry(image) = chain.from {
             let reference = image.parse().map_err(|why| {
-                AttemptError::failed(format!("the image {} {why}", describe(image)))
+                AttemptError::failed(format!("the image {} {why}", describe_image(image)))
             })?;
             let step = u16::try_from(chain.first).unwrap_or(u16::MAX);
             references.entry(reference).or_insert((image, step));
@@ -125,7 +125,7 @@ fn named_images(
 }
 
 /// An image and its place, for messages.
-pub(crate) fn describe(image: &RegistryImage) -> String {
+pub(crate) fn describe_image(image: &RegistryImage) -> String {
     match &image.place {
         Some(place) => format!("{image} ({place})"),
         None => image.to_string(),

@@ -38,7 +38,7 @@ pub(super) fn is_stackable(
     whole: &BTreeSet<Digest>,
 ) -> bool {
     let record = match whole.contains(&layer.manifest) {
-        true => manifest::get(store, layer.manifest).ok(),
+        true => manifest::read_record(store, layer.manifest).ok(),
         false => complete_record(store, layer.manifest),
     };
     let Some(record) = record else {
@@ -73,7 +73,7 @@ pub(super) fn whole_layers(store: &ArtifactStore, manifests: &[Digest]) -> BTree
 /// The record of a complete, unrevoked layer. The ledger may still list layers that were removed
 /// from the store.
 fn complete_record(store: &ArtifactStore, manifest: Digest) -> Option<LayerRecord> {
-    let record = manifest::get(store, manifest).ok()?;
+    let record = manifest::read_record(store, manifest).ok()?;
     let disk = record.disk.as_ref().map(|disk| disk.blob);
     let mut blobs = [record.index, record.data].into_iter().chain(disk);
     // Collection keeps a layer's parts for as long as its record, so one question covers them.

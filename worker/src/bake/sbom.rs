@@ -10,7 +10,7 @@ mod tests;
 use oast_artifacts::{ArtifactStore, Digest, StoreError};
 use oast_attest::inventory::PackageInventory;
 use oast_attest::sbom::{self, CopiedFile, Sbom};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_disk::inspect::disk::{DiskSource, root_of};
 use oast_model::bake::{CachedLayer, SbomDigests};
 use oast_model::pipeline::{Arch, BakeSpec};
@@ -45,7 +45,12 @@ pub fn of_layers(
         arch: chain.arch,
         created: chain.created,
     };
-    Ok(put(store, about, scanner.inventory()?, scanner.copied()?)?)
+    Ok(store_sbom(
+        store,
+        about,
+        scanner.inventory()?,
+        scanner.copied()?,
+    )?)
 }
 
 /// Stores the SBOMs of a disk that was not built from layers.
@@ -58,12 +63,12 @@ pub fn of_disk(
     len: u64,
     about: SbomSubject,
 ) -> Result<StoredSbom, String> {
-    let inventory = remote::inventory(&root_of(disk, len)?);
-    let inventory = inventory.map_err(|err| chain(&err).to_string())?;
+    let inventory = remote::read_inventory(&root_of(disk, len)?);
+    let inventory = inventory.map_err(|err| error_chain(&err).to_string())?;
     if inventory.packages.is_empty() && inventory.others.is_empty() {
         return Err("it has no package database that Oast can read".to_owned());
     }
-    put(store, about, inventory, Vec::new()).map_err(|err| chain(&err).to_string())
+    store_sbom(store, about, inventory, Vec::new()).map_err(|err| error_chain(&err).to_string())
 }
 
 /// The date of an image's SBOMs: the pipeline's `SOURCE_DATE_EPOCH`, or else when its newest layer
@@ -110,13 +115,13 @@ pub struct StoredSbom {
     pub warnings: Vec<String>,
 }
 
-fn put(
+fn store_sbom(
     store: &ArtifactStore,
     about: SbomSubject,
     inventory: PackageInventory,
     files: Vec<CopiedFile>,
 ) -> Result<StoredSbom, StoreError> {
-    let warnings = warnings(&inventory.unreadable);
+    let warnings = unreadable_warnings(&inventory.unreadable);
     let bom = Sbom {
         image: about.image,
         disk: about.disk,
@@ -141,7 +146,7 @@ fn put(
     })
 }
 
-fn warnings(unreadable: &[(String, String)]) -> Vec<String> {
+fn unreadable_warnings(unreadable: &[(String, String)]) -> Vec<String> {
     let listed_files = unreadable.iter().take(WARNINGS_MAX);
     let listed_files = listed_files
         .map(|(path, why)| format!("warning: the SBOM omits the packages of {path:?}: {why}"));

@@ -7,7 +7,7 @@ mod services;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
 use oast_guest_protocol::GuestMode;
 use oast_model::fleet::{GateOutcome, GateReading, VersionRef, http_gates};
@@ -156,7 +156,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 .as_ref()
                 .is_some_and(|fleet| condition(fleet.instance(set, id)))
         });
-        match timeout(&*self.work.executor.clock, limit, waiting).await {
+        match with_timeout(&*self.work.executor.clock, limit, waiting).await {
             // Copy it under the lock, because the state may change afterwards.
             Ok(Ok(fleet)) => Some(
                 fleet

@@ -279,7 +279,7 @@ async fn without_contact_to_the_leader_nothing_is_changed_and_an_ended_lease_sto
     let running = bench.executor.run(&attempt, &batch);
     tokio::pin!(running);
     let clock = bench.farm.process.clock.clone();
-    let waited = timeout(&*clock, Duration::from_millis(300), &mut running).await;
+    let waited = with_timeout(&*clock, Duration::from_millis(300), &mut running).await;
     assert!(waited.is_err(), "{waited:?}");
     assert!(
         bench

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_guest_protocol::app::ImageService;
 use oast_guest_protocol::cause::error_line;
 use oast_guest_protocol::layout::DAEMON_PATH;
 use oast_guest_protocol::{GuestCheck, GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
 use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
 
-use super::{CheckTarget, GuestOutput, PAUSE, has_settled, name, quoted};
+use super::{CheckTarget, GuestOutput, PAUSE, check_display_name, has_settled, shell_quote};
 use crate::runner::AttemptError;
 
 /// The fleet that services see in a test.
@@ -45,7 +45,7 @@ pub async fn start_app(
     let end = clock.monotonic() + limit;
     let left = || end.saturating_sub(clock.monotonic());
     wait_for_boot(clock, machine, BOOT_WAIT.min(limit / 2)).await;
-    let installed = run(clock, machine, &install_command(test), left()).await?;
+    let installed = run_with_timeout(clock, machine, &install_command(test), left()).await?;
     installed
         .output
         .lines()
@@ -55,7 +55,7 @@ pub async fn start_app(
             true => "the guest daemon did not accept the test's settings",
             false => "a command of `before` failed in the boot test",
         };
-        return Err(failure(reason, &installed));
+        return Err(daemon_failure(reason, &installed));
     }
     let missing = test.setup.missing_settings(app).join(", ");
     let patience = match missing.is_empty() {
@@ -65,7 +65,7 @@ pub async fn start_app(
     // The daemon's own report is better than a timeout, so it must come first.
     let seconds = patience.as_secs().saturating_sub(1).max(1);
     let wait = format!("{DAEMON_PATH} wait {seconds}");
-    let started = run(clock, machine, &wait, left()).await?;
+    let started = run_with_timeout(clock, machine, &wait, left()).await?;
     let units = unit_names(app);
     if !missing.is_empty() {
         rest.allow_failed_units.extend(units.iter().cloned());
@@ -86,13 +86,13 @@ pub async fn start_app(
         rest.checks.retain(|check| {
             let is_skipped = needs_services(check, &units);
             if is_skipped {
-                on_progress(format!("warning: {} is skipped", name(check)));
+                on_progress(format!("warning: {} is skipped", check_display_name(check)));
             }
             !is_skipped
         });
     } else if !units.iter().any(is_allowed) {
         let reason = "the services of `app` did not start in the boot test";
-        return Err(failure(reason, &started));
+        return Err(daemon_failure(reason, &started));
     }
     // Otherwise the last part of the test decides whether the failed unit is an allowed one.
     Ok(rest)
@@ -105,13 +105,13 @@ async fn wait_for_boot(clock: &dyn Clock, machine: &CheckTarget, limit: Duration
     }
 }
 
-async fn run(
+async fn run_with_timeout(
     clock: &dyn Clock,
     machine: &CheckTarget,
     command: &str,
     limit: Duration,
 ) -> Result<GuestOutput, AttemptError> {
-    match timeout(clock, limit, machine.shell.run(command)).await {
+    match with_timeout(clock, limit, machine.shell.run(command)).await {
         Ok(ran) => ran.map_err(|why| AttemptError::errored(format!("start the app: {why}"))),
         Err(_) => Err(AttemptError::failed(
             "the services of `app` and the commands of `before` took longer than the test's `timeout`",
@@ -124,18 +124,18 @@ fn install_command(test: &BootTest) -> String {
     let has_containers = app.is_some_and(|app| !app.stages().is_empty());
     let release = serde_json::to_string(&GuestRelease {
         check: has_containers.then_some(GuestCheck::Containers),
-        ..release(&test.setup.settings)
+        ..release_for_test(&test.setup.settings)
     });
-    let release = quoted(&release.expect("a release has only text keys"));
+    let release = shell_quote(&release.expect("a release has only text keys"));
     let mut command = format!("printf %s {release} | {DAEMON_PATH} install");
     for name in &test.setup.before {
         command.push_str(" --before ");
-        command.push_str(&quoted(name));
+        command.push_str(&shell_quote(name));
     }
     command
 }
 
-fn release(settings: &TestSettings) -> GuestRelease {
+fn release_for_test(settings: &TestSettings) -> GuestRelease {
     let variables = settings.env.iter().map(|(name, value)| GuestVariable {
         name: name.clone(),
         value: value.clone(),
@@ -188,7 +188,7 @@ fn needs_services(check: &ImageCheck, units: &[String]) -> bool {
 }
 
 /// Adds the daemon's own error, which names the service or command and quotes its error line.
-fn failure(reason: &str, ran: &GuestOutput) -> AttemptError {
+fn daemon_failure(reason: &str, ran: &GuestOutput) -> AttemptError {
     let mut lines = ran.output.lines().rev();
     let own = lines.find_map(|line| line.strip_prefix("error: "));
     let reason = match own.map(str::to_owned).or_else(|| error_line(&ran.output)) {
@@ -207,7 +207,7 @@ mod tests {
 
     use futures_util::future::BoxFuture;
     use oast_daemon::clock::SystemClock;
-    use oast_model::pipeline::{TestSpec, expand_app, parse};
+    use oast_model::pipeline::{TestSpec, expand_app, parse_pipeline};
 
     use super::*;
     use crate::check::GuestShell;
@@ -235,7 +235,7 @@ mod tests {
              test: [{{ boot: {{ checks: [{{ tcp: {{ port: 80 }} }}, {{ command: id }}], {keys} }} }}]\n\
              publish: {{ image: till, channel: stable }}\n"
         );
-        let mut pipeline = parse("oast.yaml", &text).into_result().unwrap();
+        let mut pipeline = parse_pipeline("oast.yaml", &text).into_result().unwrap();
         expand_app(&mut pipeline);
         let TestSpec::Boot(test) = &pipeline.test[0] else {
             unreachable!("it is a boot test");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_model::pipeline::rules::glob_matches;
 use oast_model::pipeline::{BootIn, BootTest};
 
@@ -113,7 +113,7 @@ pub async fn require_no_failed_units(
     };
     let mut details = Vec::new();
     for unit in units.iter().take(SHOWN_UNITS_MAX) {
-        let lines = timeout(clock, COMMAND_TIMEOUT, last_log_lines(machine, unit)).await;
+        let lines = with_timeout(clock, COMMAND_TIMEOUT, last_log_lines(machine, unit)).await;
         details.push(format!(
             "{unit}: {}",
             lines.unwrap_or_else(|late| late.to_string())
@@ -146,7 +146,7 @@ async fn find_failed_units(
     let mut restarts: BTreeMap<String, Duration> = BTreeMap::new();
     loop {
         let watched = clock.monotonic().saturating_sub(start);
-        let list_result = timeout(clock, COMMAND_TIMEOUT, machine.shell.run(LIST_UNITS)).await;
+        let list_result = with_timeout(clock, COMMAND_TIMEOUT, machine.shell.run(LIST_UNITS)).await;
         match list_result.map_err(|late| late.to_string())? {
             Ok(ran) => {
                 let listing = UnitListing::parse(&ran.output, test);

@@ -71,7 +71,7 @@ async fn tried(
 ) -> Result<Vec<String>, UnmetCheck> {
     let mut lines = Vec::new();
     let told = |line| lines.push(line);
-    pass(&SystemClock, &machine(shell), checks, limit, told).await?;
+    wait_for_checks(&SystemClock, &machine(shell), checks, limit, told).await?;
     Ok(lines)
 }
 
@@ -183,7 +183,7 @@ async fn what_is_wrong_is_said_with_what_was_seen_last() {
         let unmet = tried(Here::answers(vec![]), std::slice::from_ref(&check), SHORT).await;
         let unmet = unmet.unwrap_err();
         assert!(unmet.said.contains(said), "{check:?}: {unmet}");
-        assert_eq!(unmet.check, name(&check));
+        assert_eq!(unmet.check, check_display_name(&check));
     }
 }
 
@@ -231,7 +231,7 @@ async fn a_service_that_ends_again_and_again_is_not_waited_for_and_says_why() {
 #[test]
 fn a_page_is_told_by_the_beginning_of_its_text() {
     let page = b"<!doctype html><title>Fault</title>\n<p class=x>no <b>such</b> table: users</p>";
-    assert_eq!(text(page), "Fault no such table: users");
-    assert!(text(&b"long ".repeat(500)).len() <= PAGE_MAX);
-    assert_eq!(text(b""), "");
+    assert_eq!(page_text_excerpt(page), "Fault no such table: users");
+    assert!(page_text_excerpt(&b"long ".repeat(500)).len() <= PAGE_MAX);
+    assert_eq!(page_text_excerpt(b""), "");
 }

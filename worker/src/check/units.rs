@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 
 use super::{CheckTarget, last_log_lines};
 
@@ -41,7 +41,7 @@ pub(super) async fn failing_units(
     machine: &CheckTarget,
     patience: Duration,
 ) -> Vec<FailingUnit> {
-    match timeout(clock, patience, machine.shell.run(ASK)).await {
+    match with_timeout(clock, patience, machine.shell.run(ASK)).await {
         Ok(Ok(ran)) => parse_units(&ran.output),
         // The machine may still be starting; the check itself reports what is wrong.
         _ => Vec::new(),
@@ -49,12 +49,15 @@ pub(super) async fn failing_units(
 }
 
 fn parse_units(output: &str) -> Vec<FailingUnit> {
-    let mut failing_units: Vec<FailingUnit> = output.split("\n\n").filter_map(service).collect();
+    let mut failing_units: Vec<FailingUnit> = output
+        .split("\n\n")
+        .filter_map(parse_failing_unit)
+        .collect();
     failing_units.sort_by_key(|unit| !unit.own);
     failing_units
 }
 
-fn service(block: &str) -> Option<FailingUnit> {
+fn parse_failing_unit(block: &str) -> Option<FailingUnit> {
     let value = |key: &str| {
         let mut lines = block.lines().filter_map(|line| line.split_once('='));
         lines.find_map(|(name, value)| (name == key).then_some(value))
@@ -77,7 +80,7 @@ pub(super) async fn log_summary(
 ) -> String {
     let mut parts = Vec::new();
     for unit in ailing.iter().take(TOLD) {
-        let words = timeout(clock, LOOK, last_log_lines(machine, &unit.name)).await;
+        let words = with_timeout(clock, LOOK, last_log_lines(machine, &unit.name)).await;
         let how = match unit.restarts {
             0 => "failed".to_owned(),
             times => format!("exited and was restarted {times} times"),

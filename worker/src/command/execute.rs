@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_guest_protocol::{
     GuestCommand, GuestRefusalKind, GuestReply, GuestRequest, GuestRun, GuestRunOutcome, ProcessEnd,
 };
@@ -47,7 +47,7 @@ impl CommandContext<'_> {
         };
         // The daemon enforces the timeout. This limit is for a daemon that does not.
         let limit = self.order.timeout.duration() + self.order.patience.duration() * 2;
-        let end = timeout(&**self.clock, limit, self.follow(&mut progress)).await;
+        let end = with_timeout(&**self.clock, limit, self.follow(&mut progress)).await;
         progress.output.flush();
         let overdue =
             || CommandEnd::Unknown("its instance did not report its completion".to_owned());
@@ -154,7 +154,7 @@ impl CommandContext<'_> {
             GuestRunOutcome::Ended(ProcessEnd::Signal(signal)) => FailedExit::Signal(signal),
             GuestRunOutcome::TimedOut => FailedExit::Timeout(self.order.timeout),
             GuestRunOutcome::NotStarted(why) => {
-                return CommandEnd::NotStarted(super::output::summary(&why));
+                return CommandEnd::NotStarted(super::output::sanitize_for_ledger(&why));
             }
             GuestRunOutcome::Cancelled => {
                 return CommandEnd::Unknown("it was stopped in its instance".to_owned());

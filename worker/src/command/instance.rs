@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_guest_protocol::{GuestMode, GuestRequest};
 use oast_model::fleet::DeployImage;
 
@@ -48,7 +48,7 @@ impl CommandContext<'_> {
 
     /// Starts the instance unless an earlier attempt has. Returns the etag of one that it replaces.
     async fn create(&self, image: &DeployImage) -> Result<Option<String>, AttemptError> {
-        let spec = set::spec(&self.set, self.order, image, &self.attempt.cache_owner);
+        let spec = set::command_set_spec(&self.set, self.order, image, &self.attempt.cache_owner);
         let spec = spec.ok_or_else(|| AttemptError::failed("the fleet has no scale set"))?;
         let image = image_ref(image);
         let prefetched = self.provider.prefetch(&image).await;
@@ -110,7 +110,7 @@ impl CommandContext<'_> {
         let mut observations = self.provider.watch(fleet);
         let (mut observation, mut obstacle) = (None, "the provider does not list it".to_owned());
         while self.clock.monotonic() < deadline {
-            match timeout(&**self.clock, DAEMON_PAUSE, observations.next()).await {
+            match with_timeout(&**self.clock, DAEMON_PAUSE, observations.next()).await {
                 Ok(Some(Ok(now))) => observation = now.instance(&self.set, INSTANCE).cloned(),
                 Ok(Some(Err(error))) => obstacle = error.to_string(),
                 Ok(None) => {

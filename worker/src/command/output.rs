@@ -72,13 +72,13 @@ impl<'a> CommandOutput<'a> {
 
     pub(super) fn error_line(&mut self) -> String {
         let output = self.last.make_contiguous().join("\n");
-        summary(&cause::error_line(&output).unwrap_or_default())
+        sanitize_for_ledger(&cause::error_line(&output).unwrap_or_default())
     }
 }
 
 /// A text from an instance as the ledger stores it: short and without control characters.
-pub(super) fn summary(text: &str) -> String {
-    let plain = terminal::plain(text);
+pub(super) fn sanitize_for_ledger(text: &str) -> String {
+    let plain = terminal::plain_text(text);
     let chars = plain.trim().chars().take(SUMMARY_CHARS_MAX);
     chars
         .map(|c| if c.is_control() { ' ' } else { c })

@@ -9,14 +9,14 @@ use crate::fleet::{image_ref, set_spec, team_tags};
 use crate::provider::SetSpec;
 
 /// The cloud's name of the set. It has no `--`, which every set of a fleet has.
-pub(super) fn name(farm: Option<&str>, order: &CommandOrder) -> String {
+pub(super) fn command_set_name(farm: Option<&str>, order: &CommandOrder) -> String {
     let (fleet, execution) = (&order.fleet.name, order.task.execution);
     let key = format!("{} {fleet} {execution}", farm.unwrap_or_default());
     format!("cmd-{}", &blake3::hash(key.as_bytes()).to_hex()[..20])
 }
 
 /// The fleet's first set without traffic, service checks and lasting resources.
-pub(super) fn spec(
+pub(super) fn command_set_spec(
     name: &str,
     order: &CommandOrder,
     image: &DeployImage,

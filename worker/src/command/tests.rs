@@ -11,8 +11,8 @@ use oast_model::units::TimeSpan;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::fleet::observation;
 use crate::fleet::tests::fleet;
+use crate::fleet::to_observed_fleet;
 use crate::guest::testing::{CloudWithDaemons, FakeLeader};
 use crate::lease::{HeldLease, LeaderContact};
 use crate::provider::local::tests::{Farm, dir, farm};
@@ -127,7 +127,7 @@ async fn every_stage_can_be_repeated_and_the_command_starts_once() {
     let seen = site.cloud.observe("web-prod").await.unwrap();
     assert_eq!((seen.sets.len(), seen.sets[0].address), (1, None));
     let fleet = order(CommandStage::Prepare).fleet;
-    assert_eq!(observation(&fleet, &seen).instances, []);
+    assert_eq!(to_observed_fleet(&fleet, &seen).instances, []);
 
     let failed = CommandEnd::Failed {
         exit: FailedExit::Code(3),
@@ -174,9 +174,9 @@ fn the_set_of_an_adopted_uniform_fleet_is_a_flexible_one_without_traffic() {
     let azure = r#"{"size": "a", "subnet": "b", "pool": "c", "spot": true, "adopt": true,
         "orchestration": "uniform"}"#;
     order.fleet.azure = serde_json::from_str(azure).unwrap();
-    let name = set::name(Some("farm"), &order);
-    assert_ne!(name, set::name(Some("another"), &order));
-    let spec = set::spec(&name, &order, order.image.as_ref().unwrap(), "shop").unwrap();
+    let name = set::command_set_name(Some("farm"), &order);
+    assert_ne!(name, set::command_set_name(Some("another"), &order));
+    let spec = set::command_set_spec(&name, &order, order.image.as_ref().unwrap(), "shop").unwrap();
     let azure = spec.azure.unwrap();
     assert_eq!(azure.orchestration, OrchestrationMode::Flexible);
     assert!(!azure.adopt && !azure.spot && azure.pool.is_none() && spec.listen.is_none());

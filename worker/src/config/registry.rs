@@ -92,7 +92,11 @@ impl RegistryConfig {
     }
 }
 
-pub(super) fn validate(all: &[RegistryConfig], has_azure: bool, problems: &mut ConfigProblems) {
+pub(super) fn validate_registries(
+    all: &[RegistryConfig],
+    has_azure: bool,
+    problems: &mut ConfigProblems,
+) {
     let mut report = |text: String| problems.require(false, "bake.registries", text);
     for (index, registry) in all.iter().enumerate() {
         let host = &registry.host;

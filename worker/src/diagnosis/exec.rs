@@ -16,7 +16,7 @@ use crate::provider::InstanceObservation;
 
 /// Runs the command and returns its exit code. If the user disconnects, so does this, and the daemon
 /// kills the command.
-pub(crate) async fn run(
+pub(crate) async fn run_command(
     daemons: &FleetDaemons,
     machine: &InstanceObservation,
     wire_request: &v1::ExecRequest,
@@ -31,8 +31,8 @@ pub(crate) async fn run(
         stdin: true,
         terminal: wire_request.size.map(|size| GuestTerminal {
             term: wire_request.terminal.clone(),
-            rows: narrow(size.rows),
-            columns: narrow(size.columns),
+            rows: saturating_u16(size.rows),
+            columns: saturating_u16(size.columns),
         }),
     });
     let call = daemons.open(machine, &request).await;
@@ -45,8 +45,8 @@ pub(crate) async fn run(
                 Some(Down::Typed(bytes)) => GuestExecInput::Stdin(bytes.to_vec().into()),
                 Some(Down::TypedEnd(_)) => GuestExecInput::CloseStdin,
                 Some(Down::Size(size)) => GuestExecInput::Resize {
-                    rows: narrow(size.rows),
-                    columns: narrow(size.columns),
+                    rows: saturating_u16(size.rows),
+                    columns: saturating_u16(size.columns),
                 },
                 None => continue,
             };
@@ -80,6 +80,6 @@ pub(crate) async fn run(
     }
 }
 
-fn narrow(number: u32) -> u16 {
+fn saturating_u16(number: u32) -> u16 {
     u16::try_from(number).unwrap_or(u16::MAX)
 }

@@ -18,14 +18,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_daemon::metrics::CounterFamily;
 use oast_guest_protocol::{GuestLogLine, GuestLogQuery};
 use oast_proto::v1;
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
 
 use crate::callback::{CallSender, send_message};
-use buffer::{LineBuffer, NewestLines, cost};
+use buffer::{LineBuffer, NewestLines, memory_cost};
 
 /// Interval between two deliveries. A line waits for at most two, so that it can be sorted among
 /// lines that arrive a little later.
@@ -128,7 +128,10 @@ impl<'a> LogMerger<'a> {
             notices.push(notice);
         }
         if sources.is_empty() {
-            notices.push(notice("limited", "no running instance matches".to_owned()));
+            notices.push(log_notice(
+                "limited",
+                "no running instance matches".to_owned(),
+            ));
         }
         self.send(to, lines, notices).await;
         if !self.asked.follow {
@@ -188,7 +191,7 @@ impl<'a> LogMerger<'a> {
                 // Even if no past line is wanted, the last one tells where following begins.
                 let query = self.query(count.max(1));
                 let read = self.read(source, query, |lines| lines.into_iter().for_each(keep));
-                let read = timeout(self.clock, INSTANCE_LIMIT, read).await;
+                let read = with_timeout(self.clock, INSTANCE_LIMIT, read).await;
                 match read.unwrap_or_else(|late| Err(late.to_string())) {
                     Ok(()) => self.state().unreachable.remove(&source.instance),
                     Err(why) => self
@@ -200,7 +203,7 @@ impl<'a> LogMerger<'a> {
         }
         let all = stream::iter(readers).buffer_unordered(PAST_READERS);
         // Those that are left stay marked as unreachable.
-        let _ = timeout(self.clock, PAST_LIMIT, all.count()).await;
+        let _ = with_timeout(self.clock, PAST_LIMIT, all.count()).await;
         let newest = newest.into_inner().unwrap_or_else(PoisonError::into_inner);
         let is_short = newest.is_short();
         let lines = newest.into_sorted();
@@ -211,7 +214,7 @@ impl<'a> LogMerger<'a> {
         );
         (
             lines,
-            Vec::from_iter(is_cut.then(|| notice("limited", text))),
+            Vec::from_iter(is_cut.then(|| log_notice("limited", text))),
         )
     }
 
@@ -248,7 +251,7 @@ impl<'a> LogMerger<'a> {
             sources.retain(|source| source.has_release);
             if sources.len() > FOLLOWED_MAX && !std::mem::replace(&mut was_limited, true) {
                 let text = format!("only the first {FOLLOWED_MAX} instances are followed");
-                self.state().notices.push(notice("limited", text));
+                self.state().notices.push(log_notice("limited", text));
             }
             sources.truncate(FOLLOWED_MAX);
             for source in &sources {
@@ -357,7 +360,7 @@ impl<'a> LogMerger<'a> {
         self.counts.with(&["sent"]).add(lines.len() as u64);
         let (mut message, mut bytes) = (v1::FleetLogLines::default(), 0);
         for line in lines {
-            bytes += cost(&line);
+            bytes += memory_cost(&line);
             message.lines.push(line);
             if bytes >= MESSAGE_BYTES {
                 send_message(to, Up::Lines(std::mem::take(&mut message))).await;
@@ -379,22 +382,22 @@ pub(crate) fn fleet_line(instance: &str, release: &str, line: GuestLogLine) -> v
         at_us: line.at_micros,
         instance: instance.to_owned(),
         release: release.to_owned(),
-        unit: cut(line.unit, UNIT_BYTES),
-        text: cut(line.text, TEXT_BYTES),
+        unit: truncate_with_mark(line.unit, UNIT_BYTES),
+        text: truncate_with_mark(line.text, TEXT_BYTES),
         error: line.error,
         system: line.system,
     }
 }
 
 /// The text's first bytes, with a mark if there were more.
-pub(crate) fn cut(text: String, bytes: usize) -> String {
+pub(crate) fn truncate_with_mark(text: String, bytes: usize) -> String {
     if text.len() <= bytes {
         return text;
     }
     format!("{} [cut]", &text[..text.floor_char_boundary(bytes)])
 }
 
-fn notice(kind: &str, text: String) -> v1::FleetLogNotice {
+fn log_notice(kind: &str, text: String) -> v1::FleetLogNotice {
     v1::FleetLogNotice {
         kind: kind.to_owned(),
         text,
@@ -415,7 +418,7 @@ fn some_of(names: impl ExactSizeIterator<Item = String>) -> String {
 fn unreachable_notice(reasons: &BTreeMap<String, String>) -> Option<v1::FleetLogNotice> {
     let why = reasons.values().next()?;
     let names = some_of(reasons.keys().cloned());
-    Some(notice(
+    Some(log_notice(
         "unreachable",
         format!("cannot read the log of {names}: {why}"),
     ))
@@ -436,6 +439,6 @@ fn dropped_notice(counts: BTreeMap<String, u64>) -> Option<v1::FleetLogNotice> {
     );
     (dropped > 0).then(|| v1::FleetLogNotice {
         dropped,
-        ..notice("dropped", text)
+        ..log_notice("dropped", text)
     })
 }

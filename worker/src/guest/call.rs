@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_guest_protocol::{GuestReply, GuestStatus, frame};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -113,7 +113,7 @@ impl GuestCallReader {
             self.buffer.reserve(READ_BYTES);
             let left = (self.heard_at + SILENCE_MAX).saturating_sub(self.clock.monotonic());
             let reading = self.stream.read_buf(&mut self.buffer);
-            match timeout(&*self.clock, left, reading).await {
+            match with_timeout(&*self.clock, left, reading).await {
                 Ok(Ok(0)) => return Ok(None),
                 Ok(Ok(_)) => self.heard_at = self.clock.monotonic(),
                 // Every request has a last reply, by which its caller detects a truncation.

@@ -89,7 +89,7 @@ pub fn fleet_probes(fleet: &FleetSpec) -> GuestProbes {
     let millis = |span: TimeSpan| u64::try_from(span.duration().as_millis()).unwrap_or(u64::MAX);
     let check = match &health.command {
         Some(line) => Some(GuestCheck::Command {
-            argv: app::shell(line),
+            argv: app::shell_argv(line),
             interval_ms: millis(health.interval),
             timeout_ms: millis(health.timeout),
         }),

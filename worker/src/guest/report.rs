@@ -26,7 +26,7 @@ pub fn guest_report(
     now: Timestamp,
 ) -> GuestReport {
     let services = status.services.iter().take(SERVICES_MAX);
-    let figures = status.release.as_ref().map(|_| figures(status));
+    let figures = status.release.as_ref().map(|_| instance_figures(status));
     let is_at_fault = !status.healthy && status.mode != GuestMode::Stopped;
     let problem = status.problem.as_deref().filter(|_| is_at_fault);
     GuestReport {
@@ -35,7 +35,9 @@ pub fn guest_report(
         standby: status.mode != GuestMode::Serving,
         modified: status.modified,
         problem: problem.map(one_line),
-        services: services.map(|one| service(one, previous, now)).collect(),
+        services: services
+            .map(|one| service_report(one, previous, now))
+            .collect(),
         cpu_millicores: previous.and_then(|previous| cpu_now(previous, figures.as_ref()?)),
         figures,
     }
@@ -43,20 +45,20 @@ pub fn guest_report(
 
 /// Cuts text from an instance to one printable line.
 pub fn one_line(text: &str) -> String {
-    printable(text, LINE_MAX)
+    printable_text(text, LINE_MAX)
 }
 
-fn printable(text: &str, limit: usize) -> String {
+fn printable_text(text: &str, limit: usize) -> String {
     let plain = |one: char| if one.is_control() { ' ' } else { one };
     text.trim().chars().take(limit).map(plain).collect()
 }
 
-fn service(
+fn service_report(
     now_seen: &GuestService,
     previous: Option<&GuestReport>,
     now: Timestamp,
 ) -> ServiceReport {
-    let name = printable(&now_seen.name, NAME_MAX);
+    let name = printable_text(&now_seen.name, NAME_MAX);
     let mut earlier = previous.into_iter().flat_map(|report| &report.services);
     let exit = now_seen.last_exit.as_ref();
     // An instance's clock may be wrong, so it dates only the exits before this connection.
@@ -89,11 +91,11 @@ fn describe_exit(exit: &GuestExit) -> String {
         _ if exit.result == "oom-kill" => "out of memory".to_owned(),
         Some(ProcessEnd::Code(code)) => format!("exit code {code}"),
         Some(ProcessEnd::Signal(signal)) => format!("signal {signal}"),
-        None => format!("not started: {}", printable(&exit.result, NAME_MAX)),
+        None => format!("not started: {}", printable_text(&exit.result, NAME_MAX)),
     }
 }
 
-fn figures(status: &GuestStatus) -> InstanceFigures {
+fn instance_figures(status: &GuestStatus) -> InstanceFigures {
     let sum = |figure: fn(&GuestService) -> u64| {
         let all = status.services.iter().map(figure);
         all.fold(0, u64::saturating_add)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::Gauge;
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_guest_protocol::{GuestProbes, GuestRequest};
@@ -110,7 +110,7 @@ impl StatusStreams {
 
     /// The instance of this name, if it runs and has a daemon.
     pub(crate) fn instance(&self, name: &InstanceName) -> Option<InstanceObservation> {
-        let table = locked(&self.state);
+        let table = lock_ignoring_poison(&self.state);
         table
             .streams
             .get(name)
@@ -122,15 +122,21 @@ impl StatusStreams {
         &self,
         describe: impl Fn(&InstanceName, &InstanceObservation, &GuestReport) -> T,
     ) -> Vec<T> {
-        let table = locked(&self.state);
+        let table = lock_ignoring_poison(&self.state);
         let all = table.streams.iter();
-        all.map(|(name, one)| describe(name, &one.instance, &locked(&one.slot.state).report))
-            .collect()
+        all.map(|(name, one)| {
+            describe(
+                name,
+                &one.instance,
+                &lock_ignoring_poison(&one.slot.state).report,
+            )
+        })
+        .collect()
     }
 
     /// The number of streams.
     pub(crate) fn count(&self) -> u32 {
-        u32::try_from(locked(&self.state).streams.len()).unwrap_or(u32::MAX)
+        u32::try_from(lock_ignoring_poison(&self.state).streams.len()).unwrap_or(u32::MAX)
     }
 
     /// Keeps a stream to exactly the running instances whose version has a daemon.
@@ -139,7 +145,7 @@ impl StatusStreams {
             instance.phase == ProvisioningPhase::Running
                 && version_of(&instance.image).is_some_and(|runs| watch.daemons.contains(&runs))
         };
-        let mut table = locked(&self.state);
+        let mut table = lock_ignoring_poison(&self.state);
         let mut old = std::mem::take(&mut table.streams);
         if watch.daemons.is_empty() {
             return;
@@ -199,8 +205,8 @@ impl StatusStreams {
     /// observation after a batch then includes the daemons that the batch has started.
     pub(crate) async fn catch_up(&self) {
         let mut awaited = Vec::new();
-        for stream in locked(&self.state).streams.values() {
-            let mut state = locked(&stream.slot.state);
+        for stream in lock_ignoring_poison(&self.state).streams.values() {
+            let mut state = lock_ignoring_poison(&stream.slot.state);
             if state.report.unreachable.is_some() {
                 state.is_awaited = true;
                 stream.slot.retry.notify_one();
@@ -208,12 +214,15 @@ impl StatusStreams {
             }
         }
         let waiting = async {
-            while awaited.iter().any(|slot| locked(&slot.state).is_awaited) {
+            while awaited
+                .iter()
+                .any(|slot| lock_ignoring_poison(&slot.state).is_awaited)
+            {
                 self.changed().await;
             }
         };
         // The others follow as changes.
-        let _ = timeout(&**self.shared.daemons.clock(), CATCH_UP_MAX, waiting).await;
+        let _ = with_timeout(&**self.shared.daemons.clock(), CATCH_UP_MAX, waiting).await;
     }
 
     /// Completes when a report may have changed in more than its figures. Cancel-safe.
@@ -223,17 +232,17 @@ impl StatusStreams {
 
     /// Adds the latest reports to a provider's view.
     pub(crate) fn merge(&self, view: &mut ObservedFleet) {
-        let table = locked(&self.state);
+        let table = lock_ignoring_poison(&self.state);
         for instance in &mut view.instances {
             if let Some(stream) = table.streams.get(&instance.name) {
-                instance.merge_guest(locked(&stream.slot.state).report.clone());
+                instance.merge_guest(lock_ignoring_poison(&stream.slot.state).report.clone());
             }
         }
     }
 
     /// Replaces the figures in a merged view by the published ones, which `refresh` renews first.
     pub(crate) fn throttle_figures(&self, view: &mut ObservedFleet, refresh: bool) {
-        let mut table = locked(&self.state);
+        let mut table = lock_ignoring_poison(&self.state);
         for instance in &mut view.instances {
             let stream = table.streams.get_mut(&instance.name);
             if let (Some(stream), Some(report)) = (stream, &mut instance.guest) {
@@ -272,7 +281,7 @@ impl StreamTask {
             if clock.monotonic().saturating_sub(began) > RETRY_MAX * 2 {
                 pause = RETRY_MIN;
             }
-            let _ = timeout(&*clock, pause, self.slot.retry.notified()).await;
+            let _ = with_timeout(&*clock, pause, self.slot.retry.notified()).await;
             pause = (pause * 2).min(RETRY_MAX);
         }
     }
@@ -318,7 +327,7 @@ impl StreamTask {
 
     /// Replaces the report. Returns whether more than its figures changed.
     fn update(&self, next: impl FnOnce(&GuestReport) -> GuestReport) -> bool {
-        let mut state = locked(&self.slot.state);
+        let mut state = lock_ignoring_poison(&self.slot.state);
         let report = next(&state.report);
         let is_changed = !report.has_same_state(&state.report);
         state.report = report;
@@ -346,6 +355,6 @@ impl Drop for CountedStream {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

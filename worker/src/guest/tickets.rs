@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::secret::Secret;
 use oast_guest_protocol::GuestPublicKey;
 use oast_model::ids::LeaseToken;
@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, watch};
 use tonic::transport::Channel;
 
 use super::GuestError;
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// The limit for the leader's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -89,8 +89,8 @@ impl TicketSource for LeaderTickets {
             token: request.lease.map_or(0, LeaseToken::as_u64),
             public_key: request.holder.to_string(),
         };
-        let call = leader.issue_ticket(authorized(self.token.as_ref(), wire_request));
-        match timeout(&*self.clock, ANSWER_MAX, call).await {
+        let call = leader.issue_ticket(authorized_request(self.token.as_ref(), wire_request));
+        match with_timeout(&*self.clock, ANSWER_MAX, call).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
                 Ok(IssuedTicket {

@@ -146,7 +146,7 @@ impl FleetSampler {
                 clock.sleep_until(due).await;
                 let warm = sampler.state().warm.clone();
                 let (result, pause) = match warm {
-                    Some(warm) => (Some(ask(server, &query, &warm).await), interval),
+                    Some(warm) => (Some(query_load(server, &query, &warm).await), interval),
                     None => (None, SAMPLE_INTERVAL),
                 };
                 sampler.record_answer(
@@ -216,7 +216,7 @@ fn warm_instances(
     InstanceSelection::of(fleet, view.instances.iter().filter(is_warm))
 }
 
-async fn ask(
+async fn query_load(
     server: Option<PrometheusServer>,
     query: &ScaleQuery,
     warm: &InstanceSelection,
@@ -357,14 +357,14 @@ mod tests {
         history.record(Duration::ZERO, &seen, Some(scale));
         let warm = warm_instances(&fleet, scale, &seen, &history);
         let value = QueriedLoad::Value("12.5".parse().unwrap());
-        assert_eq!(ask(Some(server), query, &warm).await, value);
+        assert_eq!(query_load(Some(server), query, &warm).await, value);
         let request = request.join().unwrap();
         assert!(
             request.contains("web-1") && !request.contains("web-0"),
             "{request}"
         );
         assert!(matches!(
-            ask(None, query, &warm).await,
+            query_load(None, query, &warm).await,
             QueriedLoad::Unknown(_)
         ));
     }

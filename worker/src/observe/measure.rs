@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_daemon::clock::SharedClock;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_http::{HttpClient, HttpOptions, HttpRequest};
 use oast_model::fleet::{GateOutcome, GateProbe, GateReading, ObservedFleet};
 use oast_model::pipeline::{CompareGate, Decimal, MetricGate, RolloutGate, WebhookGate};
@@ -168,7 +168,10 @@ impl<'a> GateQuery<'a> {
             Ok(status) => (outcome_of_status(status), format!("status {status}")),
             Err(err) => (GateOutcome::Unknown, err.to_string()),
         };
-        GateResult::Said(outcome, format!("POST {}: {measured}", redact(&gate.url)))
+        GateResult::Said(
+            outcome,
+            format!("POST {}: {measured}", redact_urls(&gate.url)),
+        )
     }
 }
 
@@ -259,7 +262,7 @@ impl GateHistory {
     ) -> (GateOutcome, String) {
         let nothing = match metric {
             MetricSample::Value(value) => {
-                let (good, words) = probe::within(gate, value);
+                let (good, words) = probe::compare_with_limits(gate, value);
                 return self.hold(place, gate, good, words, now);
             }
             MetricSample::Empty => "the query returned no value".to_owned(),
@@ -307,7 +310,8 @@ impl GateHistory {
         if let Some(decided) = self.decided.get(&place) {
             return decided.clone();
         }
-        let sides = side(old_errors, old).and_then(|old| Ok([old, side(new_errors, new)?]));
+        let sides = sample_counts(old_errors, old)
+            .and_then(|old| Ok([old, sample_counts(new_errors, new)?]));
         let now = match sides {
             Ok(now) => now,
             Err(why) => return (GateOutcome::Unknown, why),
@@ -343,7 +347,7 @@ impl GateHistory {
     }
 }
 
-fn side(errors: MetricSample, requests: MetricSample) -> Result<SampleCounts, String> {
+fn sample_counts(errors: MetricSample, requests: MetricSample) -> Result<SampleCounts, String> {
     let requests = match requests {
         MetricSample::Value(requests) => requests,
         MetricSample::Empty => return Err("there are no requests yet".to_owned()),

@@ -8,7 +8,7 @@ use oast_model::fleet::InstanceView;
 use oast_model::pipeline::{INSTANCE_ADDRESSES, INSTANCE_NAMES};
 use oast_model::resource::{FleetSpec, ProviderKind};
 
-use crate::fleet::{machine_prefix, place};
+use crate::fleet::{instance_location, machine_prefix};
 
 /// Matches any port or none. The `$` keeps `10.0.0.4` from matching `10.0.0.41` in KQL, whose
 /// patterns are not anchored.
@@ -113,7 +113,7 @@ fn address_pattern(fleet: &FleetSpec, address: SocketAddr) -> String {
 /// Matches an instance's name, and the host name that its provider derives from it.
 fn name_pattern(fleet: &FleetSpec, instance: &InstanceView) -> String {
     let name = &instance.name;
-    let Some(at) = place(fleet, name) else {
+    let Some(at) = instance_location(fleet, name) else {
         return format!("^{name}{ANY_PORT}");
     };
     let host = match fleet.provider {

@@ -6,11 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::config::process_env;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_daemon::trace;
 use oast_http::{HttpClient, HttpError, HttpOptions, HttpRequest, TrustStore};
 
-use super::{BODY_MAX, GATE_AGENT, MetricSample, ProbedPage, encoded, value_of};
+use super::{BODY_MAX, GATE_AGENT, MetricSample, ProbedPage, percent_encode, value_of};
 
 /// Maximum duration of one request.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ impl PrometheusServer {
 
     /// Evaluates a query that must return one value.
     pub async fn query(&self, query: &str) -> MetricSample {
-        let path = format!("/api/v1/query?query={}", encoded(query));
+        let path = format!("/api/v1/query?query={}", percent_encode(query));
         match self.get(&path).await {
             Err(reason) => MetricSample::Nothing(reason),
             Ok(page) => value_of(&page),
@@ -60,15 +60,15 @@ impl PrometheusServer {
 
     async fn fetch(&self, path: &str, trust: TrustStore) -> Result<ProbedPage, String> {
         let url = self.url.trim_end_matches('/');
-        let name = redact(url);
+        let name = redact_urls(url);
         let failed = |err: HttpError| format!("query {name}: {err}");
         let mut request = HttpRequest::get(&format!("{url}{path}")).map_err(failed)?;
         if let Some(file) = &self.credentials_file {
             request = request
-                .header("authorization", &authorization(file)?)
+                .header("authorization", &read_auth_header(file)?)
                 .map_err(failed)?;
         }
-        if let Some(span) = trace::current() {
+        if let Some(span) = trace::current_span() {
             request = request
                 .header(trace::HEADER, &span.to_string())
                 .map_err(failed)?;
@@ -93,7 +93,7 @@ impl PrometheusServer {
 }
 
 /// The value of the `Authorization` header. Errors never contain the file's content.
-fn authorization(file: &Utf8Path) -> Result<String, String> {
+fn read_auth_header(file: &Utf8Path) -> Result<String, String> {
     let text = std::fs::read_to_string(file)
         .map_err(|err| format!("read prometheus_credentials_file {file}: {err}"))?;
     let text = text.trim_start_matches('\u{feff}').trim();

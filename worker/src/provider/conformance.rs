@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 
-use oast_daemon::clock::{Clock, timeout};
+use oast_daemon::clock::{Clock, with_timeout};
 use oast_guest_protocol::{InstanceProof, SessionBinding};
 
 use super::{
@@ -94,7 +94,7 @@ impl ConformanceSuite<'_> {
     }
 
     async fn observe(&self, rule: &'static str) -> Result<Option<InstanceObservation>, BrokenRule> {
-        let fleet = ok(rule, self.provider.observe(&self.setup.spec.fleet).await)?;
+        let fleet = expect_ok(rule, self.provider.observe(&self.setup.spec.fleet).await)?;
         Ok(self.test_instance(&fleet).cloned())
     }
 
@@ -116,7 +116,7 @@ impl ConformanceSuite<'_> {
             }
             None
         };
-        let wait_result = timeout(self.clock, self.setup.patience, waiting).await;
+        let wait_result = with_timeout(self.clock, self.setup.patience, waiting).await;
         wait_result.ok().flatten().ok_or_else(|| BrokenRule {
             rule,
             found: format!("in the end: {newest}"),
@@ -134,37 +134,37 @@ impl ConformanceSuite<'_> {
     async fn set_is_ensured_and_repeats_change_nothing(&self) -> RuleVerdict {
         const RULE: &str = "ensure_set makes the set, and doing it again changes nothing";
         let (provider, spec) = (self.provider, &self.setup.spec);
-        let first = ok(
+        let first = expect_ok(
             RULE,
             provider
                 .ensure_set(&self.target("set").operation_id, spec)
                 .await,
         )?;
-        let again = ok(
+        let again = expect_ok(
             RULE,
             provider
                 .ensure_set(&self.target("set-2").operation_id, spec)
                 .await,
         )?;
-        check(RULE, first.etag == again.etag, &(&first, &again))?;
-        check(RULE, first.address.is_some(), &first)
+        check_rule(RULE, first.etag == again.etag, &(&first, &again))?;
+        check_rule(RULE, first.address.is_some(), &first)
     }
 
     async fn instance_is_created_once(&self) -> RuleVerdict {
         const RULE: &str = "create again is the same creation, by another operation a conflict";
         let [image, _] = &self.setup.images;
         let target = self.target("create");
-        let first = ok(RULE, self.provider.create(&target, image).await)?;
-        let again = ok(RULE, self.provider.create(&target, image).await)?;
-        check(RULE, first.etag == again.etag, &(first, again))?;
+        let first = expect_ok(RULE, self.provider.create(&target, image).await)?;
+        let again = expect_ok(RULE, self.provider.create(&target, image).await)?;
+        check_rule(RULE, first.etag == again.etag, &(first, again))?;
         let other = self.provider.create(&self.target("create-2"), image).await;
         let conflict = matches!(&other, Err(e) if matches!(e.kind, ErrorKind::Conflict { .. }));
-        check(RULE, conflict, &other)?;
+        check_rule(RULE, conflict, &other)?;
         let fleet = self
             .serving("a created instance becomes healthy and serves")
             .await?;
         let new_instance = self.test_instance(&fleet);
-        check(
+        check_rule(
             RULE,
             new_instance.is_some_and(|i| i.image.is_same_version(image) && i.replaced == 0),
             &new_instance,
@@ -188,20 +188,20 @@ impl ConformanceSuite<'_> {
         };
         let right =
             reported_etag.is_some() && reported_etag == before.as_ref().map(|i| i.etag.clone());
-        check(RULE, right, &(refused, before))?;
+        check_rule(RULE, right, &(refused, before))?;
         let now = self.observe(RULE).await?;
-        check(RULE, now.as_ref().is_some_and(|i| i.replaced == 0), &now)
+        check_rule(RULE, now.as_ref().is_some_and(|i| i.replaced == 0), &now)
     }
 
     async fn drain_takes_out_of_rotation_and_undrain_puts_back(&self) -> RuleVerdict {
         const RULE: &str = "drain ends in drained, undrain ends in serving";
-        ok(RULE, self.provider.drain(&self.target("drain")).await)?;
+        expect_ok(RULE, self.provider.drain(&self.target("drain")).await)?;
         self.wait(RULE, |f| {
             self.test_instance(f)
                 .is_some_and(|i| i.drained && !i.is_serving())
         })
         .await?;
-        ok(RULE, self.provider.undrain(&self.target("undrain")).await)?;
+        expect_ok(RULE, self.provider.undrain(&self.target("undrain")).await)?;
         self.serving(RULE).await.map(drop)
     }
 
@@ -213,22 +213,22 @@ impl ConformanceSuite<'_> {
             ..self.target("reimage")
         };
         let [_, image] = &self.setup.images;
-        ok(RULE, self.provider.reimage(&target, image).await)?;
-        ok(RULE, self.provider.reimage(&target, image).await)?;
+        expect_ok(RULE, self.provider.reimage(&target, image).await)?;
+        expect_ok(RULE, self.provider.reimage(&target, image).await)?;
         self.wait(RULE, |f| {
             self.test_instance(f)
                 .is_some_and(|i| i.is_serving() && i.image.is_same_version(image))
         })
         .await?;
-        ok(RULE, self.provider.reimage(&target, image).await)?;
+        expect_ok(RULE, self.provider.reimage(&target, image).await)?;
         let now = self.observe(RULE).await?;
-        check(RULE, now.as_ref().is_some_and(|i| i.replaced == 1), &now)
+        check_rule(RULE, now.as_ref().is_some_and(|i| i.replaced == 1), &now)
     }
 
     async fn restart_is_no_replacement(&self) -> RuleVerdict {
         const RULE: &str = "restart boots the same image again and is no replacement";
-        let began = ok(RULE, self.provider.restart(&self.target("restart")).await)?;
-        check(
+        let began = expect_ok(RULE, self.provider.restart(&self.target("restart")).await)?;
+        check_rule(
             RULE,
             matches!(
                 began.phase,
@@ -240,7 +240,7 @@ impl ConformanceSuite<'_> {
         let now = self.test_instance(&fleet);
         let same =
             now.is_some_and(|i| i.replaced == 1 && i.image.is_same_version(&self.setup.images[1]));
-        check(RULE, same, &now)
+        check_rule(RULE, same, &now)
     }
 
     async fn daemon_has_an_endpoint_and_needs_a_proof(&self) -> RuleVerdict {
@@ -251,14 +251,14 @@ impl ConformanceSuite<'_> {
             .as_ref()
             .filter(|observation| observation.daemon.is_some())
         else {
-            return check(RULE, false, &observation);
+            return check_rule(RULE, false, &observation);
         };
         let binding = SessionBinding([1; 32]);
         let signature = String::new();
         for proof in [binding.local_proof(&[]), InstanceProof::Azure { signature }] {
             let answer = self.provider.check_proof(instance, &binding, &proof).await;
             let is_denied = matches!(&answer, Err(error) if error.kind == ErrorKind::Denied);
-            check(RULE, is_denied, &answer)?;
+            check_rule(RULE, is_denied, &answer)?;
         }
         Ok(())
     }
@@ -276,10 +276,10 @@ impl ConformanceSuite<'_> {
             clock: self.clock,
         };
         let operation = suite.target("set").operation_id;
-        let set = ok(RULE, provider.ensure_set(&operation, &setup.spec).await)?;
-        check(RULE, set.address.is_none() && set.problem.is_none(), &set)?;
+        let set = expect_ok(RULE, provider.ensure_set(&operation, &setup.spec).await)?;
+        check_rule(RULE, set.address.is_none() && set.problem.is_none(), &set)?;
         let target = suite.target("create");
-        ok(RULE, provider.create(&target, &setup.images[0]).await)?;
+        expect_ok(RULE, provider.create(&target, &setup.images[0]).await)?;
         suite.serving(RULE).await?;
         suite
             .drain_takes_out_of_rotation_and_undrain_puts_back()
@@ -303,37 +303,37 @@ impl ConformanceSuite<'_> {
         ];
         for answer in answers {
             let is_not_found = matches!(&answer, Err(e) if e.kind == ErrorKind::NotFound);
-            check(RULE, is_not_found, &answer)?;
+            check_rule(RULE, is_not_found, &answer)?;
         }
-        ok(RULE, self.provider.delete(&absent("e")).await)
+        expect_ok(RULE, self.provider.delete(&absent("e")).await)
     }
 
     async fn deletion_is_final_and_repeatable(&self) -> RuleVerdict {
         const RULE: &str = "a deleted instance is gone; a late repeat of its creation is refused";
         let (provider, set) = (self.provider, &self.setup.spec.name);
-        ok(RULE, provider.delete(&self.target("delete")).await)?;
-        ok(RULE, provider.delete(&self.target("delete")).await)?;
+        expect_ok(RULE, provider.delete(&self.target("delete")).await)?;
+        expect_ok(RULE, provider.delete(&self.target("delete")).await)?;
         self.wait(RULE, |f| self.test_instance(f).is_none()).await?;
         let late = provider
             .create(&self.target("create"), &self.setup.images[0])
             .await;
-        check(RULE, late.is_err(), &late)?;
+        check_rule(RULE, late.is_err(), &late)?;
         let operation = self.target("delete-set").operation_id;
-        ok(RULE, provider.delete_set(&operation, set).await)?;
+        expect_ok(RULE, provider.delete_set(&operation, set).await)?;
         self.wait(RULE, |f| !f.sets.iter().any(|s| s.name == *set))
             .await?;
-        ok(RULE, provider.delete_set(&operation, set).await)
+        expect_ok(RULE, provider.delete_set(&operation, set).await)
     }
 }
 
-fn ok<T>(rule: &'static str, answer: Result<T, ProviderError>) -> Result<T, BrokenRule> {
+fn expect_ok<T>(rule: &'static str, answer: Result<T, ProviderError>) -> Result<T, BrokenRule> {
     answer.map_err(|err| BrokenRule {
         rule,
         found: err.to_string(),
     })
 }
 
-fn check(rule: &'static str, holds: bool, actual: &dyn std::fmt::Debug) -> RuleVerdict {
+fn check_rule(rule: &'static str, holds: bool, actual: &dyn std::fmt::Debug) -> RuleVerdict {
     if holds {
         Ok(())
     } else {

@@ -30,7 +30,7 @@ mod convert;
 mod examine;
 mod watch;
 
-use convert::{instance, observation, set_observation, wire_image, wire_spec};
+use convert::{fleet_observation, instance_observation, set_observation, wire_image, wire_spec};
 
 /// Deadline of a call. The local cloud responds after a few synced writes.
 const CALL: Duration = Duration::from_secs(10);
@@ -98,31 +98,40 @@ impl LocalProvider {
         let call = wire::ListSetsRequest {
             fleet: fleet.to_owned(),
         };
-        let answer = self.client.clone().list_sets(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .list_sets(request_with_timeout(call, CALL))
+            .await;
         answer
             .map(|a| a.into_inner().sets)
-            .map_err(|s| error(format!("observe fleet {fleet}"), &s))
+            .map_err(|s| status_to_error(format!("observe fleet {fleet}"), &s))
     }
 
     async fn get_set(&self, set: &str) -> Result<Option<wire::SetState>, ProviderError> {
         let call = wire::GetSetRequest {
             set: set.to_owned(),
         };
-        match self.client.clone().get_set(timed(call, CALL)).await {
+        match self
+            .client
+            .clone()
+            .get_set(request_with_timeout(call, CALL))
+            .await
+        {
             Ok(answer) => Ok(Some(answer.into_inner())),
             Err(status) if status.code() == Code::NotFound => Ok(None),
-            Err(status) => Err(error(format!("read set {set}"), &status)),
+            Err(status) => Err(status_to_error(format!("read set {set}"), &status)),
         }
     }
 }
 
-fn timed<T>(message: T, deadline: Duration) -> Request<T> {
+fn request_with_timeout<T>(message: T, deadline: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(deadline);
     request
 }
 
-fn error(doing: String, status: &Status) -> ProviderError {
+fn status_to_error(doing: String, status: &Status) -> ProviderError {
     let etag = status
         .metadata()
         .get(ETAG_TRAILER)
@@ -163,23 +172,23 @@ fn instance_response(
     doing: impl FnOnce() -> String,
 ) -> Result<InstanceObservation, ProviderError> {
     match answer {
-        Ok(answer) => Ok(instance(answer.get_ref())),
-        Err(status) => Err(error(doing(), &status)),
+        Ok(answer) => Ok(instance_observation(answer.get_ref())),
+        Err(status) => Err(status_to_error(doing(), &status)),
     }
 }
 
 #[tonic::async_trait]
 impl FleetProvider for LocalProvider {
     async fn observe(&self, fleet: &str) -> Result<FleetObservation, ProviderError> {
-        Ok(observation(&self.states(fleet).await?))
+        Ok(fleet_observation(&self.states(fleet).await?))
     }
 
     fn watch(&self, fleet: &str) -> BoxStream<'static, Result<FleetObservation, ProviderError>> {
-        watch::fleet(self.clone(), fleet.to_owned()).boxed()
+        watch::watch_fleet(self.clone(), fleet.to_owned()).boxed()
     }
 
     async fn examine(&self, fleet: &FleetSpec) -> Option<FleetExamination> {
-        examine::fleet(self, fleet).await
+        examine::examine_fleet(self, fleet).await
     }
 
     async fn check_proof(
@@ -197,9 +206,13 @@ impl FleetProvider for LocalProvider {
                 binding: binding.0.to_vec().into(),
                 proof: tag.0.clone().into(),
             };
-            let answer = self.client.clone().check_proof(timed(call, CALL)).await;
+            let answer = self
+                .client
+                .clone()
+                .check_proof(request_with_timeout(call, CALL))
+                .await;
             if answer
-                .map_err(|s| error(doing.clone(), &s))?
+                .map_err(|s| status_to_error(doing.clone(), &s))?
                 .get_ref()
                 .valid
             {
@@ -232,8 +245,12 @@ impl FleetProvider for LocalProvider {
             if_match,
             spec: Some(desired_spec),
         };
-        let answer = self.client.clone().put_set(timed(call, CALL)).await;
-        answer.map_err(|s| error(format!("change set {}", spec.name), &s))?;
+        let answer = self
+            .client
+            .clone()
+            .put_set(request_with_timeout(call, CALL))
+            .await;
+        answer.map_err(|s| status_to_error(format!("change set {}", spec.name), &s))?;
         let state = self.get_set(&spec.name).await?;
         state
             .as_ref()
@@ -251,10 +268,14 @@ impl FleetProvider for LocalProvider {
             if_match: String::new(),
             set: set.to_owned(),
         };
-        let answer = self.client.clone().delete_set(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .delete_set(request_with_timeout(call, CALL))
+            .await;
         answer
             .map(drop)
-            .map_err(|s| error(format!("delete set {set}"), &s))
+            .map_err(|s| status_to_error(format!("delete set {set}"), &s))
     }
 
     async fn create(
@@ -271,7 +292,11 @@ impl FleetProvider for LocalProvider {
             held: target.held,
             identity: target.identity.clone().unwrap_or_default(),
         };
-        let answer = self.client.clone().put_instance(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .put_instance(request_with_timeout(call, CALL))
+            .await;
         instance_response(answer, || target.doing("create"))
     }
 
@@ -289,7 +314,11 @@ impl FleetProvider for LocalProvider {
             if_match: target.etag(),
             identity: target.identity.clone().unwrap_or_default(),
         };
-        let answer = self.client.clone().reimage(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .reimage(request_with_timeout(call, CALL))
+            .await;
         instance_response(answer, || target.doing("reimage"))
     }
 
@@ -304,7 +333,11 @@ impl FleetProvider for LocalProvider {
             id: target.id.clone(),
             if_match: target.etag(),
         };
-        let answer = self.client.clone().restart(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .restart(request_with_timeout(call, CALL))
+            .await;
         instance_response(answer, || target.doing("restart"))
     }
 
@@ -315,10 +348,14 @@ impl FleetProvider for LocalProvider {
             id: target.id.clone(),
             if_match: target.etag(),
         };
-        let answer = self.client.clone().delete_instance(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .delete_instance(request_with_timeout(call, CALL))
+            .await;
         answer
             .map(drop)
-            .map_err(|s| error(target.doing("delete"), &s))
+            .map_err(|s| status_to_error(target.doing("delete"), &s))
     }
 
     async fn drain(&self, target: &OperationTarget) -> Result<InstanceObservation, ProviderError> {
@@ -328,7 +365,11 @@ impl FleetProvider for LocalProvider {
             id: target.id.clone(),
             if_match: target.etag(),
         };
-        let answer = self.client.clone().drain(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .drain(request_with_timeout(call, CALL))
+            .await;
         instance_response(answer, || target.doing("drain"))
     }
 
@@ -342,7 +383,11 @@ impl FleetProvider for LocalProvider {
             id: target.id.clone(),
             if_match: target.etag(),
         };
-        let answer = self.client.clone().undrain(timed(call, CALL)).await;
+        let answer = self
+            .client
+            .clone()
+            .undrain(request_with_timeout(call, CALL))
+            .await;
         instance_response(answer, || target.doing("undrain"))
     }
 
@@ -350,9 +395,13 @@ impl FleetProvider for LocalProvider {
         let call = wire::PrefetchRequest {
             image: Some(wire_image(image)),
         };
-        let answer = self.client.clone().prefetch(timed(call, PREFETCH)).await;
+        let answer = self
+            .client
+            .clone()
+            .prefetch(request_with_timeout(call, PREFETCH))
+            .await;
         answer.map(drop).map_err(|s| {
-            error(
+            status_to_error(
                 format!("prefetch image {}:{}", image.name, image.version),
                 &s,
             )

@@ -38,7 +38,7 @@ pub async fn check_copy(
     let has_own_agent = agent.is_some();
     let linting = move || lint_stored(store, disk, agent.as_deref());
     let report = tasks.blocking("lint", linting).await??;
-    enforce(attempt, 0, &report.findings, has_own_agent)?;
+    enforce_findings(attempt, 0, &report.findings, has_own_agent)?;
     check_needs(attempt, &report, &copy.azure.needs)?;
     if report.lacks(lint::EXTENSIONS).is_some() {
         let tags = &mut copy.azure.bake.vm.tags;
@@ -58,7 +58,7 @@ fn lint_stored(
     let chunks = Arc::new(ChunkedDisk::new(store, manifest));
     let source: DiskSource = chunks.clone();
     let reader = DiskReader::of_source(Utf8Path::new("the disk"), &source, len);
-    let report = lint::azure(&reader, UploadMethod::Exported, agent);
+    let report = lint::lint_for_azure(&reader, UploadMethod::Exported, agent);
     match chunks.store_error.get() {
         None => Ok(report),
         Some(err) => Err(AttemptError::errored(format!("lint the disk: {err}"))),
@@ -69,7 +69,7 @@ fn lint_stored(
 ///
 /// # Errors
 /// There is such a finding, and the image is strict.
-pub fn enforce(
+pub fn enforce_findings(
     attempt: &TaskAttempt,
     step: u16,
     findings: &[LintFinding],
@@ -88,7 +88,7 @@ pub fn enforce(
         }
     }
     let reason = "Azure could not provision a VM from this image";
-    reject(attempt, step, reason, problems)
+    reject_if_strict(attempt, step, reason, problems)
 }
 
 fn check_needs(
@@ -111,11 +111,11 @@ fn check_needs(
         format!("waagent must run for {setting}, but {why} (fix: install and enable it, or remove the setting)")
     });
     let reason = "the image has no working VM agent";
-    reject(attempt, 0, reason, problems.collect())
+    reject_if_strict(attempt, 0, reason, problems.collect())
 }
 
 /// Fails a strict image that has problems, and logs them for any other image.
-fn reject(
+fn reject_if_strict(
     attempt: &TaskAttempt,
     step: u16,
     reason: &str,

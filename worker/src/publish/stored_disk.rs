@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use oast_artifacts::{ArtifactStore, BlobManifest, CHUNK_BYTES};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_disk::image::DiskBytes;
 
 /// The number of chunks that are kept in memory.
@@ -46,7 +46,9 @@ impl ChunkedDisk {
         let chunk = match cached.entry(index) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.store.chunk(digest).map_err(|err| {
-                let text = self.store_error.get_or_init(|| chain(&err).to_string());
+                let text = self
+                    .store_error
+                    .get_or_init(|| error_chain(&err).to_string());
                 io::Error::other(text.clone())
             })?),
         };

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use oast_artifacts::RemoteStoreError;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::Counter;
 use oast_daemon::secret::Secret;
 use oast_proto::worker::v1::store_client::StoreClient;
@@ -23,7 +23,7 @@ use tonic::{Code, Response, Status};
 use tracing::debug;
 
 use crate::address::{MemberAddress, MemberAddresses};
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 use crate::renew;
 
 /// Time from the first failure of a call until it is given up.
@@ -158,8 +158,8 @@ impl MemberConnection {
                     let members = StoreClient::new(channel)
                         .max_decoding_message_size(MESSAGE_MAX)
                         .max_encoding_message_size(MESSAGE_MAX);
-                    let request = authorized(self.token.as_ref(), question.clone());
-                    match timeout(&*self.clock, limit, call(members, request)).await {
+                    let request = authorized_request(self.token.as_ref(), question.clone());
+                    match with_timeout(&*self.clock, limit, call(members, request)).await {
                         Ok(Ok(answer)) => return Ok(answer.into_inner()),
                         Ok(Err(status)) if is_final(status.code()) => {
                             return Err(RemoteStoreError(status.message().to_owned()));

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use oast_artifacts::{
     ArtifactStore, CacheSecret, ChunkGrant, Digest, NearbyCaches, SealingKey, pack_digests,
 };
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::{Counter, CounterFamily, Metric, MetricsRegistry};
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::nearby_cache_client::NearbyCacheClient;
 use oast_proto::worker::v1::store_client::StoreClient;
@@ -26,7 +26,7 @@ use tracing::{debug, warn};
 
 use super::block_on;
 use super::shared_cache::FETCH_WAIT;
-use crate::credentials::authorized;
+use crate::credentials::authorized_request;
 
 /// Maximum chunks in a call to the leader, which accepts no more.
 const CALL_CHUNKS: usize = 4096;
@@ -73,9 +73,9 @@ impl CacheSharing {
             held: pack_digests(held_chunks),
             ends_list,
         };
-        let request = authorized(self.token.as_ref(), request);
+        let request = authorized_request(self.token.as_ref(), request);
         let mut leader = StoreClient::new(leader);
-        match timeout(&*self.clock, LOCATE, leader.locate_chunks(request)).await {
+        match with_timeout(&*self.clock, LOCATE, leader.locate_chunks(request)).await {
             Ok(answer) => Ok(answer?.into_inner()),
             Err(late) => Err(Status::deadline_exceeded(late.to_string())),
         }
@@ -113,8 +113,8 @@ impl CacheSharing {
         if self.call(&[], &[], false).await?.wants_list {
             let store = store.clone();
             let listing = tasks.blocking("list-cache", move || store.cached_chunks());
-            let listing = listing.await.map_err(|lost| internal(&lost))?;
-            self.announce(&listing.map_err(|err| internal(&err))?)
+            let listing = listing.await.map_err(|lost| internal_status(&lost))?;
+            self.announce(&listing.map_err(|err| internal_status(&err))?)
                 .await?;
             self.call(&[], &[], true).await?;
         }
@@ -122,8 +122,8 @@ impl CacheSharing {
     }
 }
 
-fn internal(err: &(dyn std::error::Error + 'static)) -> Status {
-    Status::internal(chain(err).to_string())
+fn internal_status(err: &(dyn std::error::Error + 'static)) -> Status {
+    Status::internal(error_chain(err).to_string())
 }
 
 /// The reading side.
@@ -181,7 +181,7 @@ impl NearbyReader {
         let asking = async move {
             let mut holder = NearbyCacheClient::new(channel);
             let answer = holder.read_chunk(wire::ReadChunkRequest { ticket });
-            let answer = timeout(&*clock, FETCH_WAIT + NEAR, answer).await;
+            let answer = with_timeout(&*clock, FETCH_WAIT + NEAR, answer).await;
             let answer = answer.map_err(|late| late.to_string())?;
             let answer = answer.map_err(|status| status.message().to_owned())?;
             Ok(answer.into_inner().sealed)

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use oast_artifacts::{ArtifactStore, EVIDENCE_PER_BATCH, LogStream, SegmentKey};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::CounterFamily;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ids::LeaseToken;
 use oast_model::names::FleetName;
 use oast_proto::v1;
@@ -71,7 +71,7 @@ impl EvidenceWriter {
             &self.tasks,
             OPTIONAL_LOG_PATIENCE,
         )
-        .map_err(|err| chain(&err).to_string())?;
+        .map_err(|err| error_chain(&err).to_string())?;
         log.line(0, LogStream::Stdout, &evidence.encode_to_vec());
         let outcome = match evidence.problem.is_empty() {
             true => "complete",
@@ -84,7 +84,7 @@ impl EvidenceWriter {
             // The batch may have stopped waiting.
             let _ = sender.send(());
         });
-        let waiting = timeout(&*self.clock, OPTIONAL_LOG_PATIENCE, finished);
+        let waiting = with_timeout(&*self.clock, OPTIONAL_LOG_PATIENCE, finished);
         match waiting.await {
             Ok(Ok(())) => Ok(()),
             _ => Err("the store is not responding".to_owned()),

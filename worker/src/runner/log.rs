@@ -11,7 +11,7 @@ use oast_artifacts::{
 };
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tracing::warn;
 
 pub use self::queue::LogCreation;
@@ -143,7 +143,7 @@ impl TaskLog {
         };
         if let Err(err) = open.append(now, step, stream, &masked) {
             // A lost log must not fail the work, so warn once.
-            warn!(error = %chain(&err), "The log of an attempt cannot be written; it ends here.");
+            warn!(error = %error_chain(&err), "The log of an attempt cannot be written; it ends here.");
             *writer = None;
         }
     }
@@ -191,7 +191,7 @@ impl TaskLog {
     pub fn sync(&self) {
         if let Some(queue) = &self.inner.queue {
             // An uploaded log becomes durable on the member.
-            let is_uploaded = locked(&self.inner.uploader).is_some();
+            let is_uploaded = lock_ignoring_poison(&self.inner.uploader).is_some();
             queue.flush(!is_uploaded);
         }
         if self.inner.upload() {
@@ -200,13 +200,13 @@ impl TaskLog {
         if let Some(open) = self.writer().as_mut()
             && let Err(err) = open.sync()
         {
-            warn!(error = %chain(&err), "The log of an attempt cannot be made durable.");
+            warn!(error = %error_chain(&err), "The log of an attempt cannot be made durable.");
         }
     }
 
     /// Ends the log: followers stop. Blocks.
     pub fn finish(&self) {
-        locked(&self.inner.in_folder).take();
+        lock_ignoring_poison(&self.inner.in_folder).take();
         let now = self.inner.clock.wall().as_millis();
         if let Some(queue) = &self.inner.queue {
             queue.finish(now, self.inner.step.load(Ordering::Relaxed));
@@ -215,15 +215,15 @@ impl TaskLog {
             Some(open) => open.finish(now).map(drop),
             None => Ok(()),
         };
-        let uploader = locked(&self.inner.uploader).take();
+        let uploader = lock_ignoring_poison(&self.inner.uploader).take();
         let carried = uploader.map_or(Ok(()), LogCourier::finish);
         if let Err(err) = result.and(carried) {
-            warn!(error = %chain(&err), "The log of an attempt could not be closed.");
+            warn!(error = %error_chain(&err), "The log of an attempt could not be closed.");
         }
     }
 
     fn writer(&self) -> MutexGuard<'_, Option<LogWriter>> {
-        locked(&self.inner.writer)
+        lock_ignoring_poison(&self.inner.writer)
     }
 }
 
@@ -256,36 +256,36 @@ impl LogInner {
     /// Moves a log from the members' folder to the cache, once the store is one.
     fn leave_folder(&self) -> Result<(), LogSegmentError> {
         // Held throughout, so that the log does not end halfway.
-        let mut in_folder = locked(&self.in_folder);
+        let mut in_folder = lock_ignoring_poison(&self.in_folder);
         let Some(key) = in_folder.take_if(|_| self.store.is_cache()) else {
             return Ok(());
         };
         if let Some(queue) = &self.queue {
             queue.move_to(self.store.clone());
         }
-        if let Some(open) = locked(&self.writer).as_mut() {
+        if let Some(open) = lock_ignoring_poison(&self.writer).as_mut() {
             open.move_to(&self.store)?;
         }
-        *locked(&self.uploader) = self.store.log_uploader(&key)?;
+        *lock_ignoring_poison(&self.uploader) = self.store.log_uploader(&key)?;
         Ok(())
     }
 
     /// Uploads new lines to the remote store. False if there is no uploader.
     fn upload(&self) -> bool {
         if let Err(err) = self.leave_folder() {
-            warn!(error = %chain(&err), "The log of an attempt cannot be moved from `store_dir`.");
+            warn!(error = %error_chain(&err), "The log of an attempt cannot be moved from `store_dir`.");
         }
-        let mut uploader = locked(&self.uploader);
+        let mut uploader = lock_ignoring_poison(&self.uploader);
         let Some(uploader) = uploader.as_mut() else {
             return false;
         };
         if let Err(err) = uploader.upload() {
-            warn!(error = %chain(&err), "Failed to upload an attempt's log; retrying.");
+            warn!(error = %error_chain(&err), "Failed to upload an attempt's log; retrying.");
         }
         true
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use oast_artifacts::ArtifactStore;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ids::LeaseToken;
 use oast_model::task::{TaskAssignment, TaskReport};
 use tracing::warn;
@@ -39,8 +39,8 @@ impl PossessionProver {
         let compute = move || store.possession_proof(artifacts, token);
         let problem = match tasks.blocking("prove-possession", compute).await {
             Ok(Ok(proof)) => return Bytes::copy_from_slice(proof.as_bytes()),
-            Ok(Err(error)) => chain(&error).to_string(),
-            Err(lost) => chain(&lost).to_string(),
+            Ok(Err(error)) => error_chain(&error).to_string(),
+            Err(lost) => error_chain(&lost).to_string(),
         };
         warn!(problem, "Cannot prove possession of a result.");
         Bytes::new()

@@ -1,7 +1,7 @@
 //! The Dockerfiles that a pipeline's stages name, read from the tree and expanded into stages.
 
 use oast_artifacts::{ArtifactStore, EntryKind, SourceTree};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_dockerfile::{DOCKERFILE_BYTES_MAX, DockerfileError, RepositoryFiles, names_below};
 use oast_model::pipeline::BakeSpec;
 
@@ -67,7 +67,8 @@ impl RepositoryFiles for CommitDockerfiles<'_> {
         let mut path = path.to_owned();
         for _ in 0..=LINKS_MAX {
             if let Some(target) = self.link_target(&path) {
-                path = follow(&path, target).ok_or("it is a link that leaves the repository")?;
+                path =
+                    resolve_link(&path, target).ok_or("it is a link that leaves the repository")?;
                 continue;
             }
             let Some(EntryKind::File { .. }) = self.tree.get(&path).map(|entry| &entry.kind) else {
@@ -75,7 +76,7 @@ impl RepositoryFiles for CommitDockerfiles<'_> {
             };
             let limit = u64::try_from(DOCKERFILE_BYTES_MAX).unwrap_or(u64::MAX);
             let bytes = self.store.read_file(self.tree, &path, limit);
-            return bytes.map(Some).map_err(|err| chain(&err).to_string());
+            return bytes.map(Some).map_err(|err| error_chain(&err).to_string());
         }
         Err("its links form a loop".to_owned())
     }
@@ -100,7 +101,7 @@ impl RepositoryFiles for CommitDockerfiles<'_> {
 }
 
 /// The path that a link names, unless it is outside the repository.
-fn follow(link: &str, target: &str) -> Option<String> {
+fn resolve_link(link: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = link.split('/').collect();
     parts.pop();
     for part in target.split('/') {
@@ -148,7 +149,7 @@ mod tests {
         let tree = store.tree(store.put_files(files).unwrap().blob).unwrap();
         let pipeline = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
             stages: { web: { dockerfile: Dockerfile } }\npublish: { image: web, channel: stable }\n";
-        let mut bake = oast_model::pipeline::parse("oast.yaml", pipeline)
+        let mut bake = oast_model::pipeline::parse_pipeline("oast.yaml", pipeline)
             .value
             .unwrap()
             .bake;

@@ -39,7 +39,7 @@ impl TreeGap {
 }
 
 /// The submodules of an uploaded tree whose files were not uploaded.
-pub(super) fn submodules(store: &ArtifactStore, tree: &SourceTree) -> Vec<TreeGap> {
+pub(super) fn missing_submodules(store: &ArtifactStore, tree: &SourceTree) -> Vec<TreeGap> {
     let modules = store.read_file(tree, MODULES, MODULES_MAX);
     let modules = modules.unwrap_or_default();
     let modules = String::from_utf8_lossy(&modules);
@@ -53,7 +53,7 @@ pub(super) fn submodules(store: &ArtifactStore, tree: &SourceTree) -> Vec<TreeGa
 }
 
 /// Fails when the pipeline reads something that is not there. `read` returns a file of the tree.
-pub(super) fn check(
+pub(super) fn check_gaps(
     pipeline: &Pipeline,
     gaps: &[TreeGap],
     read: impl Fn(&str) -> Option<Vec<u8>>,
@@ -98,7 +98,7 @@ impl PipelineInput {
     #[must_use]
     pub fn overlaps(&self, path: &str) -> bool {
         let mut selection = self.selection.iter();
-        overlap(&self.path, path) && selection.all(|copy| may_select(copy, path))
+        paths_overlap(&self.path, path) && selection.all(|copy| may_select(copy, path))
     }
 }
 
@@ -144,7 +144,7 @@ pub fn pipeline_inputs(
         if let BaseImage::File(BaseFile { place, .. }) = chain.from {
             let stage = chain.stage.map(|stage| format!(".stages.{stage}"));
             let key = format!("bake{}.from", stage.unwrap_or_default());
-            add(&key, sources(place), true);
+            add(&key, base_file_paths(place), true);
         }
     }
     if let Some(mirror) = &bake.mirror {
@@ -167,7 +167,7 @@ pub fn pipeline_inputs(
 }
 
 /// The commit paths that a base file is built from.
-fn sources(place: &FilePlace) -> Vec<&str> {
+fn base_file_paths(place: &FilePlace) -> Vec<&str> {
     match place {
         FilePlace::Path(path) => vec![path],
         FilePlace::Url { .. } => Vec::new(),
@@ -176,7 +176,7 @@ fn sources(place: &FilePlace) -> Vec<&str> {
             vec![folder.map_or(".", |(folder, _)| folder)]
         }
         FilePlace::Installer(installation) => {
-            let mut paths = sources(&installation.disc);
+            let mut paths = base_file_paths(&installation.disc);
             paths.extend(installation.answers.as_deref());
             paths
         }
@@ -184,7 +184,7 @@ fn sources(place: &FilePlace) -> Vec<&str> {
 }
 
 /// Whether one path is the other, or is inside it.
-fn overlap(one: &str, other: &str) -> bool {
+fn paths_overlap(one: &str, other: &str) -> bool {
     let within = |inner: &str, outer: &str| {
         let rest = inner.strip_prefix(outer);
         rest.is_some_and(|rest| outer.is_empty() || rest.is_empty() || rest.starts_with('/'))
@@ -203,7 +203,7 @@ mod tests {
         let text = format!(
             "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  steps:\n{steps}publish: {{ image: web, channel: candidate }}\n"
         );
-        let parsed = pipeline::parse("oast.yaml", &text);
+        let parsed = pipeline::parse_pipeline("oast.yaml", &text);
         parsed
             .value
             .unwrap_or_else(|| panic!("{:?}", parsed.problems))
@@ -213,11 +213,11 @@ mod tests {
     fn only_who_reads_what_is_missing_fails_and_is_named() {
         let gaps = [TreeGap::submodule("site/theme".to_owned())];
         let other = "    - copy: { from: site/themes, to: /srv }\n    - run: make\n";
-        assert_eq!(check(&pipeline(other), &gaps, |_| None), Ok(()));
+        assert_eq!(check_gaps(&pipeline(other), &gaps, |_| None), Ok(()));
         for from in ["site", "./site/theme/", "site/theme/main.css", "."] {
             let steps = format!("    - run: make\n    - copy: {{ from: {from}, to: /srv }}\n");
             let Err(AttemptError::Failed { reason, .. }) =
-                check(&pipeline(&steps), &gaps, |_| None)
+                check_gaps(&pipeline(&steps), &gaps, |_| None)
             else {
                 panic!("{from} was taken");
             };
@@ -233,7 +233,7 @@ mod tests {
             ..gaps[0].clone()
         };
         let steps = "    - run: { script: site/theme/build.sh }\n";
-        let halt = check(&pipeline(steps), &[later], |_| None);
+        let halt = check_gaps(&pipeline(steps), &[later], |_| None);
         assert!(
             matches!(halt, Err(AttemptError::Errored { .. })),
             "{halt:?}"
@@ -255,7 +255,7 @@ mod tests {
             ("from: 'site/theme/css/*'", true),
         ] {
             let steps = format!("    - copy: {{ {keys}, to: /srv }}\n");
-            let checked = check(&pipeline(&steps), &gaps, |_| None);
+            let checked = check_gaps(&pipeline(&steps), &gaps, |_| None);
             assert_eq!(checked.is_err(), is_needed, "{keys}");
         }
     }
@@ -267,8 +267,8 @@ mod tests {
             (path == "deploy/ansible.cfg").then(|| b"[defaults]\nroles_path = ../roles\n".to_vec())
         };
         let gap = |path: &str| [TreeGap::submodule(path.to_owned())];
-        assert_eq!(check(&play, &gap("docs/theme"), config), Ok(()));
-        let Err(AttemptError::Failed { reason, .. }) = check(&play, &gap("roles/web"), config)
+        assert_eq!(check_gaps(&play, &gap("docs/theme"), config), Ok(()));
+        let Err(AttemptError::Failed { reason, .. }) = check_gaps(&play, &gap("roles/web"), config)
         else {
             panic!("the role is not needed");
         };
@@ -295,7 +295,7 @@ mod tests {
         let tree = store.put_files(files).unwrap();
         let tree = store.tree(tree.blob).unwrap();
         assert_eq!(
-            submodules(&store, &tree),
+            missing_submodules(&store, &tree),
             [TreeGap::submodule("site/theme".to_owned())]
         );
     }

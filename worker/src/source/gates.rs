@@ -7,7 +7,7 @@
 
 mod selectors;
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 use oast_model::pipeline::{INSTANCE_ADDRESSES, INSTANCE_NAMES, Pipeline, RolloutGate};
 use oast_model::task::RolloutConcern;
 use serde_json::Value;
@@ -76,7 +76,7 @@ pub(super) async fn find_concerns(
             for (query, needed) in queries {
                 let warn = |warning: String| note(format!("warning: gate {place}: {warning}"));
                 let checked = match check_query(&server, query, needed).await {
-                    Ok(None) => selectors::check(&server, query, needed, warn).await,
+                    Ok(None) => selectors::check_selectors(&server, query, needed, warn).await,
                     problem => problem,
                 };
                 match checked {
@@ -110,7 +110,7 @@ async fn check_query(
 ) -> Result<Option<String>, String> {
     let url = &server.url;
     let any = query.replace(INSTANCE_ADDRESSES, ".*");
-    let answer = ask(server, &any.replace(INSTANCE_NAMES, ".*")).await?;
+    let answer = query_prometheus(server, &any.replace(INSTANCE_NAMES, ".*")).await?;
     if let Some(error) = answer["error"].as_str() {
         let message = format!("{url} rejected `{query}`: {error}");
         // Any other error may be transient.
@@ -122,25 +122,27 @@ async fn check_query(
     for name in metrics(query) {
         // A metric without a current value may still exist.
         let series = format!("count(last_over_time({name}[1d]))");
-        if !is_empty(&ask(server, &series).await?) {
+        if !is_empty(&query_prometheus(server, &series).await?) {
             continue;
         }
-        let names = json(server.get("/api/v1/label/__name__/values").await?);
+        let names = parse_json_body(server.get("/api/v1/label/__name__/values").await?);
         let names = names["data"].as_array().into_iter().flatten();
-        return Ok(match nearest(&name, names.filter_map(Value::as_str)) {
-            Some(near) => Some(format!("{url} has no metric `{name}`; it has `{near}`")),
-            None => needed.then(|| format!("{url} has no metric `{name}`")),
-        });
+        return Ok(
+            match nearest_match(&name, names.filter_map(Value::as_str)) {
+                Some(near) => Some(format!("{url} has no metric `{name}`; it has `{near}`")),
+                None => needed.then(|| format!("{url} has no metric `{name}`")),
+            },
+        );
     }
     Ok(None)
 }
 
-async fn ask(server: &PrometheusServer, query: &str) -> Result<Value, String> {
-    let path = format!("/api/v1/query?query={}", probe::encoded(query));
-    server.get(&path).await.map(json)
+async fn query_prometheus(server: &PrometheusServer, query: &str) -> Result<Value, String> {
+    let path = format!("/api/v1/query?query={}", probe::percent_encode(query));
+    server.get(&path).await.map(parse_json_body)
 }
 
-fn json(page: ProbedPage) -> Value {
+fn parse_json_body(page: ProbedPage) -> Value {
     serde_json::from_slice(&page.body).unwrap_or_default()
 }
 

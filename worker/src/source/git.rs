@@ -28,16 +28,16 @@ use oast_artifacts::{ArtifactStore, Digest, SourceTree};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::credentials::{GitCredentials, ONLY_SERVER_VARIABLE};
 use oast_daemon::random;
-use oast_daemon::secret::redact;
-use oast_daemon::staging::{StagedPath, remove};
-use oast_daemon::task::{TaskRegistry, holding};
-use oast_daemon::telemetry::chain;
+use oast_daemon::secret::redact_urls;
+use oast_daemon::staging::{StagedPath, remove_if_exists};
+use oast_daemon::task::{TaskRegistry, run_holding};
+use oast_daemon::telemetry::error_chain;
 use oast_model::names::scoped;
-use oast_model::resource::{RemoteAccess, hosted};
+use oast_model::resource::{RemoteAccess, hosted_repository_name};
 use oast_model::task::RunOrigin;
 use oast_sandbox::proxy::{EgressHandle, EgressProxy};
 
-use crate::bake::cache::{CacheError, boot, clear};
+use crate::bake::cache::{CacheError, clear_matching_entries, current_boot_id};
 use crate::config::SourceConfig;
 use crate::locks::KeyedLocks;
 use crate::remote_store::MemberStore;
@@ -164,7 +164,7 @@ impl GitFetcher {
             err,
         };
         std::fs::create_dir_all(&home).map_err(|err| error(&home, err))?;
-        let caches = renew(&folder)?;
+        let caches = rename_cache_directory(&folder)?;
         let config_file = home.join("config");
         // Local repositories may belong to other users; `allow_file` allows or refuses all of them.
         // Fetches keep their packs, and only `upkeep` collects garbage.
@@ -224,10 +224,10 @@ impl GitFetcher {
         let path = self.cache_path(attempt, order);
         // Hold the lock until this task's last git process has exited.
         let turn = self.turns.take(path.clone()).await;
-        let stored = holding(turn, self.commit_in(path, attempt, order)).await;
+        let stored = run_holding(turn, self.commit_in(path, attempt, order)).await;
         let (caches, turns) = (self.caches.clone(), self.turns.clone());
         let limit = self.config.cache_max.bytes();
-        let evicting = move || upkeep::evict(&caches, &turns, limit);
+        let evicting = move || upkeep::evict_caches(&caches, &turns, limit);
         if let Err(error) = self.tasks.blocking("evict-git-caches", evicting).await? {
             tracing::warn!(%error, "Failed to evict a Git cache.");
         }
@@ -246,7 +246,7 @@ impl GitFetcher {
         // Before the previous commit is fetched, so that the server sends only its differences.
         if let Err(error) = fetch.keep(commit).await {
             // The next fetch is only larger.
-            tracing::warn!(error = %chain(&error), "Failed to maintain a Git cache.");
+            tracing::warn!(error = %error_chain(&error), "Failed to maintain a Git cache.");
         }
         let changed = match order.before {
             None => None,
@@ -268,7 +268,7 @@ impl GitFetcher {
     /// The location to read a remote from. Hosted repositories (`farm:NAME`) may be in a directory
     /// that workers share with the members.
     fn remote_location(&self, url: &str) -> String {
-        let name = hosted(url).map(scoped::external_name);
+        let name = hosted_repository_name(url).map(scoped::external_name);
         let folder = name.map(|name| self.hosted_folder().join(format!("{name}.git")));
         let exists = |folder: &Utf8PathBuf| oast_daemon::task::in_place(|| folder.exists());
         // After a migration, the directory still exists but gets no more pushes.
@@ -284,7 +284,7 @@ impl GitFetcher {
 
     /// The upstream and name of a hosted repository that is not available locally.
     fn hosted_upstream<'u>(&self, url: &'u str) -> Option<(&'u str, &Arc<MemberStore>)> {
-        Some((hosted(url)?, self.members.as_ref()?))
+        Some((hosted_repository_name(url)?, self.members.as_ref()?))
     }
 
     /// Opens a remote's cache. The caller must hold its lock.
@@ -302,16 +302,16 @@ impl GitFetcher {
             ),
             _ => (path, None),
         };
-        let (mark, boot) = (path.join(BOOT_FILE), boot());
+        let (mark, boot) = (path.join(BOOT_FILE), current_boot_id());
         let failed = |err| AttemptError::errored(format!("prepare the Git cache {path}: {err}"));
         if std::fs::read_to_string(&mark).ok().as_deref() == Some(boot.as_str()) {
-            unlock(&path).map_err(failed)?;
+            remove_git_leftovers(&path).map_err(failed)?;
         } else {
             // The cache was torn by a power loss, or its creation was interrupted.
             let cache_path = path.clone();
             let removing = self
                 .tasks
-                .blocking("remove-cache", move || remove(&cache_path));
+                .blocking("remove-cache", move || remove_if_exists(&cache_path));
             removing.await?.map_err(failed)?;
             let mut init = self.process(None);
             init.args(["init", "--quiet", "--bare"]);
@@ -363,7 +363,7 @@ impl GitFetcher {
 
 /// Renames the cache directory. A killed worker's git process may keep running, and would otherwise
 /// take locks and write alongside the new worker.
-fn renew(folder: &Utf8Path) -> Result<Utf8PathBuf, PrepareError> {
+fn rename_cache_directory(folder: &Utf8Path) -> Result<Utf8PathBuf, PrepareError> {
     let error = |err| PrepareError::Folder {
         path: folder.to_owned(),
         err,
@@ -382,7 +382,7 @@ fn renew(folder: &Utf8Path) -> Result<Utf8PathBuf, PrepareError> {
     };
     moved.map_err(error)?;
     let kept_names = [HOME.as_bytes(), name.as_bytes()];
-    clear(folder, |name| !kept_names.contains(&name))?;
+    clear_matching_entries(folder, |name| !kept_names.contains(&name))?;
     Ok(renewed)
 }
 
@@ -394,7 +394,7 @@ struct RepositoryCache {
 
 /// Removes the leftovers of a killed git process: locks, which would block every later git, and
 /// partial downloads, which nothing else removes.
-fn unlock(repository: &Utf8Path) -> std::io::Result<()> {
+fn remove_git_leftovers(repository: &Utf8Path) -> std::io::Result<()> {
     for (folder, is_left) in [
         ("", (|name| name.ends_with(".lock")) as fn(&str) -> bool),
         (upkeep::REFS, |name| name.ends_with(".lock")),
@@ -408,7 +408,7 @@ fn unlock(repository: &Utf8Path) -> std::io::Result<()> {
         for entry in repository.join(folder).read_dir_utf8()? {
             let entry = entry?;
             if is_left(entry.file_name()) {
-                remove(entry.path())?;
+                remove_if_exists(entry.path())?;
             }
         }
     }
@@ -441,7 +441,7 @@ impl CommitFetch<'_> {
         let file = Utf8Path::new(self.url).strip_prefix(self.git.hosted_folder());
         match file.ok().and_then(Utf8Path::file_stem) {
             Some(name) => format!("farm:{name}"),
-            None => redact(self.url).into_owned(),
+            None => redact_urls(self.url).into_owned(),
         }
     }
 
@@ -560,7 +560,7 @@ impl CommitFetch<'_> {
         let fetched = members.fetch_commit(repository, commit, have.collect(), pack.clone());
         fetched.await.map_err(ProcessError::Member)?;
         let file = File::open(&pack).map_err(ProcessError::Talk)?;
-        remove(&pack).map_err(ProcessError::Talk)?;
+        remove_if_exists(&pack).map_err(ProcessError::Talk)?;
         let mut process = self.local();
         process.args(["index-pack", "--stdin", "--fix-thin"]);
         let limit = self.git.config.timeout.duration();
@@ -596,7 +596,10 @@ impl CommitFetch<'_> {
             "couldn't find remote ref",
             "not our ref",
         ];
-        let reason = format!("fetch {url}: {}", redact(&chain(error).to_string()));
+        let reason = format!(
+            "fetch {url}: {}",
+            redact_urls(&error_chain(error).to_string())
+        );
         // The egress filter refuses with 403.
         let is_filtered = self.egress.is_some() && message.contains("403");
         if is_filtered {

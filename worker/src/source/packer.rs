@@ -5,15 +5,15 @@
 use std::cell::Cell;
 
 use oast_artifacts::{ArtifactStore, EntryKind, SourceTree};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::document::{Diagnostic, DiagnosticSeverity};
 use oast_model::pipeline::Pipeline;
 use oast_model::time::Timestamp;
-use oast_packer::bake::expand;
+use oast_packer::bake::expand_template;
 use oast_packer::files::{FILE_BYTES_MAX, FileKind, TemplateFiles};
 
 use super::gap::TreeGap;
-use super::pipeline::line;
+use super::pipeline::format_diagnostic;
 use crate::runner::AttemptError;
 
 /// The files of a commit.
@@ -42,7 +42,7 @@ impl TemplateFiles for CommitFiles<'_> {
         }
         let most = u64::try_from(FILE_BYTES_MAX).unwrap_or(u64::MAX);
         let read = self.store.read_file(self.tree, path, most);
-        read.map_err(|err| chain(&err).to_string())
+        read.map_err(|err| error_chain(&err).to_string())
     }
 
     fn below(&self, folder: &str) -> Vec<String> {
@@ -53,7 +53,7 @@ impl TemplateFiles for CommitFiles<'_> {
 }
 
 /// Puts the template's base and steps into the pipeline. Blocks.
-pub(super) fn fill(
+pub(super) fn apply_template(
     store: &ArtifactStore,
     tree: &SourceTree,
     gaps: &[TreeGap],
@@ -73,7 +73,7 @@ pub(super) fn fill(
         .packer
         .as_ref()
         .map(|packer| packer.template.clone());
-    let expanded = expand(&pipeline.bake, &files, now, has_logins);
+    let expanded = expand_template(&pipeline.bake, &files, now, has_logins);
     if let Some(gap) = files.needed.get() {
         let template = template.unwrap_or_default();
         return Err(gap.attempt_error(&format!("the Packer template {template}")));
@@ -98,7 +98,11 @@ pub(super) fn fill(
         }
         Err(problems) => {
             let errors = |problem: &&Diagnostic| problem.severity == DiagnosticSeverity::Error;
-            let details: Vec<String> = problems.iter().filter(errors).map(line).collect();
+            let details: Vec<String> = problems
+                .iter()
+                .filter(errors)
+                .map(format_diagnostic)
+                .collect();
             let template = template.unwrap_or_default();
             return Err(AttemptError::Failed {
                 reason: format!(
@@ -129,7 +133,7 @@ mod tests {
         let root = camino::Utf8Path::from_path(folder.path()).unwrap();
         let store = ArtifactStore::open(root).unwrap();
         let text = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  packer: { template: t.pkr.hcl }\npublish: { image: web, channel: candidate }\n";
-        let pipeline = oast_model::pipeline::parse("oast.yaml", text)
+        let pipeline = oast_model::pipeline::parse_pipeline("oast.yaml", text)
             .value
             .unwrap();
         let gaps = [TreeGap {
@@ -151,7 +155,7 @@ mod tests {
             });
             let tree = store.put_files(files.into()).unwrap();
             let tree = store.tree(tree.blob).unwrap();
-            fill(
+            apply_template(
                 &store,
                 &tree,
                 &gaps,

@@ -14,7 +14,7 @@ use crate::tree_path::normal_path;
 const FILE_MAX: u64 = 1 << 20;
 
 /// Reads the file's text.
-pub(super) fn read(
+pub(super) fn read_pipeline_text(
     store: &ArtifactStore,
     tree: &SourceTree,
     path: &str,
@@ -35,7 +35,7 @@ pub(super) fn read(
             return Err(AttemptError::NoFile { reason });
         }
         Err(err @ TreeError::Store(oast_artifacts::StoreError::TooLarge { .. })) => {
-            let text = oast_daemon::telemetry::chain(&err).to_string();
+            let text = oast_daemon::telemetry::error_chain(&err).to_string();
             return Err(AttemptError::failed(format!("{path}: {text}")));
         }
         Err(err) => return Err(AttemptError::error(&err)),
@@ -44,7 +44,7 @@ pub(super) fn read(
 }
 
 /// Formats one problem as a line that editors can parse.
-pub(super) fn line(problem: &Diagnostic) -> String {
+pub(super) fn format_diagnostic(problem: &Diagnostic) -> String {
     let hint = problem
         .hint
         .as_ref()
@@ -55,22 +55,22 @@ pub(super) fn line(problem: &Diagnostic) -> String {
 
 /// Checks the text; every error is listed in the failure's details. Also returns the values without
 /// effect, worded as errors: the ledger decides whether they fail the run.
-pub(super) fn check(
+pub(super) fn check_pipeline(
     path: &str,
     text: &str,
     (team, former): (&TeamName, &[TeamName]),
     mut warn: impl FnMut(String),
 ) -> Result<(Pipeline, Vec<String>), AttemptError> {
-    let checked = pipeline::parse(path, text);
+    let checked = pipeline::parse_pipeline(path, text);
     let errors: Vec<String> = checked
         .problems
         .iter()
         .filter(|problem| problem.severity == DiagnosticSeverity::Error)
-        .map(line)
+        .map(format_diagnostic)
         .collect();
     for problem in &checked.problems {
         if problem.severity != DiagnosticSeverity::Error {
-            warn(line(problem));
+            warn(format_diagnostic(problem));
         }
     }
     let Some(mut pipeline) = checked.value else {
@@ -98,7 +98,7 @@ pub(super) fn check(
         .filter(|problem| problem.code == DiagnosticCode::NoEffect)
         .map(|mut problem| {
             problem.severity = DiagnosticSeverity::Error;
-            line(&problem)
+            format_diagnostic(&problem)
         });
     Ok((pipeline, ineffective.collect()))
 }
@@ -138,12 +138,12 @@ pub(super) fn check_sources_exist(
 }
 
 /// Substitutes the inputs.
-pub(super) fn fill(
+pub(super) fn substitute_inputs(
     pipeline: &Pipeline,
     inputs: &BTreeMap<String, String>,
     path: &str,
 ) -> Result<Pipeline, AttemptError> {
-    pipeline::resolve(pipeline, inputs).map_err(|errors| {
+    pipeline::resolve_inputs(pipeline, inputs).map_err(|errors| {
         let details: Vec<String> = errors.iter().map(ToString::to_string).collect();
         match details.as_slice() {
             [one] => AttemptError::failed(format!("{path}: {one}")),
@@ -171,7 +171,7 @@ mod tests {
             .replace("name: web", "nam: web")
             .replace("debian-12", "debian-99");
         let Err(AttemptError::Failed { reason, details }) =
-            check("oast.yaml", &text, (&team("shop"), &[]), drop)
+            check_pipeline("oast.yaml", &text, (&team("shop"), &[]), drop)
         else {
             panic!("a broken file was taken");
         };
@@ -189,14 +189,14 @@ mod tests {
 
     #[test]
     fn a_pipeline_may_name_its_team_by_a_former_name() {
-        let checked = check("oast.yaml", FILE, (&team("store"), &[team("shop")]), drop);
+        let checked = check_pipeline("oast.yaml", FILE, (&team("store"), &[team("shop")]), drop);
         assert_eq!(checked.unwrap().0.team, team("store"));
     }
 
     #[test]
     fn a_pipeline_of_another_team_is_refused() {
         assert!(matches!(
-            check("oast.yaml", FILE, (&team("other"), &[]), drop),
+            check_pipeline("oast.yaml", FILE, (&team("other"), &[]), drop),
             Err(AttemptError::Failed { reason, .. }) if reason.contains("write `team: other`")
         ));
     }

@@ -10,7 +10,7 @@ use oast_model::pipeline::{self, PipelinePolicy};
 use crate::runner::AttemptError;
 
 /// Reads and checks the file.
-pub(super) fn read(file: &Utf8Path) -> Result<Vec<PipelinePolicy>, AttemptError> {
+pub(super) fn read_policies(file: &Utf8Path) -> Result<Vec<PipelinePolicy>, AttemptError> {
     let wrong = |why: &dyn std::fmt::Display| {
         AttemptError::errored(format!("read the operator's policies in {file}: {why}"))
     };
@@ -36,7 +36,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = Utf8Path::from_path(folder.path()).unwrap().join("p.yaml");
         std::fs::write(&file, text).unwrap();
-        read(&file)
+        read_policies(&file)
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
             };
             assert!(reason.contains(why), "{reason}");
         }
-        let missing = read(Utf8Path::new("/no/such/policies.yaml"));
+        let missing = read_policies(Utf8Path::new("/no/such/policies.yaml"));
         assert!(matches!(missing, Err(AttemptError::Errored { .. })));
     }
 }

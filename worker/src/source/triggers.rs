@@ -51,13 +51,13 @@ pub(super) fn filters_paths(pipeline: &Pipeline, branch: &str) -> bool {
 }
 
 /// Returns the reason for skipping the run if no trigger wants the event.
-pub(super) fn check(
+pub(super) fn check_triggers(
     pipeline: &Pipeline,
     event: GitEvent<'_>,
     ineffective: &[String],
 ) -> Result<(), AttemptError> {
     let mut starts = StartConditions::of(pipeline);
-    let Some(reason) = objection(&starts, event) else {
+    let Some(reason) = skip_reason(&starts, event) else {
         return Ok(());
     };
     if !ineffective.is_empty() {
@@ -70,7 +70,7 @@ pub(super) fn check(
     })
 }
 
-fn objection(starts: &StartConditions, event: GitEvent<'_>) -> Option<String> {
+fn skip_reason(starts: &StartConditions, event: GitEvent<'_>) -> Option<String> {
     let (name, branch) = (&starts.pipeline, event.branch);
     let mut left: Vec<&GitTrigger> = starts.git_triggers().collect();
     // A pipeline that only tags or a schedule start still has its pull requests checked.
@@ -111,7 +111,7 @@ mod tests {
         let text = format!(
             "apiVersion: oast/v1\nname: web\nteam: shop\ntriggers: [{triggers}]\nbake: {{ from: debian-12 }}\npublish: {{ image: web, channel: candidate }}\n"
         );
-        pipeline::check(
+        pipeline::check_pipeline(
             "oast.yaml",
             &text,
             (&TeamName::new("shop").unwrap(), &[]),
@@ -121,7 +121,7 @@ mod tests {
     }
 
     fn runs(triggers: &str, event: GitEvent<'_>) -> bool {
-        match check(&read(triggers).0, event, &[]) {
+        match check_triggers(&read(triggers).0, event, &[]) {
             Ok(()) => true,
             Err(AttemptError::Skipped { .. }) => false,
             Err(other) => panic!("{other:?}"),
@@ -203,7 +203,7 @@ mod tests {
             "{ineffective:?}"
         );
         let Err(AttemptError::Skipped { starts, .. }) =
-            check(&pipeline, push("main"), &ineffective)
+            check_triggers(&pipeline, push("main"), &ineffective)
         else {
             panic!("the pattern matches");
         };

@@ -183,7 +183,7 @@ impl GuestShell for SandboxShell {
             let visit = self.launcher.exec_in(self.init_pid, command, OUTPUT_MAX);
             let finished = visit
                 .await
-                .map_err(|err| oast_daemon::telemetry::chain(&err).to_string())?;
+                .map_err(|err| oast_daemon::telemetry::error_chain(&err).to_string())?;
             let output = [finished.stdout, finished.stderr].concat();
             Ok(GuestOutput {
                 status: finished.exit.code(),

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8Path;
-use oast_daemon::clock::{Clock, SharedClock, timeout};
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{Clock, SharedClock, with_timeout};
+use oast_daemon::telemetry::error_chain;
 use oast_disk::image::{self, CheckedDisk, InjectedFile};
 use oast_disk::inspect::disk::DiskReader;
 use oast_local_cloud::agents;
@@ -27,7 +27,9 @@ use oast_sandbox::Sandbox;
 use super::ImageTester;
 use crate::check::CheckTarget;
 use crate::runner::AttemptError;
-use crate::vm::{self, CONSOLE, FILES, FIRMWARE, SECURE_FIRMWARE, VmFolders, printable};
+use crate::vm::{
+    self, CONSOLE, FILES, FIRMWARE, SECURE_FIRMWARE, VmFolders, strip_cursor_controls,
+};
 
 mod serial;
 
@@ -65,7 +67,7 @@ pub(super) async fn start(
         true => SECURE_FIRMWARE,
         false => FIRMWARE,
     };
-    vm::check(Some([code, variables]), "tests `in: vm`")?;
+    vm::check_vm_programs(Some([code, variables]), "tests `in: vm`")?;
     let place = tester.hypervisor.place(&tester.folder()?);
     let (from, checked) = (disk.to_owned(), checked.clone());
     let making = {
@@ -112,7 +114,7 @@ pub(super) async fn start(
 
 /// Adds the unit for commands, and the drop-ins that keep Azure's agents from starting.
 fn inject(disk: &Utf8Path, checked: &CheckedDisk) -> Result<(), String> {
-    let reader = DiskReader::open(disk).map_err(|err| chain(&err).to_string())?;
+    let reader = DiskReader::open(disk).map_err(|err| error_chain(&err).to_string())?;
     let exists = |path: &str| reader.has(path).unwrap_or(false);
     let drop_ins: Vec<(String, String, &str)> = agents::drop_ins(exists)
         .into_iter()
@@ -125,7 +127,7 @@ fn inject(disk: &Utf8Path, checked: &CheckedDisk) -> Result<(), String> {
         }
         files.push(InjectedFile::File(path, text));
     }
-    image::inject_files(disk, checked, &files).map_err(|err| chain(&err).to_string())
+    image::inject_files(disk, checked, &files).map_err(|err| error_chain(&err).to_string())
 }
 
 fn arguments(test: &BootTest, code: &str) -> Vec<String> {
@@ -199,7 +201,7 @@ pub(super) async fn wait_until_up(
         true => ASK_SECURE_BOOT,
         false => "true",
     };
-    match timeout(clock, limit, machine.shell.run(command)).await {
+    match with_timeout(clock, limit, machine.shell.run(command)).await {
         Err(_) => Err(AttemptError::failed(format!(
             "the disk did not come up within {}",
             test.timeout
@@ -235,14 +237,17 @@ impl VmGuest {
                     .lines()
                     .find(|line| REFUSED.iter().any(|words| line.contains(words)));
                 if let Some(line) = line {
-                    return format!("Secure Boot refused to start it: {}", printable(line));
+                    return format!(
+                        "Secure Boot refused to start it: {}",
+                        strip_cursor_controls(line)
+                    );
                 }
             }
         };
         tokio::select! {
             exit = self.sandbox.wait() => match exit {
                 Ok(exit) => exit.to_string(),
-                Err(err) => chain(&err).to_string(),
+                Err(err) => error_chain(&err).to_string(),
             },
             why = refused => why,
         }

@@ -9,8 +9,8 @@ use std::fs;
 use std::time::Duration;
 
 use camino::Utf8Path;
-use oast_daemon::clock::timeout;
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::with_timeout;
+use oast_daemon::telemetry::error_chain;
 use oast_sandbox::{BindMount, SandboxExit};
 
 use super::{FILES, Hypervisor};
@@ -86,12 +86,12 @@ async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<
     let mut spec = place.spec(arguments.map(str::to_owned).to_vec());
     spec.binds.push(device.clone());
     let running = hypervisor.launcher.run(spec, KEPT_MAX);
-    match timeout(&*hypervisor.clock, DEADLINE, running).await {
+    match with_timeout(&*hypervisor.clock, DEADLINE, running).await {
         Err(_) => Err(format!(
             "the test guest did not finish within {} s",
             DEADLINE.as_secs()
         )),
-        Ok(Err(err)) => Err(chain(&err).to_string()),
+        Ok(Err(err)) => Err(error_chain(&err).to_string()),
         Ok(Ok(finished)) if finished.exit == DONE => Ok(()),
         Ok(Ok(finished)) => {
             let stderr_text = String::from_utf8_lossy(&finished.stderr);

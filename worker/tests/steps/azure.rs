@@ -46,7 +46,7 @@ pub async fn a_marketplace_template_gives_an_image_that_azure_can_provision(
     contains(&done.log, &["removed /etc/ssh/ssh_host_ed25519_key"])?;
     let raw = bench.farm.root.join("azure.raw");
     bench.farm.store.materialize(image.disk, &raw)?;
-    let report = lint::azure(&DiskReader::open(&raw)?, UploadMethod::Exported, None);
+    let report = lint::lint_for_azure(&DiskReader::open(&raw)?, UploadMethod::Exported, None);
     std::fs::remove_file(&raw)?;
     // The key that the template supplied is kept, and is the only finding.
     let places: Vec<&str> = report.findings.iter().map(|one| &*one.place).collect();
@@ -55,7 +55,7 @@ pub async fn a_marketplace_template_gives_an_image_that_azure_can_provision(
         ensure!(report.lacks(feature).is_none(), "{report:#?}");
     }
 
-    let has_cgroups = cgroup::available().is_ok();
+    let has_cgroups = cgroup::check_available().is_ok();
     if !oast_daemon::testing::have(has_cgroups, "a writable cgroup2 hierarchy", "a boot test") {
         return Ok(());
     }

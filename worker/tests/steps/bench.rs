@@ -167,7 +167,7 @@ impl Bench {
         let text = format!(
             "apiVersion: oast/v1\nname: web\nteam: demo\ntriggers: [{{ git: {{}} }}]\nbake: {{ from: debian-12 }}\npublish: {{ image: web, channel: candidate }}\ntest:\n{tests}"
         );
-        let parsed = oast_model::pipeline::parse("oast.yaml", &text);
+        let parsed = oast_model::pipeline::parse_pipeline("oast.yaml", &text);
         let problems = format!("{:?}", parsed.problems);
         let pipeline = parsed.value.context(problems)?;
         let assignment = self.farm.assignment(WorkOrder::Test {

@@ -63,7 +63,7 @@ pub async fn the_sandbox_backend_passes_the_bake_conformance_suite(bench: &Bench
             executable: false,
         },
     };
-    let pipeline = pipeline::parse("oast.yaml", PIPELINE).value;
+    let pipeline = pipeline::parse_pipeline("oast.yaml", PIPELINE).value;
     let template = BakeRequest {
         bake: pipeline.context("a valid pipeline")?.bake,
         tree: engine.store.put_files(vec![base, page])?.blob,
@@ -172,7 +172,7 @@ fn base_disk(root: &Utf8Path) -> Result<Utf8PathBuf> {
         start: MIB,
         len: 14 * MIB,
     };
-    gpt::write(&disk, 16 * MIB, id("disk"), &[partition])?;
+    gpt::write_tables(&disk, 16 * MIB, id("disk"), &[partition])?;
     let status = Command::new("/usr/sbin/mke2fs")
         .args(["-q", "-F", "-t", "ext4", "-d", tree.as_str(), "-E"])
         .args([&format!("offset={MIB}"), path.as_str(), "14m"])

@@ -242,7 +242,7 @@ build {
 }
 
 pub async fn a_booted_step_keeps_its_firewall_and_mounts_for_the_next(bench: &Bench) -> Result<()> {
-    let has_groups = cgroup::available().is_ok();
+    let has_groups = cgroup::check_available().is_ok();
     if !have(has_groups, "a writable cgroup2 hierarchy", "booted steps") {
         return Ok(());
     }

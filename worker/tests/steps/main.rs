@@ -53,13 +53,13 @@ use oast_daemon::testing::ScenarioRunner;
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["internal", ..] => oast_sandbox::entry(),
+        ["internal", ..] => oast_sandbox::monitor_main(),
         ["worker", config] => {
-            oast_sandbox::isolate::enter()?;
+            oast_sandbox::isolate::enter_farm_namespace()?;
             worker(Path::new(config))
         }
         _ => {
-            oast_sandbox::isolate::enter()?;
+            oast_sandbox::isolate::enter_farm_namespace()?;
             runtime()?.block_on(all())
         }
     }

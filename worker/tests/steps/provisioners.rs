@@ -59,7 +59,10 @@ pub async fn disks_equal_those_of_packer(bench: &Bench) -> Result<()> {
         }
         groups.retain(|group| selection.split(',').any(|name| group.name == name));
     }
-    let (has_cgroups, what) = (cgroup::available().is_ok(), "a writable cgroup2 hierarchy");
+    let (has_cgroups, what) = (
+        cgroup::check_available().is_ok(),
+        "a writable cgroup2 hierarchy",
+    );
     if !have(has_cgroups, what, "the comparison with Packer") {
         return Ok(());
     }

@@ -88,7 +88,7 @@ pub async fn a_vm_gets_the_results_also_after_a_stage_was_resumed(bench: &Bench)
             executable: false,
         },
     });
-    let pipeline = pipeline::parse("oast.yaml", PIPELINE).value;
+    let pipeline = pipeline::parse_pipeline("oast.yaml", PIPELINE).value;
     let mut request = BakeRequest {
         bake: pipeline.context("a valid pipeline")?.bake,
         tree: engine.store.put_files(files.into())?.blob,

@@ -43,7 +43,7 @@ fn units(bench: &Bench) -> Result<()> {
 }
 
 pub async fn an_image_that_does_not_do_what_it_should_is_found_out(bench: &Bench) -> Result<()> {
-    let has_cgroups = cgroup::available().is_ok();
+    let has_cgroups = cgroup::check_available().is_ok();
     if !oast_daemon::testing::have(has_cgroups, "a writable cgroup2 hierarchy", "a boot test") {
         return Ok(());
     }

@@ -48,7 +48,10 @@ pub fn worker(config: &Path) -> Result<()> {
             metrics: MetricsRegistry::new(),
             health: HealthRegistry::default(),
         };
-        Ok(oast_worker::run(config, BuildInfo::default(), None, None, &process).await?)
+        Ok(
+            oast_worker::run_until_shutdown(config, BuildInfo::default(), None, None, &process)
+                .await?,
+        )
     })
 }
 

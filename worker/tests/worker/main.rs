@@ -35,13 +35,13 @@ use oast_model::task::{AttemptOutcome, RunOrigin, SourceOutput, WorkOrder, WorkO
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["internal", ..] => oast_sandbox::entry(),
+        ["internal", ..] => oast_sandbox::monitor_main(),
         ["worker", config] => {
-            oast_sandbox::isolate::enter()?;
+            oast_sandbox::isolate::enter_farm_namespace()?;
             worker(Path::new(config))
         }
         _ => {
-            oast_sandbox::isolate::enter()?;
+            oast_sandbox::isolate::enter_farm_namespace()?;
             runtime()?.block_on(all())
         }
     }
@@ -379,7 +379,7 @@ async fn killed_in_the_middle(
 fn told_apart(farm: &Farm, one: &BakedImage, other: &BakedImage) -> Result<()> {
     let parts = |image: &BakedImage| -> Result<BTreeMap<String, String>> {
         let top = image.layers.last().context("a layer")?;
-        Ok(oast_disk::layer::manifest::get(&farm.store, *top)?.parts)
+        Ok(oast_disk::layer::manifest::read_record(&farm.store, *top)?.parts)
     };
     let (one, other) = (parts(one)?, parts(other)?);
     let changed: Vec<_> = one
@@ -422,7 +422,7 @@ async fn without_the_cache(
         made(afresh.token)
     );
     for (_, _, layer) in farm.steps(afresh.token) {
-        let record = oast_disk::layer::manifest::get(&farm.store, layer.manifest)?;
+        let record = oast_disk::layer::manifest::read_record(&farm.store, layer.manifest)?;
         let below = record.parts.get("layer below").cloned();
         ensure!(
             below == layer.parent.map(|key| key.to_string()),

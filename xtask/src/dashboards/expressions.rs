@@ -61,19 +61,19 @@ impl MetricCatalogue {
     pub fn check(&self, expr: &str) -> Vec<String> {
         let mut wrong = Vec::new();
         let mut known_labels: BTreeSet<&str> = COMMON.into_iter().collect();
-        for (name, selector) in metrics(expr) {
+        for (name, selector) in metrics_with_selectors(expr) {
             let Some(labels) = self.labels.get(name) else {
                 wrong.push(format!("no process shows the metric {name}"));
                 continue;
             };
             known_labels.extend(labels.iter().map(String::as_str));
-            for label in selected(selector) {
+            for label in selector_labels(selector) {
                 if !labels.contains(label) && !COMMON.contains(&label) {
                     wrong.push(format!("{name} has no label {label}"));
                 }
             }
         }
-        for label in grouped(expr) {
+        for label in grouping_labels(expr) {
             if !known_labels.contains(label) {
                 wrong.push(format!("no metric here has the label {label}"));
             }
@@ -84,7 +84,7 @@ impl MetricCatalogue {
 
 /// The names of our metrics in an expression, each with its selector. Recorded series have a colon
 /// in their names and are not metrics.
-fn metrics(expr: &str) -> Vec<(&str, &str)> {
+fn metrics_with_selectors(expr: &str) -> Vec<(&str, &str)> {
     let of_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     let mut metric_names = Vec::new();
     let mut rest = expr;
@@ -108,7 +108,7 @@ fn metrics(expr: &str) -> Vec<(&str, &str)> {
 }
 
 /// Labels named in a selector.
-fn selected(selector: &str) -> impl Iterator<Item = &str> {
+fn selector_labels(selector: &str) -> impl Iterator<Item = &str> {
     let operator = |c: char| c == '=' || c == '!';
     selector
         .split(',')
@@ -118,7 +118,7 @@ fn selected(selector: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Labels named in `by (...)` and `on (...)`.
-fn grouped(expr: &str) -> Vec<&str> {
+fn grouping_labels(expr: &str) -> Vec<&str> {
     let lists = ["by (", "on ("].into_iter().flat_map(|word| {
         let inside = expr.split(word).skip(1);
         inside.filter_map(|after| after.split_once(')').map(|(list, _)| list))
@@ -128,7 +128,7 @@ fn grouped(expr: &str) -> Vec<&str> {
 }
 
 /// Finds problems in the rules: unknown metrics, and alerts without a runbook.
-pub fn rules(root: &Path, catalogue: &MetricCatalogue) -> Result<Vec<TidyProblem>> {
+pub fn check_rules(root: &Path, catalogue: &MetricCatalogue) -> Result<Vec<TidyProblem>> {
     let mut problems = Vec::new();
     for file in RULES {
         let text = std::fs::read_to_string(root.join(file))

@@ -1,6 +1,6 @@
 //! The dashboard definitions, from overview to detail.
 
-use super::{Dashboard, DashboardPanel, PanelRow, PanelUnit, row};
+use super::{Dashboard, DashboardPanel, PanelRow, PanelUnit, panel_row};
 
 /// Filters a metric with a `team` label to the selected teams.
 const TEAM: &str = "{team=~\"$team\"}";
@@ -10,20 +10,20 @@ const PIPELINE: &str = "{team=~\"$team\", pipeline=~\"$pipeline\"}";
 const FLEET: &str = "{team=~\"$team\", fleet=~\"$fleet\"}";
 
 /// All dashboards.
-pub fn all() -> Vec<Dashboard> {
+pub fn all_dashboards() -> Vec<Dashboard> {
     vec![
-        overview(),
-        queue(),
-        bakes(),
-        rollouts(),
-        teams(),
-        workers(),
-        cluster(),
-        azure(),
+        overview_dashboard(),
+        queue_dashboard(),
+        bakes_dashboard(),
+        rollouts_dashboard(),
+        teams_dashboard(),
+        workers_dashboard(),
+        cluster_dashboard(),
+        azure_dashboard(),
     ]
 }
 
-fn rate(metric: &str, selector: &str, by: &str) -> String {
+fn rate_query(metric: &str, selector: &str, by: &str) -> String {
     format!("sum by ({by}) (rate({metric}{selector}[$__rate_interval]))")
 }
 
@@ -47,18 +47,18 @@ fn daily_quantile(share: &str, metric: &str, selector: &str, by: &str) -> String
     format!("histogram_quantile({share}, sum by ({by}) (increase({metric}_bucket{selector}[1d])))")
 }
 
-fn overview() -> Dashboard {
+fn overview_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-overview",
         title: "Oast / Overview",
         help: "Deployment status, queued work and failures.",
         by_team: true,
-        rows: vec![now(), delivery(), service()],
+        rows: vec![now_row(), delivery_row(), service_row()],
     }
 }
 
-fn now() -> PanelRow {
-    row(
+fn now_row() -> PanelRow {
+    panel_row(
         "Now",
         vec![
             DashboardPanel::number("Open runs", PanelUnit::Count, "Runs that have not ended.")
@@ -112,8 +112,8 @@ fn now() -> PanelRow {
     )
 }
 
-fn delivery() -> PanelRow {
-    row(
+fn delivery_row() -> PanelRow {
+    panel_row(
         "Delivery",
         vec![
             DashboardPanel::lines("Runs per hour", PanelUnit::Count, "Runs that ended in the hour before each point, by outcome: `failed` is a fault in the pipeline, and `errored` is an infrastructure fault.")
@@ -143,8 +143,8 @@ fn delivery() -> PanelRow {
     )
 }
 
-fn service() -> PanelRow {
-    row(
+fn service_row() -> PanelRow {
+    panel_row(
         "Service",
         vec![
             DashboardPanel::lines(
@@ -152,7 +152,7 @@ fn service() -> PanelRow {
                 PanelUnit::PerSecond,
                 "Completed API calls by status code.",
             )
-            .with_query(rate("oast_grpc_requests_total", "", "code"), "{{code}}"),
+            .with_query(rate_query("oast_grpc_requests_total", "", "code"), "{{code}}"),
             DashboardPanel::lines(
                 "Response time",
                 PanelUnit::Seconds,
@@ -209,14 +209,14 @@ fn service() -> PanelRow {
     )
 }
 
-fn queue() -> Dashboard {
+fn queue_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-queue",
         title: "Oast / Queue",
         help: "Queue depth, wait times and lease outcomes.",
         by_team: false,
         rows: vec![
-            row(
+            panel_row(
                 "Waiting",
                 vec![
                     DashboardPanel::lines("Waiting tasks", PanelUnit::Count, "Tasks that are ready and have no worker, by priority band.")
@@ -224,12 +224,12 @@ fn queue() -> Dashboard {
                     DashboardPanel::lines("Longest wait", PanelUnit::Seconds, "Wait time of the oldest task in each priority band.")
                         .with_query("max by (priority) (oast_queue_oldest_wait_seconds)", "{{priority}}"),
                     DashboardPanel::heat("Wait times", "Queue wait of tasks at the time they were leased.")
-                        .with_query(rate("oast_queue_wait_seconds_bucket", "", "le"), "{{le}}"),
+                        .with_query(rate_query("oast_queue_wait_seconds_bucket", "", "le"), "{{le}}"),
                     DashboardPanel::lines("Wait time (p99)", PanelUnit::Seconds, "99th percentile of queue wait, by priority band.")
                         .with_query("histogram_quantile(0.99, sum by (le, priority) (rate(oast_queue_wait_seconds_bucket[$__rate_interval])))", "{{priority}}"),
                 ],
             ),
-            row(
+            panel_row(
                 "Leases",
                 vec![
                     DashboardPanel::lines("Leases per hour", PanelUnit::Count, "Leases granted, and leases expired because a worker was unresponsive.")
@@ -242,14 +242,14 @@ fn queue() -> Dashboard {
     }
 }
 
-fn bakes() -> Dashboard {
+fn bakes_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-bakes",
         title: "Oast / Bakes",
         help: "Bake durations and cache usage.",
         by_team: false,
         rows: vec![
-            row(
+            panel_row(
                 "Steps",
                 vec![
                     DashboardPanel::lines("Steps per hour", PanelUnit::Count, "Bake steps by result; `cached` steps were not executed.")
@@ -262,7 +262,7 @@ fn bakes() -> Dashboard {
                         .with_query("histogram_quantile(0.99, sum by (le, kind) (rate(oast_task_duration_seconds_bucket[$__rate_interval])))", "{{kind}}"),
                 ],
             ),
-            row(
+            panel_row(
                 "Worker caches",
                 vec![
                     DashboardPanel::lines("Cache size", PanelUnit::Bytes, "Bytes of unpacked layers and of disks that a worker keeps.")
@@ -275,14 +275,14 @@ fn bakes() -> Dashboard {
     }
 }
 
-fn rollouts() -> Dashboard {
+fn rollouts_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-rollouts",
         title: "Oast / Rollouts",
         help: "Fleet state, rollouts and gate results.",
         by_team: true,
         rows: vec![
-            row(
+            panel_row(
                 "Fleets",
                 vec![
                     DashboardPanel::lines("Status", PanelUnit::Count, "The status of each fleet.")
@@ -295,7 +295,7 @@ fn rollouts() -> Dashboard {
                         .with_query("max by (team) (oast_fleet_image_age_seconds{team=~\"$team\"})", "{{team}}"),
                 ],
             ),
-            row(
+            panel_row(
                 "Releases",
                 vec![
                     DashboardPanel::lines("CPU", PanelUnit::Count, "Cores per instance of each release.")
@@ -317,7 +317,7 @@ fn rollouts() -> Dashboard {
                         .with_query("sum by (fleet) (oast_fleet_max_instances{team=~\"$team\", fleet=~\"$fleet\"}) or vector(0)", "{{fleet}} maximum"),
                 ],
             ),
-            row(
+            panel_row(
                 "Rollouts",
                 vec![
                     DashboardPanel::lines("Open", PanelUnit::Count, "Rollouts that have not ended, by state.")
@@ -340,7 +340,7 @@ fn by_month(metric: &str) -> String {
     format!("max by (team, month) ({metric}{TEAM})")
 }
 
-fn teams() -> Dashboard {
+fn teams_dashboard() -> Dashboard {
     const MONTHLY: &str = "{{team}} {{month}}";
     Dashboard {
         uid: "oast-teams",
@@ -348,7 +348,7 @@ fn teams() -> Dashboard {
         help: "Usage, quotas, placement and members of each team.",
         by_team: true,
         rows: vec![
-            row(
+            panel_row(
                 "Usage this month and last month",
                 vec![
                     DashboardPanel::lines("Slot time", PanelUnit::Seconds, "Time for which workers held the team's tasks.")
@@ -363,7 +363,7 @@ fn teams() -> Dashboard {
                         .with_query(by_month("oast_team_gallery_versions"), MONTHLY),
                 ],
             ),
-            row(
+            panel_row(
                 "Limits",
                 vec![
                     DashboardPanel::lines("Quotas", PanelUnit::Ratio, "Share of each instance or storage quota in use. 0 if no team has one.")
@@ -372,7 +372,7 @@ fn teams() -> Dashboard {
                         .with_query(format!("max by (team) (oast_tasks_unplaceable{TEAM})"), "{{team}}"),
                 ],
             ),
-            row(
+            panel_row(
                 "Access",
                 vec![
                     DashboardPanel::lines("Members", PanelUnit::Count, "Users and groups that each team lists, by role.")
@@ -385,14 +385,14 @@ fn teams() -> Dashboard {
     }
 }
 
-fn workers() -> Dashboard {
+fn workers_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-workers",
         title: "Oast / Workers and processes",
         help: "Worker capacity and the resource usage of each process.",
         by_team: false,
         rows: vec![
-            row(
+            panel_row(
                 "Workers",
                 vec![
                     DashboardPanel::lines("Slots", PanelUnit::Count, "Task slots of all workers by state.")
@@ -401,7 +401,7 @@ fn workers() -> Dashboard {
                         .with_query("sum(oast_worker_slots{state=\"busy\"}) / sum(oast_worker_slots)", "busy"),
                 ],
             ),
-            row(
+            panel_row(
                 "Processes",
                 vec![
                     DashboardPanel::lines("CPU", PanelUnit::Ratio, "Cores that each process uses.")
@@ -422,14 +422,14 @@ fn workers() -> Dashboard {
     }
 }
 
-fn cluster() -> Dashboard {
+fn cluster_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-cluster",
         title: "Oast / Cluster",
         help: "Raft leadership, replication lag and disk performance.",
         by_team: false,
         rows: vec![
-            row(
+            panel_row(
                 "Consensus",
                 vec![
                     DashboardPanel::number("Leader", PanelUnit::Count, "Member id of the leader.")
@@ -445,13 +445,13 @@ fn cluster() -> Dashboard {
                         .with_query("(max(oast_complete_backup_timestamp_seconds) > 0 or max(oast_backup_timestamp_seconds)) * 1000 or vector(0)", "backup"),
                 ],
             ),
-            row(
+            panel_row(
                 "Log",
                 vec![
                     DashboardPanel::lines("Entries", PanelUnit::PerSecond, "Log entries that were proposed and applied.")
-                        .with_query(rate("oast_raft_entries_total", "", "instance, step"), "{{instance}} {{step}}"),
+                        .with_query(rate_query("oast_raft_entries_total", "", "instance, step"), "{{instance}} {{step}}"),
                     DashboardPanel::lines("Proposals", PanelUnit::PerSecond, "Proposals by outcome.")
-                        .with_query(rate("oast_raft_proposals_total", "", "outcome"), "{{outcome}}"),
+                        .with_query(rate_query("oast_raft_proposals_total", "", "outcome"), "{{outcome}}"),
                     DashboardPanel::lines("Log sync latency", PanelUnit::Seconds, "Time to make a batch of entries durable. Every write waits for this.")
                         .quantiles("oast_raft_fsync_duration_seconds", ""),
                     DashboardPanel::lines("Apply latency", PanelUnit::Seconds, "Time to apply a batch of entries.")
@@ -462,13 +462,13 @@ fn cluster() -> Dashboard {
                         .with_query("max(increase(oast_raft_leader_changes_total[1h]))", "changes"),
                 ],
             ),
-            row(
+            panel_row(
                 "Network and disk",
                 vec![
                     DashboardPanel::lines("Messages", PanelUnit::PerSecond, "Messages between members; dropped messages are resent.")
-                        .with_query(rate("oast_raft_messages_total", "", "direction"), "{{direction}}"),
+                        .with_query(rate_query("oast_raft_messages_total", "", "direction"), "{{direction}}"),
                     DashboardPanel::lines("Snapshots", PanelUnit::BytesPerSecond, "Snapshot bytes transferred between members.")
-                        .with_query(rate("oast_raft_snapshot_transfer_bytes_total", "", "direction"), "{{direction}}"),
+                        .with_query(rate_query("oast_raft_snapshot_transfer_bytes_total", "", "direction"), "{{direction}}"),
                     DashboardPanel::lines("Free disk space", PanelUnit::Bytes, "Disk space available to each member, and in the shared folders.")
                         .with_query("oast_disk_free_bytes", "{{instance}}")
                         .with_query("min by (folder) (oast_store_free_bytes)", "shared {{folder}}"),
@@ -484,18 +484,18 @@ fn cluster() -> Dashboard {
     }
 }
 
-fn azure() -> Dashboard {
+fn azure_dashboard() -> Dashboard {
     Dashboard {
         uid: "oast-azure",
         title: "Oast / Azure",
         help: "Azure API calls, responses and remaining rate limits.",
         by_team: false,
-        rows: vec![row(
+        rows: vec![panel_row(
             "Calls",
             vec![
                 DashboardPanel::lines("Calls", PanelUnit::PerSecond, "API calls by operation.")
                     .with_query(
-                        rate("oast_azure_requests_total", "", "operation"),
+                        rate_query("oast_azure_requests_total", "", "operation"),
                         "{{operation}}",
                     ),
                 DashboardPanel::lines(
@@ -503,7 +503,10 @@ fn azure() -> Dashboard {
                     PanelUnit::PerSecond,
                     "Responses by HTTP status; 429 means throttled and `none` means no response.",
                 )
-                .with_query(rate("oast_azure_requests_total", "", "code"), "{{code}}"),
+                .with_query(
+                    rate_query("oast_azure_requests_total", "", "code"),
+                    "{{code}}",
+                ),
                 DashboardPanel::lines("Response time", PanelUnit::Seconds, "Latency of API calls.")
                     .quantiles("oast_azure_request_duration_seconds", ""),
                 DashboardPanel::lines(

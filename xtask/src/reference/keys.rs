@@ -25,7 +25,7 @@ In a heading, `[]` is an item of a list and `*` is an entry of a map.
 | amount | A number of instances such as `2`, or a percentage such as `25%`. |
 ";
 
-pub fn page(workspace: &CargoWorkspace) -> Result<String> {
+pub fn render_page(workspace: &CargoWorkspace) -> Result<String> {
     let mut writer = SectionWriter::default();
     let mut page = INTRODUCTION.to_owned();
     for title in ["Pipeline", "Resource", "Policy"] {
@@ -35,7 +35,7 @@ pub fn page(workspace: &CargoWorkspace) -> Result<String> {
         writer.definitions = schema["definitions"].clone();
         page += &writer.section(&format!("## {title}"), "", &schema);
         for rule in schema["allOf"].as_array().into_iter().flatten() {
-            let kind = string(&rule["if"]["properties"]["kind"]["const"]);
+            let kind = str_or_empty(&rule["if"]["properties"]["kind"]["const"]);
             let spec = &rule["then"]["properties"]["spec"];
             page += &writer.section(&format!("## {kind} `spec`"), "spec", spec);
         }
@@ -70,11 +70,11 @@ impl SectionWriter {
             }
             let path = format!("{path}.{key}");
             let kind = self.type_name(path.trim_start_matches('.'), value, &mut nested);
-            let required = match strings(&schema["required"]).contains(&key.as_str()) {
+            let required = match string_list(&schema["required"]).contains(&key.as_str()) {
                 true => " (required)",
                 false => "",
             };
-            let description = string(&value["description"]).replace('|', "\\|");
+            let description = str_or_empty(&value["description"]).replace('|', "\\|");
             let _ = writeln!(text, "| `{key}`{required} | {kind} | {description} |");
         }
         text + &nested
@@ -82,7 +82,7 @@ impl SectionWriter {
 
     /// Describes the type of a value, and appends the sections that it needs to `nested`.
     fn type_name(&mut self, path: &str, schema: &Value, nested: &mut String) -> String {
-        let name = string(&schema["allOf"][0]["$ref"]).strip_prefix("#/definitions/");
+        let name = str_or_empty(&schema["allOf"][0]["$ref"]).strip_prefix("#/definitions/");
         let schema = match name {
             Some("Length") => return "duration".to_owned(),
             Some("ScopedName") => return "name".to_owned(),
@@ -90,7 +90,7 @@ impl SectionWriter {
             Some(name) => &self.definitions[name].clone(),
             None => schema,
         };
-        let types = strings(&schema["type"]);
+        let types = string_list(&schema["type"]);
         if schema["properties"].is_object() {
             let mut target = path.to_owned();
             if let Some(name) = name {
@@ -108,7 +108,7 @@ impl SectionWriter {
                 _ => format!("[object](#{anchor})"),
             };
         }
-        let words = [strings(&schema["enum"]), strings(&schema["const"])].concat();
+        let words = [string_list(&schema["enum"]), string_list(&schema["const"])].concat();
         let entries = &schema["additionalProperties"];
         match types[..] {
             _ if !words.is_empty() => format!("`{}`", words.join("`, `")),
@@ -128,14 +128,14 @@ impl SectionWriter {
     }
 }
 
-fn string(value: &Value) -> &str {
+fn str_or_empty(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
 /// Returns a string as a list of one, or the strings in a list.
-fn strings(value: &Value) -> Vec<&str> {
+fn string_list(value: &Value) -> Vec<&str> {
     match value {
-        Value::Array(items) => items.iter().map(string).collect(),
+        Value::Array(items) => items.iter().map(str_or_empty).collect(),
         other => Vec::from_iter(other.as_str()),
     }
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::command::{display_command, found, output, succeeds};
+use crate::command::{capture_stdout, display_command, is_installed, run_to_completion};
 
 /// Where apt reads its sources.
 const PARTS: &str = "/etc/apt/sources.list.d";
@@ -29,11 +29,11 @@ impl AptInstaller {
     /// Checks that we may install packages: apt is available, and we are root or sudo needs no
     /// password.
     pub fn allowed() -> Result<AptInstaller, &'static str> {
-        if !found("apt-get") {
+        if !is_installed("apt-get") {
             return Err("this machine has no apt-get; install the packages by its own means");
         }
-        let root = output(Command::new("id").arg("-u")).is_ok_and(|uid| uid.trim() == "0");
-        let sudo = !root && output(Command::new("sudo").args(["-n", "true"])).is_ok();
+        let root = capture_stdout(Command::new("id").arg("-u")).is_ok_and(|uid| uid.trim() == "0");
+        let sudo = !root && capture_stdout(Command::new("sudo").args(["-n", "true"])).is_ok();
         match root || sudo {
             true => Ok(AptInstaller {
                 sudo,
@@ -123,7 +123,7 @@ impl AptInstaller {
             .arg(WAIT_FOR_LOCK)
             .args(with_parts(parts));
         println!("test: {}", display_command(&command));
-        match succeeds(&mut command)? {
+        match run_to_completion(&mut command)? {
             true => Ok(()),
             false => bail!("`{}` failed", display_command(&command)),
         }
@@ -176,7 +176,7 @@ fn archive(suite: &str) -> Result<String> {
         "$(REPO_URI) $(RELEASE)",
         "Created-By: Packages",
     ]);
-    let text = output(&mut command)?;
+    let text = capture_stdout(&mut command)?;
     let uri = text
         .lines()
         .find_map(|line| line.strip_suffix(suite).map(str::trim));

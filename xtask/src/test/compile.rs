@@ -17,7 +17,7 @@ use super::counts::TestCounts;
 use super::process::{self, CpuPriority, ProcessResult};
 use super::report::ResultRow;
 use super::table::{SuiteKind, TestSuite};
-use crate::command::cargo;
+use crate::command::cargo_command;
 use crate::workspace::CargoWorkspace;
 
 /// Longest time for compiling everything on two slow cores.
@@ -26,7 +26,7 @@ const LIMIT: Duration = Duration::from_secs(60 * 60);
 /// A `cargo` command for the tests. It covers the whole workspace, so that dependencies keep the
 /// same features.
 pub fn cargo_for_tests(command: &[&str]) -> Command {
-    let mut of_tests = cargo();
+    let mut of_tests = cargo_command();
     of_tests
         .args(command)
         .args(["--release", "--locked", "--workspace"]);

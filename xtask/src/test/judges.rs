@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::command::{display_command, found, succeeds};
+use crate::command::{display_command, is_installed, run_to_completion};
 use crate::workspace::CargoWorkspace;
 
 /// A set of packages and the tests that use it.
@@ -231,7 +231,7 @@ fn npm(folder: &Path, wanted: &str) -> Result<()> {
 
 fn conda(folder: &Path, requirements: &Path) -> Result<()> {
     let installers = ["micromamba", "mamba", "conda"];
-    let Some(installer) = installers.into_iter().find(|name| found(name)) else {
+    let Some(installer) = installers.into_iter().find(|name| is_installed(name)) else {
         bail!(
             "{} lists conda-forge packages: put micromamba, mamba or conda on PATH",
             requirements.display()
@@ -246,7 +246,7 @@ fn conda(folder: &Path, requirements: &Path) -> Result<()> {
 
 fn run(command: &mut Command) -> Result<()> {
     println!("test: {}", display_command(command));
-    match succeeds(command)? {
+    match run_to_completion(command)? {
         true => Ok(()),
         false => bail!("`{}` failed", display_command(command)),
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::apt::AptInstaller;
-use crate::command::found;
+use crate::command::is_installed;
 
 /// A prerequisite for running a suite in full.
 #[derive(Debug)]
@@ -191,7 +191,7 @@ impl SuiteRequirement {
     fn present(&self) -> bool {
         match self.what.starts_with('/') {
             true => Path::new(self.what).exists(),
-            false => found(self.what),
+            false => is_installed(self.what),
         }
     }
 }

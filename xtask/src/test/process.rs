@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::command::{display_command, output, succeeds};
+use crate::command::{capture_stdout, display_command, run_to_completion};
 
 /// Interval between progress messages, so that a CI system sees activity.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ pub fn run(
         .with_context(|| format!("cannot start `{name}`"))?;
     let group = child.id();
     if priority == CpuPriority::Low {
-        output(Command::new("renice").args(["-n", NICE, "-g", &group.to_string()]))?;
+        capture_stdout(Command::new("renice").args(["-n", NICE, "-g", &group.to_string()]))?;
     }
     let (tell, ended) = channel();
     let waiter = std::thread::spawn(move || {
@@ -75,7 +75,11 @@ pub fn run(
                 );
                 if began.elapsed() > limit {
                     println!("test:   limit of {limit:?} reached, killing process group {group}");
-                    succeeds(Command::new("kill").args(["-KILL", "--", &format!("-{group}")]))?;
+                    run_to_completion(Command::new("kill").args([
+                        "-KILL",
+                        "--",
+                        &format!("-{group}"),
+                    ]))?;
                 }
             }
         }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 
 use super::counts::TestCounts;
 use super::process::{self, CpuPriority};
-use crate::command::{output, succeeds};
+use crate::command::{capture_stdout, run_to_completion};
 
 /// Longest time for the demo, cold package cache included.
 const LIMIT: Duration = Duration::from_secs(15 * 60);
@@ -22,7 +22,7 @@ const USER: &str = "oast-ci";
 
 /// Runs the demo once; counted as one test.
 pub fn run(oast: &Path, log: &Path) -> Result<TestCounts> {
-    let we_are_root = output(Command::new("id").arg("-u"))?.trim() == "0";
+    let we_are_root = capture_stdout(Command::new("id").arg("-u"))?.trim() == "0";
     let stage = match we_are_root {
         true => QuickstartFixture::of_new_user()?,
         false => QuickstartFixture::own()?,
@@ -106,14 +106,14 @@ impl QuickstartFixture {
     }
 
     fn of_new_user() -> Result<QuickstartFixture> {
-        if output(Command::new("id").args(["-u", USER])).is_err() {
+        if capture_stdout(Command::new("id").args(["-u", USER])).is_err() {
             let mut add = Command::new("useradd");
             add.args(["--create-home", "--shell", "/bin/sh", USER]);
-            if !succeeds(&mut add)? {
+            if !run_to_completion(&mut add)? {
                 bail!("cannot create the user {USER}");
             }
         }
-        let entry = output(Command::new("getent").args(["passwd", USER]))?;
+        let entry = capture_stdout(Command::new("getent").args(["passwd", USER]))?;
         let home = entry
             .split(':')
             .nth(5)
@@ -130,7 +130,7 @@ impl QuickstartFixture {
         if self.user {
             let owner = format!("{USER}:{USER}");
             let mut chown = Command::new("chown");
-            if !succeeds(chown.args(["-R", &owner]).arg(&self.folder))? {
+            if !run_to_completion(chown.args(["-R", &owner]).arg(&self.folder))? {
                 bail!("cannot hand {} to {USER}", self.folder.display());
             }
         }
@@ -143,7 +143,7 @@ impl Drop for QuickstartFixture {
         // Best effort: report what cannot be removed, without changing the suite's result.
         if self.user {
             if !matches!(
-                succeeds(Command::new("userdel").args(["-r", USER])),
+                run_to_completion(Command::new("userdel").args(["-r", USER])),
                 Ok(true)
             ) {
                 println!("test: the user {USER} could not be removed");
@@ -173,7 +173,7 @@ fn give_id_range() -> Result<()> {
         };
         let first = text.lines().filter_map(end).max().unwrap_or(0).max(100_000);
         let range = format!("{first}-{}", first + 65_535);
-        if !succeeds(Command::new("usermod").args([flag, &range, USER]))? {
+        if !run_to_completion(Command::new("usermod").args([flag, &range, USER]))? {
             bail!("cannot give {USER} a range in {file}");
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::table::{LONG_TIER, SuiteTable, TestSuite};
-use crate::command::output;
+use crate::command::capture_stdout;
 use crate::workspace::CargoWorkspace;
 
 /// The number of commits whose changes decide which suites run first.
@@ -86,7 +86,7 @@ pub fn recent_changes(workspace: &CargoWorkspace) -> Vec<PathBuf> {
     ];
     let mut files = Vec::new();
     for args in commands {
-        let names = output(Command::new("git").args(args).current_dir(&workspace.root));
+        let names = capture_stdout(Command::new("git").args(args).current_dir(&workspace.root));
         files.extend(names.unwrap_or_default().lines().map(PathBuf::from));
     }
     files

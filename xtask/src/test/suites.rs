@@ -12,7 +12,7 @@ use super::process::{self, CpuPriority};
 use super::table::{SuiteKind, SuiteLoad, TestSuite};
 use super::unpacked;
 use super::{judges, needs, quickstart};
-use crate::command::{cargo, output};
+use crate::command::{capture_stdout, cargo_command};
 use crate::workspace::CargoWorkspace;
 use crate::{dist, sim};
 
@@ -90,7 +90,7 @@ impl TestSuite {
             // The size limit applies to the `dist` profile, which packages are built with.
             let binary = oast.display().to_string();
             dist::run(workspace, &["--binary", &binary, "--any-size"])?;
-            command.env("OAST_PACKAGE", dist::package(workspace)?);
+            command.env("OAST_PACKAGE", dist::latest_debian_package(workspace)?);
         }
         command
             .current_dir(&workspace.root)
@@ -136,7 +136,7 @@ impl TestSuite {
         let uses_nextest = !own_mains
             .iter()
             .any(|name| programs.contains(&name.as_str()))
-            && output(cargo().args(["nextest", "--version"])).is_ok();
+            && capture_stdout(cargo_command().args(["nextest", "--version"])).is_ok();
         let mut command = match uses_nextest {
             true => cargo_for_tests(&["nextest", "run", "--no-tests=pass"]),
             false => cargo_for_tests(&["test"]),

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::apt::AptInstaller;
-use crate::command::{display_command, found, succeeds};
+use crate::command::{display_command, is_installed, run_to_completion};
 use crate::workspace::CargoWorkspace;
 
 /// A package and where its programs go.
@@ -47,7 +47,7 @@ pub fn provide(workspace: &CargoWorkspace, wanted: &UnpackedTool) -> Result<Opti
     let UnpackedTool {
         package, program, ..
     } = wanted;
-    if found(program) {
+    if is_installed(program) {
         return Ok(None);
     }
     let folder = workspace.target.join("unpacked").join(package);
@@ -55,7 +55,7 @@ pub fn provide(workspace: &CargoWorkspace, wanted: &UnpackedTool) -> Result<Opti
     if programs.join(program).exists() {
         return Ok(Some(programs));
     }
-    if !found("apt-get") || !found("dpkg-deb") {
+    if !is_installed("apt-get") || !is_installed("dpkg-deb") {
         bail!("{program} is not on PATH, and only Debian's packages can be unpacked here");
     }
     std::fs::create_dir_all(&folder)
@@ -70,7 +70,7 @@ pub fn provide(workspace: &CargoWorkspace, wanted: &UnpackedTool) -> Result<Opti
             .args(["-q", "download", package])
             .current_dir(&folder);
         println!("test: {}", display_command(&download));
-        succeeds(&mut download)
+        run_to_completion(&mut download)
     };
     if !download()? {
         let mut apt = AptInstaller::allowed().map_err(anyhow::Error::msg)?;
@@ -86,7 +86,7 @@ pub fn provide(workspace: &CargoWorkspace, wanted: &UnpackedTool) -> Result<Opti
         .context("apt-get left no package")?;
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("-x").arg(&archive).arg(&folder);
-    if !succeeds(&mut unpack)? {
+    if !run_to_completion(&mut unpack)? {
         bail!("`{}` failed", display_command(&unpack));
     }
     std::fs::remove_file(&archive)?;

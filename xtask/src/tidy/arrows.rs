@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 
-use crate::command::{cargo, output};
+use crate::command::{capture_stdout, cargo_command};
 use crate::problem::TidyProblem;
 use crate::workspace::CargoWorkspace;
 
@@ -306,7 +306,7 @@ const BELOW_MODEL: [&str; 5] = [
 ];
 
 /// Checks the direct dependencies between our own crates.
-pub fn direct(workspace: &CargoWorkspace) -> Vec<TidyProblem> {
+pub fn check_direct(workspace: &CargoWorkspace) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     for package in workspace.members() {
         let place = manifest_of(workspace, &package.name);
@@ -329,12 +329,12 @@ pub fn direct(workspace: &CargoWorkspace) -> Vec<TidyProblem> {
 }
 
 /// Checks each crate's transitive dependencies, with the features that it is actually built with.
-pub fn reachable(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
+pub fn check_transitive(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     let mut problems = Vec::new();
     let why = "an edit of the ledger must not recompile it: use oast-types";
     let below_model = BELOW_MODEL.map(|package| (package, &["oast-model"][..], why));
     for (package, forbidden, why) in UNREACHABLE.into_iter().chain(below_model) {
-        let mut tree = cargo();
+        let mut tree = cargo_command();
         tree.args([
             "tree",
             "--locked",
@@ -342,7 +342,7 @@ pub fn reachable(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
             "--prefix=none",
             "--format={p}",
         ]);
-        let text = output(
+        let text = capture_stdout(
             tree.args(["--package", package])
                 .current_dir(&workspace.root),
         )?;

@@ -32,7 +32,7 @@ const NO_CLOCK: &str = "model reads no clock: take `now: Timestamp` as an argume
 const ORDER: &str =
     "its order differs from process to process: use BTreeMap/BTreeSet or imbl's OrdMap";
 
-const fn model(pattern: &'static str, why: &'static str) -> BannedPattern {
+const fn banned_in_model(pattern: &'static str, why: &'static str) -> BannedPattern {
     BannedPattern {
         pattern,
         within: MODEL,
@@ -56,26 +56,26 @@ const BANS: &[BannedPattern] = &[
     http_client("hyper_util::client"),
     http_client("reqwest"),
     http_client("ureq"),
-    model("HashMap", ORDER),
-    model("HashSet", ORDER),
-    model("RandomState", ORDER),
-    model("Instant", NO_CLOCK),
-    model("SystemTime", NO_CLOCK),
-    model("Timestamp::now", NO_CLOCK),
-    model("Zoned::now", NO_CLOCK),
-    model("rand::", PURE),
-    model("getrandom", PURE),
-    model("std::fs", PURE),
-    model("TcpStream", PURE),
-    model("TcpListener", PURE),
-    model("UdpSocket", PURE),
-    model("ToSocketAddrs", PURE),
-    model("std::env", PURE),
-    model("std::process", PURE),
-    model("std::thread", PURE),
-    model("std::sync::Mutex", PURE),
-    model("thread_local!", PURE),
-    model("unsafe", PURE),
+    banned_in_model("HashMap", ORDER),
+    banned_in_model("HashSet", ORDER),
+    banned_in_model("RandomState", ORDER),
+    banned_in_model("Instant", NO_CLOCK),
+    banned_in_model("SystemTime", NO_CLOCK),
+    banned_in_model("Timestamp::now", NO_CLOCK),
+    banned_in_model("Zoned::now", NO_CLOCK),
+    banned_in_model("rand::", PURE),
+    banned_in_model("getrandom", PURE),
+    banned_in_model("std::fs", PURE),
+    banned_in_model("TcpStream", PURE),
+    banned_in_model("TcpListener", PURE),
+    banned_in_model("UdpSocket", PURE),
+    banned_in_model("ToSocketAddrs", PURE),
+    banned_in_model("std::env", PURE),
+    banned_in_model("std::process", PURE),
+    banned_in_model("std::thread", PURE),
+    banned_in_model("std::sync::Mutex", PURE),
+    banned_in_model("thread_local!", PURE),
+    banned_in_model("unsafe", PURE),
     BannedPattern {
         pattern: "todo!",
         within: &[],
@@ -177,7 +177,7 @@ const BANS: &[BannedPattern] = &[
 ];
 
 /// Scans the non-test code of every Rust file.
-pub fn scan(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn find_banned_patterns(texts: &[TextFile]) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     for file in texts
         .iter()
@@ -237,7 +237,7 @@ mod tests {
             path: path.into(),
             text: text.to_owned(),
         };
-        scan(&[file])
+        find_banned_patterns(&[file])
             .into_iter()
             .map(|problem| problem.place)
             .collect()

@@ -14,14 +14,14 @@ use super::{TextFile, TidyProblem};
 type ModuleGraph = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Reports the shortest cycle of each group of modules that depend on each other.
-pub fn problems(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn check_module_cycles(texts: &[TextFile]) -> Vec<TidyProblem> {
     let files: BTreeMap<&Path, &TextFile> = texts.iter().map(|f| (f.path.as_path(), f)).collect();
     let is_root =
         |file: &&TextFile| file.path.ends_with("src/lib.rs") || file.path.ends_with("src/main.rs");
     let mut problems = Vec::new();
     for root in texts.iter().filter(is_root) {
         let graph = module_graph(root, &files, &mut problems);
-        for cycle in cycles(&graph) {
+        for cycle in shortest_cycles(&graph) {
             let place = root.path.display().to_string();
             problems.push(TidyProblem::new(place, describe_cycle(&cycle, &graph)));
         }
@@ -71,7 +71,7 @@ fn scan_crate<'t>(
     let (mut modules, mut paths) = (BTreeSet::new(), Vec::new());
     let mut queue = VecDeque::from([(root, Vec::new())]);
     while let Some((file, module)) = queue.pop_front() {
-        let scan = module_paths::scan(&file.text, module);
+        let scan = module_paths::scan_module(&file.text, module);
         paths.extend(scan.paths.into_iter().map(|path| (file, path)));
         for child in scan.modules {
             modules.extend(child.first().cloned());
@@ -86,7 +86,7 @@ fn scan_crate<'t>(
 }
 
 /// The shortest cycles that share no module. Each ends with the module that it starts with.
-fn cycles(graph: &ModuleGraph) -> Vec<Vec<&str>> {
+fn shortest_cycles(graph: &ModuleGraph) -> Vec<Vec<&str>> {
     let all = graph.keys().filter_map(|from| shortest_cycle(graph, from));
     let mut cycles: Vec<Vec<&str>> = all.collect();
     cycles.sort_by_key(Vec::len);
@@ -142,7 +142,7 @@ mod tests {
             text: (*text).to_owned(),
         };
         let texts: Vec<TextFile> = files.iter().map(text_file).collect();
-        let found = problems(&texts).into_iter();
+        let found = check_module_cycles(&texts).into_iter();
         found.map(|p| format!("{}: {}", p.place, p.what)).collect()
     }
 

@@ -61,7 +61,7 @@ const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 const CRATES_IO_URL: &str = "https://github.com/rust-lang/crates.io-index";
 
 /// Checks licences, duplicates and sources of the resolved graph.
-pub fn rules(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
+pub fn check_resolved_graph(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     let text = std::fs::read_to_string(workspace.root.join("deny.toml"))
         .context("cannot read deny.toml")?;
     let deny: DenyFile = toml::from_str(&text).context("cannot read deny.toml")?;
@@ -103,18 +103,21 @@ pub fn rules(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
                 .chain(extra.iter().copied())
                 .any(|known| known == name)
         };
-        if !licence::satisfied(expression, &allowed) {
+        if !licence::is_satisfied(expression, &allowed) {
             let what = format!("licence `{expression}` is not in deny.toml's list");
             problems.push(TidyProblem::new(&place, what));
         }
     }
-    problems.extend(duplicates(&versions, &deny.bans.skip));
+    problems.extend(check_duplicates(&versions, &deny.bans.skip));
     Ok(problems)
 }
 
 /// Each extra version of a crate needs a skip entry with a reason, and each skip entry must match a
 /// duplicate.
-fn duplicates(versions: &BTreeMap<&str, BTreeSet<&str>>, skips: &[SkipEntry]) -> Vec<TidyProblem> {
+fn check_duplicates(
+    versions: &BTreeMap<&str, BTreeSet<&str>>,
+    skips: &[SkipEntry],
+) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     let skipped: BTreeSet<(&str, &str)> = skips
         .iter()
@@ -154,7 +157,7 @@ fn duplicates(versions: &BTreeMap<&str, BTreeSet<&str>>, skips: &[SkipEntry]) ->
 
 /// A member adds no features or versions of its own to a shared dependency: cargo would compile
 /// that dependency once for `cargo run` and again for the tests.
-pub fn manifests(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn check_manifests(texts: &[TextFile]) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     let members = texts.iter().filter(|file| {
         file.path
@@ -211,9 +214,9 @@ mod tests {
     #[test]
     fn a_duplicate_needs_a_skip_and_a_skip_needs_a_duplicate() {
         let versions = BTreeMap::from([("syn", BTreeSet::from(["1.0.0", "2.0.0"]))]);
-        assert_eq!(duplicates(&versions, &[]).len(), 1);
-        assert_eq!(duplicates(&versions, &[skip("syn@1.0.0")]), []);
-        let found = duplicates(&versions, &[skip("syn@1.0.0"), skip("heck@0.4.1")]);
+        assert_eq!(check_duplicates(&versions, &[]).len(), 1);
+        assert_eq!(check_duplicates(&versions, &[skip("syn@1.0.0")]), []);
+        let found = check_duplicates(&versions, &[skip("syn@1.0.0"), skip("heck@0.4.1")]);
         assert_eq!(
             found[0].what,
             "skip heck@0.4.1 is no longer needed: remove it"
@@ -227,10 +230,10 @@ mod tests {
             text: text.to_owned(),
         };
         let bad = manifest("[dependencies]\ntokio = { workspace = true, features = [\"full\"] }\n");
-        assert_eq!(manifests(&[bad]).len(), 1);
+        assert_eq!(check_manifests(&[bad]).len(), 1);
         let good = manifest("[dependencies]\ntokio.workspace = true\n");
-        assert_eq!(manifests(&[good]), []);
+        assert_eq!(check_manifests(&[good]), []);
         let apart = manifest("[workspace]\n[dependencies]\nanyhow = \"1\"\n");
-        assert_eq!(manifests(&[apart]), []);
+        assert_eq!(check_manifests(&[apart]), []);
     }
 }

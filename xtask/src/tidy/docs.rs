@@ -33,7 +33,7 @@ const GUIDE_WORDS_MAX: usize = 1_500;
 pub fn long_guides(texts: &[TextFile]) -> Vec<TidyProblem> {
     let is_guide = |page: &&TextFile| GUIDES.iter().any(|guide| page.path == Path::new(guide));
     let too_long = |page: &TextFile| {
-        let lines = prose(&page.text);
+        let lines = prose_lines(&page.text);
         let words = lines.iter().flat_map(|(_, line)| line.split_whitespace());
         let words = words.count();
         let what = format!(
@@ -45,7 +45,7 @@ pub fn long_guides(texts: &[TextFile]) -> Vec<TidyProblem> {
 }
 
 /// Checks name, number and sections of each decision page.
-pub fn decisions(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn check_decision_pages(texts: &[TextFile]) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     let mut numbers = BTreeSet::new();
     for page in texts.iter().filter(|file| file.path.starts_with(DECISIONS)) {
@@ -85,12 +85,12 @@ pub fn decisions(texts: &[TextFile]) -> Vec<TidyProblem> {
 }
 
 /// Checks that relative links point to an existing file (and heading).
-pub fn links(texts: &[TextFile], paths: &[PathBuf]) -> Vec<TidyProblem> {
+pub fn check_links(texts: &[TextFile], paths: &[PathBuf]) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     for page in texts.iter().filter(|file| file.extension() == "md") {
-        for (number, line) in prose(&page.text) {
-            for target in targets(&line) {
-                if let Some(why) = broken(page, &target, texts, paths) {
+        for (number, line) in prose_lines(&page.text) {
+            for target in link_targets(&line) {
+                if let Some(why) = broken_link_reason(page, &target, texts, paths) {
                     problems.push(TidyProblem::new(
                         page.place(number),
                         format!("link {target}: {why}"),
@@ -103,7 +103,7 @@ pub fn links(texts: &[TextFile], paths: &[PathBuf]) -> Vec<TidyProblem> {
 }
 
 /// The lines outside fenced blocks, without inline code, numbered.
-fn prose(text: &str) -> Vec<(usize, String)> {
+fn prose_lines(text: &str) -> Vec<(usize, String)> {
     let mut fenced = false;
     let mut lines = Vec::new();
     for (at, line) in text.lines().enumerate() {
@@ -118,7 +118,7 @@ fn prose(text: &str) -> Vec<(usize, String)> {
 }
 
 /// Every `](target)` of a line.
-fn targets(line: &str) -> Vec<String> {
+fn link_targets(line: &str) -> Vec<String> {
     let pieces = line.split("](").skip(1);
     let inside = pieces.filter_map(|piece| piece.split_once(')').map(|(target, _)| target));
     inside
@@ -133,14 +133,19 @@ fn targets(line: &str) -> Vec<String> {
 }
 
 /// Why a link is broken, if it is.
-fn broken(page: &TextFile, target: &str, texts: &[TextFile], paths: &[PathBuf]) -> Option<String> {
+fn broken_link_reason(
+    page: &TextFile,
+    target: &str,
+    texts: &[TextFile],
+    paths: &[PathBuf],
+) -> Option<String> {
     if target.contains("://") || target.starts_with("mailto:") {
         return None;
     }
     let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
     let path = match file {
         "" => page.path.clone(),
-        _ => normal(&page.path.with_file_name(file)),
+        _ => normalize_path(&page.path.with_file_name(file)),
     };
     let is_folder =
         path.as_os_str().is_empty() || paths.iter().any(|known| known.starts_with(&path));
@@ -148,13 +153,15 @@ fn broken(page: &TextFile, target: &str, texts: &[TextFile], paths: &[PathBuf]) 
         return Some("no such file".to_owned());
     }
     let text = texts.iter().find(|text| text.path == path);
-    let headings = text.map(|text| anchors(&text.text)).unwrap_or_default();
+    let headings = text
+        .map(|text| heading_anchors(&text.text))
+        .unwrap_or_default();
     let known = anchor.is_empty() || headings.iter().any(|heading| heading == anchor);
     (!known).then(|| "no such heading".to_owned())
 }
 
 /// Resolves `..` without accessing the disk.
-fn normal(path: &Path) -> PathBuf {
+fn normalize_path(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {
@@ -169,7 +176,7 @@ fn normal(path: &Path) -> PathBuf {
 }
 
 /// Headings as the anchors that common renderers give them.
-fn anchors(text: &str) -> Vec<String> {
+fn heading_anchors(text: &str) -> Vec<String> {
     let headings = text.lines().filter(|line| line.starts_with('#'));
     let names = headings.map(|line| line.trim_start_matches('#').trim().to_lowercase());
     names
@@ -203,7 +210,7 @@ mod tests {
             page("docs/a.md", "# Two words\n[up](../README.md#gone)\n"),
         ];
         let paths: Vec<PathBuf> = texts.iter().map(|text| text.path.clone()).collect();
-        let found: Vec<String> = links(&texts, &paths)
+        let found: Vec<String> = check_links(&texts, &paths)
             .into_iter()
             .map(|p| p.place + " " + &p.what)
             .collect();
@@ -236,7 +243,10 @@ mod tests {
             page("docs/decisions/0001-b.md", good),
             page("docs/decisions/c.md", "# T\n"),
         ];
-        let places: Vec<String> = decisions(&texts).into_iter().map(|p| p.place).collect();
+        let places: Vec<String> = check_decision_pages(&texts)
+            .into_iter()
+            .map(|p| p.place)
+            .collect();
         assert_eq!(
             places,
             [

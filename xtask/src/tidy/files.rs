@@ -56,7 +56,7 @@ const PRODUCT: [&str; 16] = [
 ];
 
 /// Files that are too big to commit.
-pub fn sizes(root: &Path, paths: &[PathBuf]) -> Result<Vec<TidyProblem>> {
+pub fn check_sizes(root: &Path, paths: &[PathBuf]) -> Result<Vec<TidyProblem>> {
     let mut problems = Vec::new();
     for path in paths {
         let bytes = std::fs::metadata(root.join(path))?.len();
@@ -69,7 +69,7 @@ pub fn sizes(root: &Path, paths: &[PathBuf]) -> Result<Vec<TidyProblem>> {
 }
 
 /// Source files with an uninformative name.
-pub fn names(paths: &[PathBuf]) -> Vec<TidyProblem> {
+pub fn check_names(paths: &[PathBuf]) -> Vec<TidyProblem> {
     let sources = paths
         .iter()
         .filter(|path| path.extension().is_some_and(|e| e == "rs"));
@@ -85,7 +85,7 @@ pub fn names(paths: &[PathBuf]) -> Vec<TidyProblem> {
 }
 
 /// Lines that do not belong in a repository.
-pub fn contents(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn check_contents(texts: &[TextFile]) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     for file in texts {
         let path = file.path.to_string_lossy();
@@ -128,7 +128,7 @@ pub fn contents(texts: &[TextFile]) -> Vec<TidyProblem> {
 }
 
 /// Source files that have grown long.
-pub fn long(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn check_lengths(texts: &[TextFile]) -> Vec<TidyProblem> {
     let mut long: Vec<(usize, &TextFile)> = texts
         .iter()
         .filter(|file| file.extension() == "rs")

@@ -1,20 +1,20 @@
 //! A minimal Rust lexer, sufficient to search for calls without false matches.
 //!
-//! [`code`] blanks comments and the insides of string and character literals, keeping every line
+//! [`code_only`] blanks comments and the insides of string and character literals, keeping every line
 //! where it was. [`outside_tests`] blanks inline `#[cfg(test)]` modules as well. Not a parser: a
 //! macro that builds an identifier from pieces is not seen, and need not be.
 
 /// The text with comments and literals blanked, byte for byte.
-pub fn code(text: &str) -> String {
-    blank(text, true)
+pub fn code_only(text: &str) -> String {
+    blank_comments(text, true)
 }
 
 /// Blanks comments, and also the contents of literals if `literals` is set.
-fn blank(text: &str, literals: bool) -> String {
+fn blank_comments(text: &str, literals: bool) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while !rest.is_empty() {
-        let (length, blanked) = match (comment(rest), literal(rest)) {
+        let (length, blanked) = match (comment_length(rest), literal_length(rest)) {
             (Some(length), _) => (length, true),
             (None, Some(length)) => (length, literals),
             // Consume an identifier whole, so that its end cannot be mistaken for r"..".
@@ -25,7 +25,7 @@ fn blank(text: &str, literals: bool) -> String {
         };
         let (piece, after) = rest.split_at(length);
         if blanked {
-            out.push_str(&spaces(piece))
+            out.push_str(&to_spaces(piece))
         } else {
             out.push_str(piece)
         }
@@ -35,7 +35,7 @@ fn blank(text: &str, literals: bool) -> String {
 }
 
 /// The same number of bytes as spaces, with line breaks preserved.
-fn spaces(text: &str) -> String {
+fn to_spaces(text: &str) -> String {
     text.bytes()
         .map(|b| if b == b'\n' { '\n' } else { ' ' })
         .collect()
@@ -47,7 +47,7 @@ pub fn is_word(c: char) -> bool {
 }
 
 /// Length of the comment at the start of `text`.
-fn comment(text: &str) -> Option<usize> {
+fn comment_length(text: &str) -> Option<usize> {
     if text.starts_with("//") {
         return Some(text.find('\n').unwrap_or(text.len()));
     }
@@ -72,7 +72,7 @@ fn comment(text: &str) -> Option<usize> {
 }
 
 /// Length of the string or character literal at the start of `text`, including its prefix.
-fn literal(text: &str) -> Option<usize> {
+fn literal_length(text: &str) -> Option<usize> {
     let prefix = ["br", "cr", "b", "c", "r", ""].into_iter().find(|prefix| {
         text.strip_prefix(prefix)
             .is_some_and(|rest| rest.starts_with(['"', '\'', '#']))
@@ -89,8 +89,8 @@ fn literal(text: &str) -> Option<usize> {
         return Some(prefix.len() + hashes + 1 + end);
     }
     match rest.chars().next()? {
-        '"' => Some(prefix.len() + quoted(rest, '"')),
-        '\'' if is_char(rest) => Some(prefix.len() + quoted(rest, '\'')),
+        '"' => Some(prefix.len() + quoted_length(rest, '"')),
+        '\'' if is_char(rest) => Some(prefix.len() + quoted_length(rest, '\'')),
         _ => None,
     }
 }
@@ -105,7 +105,7 @@ fn is_char(text: &str) -> bool {
 }
 
 /// Length up to and including the closing quote.
-fn quoted(text: &str, quote: char) -> usize {
+fn quoted_length(text: &str, quote: char) -> usize {
     let mut escaped = false;
     for (at, c) in text.char_indices().skip(1) {
         match c {
@@ -118,19 +118,19 @@ fn quoted(text: &str, quote: char) -> usize {
     text.len()
 }
 
-/// [`code`] with the inline `#[cfg(test)]` modules blanked too.
+/// [`code_only`] with the inline `#[cfg(test)]` modules blanked too.
 pub fn outside_tests(text: &str) -> String {
-    without_test_modules(text, code(text))
+    without_test_modules(text, code_only(text))
 }
 
 /// As [`outside_tests`], but string literals stay: for rules about what is compiled in.
 pub fn outside_tests_with_strings(text: &str) -> String {
-    without_test_modules(text, blank(text, false))
+    without_test_modules(text, blank_comments(text, false))
 }
 
 /// Blanks the ranges of `out` that are test modules in `text`. Both have the same length.
 fn without_test_modules(text: &str, mut out: String) -> String {
-    let code = code(text);
+    let code = code_only(text);
     let mut from = 0;
     while let Some(at) = code[from..].find("#[cfg(test)]") {
         let begin = from + at;
@@ -139,7 +139,7 @@ fn without_test_modules(text: &str, mut out: String) -> String {
             continue;
         };
         let range = begin..begin + length;
-        let blanked = spaces(&out[range.clone()]);
+        let blanked = to_spaces(&out[range.clone()]);
         from = range.end;
         out.replace_range(range, &blanked);
     }
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn comments_and_literals_are_blanked_and_lines_stay() {
         let text = "a(); // todo!\n/* x /* y */ z */ b(\"todo!\", r#\"to\"do!\"#, 'x', b'\\'');\n";
-        let code = code(text);
+        let code = code_only(text);
         assert_eq!(code.lines().count(), 2);
         assert!(!code.contains("todo") && !code.contains("to\"do"), "{code}");
         assert!(code.contains("a();") && code.contains("b("), "{code}");
@@ -182,10 +182,10 @@ mod tests {
     #[test]
     fn a_lifetime_is_not_a_character() {
         assert_eq!(
-            code("fn f<'a>(x: &'a str) { g('a') }"),
+            code_only("fn f<'a>(x: &'a str) { g('a') }"),
             "fn f<'a>(x: &'a str) { g(   ) }"
         );
-        assert_eq!(code("let for_r = bar\"s\";"), "let for_r = bar   ;");
+        assert_eq!(code_only("let for_r = bar\"s\";"), "let for_r = bar   ;");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! group. `/` is an old way to write `OR`.
 
 /// Whether a user who accepts only the licences of `allowed` may use what `expression` covers.
-pub fn satisfied(expression: &str, allowed: &dyn Fn(&str) -> bool) -> bool {
+pub fn is_satisfied(expression: &str, allowed: &dyn Fn(&str) -> bool) -> bool {
     let spaced = expression
         .replace('(', " ( ")
         .replace(')', " ) ")
@@ -84,7 +84,7 @@ mod tests {
             "GPL-3.0 OR MIT AND BSD-3-Clause",
             "(GPL-3.0 OR MIT) AND BSD-3-Clause",
         ] {
-            assert!(satisfied(yes, &allowed), "{yes}");
+            assert!(is_satisfied(yes, &allowed), "{yes}");
         }
         for no in [
             "",
@@ -94,7 +94,7 @@ mod tests {
             "MIT MIT",
             "(MIT",
         ] {
-            assert!(!satisfied(no, &allowed), "{no}");
+            assert!(!is_satisfied(no, &allowed), "{no}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the module declarations of a source file, and its paths that start at the crate root.
 
-use super::lexer::{code, is_word};
+use super::lexer::{code_only, is_word};
 
 /// What a file declares and names, outside items with `#[cfg(test)]`.
 #[derive(Debug, Default)]
@@ -27,8 +27,8 @@ pub struct ModulePath {
 type Token<'t> = (&'t str, usize);
 
 /// Scans the file of `module`.
-pub fn scan(text: &str, mut module: Vec<String>) -> ModuleScan {
-    let code = code(text);
+pub fn scan_module(text: &str, mut module: Vec<String>) -> ModuleScan {
+    let code = code_only(text);
     let tokens = tokenize(&code);
     let mut scan = ModuleScan::default();
     // For each open brace, whether it belongs to an inline module.

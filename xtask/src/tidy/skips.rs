@@ -3,7 +3,7 @@
 use super::{TextFile, TidyProblem};
 
 /// Finds ignored tests, and skip notices that are only printed.
-pub fn uncounted(texts: &[TextFile]) -> Vec<TidyProblem> {
+pub fn find_uncounted_skips(texts: &[TextFile]) -> Vec<TidyProblem> {
     let mut problems = Vec::new();
     let sources = texts.iter().filter(|file| file.extension() == "rs");
     for file in sources.filter(|file| !file.path.starts_with("xtask")) {
@@ -29,7 +29,7 @@ mod tests {
             path: "worker/tests/a.rs".into(),
             text: "#[test]\n#[ignore]\nfn a() {}\nprintln!(\"SKIPPED: no root\");".to_owned(),
         };
-        let places: Vec<String> = uncounted(&[file])
+        let places: Vec<String> = find_uncounted_skips(&[file])
             .into_iter()
             .map(|problem| problem.place)
             .collect();

@@ -9,7 +9,7 @@ use anyhow::Context;
 use oast_model::document::yaml;
 
 use crate::fail::CliError;
-use crate::output::plain;
+use crate::output::strip_control_sequences;
 
 /// The extensions of the files that are read.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
@@ -121,7 +121,7 @@ fn real_path(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn cannot_read(path: &Path) -> String {
-    plain(&format!("read {}", path.display()))
+    strip_control_sequences(&format!("read {}", path.display()))
 }
 
 fn is_empty(directory: &Path) -> bool {
@@ -134,7 +134,7 @@ fn is_any_of(part: Option<&OsStr>, all: &[&str]) -> bool {
 
 /// Whether a file has a document of a resource's kind, valid or not.
 fn has_resource(path: &Path) -> bool {
-    crate::validate::read(path).is_ok_and(|text| {
+    crate::validate::read_limited_text(path).is_ok_and(|text| {
         let documents = yaml::parse("", &text).documents;
         let mut kinds = documents.iter().filter_map(|it| it.get("kind")?.scalar());
         kinds.any(|kind| matches!(kind, "Team" | "Repository" | "Fleet"))

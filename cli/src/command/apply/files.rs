@@ -12,7 +12,7 @@ use oast_model::resource::{self, Resource};
 
 use super::directory::DirectoryListing;
 use crate::fail::CliError;
-use crate::output::{count, note, plain};
+use crate::output::{format_count, print_note, strip_control_sequences};
 
 /// Maximum paths that a message names.
 const NAMED_MAX: usize = 10;
@@ -25,7 +25,10 @@ struct Declaration {
 }
 
 /// The resources of all paths. None if a file has errors, which are then printed.
-pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option<Vec<Resource>>> {
+pub(super) fn read_resources(
+    paths: &[PathBuf],
+    is_pruning: bool,
+) -> anyhow::Result<Option<Vec<Resource>>> {
     let (mut all, mut is_valid) = (Vec::new(), true);
     for path in paths {
         let is_in_directory = path.as_os_str() != "-" && path.is_dir();
@@ -40,16 +43,16 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
         for path in listing.files {
             let file = match path.as_os_str() == "-" {
                 true => "<stdin>".to_owned(),
-                false => plain(&path.display().to_string()),
+                false => strip_control_sequences(&path.display().to_string()),
             };
-            let text =
-                crate::validate::read(&path).with_context(|| format!("cannot read {file}"))?;
+            let text = crate::validate::read_limited_text(&path)
+                .with_context(|| format!("cannot read {file}"))?;
             if is_in_directory && is_pipeline_or_policy(&file, &text) {
                 listing.skipped.push(path);
                 continue;
             }
             if is_in_directory && is_foreign(&file, &text) {
-                note(format!(
+                print_note(format!(
                     "error: {file} has neither `apiVersion` nor `kind`: keep the resources in a \
                      subdirectory of their own, and apply that directory"
                 ));
@@ -61,7 +64,7 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
                 let hint = "`oast run` or `git push` runs a pipeline; `oast apply` takes fleets, repositories and teams, usually from farm.yaml";
                 return Err(CliError::failed(message).hint(hint).into());
             }
-            let found = resource::parse(&file, &text);
+            let found = resource::parse_resources(&file, &text);
             crate::validate::print_problems(&file, &text, found.problems)?;
             is_valid &= found.value.is_some();
             let resources = found.value.into_iter().flatten();
@@ -72,15 +75,17 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
             }));
         }
         if !listing.skipped.is_empty() {
-            let number = count(listing.skipped.len(), "file");
+            let number = format_count(listing.skipped.len(), "file");
             let path_list = name_some(&listing.skipped);
-            note(format!("Skipped {number} without resources: {path_list}"));
+            print_note(format!("Skipped {number} without resources: {path_list}"));
         }
         check_unread(&listing.unread, is_pruning)?;
         if is_valid && all.len() == before {
             let message = format!("the directory {} declares no resources", path.display());
             let hint = "resource files end in .yaml, .yml or .json; `oast resource export --dir DIR` exports the farm's resources";
-            return Err(CliError::failed(plain(&message)).hint(hint).into());
+            return Err(CliError::failed(strip_control_sequences(&message))
+                .hint(hint)
+                .into());
         }
     }
     check_duplicates(&all)?;
@@ -126,14 +131,14 @@ fn check_unread(paths: &[PathBuf], is_pruning: bool) -> Result<(), CliError> {
             format!("--prune could delete resources, because nothing is read from {path_list}");
         return Err(CliError::failed(message).hint(hint));
     }
-    note(format!("warning: nothing is read from {path_list}: {hint}"));
+    print_note(format!("warning: nothing is read from {path_list}: {hint}"));
     Ok(())
 }
 
 fn name_some(paths: &[PathBuf]) -> String {
     let first_paths = paths.iter().take(NAMED_MAX);
     let first_paths: Vec<String> = first_paths.map(|path| path.display().to_string()).collect();
-    plain(&match paths.len() - first_paths.len() {
+    strip_control_sequences(&match paths.len() - first_paths.len() {
         0 => first_paths.join(", "),
         more => format!("{} and {more} more", first_paths.join(", ")),
     })
@@ -184,7 +189,8 @@ mod tests {
     }
 
     fn names(path: &Path) -> Result<Option<Vec<String>>, String> {
-        let found = read(&[path.to_owned()], true).map_err(|error| format!("{error:#}"))?;
+        let found =
+            read_resources(&[path.to_owned()], true).map_err(|error| format!("{error:#}"))?;
         Ok(found.map(|all| all.iter().map(|one| one.name().to_owned()).collect()))
     }
 
@@ -267,7 +273,13 @@ mod tests {
             }
             let error = names(root).unwrap_err();
             assert!(error.ends_with(name), "{error}");
-            assert_eq!(read(&[root.to_owned()], false).unwrap().unwrap().len(), 1);
+            assert_eq!(
+                read_resources(&[root.to_owned()], false)
+                    .unwrap()
+                    .unwrap()
+                    .len(),
+                1
+            );
         }
     }
 
@@ -288,6 +300,6 @@ mod tests {
             "{error}"
         );
         let files = ["a.yaml", "b.yaml"].map(|name| directory.path().join(name));
-        assert_eq!(read(&files, true).unwrap().unwrap().len(), 2);
+        assert_eq!(read_resources(&files, true).unwrap().unwrap().len(), 2);
     }
 }

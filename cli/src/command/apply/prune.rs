@@ -12,7 +12,7 @@ use crate::client::FarmClient;
 use crate::command::resource;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{note, plain};
+use crate::output::{print_note, strip_control_sequences};
 
 /// Whose resources are pruned.
 #[derive(Debug)]
@@ -32,26 +32,27 @@ struct PruneSelection {
 
 /// Lists what would be deleted, and checks that the caller may ask for it. `previews` has the
 /// farm's diff for each of `desired_resources`.
-pub(super) async fn plan(
+pub(super) async fn plan_deletions(
     client: &FarmClient,
     scope: &PruneScope,
     desired_resources: &[Resource],
     previews: &[v1::ApplyResourceResponse],
 ) -> anyhow::Result<Vec<json::Resource>> {
-    let stored = resource::find(client, None).await?;
-    let PruneSelection { deleted, moved } = select(&stored, scope, desired_resources, previews)?;
+    let stored = resource::fetch_resources(client, None).await?;
+    let PruneSelection { deleted, moved } =
+        select_undeclared(&stored, scope, desired_resources, previews)?;
     for one in &moved {
-        note(plain(&format!(
+        print_note(strip_control_sequences(&format!(
             "warning: {} {} is not declared, but is never pruned because it came from another team. Declare it, or delete it: oast resource delete {} {}/{}",
             one.kind,
             one.name,
             one.kind.to_lowercase(),
             one.team,
-            scoped::bare(&one.name)
+            scoped::strip_team(&one.name)
         )));
     }
     for one in &deleted {
-        send(client, one, true)
+        send_prune_request(client, one, true)
             .await
             .map_err(|status| match status.code() {
                 tonic::Code::Unimplemented => CliError::failed("this farm is too old for --prune")
@@ -63,7 +64,7 @@ pub(super) async fn plan(
     Ok(deleted)
 }
 
-fn select(
+fn select_undeclared(
     stored: &[json::Resource],
     scope: &PruneScope,
     desired_resources: &[Resource],
@@ -84,7 +85,7 @@ fn select(
     {
         let message = format!("the files declare nothing for team `{team}`");
         let hint = "check --team and the directory; to delete all of the team's resources, declare only its Team";
-        return Err(CliError::failed(plain(&message)).hint(hint));
+        return Err(CliError::failed(strip_control_sequences(&message)).hint(hint));
     }
     let team_kind = ResourceKind::Team.as_str();
     // The farm's answers have the keys, which the names in files may differ from.
@@ -111,47 +112,49 @@ fn select(
     for (new, _) in created {
         let (kind, name, team) = (new.kind().as_str(), new.name(), new.team());
         let mut same = deleted.iter();
-        if let Some(old) = same.find(|old| old.kind == kind && scoped::bare(&old.name) == name) {
+        if let Some(old) =
+            same.find(|old| old.kind == kind && scoped::strip_team(&old.name) == name)
+        {
             let message = format!(
                 "the files declare {kind} `{name}` for team `{team}`, but it belongs to team `{}`: pruning would delete it and create another",
                 old.team
             );
             let hint = "correct its `team`, move it with `oast resource move`, or delete it with `oast resource delete`";
-            return Err(CliError::failed(plain(&message)).hint(hint));
+            return Err(CliError::failed(strip_control_sequences(&message)).hint(hint));
         }
     }
     Ok(PruneSelection { deleted, moved })
 }
 
 /// The line of a resource in the diff.
-pub(super) fn render(resource: &json::Resource) -> String {
-    let label = plain(&format!("{} {}", resource.kind, resource.name));
+pub(super) fn deletion_line(resource: &json::Resource) -> String {
+    let label = strip_control_sequences(&format!("{} {}", resource.kind, resource.name));
     let effect = match resource.kind == ResourceKind::Fleet.as_str() {
         true => "deleted with its secrets",
         false => "deleted",
     };
-    let team = plain(&resource.team);
+    let team = strip_control_sequences(&resource.team);
     format!("\u{1b}[31m- {label}\u{1b}[0m (team {team}, not declared: {effect})")
 }
 
 /// Deletes the resources, and removes from the list those that the farm refuses to delete.
-pub(super) async fn delete(
+pub(super) async fn delete_undeclared(
     client: &FarmClient,
     undeclared: &mut Vec<json::Resource>,
 ) -> anyhow::Result<ProcessExit> {
     let mut exit = ProcessExit::Ok;
     for one in std::mem::take(undeclared) {
-        let label = plain(&format!("{} {}", one.kind, one.name));
-        let deleted = match send(client, &one, false).await {
+        let label = strip_control_sequences(&format!("{} {}", one.kind, one.name));
+        let deleted = match send_prune_request(client, &one, false).await {
             Ok(deleted) => deleted,
             Err(status) => {
                 exit = crate::fail::exit_of(status.code());
                 if exit == ProcessExit::Unreachable {
                     return Err(status.into());
                 }
-                note(format!(
+                print_note(format!(
                     "error: {label} was not deleted: {}",
-                    plain(status.message())
+                    strip_control_sequences(status.message())
                 ));
                 continue;
             }
@@ -159,9 +162,9 @@ pub(super) async fn delete(
         if one.kind == ResourceKind::Fleet.as_str() {
             resource::await_teardown(client, &one.name).await?;
         }
-        note(format!("{label} was deleted."));
+        print_note(format!("{label} was deleted."));
         for warning in &deleted.warnings {
-            note(format!("warning: {}", plain(warning)));
+            print_note(format!("warning: {}", strip_control_sequences(warning)));
         }
         resource::print_leftovers(&deleted);
         undeclared.push(one);
@@ -180,7 +183,7 @@ pub(super) fn request_for(resource: &json::Resource) -> v1::PruneResourceRequest
     }
 }
 
-async fn send(
+async fn send_prune_request(
     client: &FarmClient,
     resource: &json::Resource,
     validate_only: bool,
@@ -233,14 +236,17 @@ mod tests {
         let text = format!(
             "apiVersion: oast/v1\nkind: Repository\nname: web\nspec: {{ team: {team}, url: /srv/web.git }}\n"
         );
-        let wanted = oast_model::resource::parse("f", &text).value.unwrap();
+        let wanted = oast_model::resource::parse_resources("f", &text)
+            .value
+            .unwrap();
         let shown = [v1::ApplyResourceResponse {
             kind: "Repository".into(),
             name: key.into(),
             created,
             ..v1::ApplyResourceResponse::default()
         }];
-        let found = select(&stored, scope, &wanted, &shown).map_err(|it| it.to_string())?;
+        let found =
+            select_undeclared(&stored, scope, &wanted, &shown).map_err(|it| it.to_string())?;
         let found: Vec<String> = found
             .deleted
             .iter()

@@ -8,7 +8,7 @@ use crate::client::FarmClient;
 use crate::json;
 
 /// One text for each resource that the farm would refuse. An older farm cannot tell, and names none.
-pub(super) async fn refusals(
+pub(super) async fn predict_refusals(
     client: &FarmClient,
     changed: &[&Resource],
     undeclared: &[json::Resource],

@@ -9,9 +9,9 @@ use oast_model::resource::ResourceKind;
 use oast_proto::v1;
 
 use crate::client::FarmClient;
-use crate::command::rollout::detail;
+use crate::command::rollout::format_rollout_details;
 use crate::command::watch::await_rollout;
-use crate::output::{note, plain};
+use crate::output::{print_note, strip_control_sequences};
 
 /// How often a fleet is read while the leader has yet to start a queued rollout.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,7 +29,7 @@ enum SettingsProgress<'a> {
     Stuck,
 }
 
-fn progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
+fn settings_progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
     let is_target = fleet.unreleased_settings.is_empty();
     let is_moving = is_target && fleet.target_revision != fleet.good_revision;
     match fleet.active_rollout.as_str() {
@@ -59,15 +59,15 @@ pub(super) async fn for_settings(
                     (exit, None) => return Ok(exit),
                     (ProcessExit::Ok, _) => {}
                     (exit, Some(rollout)) => {
-                        note(detail(&rollout).trim_end());
+                        print_note(format_rollout_details(&rollout).trim_end());
                         failure = Some(exit);
                     }
                 }
                 followed = id;
             }
-            let fleet = crate::command::fleet::get(client, &answer.name).await?;
+            let fleet = crate::command::fleet::fetch_fleet(client, &answer.name).await?;
             // Settings that are queued behind another rollout still start if that one has failed.
-            let exit = match progress(&fleet) {
+            let exit = match settings_progress(&fleet) {
                 _ if followed == answer.rollout && !followed.is_empty() => failure,
                 SettingsProgress::Behind(id) if id != followed => {
                     next = Some(id.to_owned());
@@ -79,7 +79,7 @@ pub(super) async fn for_settings(
                 }
                 SettingsProgress::Done => failure,
                 SettingsProgress::Stuck => {
-                    note(plain(&format!(
+                    print_note(strip_control_sequences(&format!(
                         "error: fleet {} has not rolled out its settings: {}",
                         fleet.name,
                         fleet.unreleased_settings.join(", ")
@@ -119,7 +119,7 @@ mod tests {
                 settings_queued: is_queued,
                 ..v1::Fleet::default()
             };
-            assert_eq!(progress(&fleet), expected, "{fleet:?}");
+            assert_eq!(settings_progress(&fleet), expected, "{fleet:?}");
         }
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::command::block_on;
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, confirm, count, plain};
+use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, strip_control_sequences};
 
 /// The output of `-o json`.
 #[derive(Debug, Serialize)]
@@ -29,7 +29,7 @@ struct RevokeOutput {
 }
 
 /// Runs `oast bake revoke`.
-pub fn run(
+pub fn revoke_layer(
     layer: &str,
     reason: &str,
     yes: bool,
@@ -39,7 +39,7 @@ pub fn run(
     block_on(async {
         let client = connect.client()?;
         let question = format!("Permanently revoke the layer {layer} and all layers built on it?");
-        if !confirm(&question, yes)? {
+        if !confirm_action(&question, yes)? {
             return Ok(DECLINED);
         }
         let request = v1::RevokeLayerRequest {
@@ -70,11 +70,14 @@ fn render_revocation(revoked: &RevokeOutput) -> String {
     if revoked.layers == 0 {
         return "The layer is already revoked.\n".to_owned();
     }
-    let layers = count(revoked.layers as usize, "layer");
+    let layers = format_count(revoked.layers as usize, "layer");
     let mut text = format!("Revoked {layers}.\n");
     if !revoked.key.is_empty() {
-        let (title, key) = (plain(&revoked.title), plain(&revoked.key));
-        let address = plain(&revoked.address);
+        let (title, key) = (
+            strip_control_sequences(&revoked.title),
+            strip_control_sequences(&revoked.key),
+        );
+        let address = strip_control_sequences(&revoked.address);
         let _ = writeln!(text, "Step: {title} (key {key:.12}, address {address:.12})");
     }
     let lists = [
@@ -83,7 +86,11 @@ fn render_revocation(revoked: &RevokeOutput) -> String {
     ];
     for (title, names) in lists {
         if !names.is_empty() {
-            let _ = writeln!(text, "{title}: {}", plain(&names.join(" ")));
+            let _ = writeln!(
+                text,
+                "{title}: {}",
+                strip_control_sequences(&names.join(" "))
+            );
         }
     }
     text

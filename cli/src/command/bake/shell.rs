@@ -17,8 +17,8 @@ use crate::command::block_on;
 use crate::command::watch::run_id;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{note, plain};
-use crate::terminal::{RawTerminal, forward_input, size};
+use crate::output::{print_note, strip_control_sequences};
+use crate::terminal::{RawTerminal, forward_input, terminal_size};
 
 /// Capacity of the type-ahead queue.
 const QUEUE: usize = 64;
@@ -29,15 +29,23 @@ const END: u8 = 4;
 const END_AGAIN: Duration = Duration::from_millis(500);
 
 /// Opens a shell and waits until it exits.
-pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Result<ProcessExit> {
+pub fn open_shell(
+    run: &str,
+    step: Option<&str>,
+    connect: &ConnectArgs,
+) -> anyhow::Result<ProcessExit> {
     block_on(async {
         let client = connect.client()?;
         let run = run_id(run)?;
         let step = match step {
             // The farm validates step numbers itself.
             Some(step) if step.parse::<u32>().is_err() => {
-                let run_record = crate::command::run::get(&client, &run).await?;
-                u32::try_from(crate::command::step::number(&run_record, step)?).ok()
+                let run_record = crate::command::run::fetch_run(&client, &run).await?;
+                u32::try_from(crate::command::step::resolve_step_number(
+                    &run_record,
+                    step,
+                )?)
+                .ok()
             }
             Some(step) => step.parse().ok(),
             None => None,
@@ -46,7 +54,7 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
         let request = v1::ShellRequest {
             run,
             step,
-            size: Some(size()),
+            size: Some(terminal_size()),
             terminal: String::new(),
         };
         let ((mut output, typed), _) = client
@@ -55,7 +63,7 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
                 async move {
                     let (typed, queue) = mpsc::channel(QUEUE);
                     // The queue is empty, so this cannot wait.
-                    let _ = typed.try_send(input(Input::Open(request)));
+                    let _ = typed.try_send(input_message(Input::Open(request)));
                     let opened = member.runs().open_shell(ReceiverStream::new(queue)).await?;
                     Ok(opened.map(|output| (output, typed)))
                 }
@@ -67,13 +75,13 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
             let message = tokio::select! {
                 message = output.message() => message?,
                 _ = resized.recv() => {
-                    let _ = typed.send(input(Input::Size(size()))).await;
+                    let _ = typed.send(input_message(Input::Size(terminal_size()))).await;
                     continue;
                 }
             };
             match message.and_then(|message| message.output) {
                 Some(Output::Opened(opened)) => {
-                    note(render_banner(&opened));
+                    print_note(render_banner(&opened));
                     raw = interactive.then(RawTerminal::new);
                     read_keys(typed.clone(), interactive)?;
                 }
@@ -85,7 +93,7 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
                 Some(Output::Exit(0)) => return Ok(ProcessExit::Ok),
                 Some(Output::Exit(code)) => {
                     drop(raw);
-                    note(format!("the shell ended with exit code {code}"));
+                    print_note(format!("the shell ended with exit code {code}"));
                     return Ok(ProcessExit::Failed);
                 }
                 None => {
@@ -100,26 +108,26 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
 fn render_banner(opened: &v1::ShellOpened) -> String {
     let text = format!(
         "{} before step {} ({}); leave with exit or Ctrl-D; changes are discarded",
-        plain(&opened.worker),
+        strip_control_sequences(&opened.worker),
         opened.step,
-        plain(&opened.title)
+        strip_control_sequences(&opened.title)
     );
     if opened.script.is_empty() {
         return text;
     }
     format!(
         "{text}\nthe step's commands are in {}",
-        plain(&opened.script)
+        strip_control_sequences(&opened.script)
     )
 }
 
-fn input(input: Input) -> v1::ShellInput {
+fn input_message(input: Input) -> v1::ShellInput {
     v1::ShellInput { input: Some(input) }
 }
 
 fn read_keys(typed: mpsc::Sender<v1::ShellInput>, interactive: bool) -> std::io::Result<()> {
     let last = typed.clone();
-    let keys = |bytes: &[u8]| input(Input::Typed(bytes.to_vec().into()));
+    let keys = |bytes: &[u8]| input_message(Input::Typed(bytes.to_vec().into()));
     forward_input(
         move |bytes| typed.blocking_send(keys(bytes)).is_ok(),
         move || {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use oast_coordinator::backup::BACKUP_OLD_MS;
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_proto::v1;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
-use super::finding;
+use super::new_finding;
 use crate::client::FarmClient;
-use crate::output::{ago, bytes, now_ms, plain};
+use crate::output::{format_bytes, format_time_ago, now_ms, strip_control_sequences};
 
 /// Timeout for one member's response.
 const ANSWER: Duration = Duration::from_secs(6);
@@ -22,20 +22,21 @@ pub(super) async fn of_members(client: &FarmClient) -> Vec<PreflightFinding> {
     for _ in client.addresses() {
         let mut operator = client.member().operator();
         let call = operator.get_backup_status(v1::GetBackupStatusRequest {});
-        if let Ok(Ok(answer)) = timeout(&SystemClock, ANSWER, call).await {
+        if let Ok(Ok(answer)) = with_timeout(&SystemClock, ANSWER, call).await {
             answers.push(answer.into_inner());
         }
         client.fail_over();
     }
-    judge(&answers, now_ms())
+    backup_findings(&answers, now_ms())
 }
 
-fn judge(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFinding> {
+fn backup_findings(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFinding> {
     let Some(first) = answers.first() else {
         return Vec::new();
     };
-    let limited =
-        |detail: String, fix: &str| finding("backup", PreflightOutcome::Limited, detail, Some(fix));
+    let limited = |detail: String, fix: &str| {
+        new_finding("backup", PreflightOutcome::Limited, detail, Some(fix))
+    };
     let is_scheduled = answers.iter().any(|answer| answer.scheduled);
     let fix = if is_scheduled { RUNBOOK } else { SCHEDULE };
     let mut findings = vec![match &first.last {
@@ -46,16 +47,24 @@ fn judge(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFinding> {
         ),
         Some(last) => {
             let kind = if last.state_only { ", state only" } else { "" };
-            let (age, size, by) = (ago(last.made_at_ms), bytes(last.bytes), plain(&last.by));
+            let (age, size, by) = (
+                format_time_ago(last.made_at_ms),
+                format_bytes(last.bytes),
+                strip_control_sequences(&last.by),
+            );
             let detail = format!("created {age} by {by} ({size}{kind})");
             match now_ms.saturating_sub(last.made_at_ms) > BACKUP_OLD_MS {
                 true => limited(detail, fix),
-                false => finding("backup", PreflightOutcome::Passed, detail, None),
+                false => new_finding("backup", PreflightOutcome::Passed, detail, None),
             }
         }
     }];
     for answer in answers.iter().filter(|answer| !answer.problem.is_empty()) {
-        let detail = format!("member {}: {}", answer.member, plain(&answer.problem));
+        let detail = format!(
+            "member {}: {}",
+            answer.member,
+            strip_control_sequences(&answer.problem)
+        );
         findings.push(limited(detail, RUNBOOK));
     }
     findings
@@ -76,7 +85,7 @@ mod tests {
                 problem: problem.to_owned(),
                 ..v1::BackupStatus::default()
             };
-            let findings = judge(&[answer], 3 * BACKUP_OLD_MS).into_iter();
+            let findings = backup_findings(&[answer], 3 * BACKUP_OLD_MS).into_iter();
             findings.map(|found| found.outcome).collect::<Vec<_>>()
         };
         let (passed, limited) = (PreflightOutcome::Passed, PreflightOutcome::Limited);
@@ -87,6 +96,6 @@ mod tests {
             outcomes(Some(2 * BACKUP_OLD_MS), "no space"),
             [passed, limited]
         );
-        assert!(judge(&[], 0).is_empty());
+        assert!(backup_findings(&[], 0).is_empty());
     }
 }

@@ -5,7 +5,7 @@ use oast_proto::v1;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_worker::WorkerConfig;
 
-use super::finding;
+use super::new_finding;
 use crate::client::FarmClient;
 
 const NAME: &str = "machine steps";
@@ -25,10 +25,10 @@ pub(super) fn of_worker(config: &WorkerConfig, host: &[PreflightFinding]) -> Pre
         )
     } else {
         let detail = "they run in a booted system".to_owned();
-        return finding(NAME, PreflightOutcome::Passed, detail, None);
+        return new_finding(NAME, PreflightOutcome::Passed, detail, None);
     };
     let detail = format!("{cause}, so {STAND_INS}; a worker that can boot is preferred");
-    finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
+    new_finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
 }
 
 /// Checks the connected workers. There is no finding if the caller sees none that bakes.
@@ -39,12 +39,12 @@ pub(super) async fn of_farm(client: &FarmClient) -> Option<PreflightFinding> {
     Some(match has_worker(client, BOOT_CAPABILITY).await? {
         true => {
             let detail = "a connected worker can boot images".to_owned();
-            finding(NAME, PreflightOutcome::Passed, detail, None)
+            new_finding(NAME, PreflightOutcome::Passed, detail, None)
         }
         false => {
             let detail = format!("no connected worker can boot images, so {STAND_INS}");
             let fix = "upgrade a worker and give it control groups; its log shows what is missing";
-            finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
+            new_finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
         }
     })
 }

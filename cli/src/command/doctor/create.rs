@@ -15,7 +15,7 @@ use oast_sandbox::preflight::PreflightFinding;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::command::azure_input;
-use crate::output::{confirm, note};
+use crate::output::{confirm_action, print_note};
 
 /// Options of the end-to-end check.
 #[derive(Debug, clap::Args)]
@@ -49,14 +49,14 @@ impl CreateArgs {
     pub fn fleets(&self) -> anyhow::Result<Vec<FleetSpec>> {
         let mut fleets = Vec::new();
         for path in &self.fleet {
-            fleets.extend(azure_input::fleets(path)?);
+            fleets.extend(azure_input::read_fleet_specs(path)?);
         }
         Ok(fleets)
     }
 }
 
 /// Runs the check. Returns `None` if the user declines.
-pub async fn run(
+pub async fn run_create_check(
     config: &Path,
     args: &CreateArgs,
     fleets: &[FleetSpec],
@@ -64,12 +64,16 @@ pub async fn run(
     let pipeline = args
         .pipeline
         .as_deref()
-        .map(|path| azure_input::document(path, pipeline::parse))
+        .map(|path| azure_input::read_yaml_document(path, pipeline::parse_pipeline))
         .transpose()?;
-    let check = CreateCheck::plan(&azure_input::table(config)?, pipeline.as_ref(), fleets)?;
+    let check = CreateCheck::plan(
+        &azure_input::read_azure_table(config)?,
+        pipeline.as_ref(),
+        fleets,
+    )?;
     let check = check.with_image(args.image.clone());
-    note(check.summary());
-    if !confirm("Create these resources?", args.yes)? {
+    print_note(check.summary());
+    if !confirm_action("Create these resources?", args.yes)? {
         return Ok(None);
     }
     let folder = tempfile::Builder::new().prefix("oast-doctor-").tempdir()?;
@@ -94,7 +98,7 @@ pub async fn run(
     };
     Ok(Some(
         check
-            .run(&store, &process, &|line| note(line), stopped)
+            .run(&store, &process, &|line| print_note(line), stopped)
             .await?,
     ))
 }

@@ -16,14 +16,14 @@ use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_tls::{IDENTITY_FILE, PemBundle};
 use oast_worker::WorkerConfig;
 
-use super::{PROGRAMS, check_machine, check_program, connectivity, finding, store};
+use super::{PROGRAMS, check_machine, check_program, connectivity, new_finding, store};
 use crate::service_user::{SERVICE_USER, ServiceUser};
 
 /// Subordinate ids that a worker's user needs.
 const IDS_NEEDED: u64 = 65_536;
 
 /// Checks a host for the member or worker that a configuration file describes.
-pub(super) async fn examine(exe: &Path, file: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
+pub(super) async fn check_host(exe: &Path, file: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
     let read = || -> anyhow::Result<toml::Table> {
         Ok(text::decode(fs::read(file)?)
             .map_err(anyhow::Error::msg)?
@@ -34,29 +34,29 @@ pub(super) async fn examine(exe: &Path, file: &Path) -> anyhow::Result<Vec<Prefl
         .iter()
         .any(|key| keys.contains_key(*key))
     {
-        true => Ok(member(&load(Some(file), &MEMBER_ENV, &process_env)?).await),
+        true => Ok(check_member_host(&load(Some(file), &MEMBER_ENV, &process_env)?).await),
         false => {
             let config: WorkerConfig = load(Some(file), &oast_worker::config::ENV, &process_env)?;
-            worker(exe, &config).await
+            check_worker_host(exe, &config).await
         }
     }
 }
 
-async fn member(config: &CoordinatorConfig) -> Vec<PreflightFinding> {
+async fn check_member_host(config: &CoordinatorConfig) -> Vec<PreflightFinding> {
     let shared = [config.store_dir.clone(), config.git_dir()];
-    let (_, account) = as_service(|| Ok(store::account(config)));
+    let (_, account) = as_service(|| Ok(store::check_storage_account(config)));
     let account = account.ok().flatten();
     let has_folder = account.is_none();
     let mut used = shared.iter().filter(|_| has_folder);
-    if let Some(hang) = used.find_map(|folder| store::hang(folder)) {
+    if let Some(hang) = used.find_map(|folder| store::check_for_hang(folder)) {
         return vec![hang];
     }
     let reserve = config.disk_reserve.bytes();
     let mut findings = vec![
-        folder("data folder", &config.data_dir, reserve),
-        account.unwrap_or_else(|| folder("store", &config.store_dir, reserve)),
+        check_directory("data folder", &config.data_dir, reserve),
+        account.unwrap_or_else(|| check_directory("store", &config.store_dir, reserve)),
         check_readable("members' secret", &config.peer_token_file),
-        super::keys::configured(config),
+        super::keys::check_configured_keys(config),
         check_program("git", "git"),
     ];
     findings.extend(
@@ -64,18 +64,18 @@ async fn member(config: &CoordinatorConfig) -> Vec<PreflightFinding> {
             .private_dir
             .iter()
             .filter(|_| has_folder)
-            .map(|path| folder("private folder", path, reserve)),
+            .map(|path| check_directory("private folder", path, reserve)),
     );
     findings.extend(
         config
             .backup
             .iter()
-            .flat_map(|table| backup(table, has_folder)),
+            .flat_map(|table| check_backup_config(table, has_folder)),
     );
     let tls = config.tls.as_ref().map(|tls| tls.dir.as_path());
-    findings.extend(tls.map(certificate));
+    findings.extend(tls.map(check_certificate));
     if has_folder {
-        let (_, identity) = as_service(|| Ok(store::identity(config)));
+        let (_, identity) = as_service(|| Ok(store::check_store_identity(config)));
         findings.extend(identity.ok().flatten());
     }
     // A member that joined has its id only in its data directory.
@@ -86,7 +86,7 @@ async fn member(config: &CoordinatorConfig) -> Vec<PreflightFinding> {
     let others = config.peers.iter().filter(|(id, _)| **id != own);
     let others = others.map(|(_, address)| address).chain(&config.join);
     let others: Vec<String> = others.cloned().collect();
-    let reached = connectivity::check(&others, tls).await;
+    let reached = connectivity::check_connectivity(&others, tls).await;
     if has_folder
         && reached
             .iter()
@@ -97,14 +97,17 @@ async fn member(config: &CoordinatorConfig) -> Vec<PreflightFinding> {
     findings.extend(reached);
     let advice = config.advice().into_iter();
     findings.extend(
-        advice.map(|advice| finding("configuration", PreflightOutcome::Limited, advice, None)),
+        advice.map(|advice| new_finding("configuration", PreflightOutcome::Limited, advice, None)),
     );
     findings
 }
 
-async fn worker(exe: &Path, config: &WorkerConfig) -> anyhow::Result<Vec<PreflightFinding>> {
+async fn check_worker_host(
+    exe: &Path,
+    config: &WorkerConfig,
+) -> anyhow::Result<Vec<PreflightFinding>> {
     let mut shared = config.store_dir.iter();
-    if let Some(hang) = shared.find_map(|folder| store::hang(folder.as_std_path())) {
+    if let Some(hang) = shared.find_map(|folder| store::check_for_hang(folder.as_std_path())) {
         return Ok(vec![hang]);
     }
     let data = config.data_dir.as_std_path();
@@ -115,10 +118,10 @@ async fn worker(exe: &Path, config: &WorkerConfig) -> anyhow::Result<Vec<Preflig
             .map(|(name, package)| check_program(name, package)),
     );
     findings.push(super::boot::of_worker(config, &findings));
-    findings.push(folder("worker folder", data, 0));
+    findings.push(check_directory("worker folder", data, 0));
     findings.extend(service_ids(data));
     let tls = config.tls.as_ref().map(|tls| tls.dir.as_std_path());
-    findings.extend(tls.map(certificate));
+    findings.extend(tls.map(check_certificate));
     findings.extend(
         config
             .store_dir
@@ -127,15 +130,15 @@ async fn worker(exe: &Path, config: &WorkerConfig) -> anyhow::Result<Vec<Preflig
     );
     let members = config.member_addresses().all();
     let members: Vec<String> = members.iter().map(ToString::to_string).collect();
-    findings.extend(connectivity::check(&members, tls).await);
+    findings.extend(connectivity::check_connectivity(&members, tls).await);
     Ok(findings)
 }
 
 /// Checks what would make every scheduled backup fail.
-fn backup(config: &BackupConfig, has_folder: bool) -> Vec<PreflightFinding> {
+fn check_backup_config(config: &BackupConfig, has_folder: bool) -> Vec<PreflightFinding> {
     let name = "backup";
     let failed =
-        |detail: String, fix: &str| finding(name, PreflightOutcome::Failed, detail, Some(fix));
+        |detail: String, fix: &str| new_finding(name, PreflightOutcome::Failed, detail, Some(fix));
     let (dir, dir_display) = (&config.dir, config.dir.display());
     let mut findings = vec![match dir.parent().filter(|parent| !parent.exists()) {
         Some(parent) => failed(
@@ -145,7 +148,7 @@ fn backup(config: &BackupConfig, has_folder: bool) -> Vec<PreflightFinding> {
             ),
             "mount the volume for backups, or correct `backup.dir`",
         ),
-        None => folder(name, dir, 0),
+        None => check_directory(name, dir, 0),
     }];
     if config.state_only && has_folder {
         findings.push(failed(
@@ -158,7 +161,7 @@ fn backup(config: &BackupConfig, has_folder: bool) -> Vec<PreflightFinding> {
 }
 
 /// The path itself, or the nearest parent that exists.
-fn existing(path: &Path) -> &Path {
+fn nearest_existing_path(path: &Path) -> &Path {
     path.ancestors()
         .find(|path| path.exists())
         .unwrap_or_else(|| Path::new("."))
@@ -174,9 +177,9 @@ fn as_service<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> (String, 
 }
 
 /// Checks write access and free space, without creating a missing folder.
-fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
+fn check_directory(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
     let (user, space) = as_service(|| {
-        let nearest = existing(path);
+        let nearest = nearest_existing_path(path);
         tempfile::tempfile_in(nearest)?;
         Ok(rustix::fs::statvfs(nearest)?)
     });
@@ -187,14 +190,14 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
                 "{user} can write to {path_display}, {} MiB free",
                 free >> 20
             );
-            finding(name, PreflightOutcome::Passed, detail, None)
+            new_finding(name, PreflightOutcome::Passed, detail, None)
         }
         Ok(free) => {
             let detail = format!(
                 "{path_display} has {} MiB free, less than `disk_reserve`",
                 free >> 20
             );
-            finding(
+            new_finding(
                 name,
                 PreflightOutcome::Failed,
                 detail,
@@ -203,7 +206,7 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
         }
         Err(err) => {
             let fix = "mount it, or make the service's user its owner";
-            finding(
+            new_finding(
                 name,
                 PreflightOutcome::Failed,
                 format!("{user} cannot write to {path_display}: {err}"),
@@ -221,7 +224,7 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
         Ok(markers.any(|marker| marker.file_name().to_str() != own))
     });
     if has_marker.unwrap_or(false) {
-        return finding(
+        return new_finding(
             name,
             PreflightOutcome::Passed,
             format!("members write to {path_display}"),
@@ -229,7 +232,7 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
         );
     }
     let detail = format!("no member of this version on another host writes to {path_display}");
-    finding(
+    new_finding(
         name,
         PreflightOutcome::Failed,
         detail,
@@ -239,7 +242,7 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
 
 /// Root needs no subordinate ids, so when run as root this checks the owner of the data directory.
 fn service_ids(data: &Path) -> Option<PreflightFinding> {
-    let owner = fs::metadata(existing(data)).ok()?.uid();
+    let owner = fs::metadata(nearest_existing_path(data)).ok()?.uid();
     if owner == 0 || !rustix::process::geteuid().is_root() {
         return None;
     }
@@ -261,7 +264,7 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
     });
     let name = "ID ranges";
     if lacking.is_empty() {
-        return Some(finding(
+        return Some(new_finding(
             name,
             PreflightOutcome::Passed,
             format!("user {user} has them"),
@@ -274,13 +277,18 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
     );
     let fix =
         format!("add the line {user}:FIRST:{IDS_NEEDED}, with a range that no other line uses");
-    Some(finding(name, PreflightOutcome::Failed, detail, Some(&fix)))
+    Some(new_finding(
+        name,
+        PreflightOutcome::Failed,
+        detail,
+        Some(&fix),
+    ))
 }
 
 fn check_readable(name: &str, path: &Path) -> PreflightFinding {
     let path_display = path.display();
     match fs::read(path) {
-        Ok(_) => finding(
+        Ok(_) => new_finding(
             name,
             PreflightOutcome::Passed,
             path_display.to_string(),
@@ -288,7 +296,7 @@ fn check_readable(name: &str, path: &Path) -> PreflightFinding {
         ),
         Err(err) => {
             let fix = "copy the directory that `oast operator pki issue member` wrote to this host";
-            finding(
+            new_finding(
                 name,
                 PreflightOutcome::Failed,
                 format!("read {path_display}: {err}"),
@@ -298,21 +306,21 @@ fn check_readable(name: &str, path: &Path) -> PreflightFinding {
     }
 }
 
-fn certificate(dir: &Path) -> PreflightFinding {
+fn check_certificate(dir: &Path) -> PreflightFinding {
     let name = "certificate";
     let path = dir.join(IDENTITY_FILE);
     let bundle = match PemBundle::read(&path) {
         Ok(bundle) => bundle,
         Err(err) => {
             let fix = "members: copy the directory that `oast operator pki issue member` wrote; workers: oast worker join";
-            return finding(name, PreflightOutcome::Failed, err.to_string(), Some(fix));
+            return new_finding(name, PreflightOutcome::Failed, err.to_string(), Some(fix));
         }
     };
     let now = SystemClock.wall();
     match bundle.chain.first() {
         Some(own) if now > own.not_after() => {
             let fix = "check the clock; then issue a new certificate, or join again";
-            finding(
+            new_finding(
                 name,
                 PreflightOutcome::Failed,
                 format!("{} has expired", path.display()),
@@ -325,15 +333,15 @@ fn certificate(dir: &Path) -> PreflightFinding {
                 "{}. If the clock is right, start a member, which renews the certificate; on a worker, delete the file and join again",
                 connectivity::CLOCK_FIX
             );
-            finding(name, PreflightOutcome::Failed, detail, Some(&fix))
+            new_finding(name, PreflightOutcome::Failed, detail, Some(&fix))
         }
-        Some(own) => finding(
+        Some(own) => new_finding(
             name,
             PreflightOutcome::Passed,
             own.subject_name().to_owned(),
             None,
         ),
-        None => finding(
+        None => new_finding(
             name,
             PreflightOutcome::Failed,
             format!("{} contains no certificate", path.display()),
@@ -350,7 +358,8 @@ mod tests {
     fn a_backup_schedule_that_cannot_work_fails() {
         let failures = |dir: &Path, state_only: bool, has_folder: bool| {
             let table = format!("dir = {dir:?}\nstate_only = {state_only}");
-            let findings = backup(&toml::from_str(&table).expect("a table"), has_folder);
+            let findings =
+                check_backup_config(&toml::from_str(&table).expect("a table"), has_folder);
             let failed = findings
                 .into_iter()
                 .filter(|one| one.outcome == PreflightOutcome::Failed);

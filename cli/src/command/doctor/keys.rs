@@ -4,23 +4,23 @@ use oast_coordinator::config::CoordinatorConfig;
 use oast_coordinator::secrets::SecretError;
 use oast_coordinator::secrets::monitor::last_seen_key;
 use oast_coordinator::secrets::seal::SealingKeys;
-use oast_daemon::clock::{SystemClock, timeout};
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{SystemClock, with_timeout};
+use oast_daemon::telemetry::error_chain;
 use oast_proto::v1;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
-use super::finding;
+use super::new_finding;
 use crate::client::FarmClient;
-use crate::output::plain;
+use crate::output::strip_control_sequences;
 
 /// Timeout for one member's response.
 const ANSWER: std::time::Duration = std::time::Duration::from_secs(6);
 const FIX: &str = "see docs/runbooks/secrets-unusable.md";
 
 /// Compares a member's configured keys with the key that its farm last used.
-pub(super) fn configured(config: &CoordinatorConfig) -> PreflightFinding {
+pub(super) fn check_configured_keys(config: &CoordinatorConfig) -> PreflightFinding {
     let (outcome, detail) = match (SealingKeys::load(config), last_seen_key(&config.data_dir)) {
-        (Err(err), _) => (PreflightOutcome::Failed, chain(&err).to_string()),
+        (Err(err), _) => (PreflightOutcome::Failed, error_chain(&err).to_string()),
         (Ok(keys), Some(key)) if !keys.has(&key) => {
             let missing = SecretError::NoEncryptionKey(key);
             (PreflightOutcome::Failed, missing.to_string())
@@ -32,7 +32,7 @@ pub(super) fn configured(config: &CoordinatorConfig) -> PreflightFinding {
         }
     };
     let fix = (outcome == PreflightOutcome::Failed).then_some(FIX);
-    finding("encryption key", outcome, detail, fix)
+    new_finding("encryption key", outcome, detail, fix)
 }
 
 /// Asks each member for its findings. Members of earlier versions have none, and only farm
@@ -42,7 +42,7 @@ pub(super) async fn of_members(client: &FarmClient) -> Vec<PreflightFinding> {
     for _ in client.addresses() {
         let mut operator = client.member().operator();
         let call = operator.get_keys(v1::GetKeysRequest {});
-        let answer = timeout(&SystemClock, ANSWER, call).await;
+        let answer = with_timeout(&SystemClock, ANSWER, call).await;
         client.fail_over();
         let Ok(Ok(keys)) = answer else {
             continue;
@@ -53,8 +53,8 @@ pub(super) async fn of_members(client: &FarmClient) -> Vec<PreflightFinding> {
             (PreflightOutcome::Limited, keys.warnings),
         ] {
             for why in all {
-                let detail = format!("member {}: {}", keys.member, plain(&why));
-                findings.push(finding("secrets", outcome, detail, Some(FIX)));
+                let detail = format!("member {}: {}", keys.member, strip_control_sequences(&why));
+                findings.push(new_finding("secrets", outcome, detail, Some(FIX)));
             }
         }
     }

@@ -13,7 +13,7 @@ use oast_proto::v1;
 use oast_replication::store::identity::MemberIdentity;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
-use super::finding;
+use super::new_finding;
 use crate::accounts::account_opener;
 use crate::client::FarmClient;
 
@@ -34,20 +34,20 @@ pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
     });
     let describe = |member: v1::MemberStoreState| {
         let found = format!("it is {} on member {}", member.state, member.member);
-        finding("shared store", PreflightOutcome::Failed, found, Some(FIX))
+        new_finding("shared store", PreflightOutcome::Failed, found, Some(FIX))
     };
     faulty.map(describe).collect()
 }
 
 /// A finding if a folder does not respond. Other checks of that folder would never end.
-pub(super) fn hang(folder: &Path) -> Option<PreflightFinding> {
+pub(super) fn check_for_hang(folder: &Path) -> Option<PreflightFinding> {
     let (path, (give, answer)) = (folder.to_owned(), mpsc::channel());
     // Unlike most reads, this call reaches the file server. Its error is for the other checks.
     let probe = move || give.send(rustix::fs::statvfs(&path).is_ok());
     std::thread::Builder::new().spawn(probe).ok()?;
     answer.recv_timeout(HANG).err()?;
     let detail = format!("{} did not respond within {HANG:?}", folder.display());
-    Some(finding(
+    Some(new_finding(
         "shared store",
         PreflightOutcome::Failed,
         detail,
@@ -56,25 +56,25 @@ pub(super) fn hang(folder: &Path) -> Option<PreflightFinding> {
 }
 
 /// Compares a member's folders with its ledger, if the member has ever read their identity there.
-pub(super) fn identity(config: &CoordinatorConfig) -> Option<PreflightFinding> {
+pub(super) fn check_store_identity(config: &CoordinatorConfig) -> Option<PreflightFinding> {
     let recorded = read_identity_copy(&config.data_dir)?;
     let verify = |kind: FolderKind, folder: &Path| kind.verify(folder, kind.id_in(&recorded));
     let verified = verify(FolderKind::Artifacts, &config.store_dir)
         .and_then(|()| verify(FolderKind::Git, &config.git_dir()));
     let name = "store identity";
     Some(match verified {
-        Ok(()) => finding(
+        Ok(()) => new_finding(
             name,
             PreflightOutcome::Passed,
             recorded.artifacts.clone(),
             None,
         ),
-        Err(fault) => finding(name, PreflightOutcome::Failed, fault.message, Some(FIX)),
+        Err(fault) => new_finding(name, PreflightOutcome::Failed, fault.message, Some(FIX)),
     })
 }
 
 /// Reads and writes the member's storage account as the member would. None if it uses a folder.
-pub(super) fn account(config: &CoordinatorConfig) -> Option<PreflightFinding> {
+pub(super) fn check_storage_account(config: &CoordinatorConfig) -> Option<PreflightFinding> {
     let recorded = read_identity_copy(&config.data_dir).map(|identity| identity.artifacts);
     let configured = config.store.clone().filter(|_| recorded.is_none());
     let url = read_account_copy(&config.data_dir).or(configured)?;
@@ -93,7 +93,7 @@ pub(super) fn account(config: &CoordinatorConfig) -> Option<PreflightFinding> {
         Ok(format!("{} can be read and written", backend.location()))
     };
     Some(match check() {
-        Ok(found) => finding("store", PreflightOutcome::Passed, found, None),
-        Err(found) => finding("store", PreflightOutcome::Failed, found, Some(FIX)),
+        Ok(found) => new_finding("store", PreflightOutcome::Passed, found, None),
+        Err(found) => new_finding("store", PreflightOutcome::Failed, found, Some(FIX)),
     })
 }

@@ -12,7 +12,9 @@ use oast_worker::fleet::{set_spec, team_tags};
 
 use crate::command::azure_input;
 use crate::fail::CliError;
-use crate::output::{DECLINED, OutputArgs, confirm, count, note, plain};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_count, print_note, strip_control_sequences,
+};
 
 /// The scale set to adopt or release.
 #[derive(Debug, clap::Args)]
@@ -52,8 +54,8 @@ pub struct AdoptArgs {
 }
 
 /// Adopts a scale set.
-pub async fn adopt(args: &AdoptArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
-    let mut fleets = azure_input::fleets(&args.file)?;
+pub async fn adopt_scale_set(args: &AdoptArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+    let mut fleets = azure_input::read_fleet_specs(&args.file)?;
     // This command does not contact the farm, so it cannot look up the fleet's key.
     let qualified = args
         .set
@@ -85,7 +87,10 @@ pub async fn adopt(args: &AdoptArgs, output: OutputArgs) -> anyhow::Result<Proce
         );
     };
     let target = &args.target;
-    let adopter = SetAdopter::new(&azure_input::table(&target.azure)?, &SystemClock::shared())?;
+    let adopter = SetAdopter::new(
+        &azure_input::read_azure_table(&target.azure)?,
+        &SystemClock::shared(),
+    )?;
     let mut spec = set_spec(fleet, set, None);
     if let Some(id) = args.team_id {
         spec.tags = team_tags(&name_with_id(&fleet.team, id));
@@ -97,14 +102,20 @@ pub async fn adopt(args: &AdoptArgs, output: OutputArgs) -> anyhow::Result<Proce
         .plan_adoption(&target.scale_set, &spec, set.count)
         .await?;
     let success_message = format!("Adopted as {name}. Next: oast apply -f {file}");
-    apply(&adopter, &plan, target, output, &success_message).await
+    confirm_and_apply_plan(&adopter, &plan, target, output, &success_message).await
 }
 
 /// Releases a scale set.
-pub async fn release(args: &ScaleSetArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
-    let adopter = SetAdopter::new(&azure_input::table(&args.azure)?, &SystemClock::shared())?;
+pub async fn release_scale_set(
+    args: &ScaleSetArgs,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
+    let adopter = SetAdopter::new(
+        &azure_input::read_azure_table(&args.azure)?,
+        &SystemClock::shared(),
+    )?;
     let plan = adopter.plan_release(&args.scale_set).await?;
-    apply(
+    confirm_and_apply_plan(
         &adopter,
         &plan,
         args,
@@ -114,35 +125,35 @@ pub async fn release(args: &ScaleSetArgs, output: OutputArgs) -> anyhow::Result<
     .await
 }
 
-async fn apply(
+async fn confirm_and_apply_plan(
     adopter: &SetAdopter,
     plan: &AdoptionPlan,
     args: &ScaleSetArgs,
     output: OutputArgs,
     success_message: &str,
 ) -> anyhow::Result<ProcessExit> {
-    output.one(&args.scale_set, plan, || render(plan))?;
+    output.one(&args.scale_set, plan, || format_adoption_plan(plan))?;
     if !plan.blockers.is_empty() {
         return Ok(ProcessExit::Failed);
     }
     if args.dry_run || plan.changes.is_empty() {
         return Ok(ProcessExit::Ok);
     }
-    if !confirm("Change these tags?", args.yes)? {
+    if !confirm_action("Change these tags?", args.yes)? {
         return Ok(DECLINED);
     }
     adopter.apply(plan).await?;
-    note(success_message);
+    print_note(success_message);
     Ok(ProcessExit::Ok)
 }
 
-fn render(plan: &AdoptionPlan) -> String {
+fn format_adoption_plan(plan: &AdoptionPlan) -> String {
     let mut text = format!("Scale set {}\n", plan.scale_set);
     if !plan.blockers.is_empty() {
         for blocker in &plan.blockers {
             let _ = writeln!(text, "Blocked: {blocker}");
         }
-        return plain(&text);
+        return strip_control_sequences(&text);
     }
     if plan.changes.is_empty() {
         text.push_str("Nothing to change.\n");
@@ -156,11 +167,11 @@ fn render(plan: &AdoptionPlan) -> String {
             text,
             "  {}: {verb} {} (oast-*)",
             change.resource,
-            count(tags, "tag")
+            format_count(tags, "tag")
         );
     }
     for warning in &plan.warnings {
         let _ = writeln!(text, "Warning: {warning}");
     }
-    plain(&text)
+    strip_control_sequences(&text)
 }

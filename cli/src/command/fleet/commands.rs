@@ -11,11 +11,14 @@ use oast_proto::v1;
 
 use crate::client::FarmClient;
 use crate::command::follow::{FollowEnd, FollowEvent, StreamFollower};
-use crate::command::progress::text;
+use crate::command::progress::sanitized_log_text;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, OutputFormat, ago, confirm, note, plain, table, took};
+use crate::output::{
+    DECLINED, OutputArgs, OutputFormat, confirm_action, format_elapsed, format_table,
+    format_time_ago, print_note, strip_control_sequences,
+};
 
 /// Arguments of `oast fleet run`.
 #[derive(Debug, clap::Args)]
@@ -69,7 +72,7 @@ pub struct CancelCommandArgs {
 }
 
 /// Starts a command and follows it.
-pub async fn run(
+pub async fn run_fleet_command(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &RunCommandArgs,
@@ -102,63 +105,65 @@ pub async fn run(
         })?;
         return Ok(ProcessExit::Ok);
     }
-    note(format!(
+    print_note(format!(
         "{id}: {} on {} of fleet {}",
-        plain(&started.command),
+        strip_control_sequences(&started.command),
         started.release,
         started.fleet
     ));
-    follow(&client, output, &args.fleet, &id).await
+    follow_execution(&client, output, &args.fleet, &id).await
 }
 
 /// Lists a fleet's jobs and executions, or follows one execution.
-pub async fn list(
+pub async fn list_commands(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &ListCommandsArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     if let Some(id) = &args.execution {
-        find(&client, &args.fleet, id).await?;
-        return follow(&client, output, &args.fleet, id).await;
+        find_execution(&client, &args.fleet, id).await?;
+        return follow_execution(&client, output, &args.fleet, id).await;
     }
-    let response = json::ListCommandsResponse::from(fetch(&client, &args.fleet).await?);
+    let response = json::ListCommandsResponse::from(fetch_commands(&client, &args.fleet).await?);
     if output.format == OutputFormat::Name {
         for execution in &response.executions {
             output.one(&execution.id, execution, String::new)?;
         }
     } else {
-        output.one(&args.fleet, &response, || overview(&response))?;
+        output.one(&args.fleet, &response, || {
+            format_command_overview(&response)
+        })?;
     }
     Ok(ProcessExit::Ok)
 }
 
 /// Stops an execution after a confirmation.
-pub async fn cancel(
+pub async fn confirm_and_cancel(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &CancelCommandArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let (fleet, id) = (&args.fleet, &args.execution);
-    let mut execution = find(&client, fleet, id).await?;
+    let mut execution = find_execution(&client, fleet, id).await?;
     if !execution.ended {
         let question = format!(
             "Stop {id} ({}) by deleting its instance? Its work may be left incomplete.",
-            plain(&execution.command)
+            strip_control_sequences(&execution.command)
         );
-        if !confirm(&question, args.yes)? {
+        if !confirm_action(&question, args.yes)? {
             return Ok(DECLINED);
         }
-        execution = stop(&client, fleet, id, &args.reason).await?;
+        execution = stop_execution(&client, fleet, id, &args.reason).await?;
     }
-    let text = format!("{}\n", outcome(&execution));
+    let text = format!("{}\n", execution_outcome(&execution));
     output.one(id, &json::CommandExecution::from(execution), || text)?;
     Ok(ProcessExit::Ok)
 }
 
 /// Stops an execution. One that has ended stays as it is.
-pub async fn stop(
+pub async fn stop_execution(
     client: &FarmClient,
     fleet: &str,
     id: &str,
@@ -178,7 +183,7 @@ pub async fn stop(
         .await
 }
 
-async fn fetch(
+async fn fetch_commands(
     client: &FarmClient,
     fleet: &str,
 ) -> Result<v1::ListCommandsResponse, tonic::Status> {
@@ -191,8 +196,12 @@ async fn fetch(
         .await
 }
 
-async fn find(client: &FarmClient, fleet: &str, id: &str) -> anyhow::Result<v1::CommandExecution> {
-    let mut executions = fetch(client, fleet).await?.executions.into_iter();
+async fn find_execution(
+    client: &FarmClient,
+    fleet: &str,
+    id: &str,
+) -> anyhow::Result<v1::CommandExecution> {
+    let mut executions = fetch_commands(client, fleet).await?.executions.into_iter();
     executions.find(|one| one.id == id).ok_or_else(|| {
         let message = format!("fleet `{fleet}` has no execution `{id}`");
         CliError::new(ProcessExit::NotFound, message)
@@ -204,7 +213,7 @@ async fn find(client: &FarmClient, fleet: &str, id: &str) -> anyhow::Result<v1::
 }
 
 /// Prints an execution's log until it ends. Only the command's own lines go to standard output.
-async fn follow(
+async fn follow_execution(
     client: &FarmClient,
     output: OutputArgs,
     fleet: &str,
@@ -218,12 +227,12 @@ async fn follow(
                 FollowEvent::Lines(found) => {
                     for line in &found.lines {
                         match line.stream == "out" && output.is_text() {
-                            true => writeln!(anstream::stdout(), "{}", text(line))?,
-                            false => note(text(line)),
+                            true => writeln!(anstream::stdout(), "{}", sanitized_log_text(line))?,
+                            false => print_note(sanitized_log_text(line)),
                         }
                     }
                 }
-                FollowEvent::Silence => note(format!(
+                FollowEvent::Silence => print_note(format!(
                     "(no output for a minute; `oast fleet commands {fleet}` shows its state)"
                 )),
                 _ => {}
@@ -232,13 +241,13 @@ async fn follow(
         })
         .await?;
     if follow_end != FollowEnd::Itself {
-        note(format!(
+        print_note(format!(
             "\n{id} is still running.\n  To follow it: oast fleet commands {fleet} {id}\n  To stop it:   oast fleet cancel {fleet} {id}"
         ));
         return Ok(ProcessExit::Interrupted);
     }
-    let execution = find(client, fleet, id).await?;
-    note(outcome(&execution));
+    let execution = find_execution(client, fleet, id).await?;
+    print_note(execution_outcome(&execution));
     let exit = match execution.state.as_str() {
         "succeeded" => ProcessExit::Ok,
         _ => ProcessExit::Failed,
@@ -247,14 +256,14 @@ async fn follow(
     Ok(exit)
 }
 
-fn outcome(execution: &v1::CommandExecution) -> String {
+fn execution_outcome(execution: &v1::CommandExecution) -> String {
     match execution.reason.as_str() {
         "" => format!("{} {}", execution.id, execution.state),
-        reason => format!("{} {}", execution.id, plain(reason)),
+        reason => format!("{} {}", execution.id, strip_control_sequences(reason)),
     }
 }
 
-fn overview(response: &json::ListCommandsResponse) -> String {
+fn format_command_overview(response: &json::ListCommandsResponse) -> String {
     let mut text = String::new();
     for job in &response.jobs {
         let next = match (job.waiting.as_str(), job.next_at_ms) {
@@ -263,7 +272,7 @@ fn overview(response: &json::ListCommandsResponse) -> String {
             (waiting, _) => format!("is due, but {waiting}"),
         };
         let line = format!("Job {} ({}) {next}", job.command, job.schedules.join(", "));
-        let _ = writeln!(text, "{}", plain(&line));
+        let _ = writeln!(text, "{}", strip_control_sequences(&line));
     }
     if response.executions.is_empty() {
         return text + "No command has run yet.\n";
@@ -282,8 +291,8 @@ fn overview(response: &json::ListCommandsResponse) -> String {
             one.state.clone(),
             one.release.clone(),
             joined(&cause, " "),
-            ago(one.created_at_ms),
-            took(one.created_at_ms, one.ended_at_ms),
+            format_time_ago(one.created_at_ms),
+            format_elapsed(one.created_at_ms, one.ended_at_ms),
             joined(&notes, "; "),
         ]
     });
@@ -297,7 +306,7 @@ fn overview(response: &json::ListCommandsResponse) -> String {
         "TOOK",
         "NOTE",
     ];
-    text + &table(heading, rows)
+    text + &format_table(heading, rows)
 }
 
 #[cfg(test)]
@@ -322,7 +331,7 @@ mod tests {
                 ..v1::CommandExecution::default()
             }],
         };
-        let text = overview(&found.into());
+        let text = format_command_overview(&found.into());
         for part in [
             "Job prune (0 3 * * * UTC) is due, but cmd-9 has not ended\n",
             "before ro-6",

@@ -5,7 +5,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, note, span, table};
+use crate::output::{OutputArgs, format_duration_ms, format_table, print_note};
 
 /// The arguments of `oast fleet delivery`.
 #[derive(Debug, clap::Args)]
@@ -36,7 +36,7 @@ pub async fn run(
         })
         .await?;
     if metrics.truncated {
-        note("warning: this period has too many rollouts, so only the newest are counted");
+        print_note("warning: this period has too many rollouts, so only the newest are counted");
     }
     let fleets = metrics.fleets.iter().cloned();
     let fleets: Vec<json::FleetDelivery> = fleets.map(Into::into).collect();
@@ -57,9 +57,11 @@ fn metrics_table(metrics: &v1::DeliveryMetrics) -> String {
             fleet.fleet.clone(),
             fleet.deployments.to_string(),
             fleet.frequency(metrics.days),
-            fleet.lead_time_ms.map_or_else(dash, span),
+            fleet.lead_time_ms.map_or_else(dash, format_duration_ms),
             fleet.failure_rate().unwrap_or_else(dash),
-            fleet.time_to_restore_ms.map_or_else(dash, span),
+            fleet
+                .time_to_restore_ms
+                .map_or_else(dash, format_duration_ms),
         ]
     });
     let heads = [
@@ -70,5 +72,5 @@ fn metrics_table(metrics: &v1::DeliveryMetrics) -> String {
         "FAILURE RATE",
         "TIME TO RESTORE",
     ];
-    table(heads, rows)
+    format_table(heads, rows)
 }

@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{note, plain};
+use crate::output::{print_note, strip_control_sequences};
 use crate::terminal::{self, RawTerminal};
 
 /// Pieces of standard input that may wait to be sent.
@@ -59,11 +59,14 @@ pub struct ExecArgs {
 }
 
 /// Runs the command, and returns its exit code.
-pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<ProcessExit> {
+pub async fn exec_on_instance(
+    connect: &ConnectArgs,
+    args: &ExecArgs,
+) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     // This finds a member that responds. The call itself is made once, because a retry could run
     // the command twice.
-    super::get(&client, &args.fleet).await?;
+    super::fetch_fleet(&client, &args.fleet).await?;
     let is_interactive = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let has_tty = args.tty || is_interactive && !args.no_tty && !args.no_stdin;
     let request = v1::ExecRequest {
@@ -73,7 +76,7 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
             [] => SHELL.map(str::to_owned).into(),
             words => words.to_vec(),
         },
-        size: has_tty.then(terminal::size),
+        size: has_tty.then(terminal::terminal_size),
         terminal: if has_tty {
             args.term.clone()
         } else {
@@ -85,7 +88,7 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
     };
     let (typed, queue) = mpsc::channel(QUEUE);
     // The queue is empty, so this cannot wait.
-    let _ = typed.try_send(input(Input::Open(request)));
+    let _ = typed.try_send(input_message(Input::Open(request)));
     client.renew_if_due().await;
     let mut service = client.member().diagnosis();
     let mut output = service
@@ -98,7 +101,7 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
         let message = tokio::select! {
             message = output.message() => message?,
             _ = resized.recv(), if has_tty => {
-                let _ = typed.try_send(input(Input::Size(terminal::size())));
+                let _ = typed.try_send(input_message(Input::Size(terminal::terminal_size())));
                 continue;
             }
         };
@@ -109,20 +112,25 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
         match message.output {
             Some(Output::Started(started)) => {
                 if args.instance.is_none() {
-                    let (instance, release) = (plain(&started.instance), plain(&started.release));
-                    note(format!("Connected to {instance} ({release})."));
+                    let (instance, release) = (
+                        strip_control_sequences(&started.instance),
+                        strip_control_sequences(&started.release),
+                    );
+                    print_note(format!("Connected to {instance} ({release})."));
                 }
                 _raw = (has_tty && std::io::stdin().is_terminal()).then(RawTerminal::new);
                 match args.no_stdin {
-                    true => drop(typed.try_send(input(Input::StdinEnd(true)))),
+                    true => drop(typed.try_send(input_message(Input::StdinEnd(true)))),
                     false => forward_stdin(typed.clone())?,
                 }
             }
-            Some(Output::Stdout(bytes)) => write(std::io::stdout().lock(), &bytes)?,
-            Some(Output::Stderr(bytes)) => write(std::io::stderr().lock(), &bytes)?,
+            Some(Output::Stdout(bytes)) => write_and_flush(std::io::stdout().lock(), &bytes)?,
+            Some(Output::Stderr(bytes)) => write_and_flush(std::io::stderr().lock(), &bytes)?,
             Some(Output::Exit(code)) => {
                 if code == 137 && !has_tty {
-                    note("Exit code 137 means SIGKILL. The instance may have run out of memory.");
+                    print_note(
+                        "Exit code 137 means SIGKILL. The instance may have run out of memory.",
+                    );
                 }
                 return Ok(ProcessExit::Remote(u8::try_from(code).unwrap_or(u8::MAX)));
             }
@@ -131,11 +139,11 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
     }
 }
 
-fn input(input: Input) -> v1::ExecInput {
+fn input_message(input: Input) -> v1::ExecInput {
     v1::ExecInput { input: Some(input) }
 }
 
-fn write(mut to: impl Write, bytes: &[u8]) -> std::io::Result<()> {
+fn write_and_flush(mut to: impl Write, bytes: &[u8]) -> std::io::Result<()> {
     to.write_all(bytes)?;
     to.flush()
 }
@@ -145,9 +153,9 @@ fn forward_stdin(typed: mpsc::Sender<v1::ExecInput>) -> std::io::Result<()> {
     terminal::forward_input(
         move |bytes| {
             typed
-                .blocking_send(input(Input::Stdin(bytes.to_vec().into())))
+                .blocking_send(input_message(Input::Stdin(bytes.to_vec().into())))
                 .is_ok()
         },
-        move || drop(last.blocking_send(input(Input::StdinEnd(true)))),
+        move || drop(last.blocking_send(input_message(Input::StdinEnd(true)))),
     )
 }

@@ -8,11 +8,11 @@ use serde::Serialize;
 
 use crate::command::evidence::log_text;
 use crate::command::follow::{FollowEnd, FollowEvent, StreamFollower};
-use crate::command::run::time;
+use crate::command::run::parse_time_ms;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, OutputFormat, note, plain};
+use crate::output::{OutputArgs, OutputFormat, print_note, strip_control_sequences};
 
 /// Past lines if neither their number nor a start is given.
 const TAIL: u32 = 100;
@@ -38,10 +38,10 @@ pub struct FleetLogsArgs {
     #[arg(long, value_name = "RELEASE")]
     release: Option<String>,
     /// Only lines since this time, such as 2h (ago) or 2026-11-23T06:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     since: Option<u64>,
     /// Only lines until this time
-    #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time_ms, conflicts_with = "follow")]
     until: Option<u64>,
     /// Print only the text, without time, instance and unit
     #[arg(long)]
@@ -55,7 +55,7 @@ struct NoticeLine {
 }
 
 /// Prints the lines.
-pub async fn logs(
+pub async fn print_fleet_logs(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &FleetLogsArgs,
@@ -82,9 +82,9 @@ pub async fn logs(
         match event {
             FollowEvent::FleetLines(found) => {
                 is_empty &= found.lines.is_empty();
-                print(found, output, args)?;
+                print_log_lines(found, output, args)?;
             }
-            FollowEvent::Resumed => note("(connection lost; resuming after the last line)"),
+            FollowEvent::Resumed => print_note("(connection lost; resuming after the last line)"),
             _ => {}
         }
         Ok(())
@@ -93,12 +93,12 @@ pub async fn logs(
         return Ok(ProcessExit::Interrupted);
     }
     if is_empty {
-        note("No log lines match.");
+        print_note("No log lines match.");
     }
     Ok(ProcessExit::Ok)
 }
 
-fn print(
+fn print_log_lines(
     log_lines: v1::FleetLogLines,
     output: OutputArgs,
     args: &FleetLogsArgs,
@@ -120,7 +120,7 @@ fn print(
     for notice in log_lines.notices {
         if output.is_text() {
             out.flush()?;
-            note(format!("({})", plain(&notice.text)));
+            print_note(format!("({})", strip_control_sequences(&notice.text)));
         } else {
             let notice = notice.into();
             writeln!(out, "{}", json_line(&NoticeLine { notice })?)?;

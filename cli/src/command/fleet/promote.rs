@@ -4,12 +4,12 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_proto::v1;
 
-use super::get;
+use super::fetch_fleet;
 use crate::command::rollout::control::{OverrideArgs, show_plan_to_start, start_and_follow};
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm};
+use crate::output::{DECLINED, OutputArgs, confirm_action};
 
 /// Arguments of `oast fleet promote`.
 #[derive(Debug, clap::Args)]
@@ -29,14 +29,14 @@ pub struct PromoteFleetArgs {
 }
 
 /// Shows the plan, asks, and starts exactly that plan.
-pub async fn promote(
+pub async fn promote_fleet(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &PromoteFleetArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let from = get(&client, &args.from).await?;
-    let to = get(&client, &args.to).await?;
+    let from = fetch_fleet(&client, &args.from).await?;
+    let to = fetch_fleet(&client, &args.to).await?;
     let version = version_to_promote(&from, &to)?;
     let is_idle = to.active_rollout.is_empty() && to.requested.is_empty();
     if to.good == version && is_idle {
@@ -49,7 +49,7 @@ pub async fn promote(
     }
     let plan = show_plan_to_start(&client, &args.to, &version, &args.policy).await?;
     let question = format!("Promote {version} from fleet {} to {}?", from.name, to.name);
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let request = v1::BeginRolloutRequest {

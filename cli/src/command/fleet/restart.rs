@@ -9,7 +9,7 @@ use crate::command::rollout::control::request_plan;
 use crate::command::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm, note};
+use crate::output::{DECLINED, OutputArgs, confirm_action, print_note};
 
 /// Arguments of `oast fleet restart`.
 #[derive(Debug, clap::Args)]
@@ -31,13 +31,13 @@ pub struct RestartArgs {
 }
 
 /// Starts a restart and follows it.
-pub async fn restart(
+pub async fn restart_fleet(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &RestartArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let fleet = super::get(&client, &args.fleet).await?;
+    let fleet = super::fetch_fleet(&client, &args.fleet).await?;
     if args.instances.is_empty() && !fleet.outdated_secrets.is_empty() && fleet.observed {
         let request = v1::PlanRolloutRequest {
             fleet: args.fleet.clone(),
@@ -47,7 +47,7 @@ pub async fn restart(
         };
         // The restart itself reports why it cannot start.
         if let Ok(plan) = request_plan(&client, request).await {
-            note(plan.text.trim_end());
+            print_note(plan.text.trim_end());
         }
     }
     let which = match args.instances.as_slice() {
@@ -58,7 +58,7 @@ pub async fn restart(
         "Replace {which} of fleet {}, erasing their disks?",
         fleet.name
     );
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let request = v1::RestartFleetRequest {

@@ -1,10 +1,10 @@
 //! The part of `oast fleet show` about autoscaling.
 
 use crate::json;
-use crate::output::{ago, table};
+use crate::output::{format_table, format_time_ago};
 
 /// The size with its bounds and reason; empty for a fleet without `scale`.
-pub(super) fn size(fleet: &json::Fleet) -> String {
+pub(super) fn size_summary(fleet: &json::Fleet) -> String {
     let Some(scaling) = &fleet.scaling else {
         return String::new();
     };
@@ -16,16 +16,16 @@ pub(super) fn size(fleet: &json::Fleet) -> String {
 }
 
 /// A table of the recent changes and a blank line; empty if there are none.
-pub(super) fn changes(fleet: &json::Fleet) -> String {
+pub(super) fn size_change_table(fleet: &json::Fleet) -> String {
     let changes = fleet.scaling.iter().flat_map(|scaling| &scaling.changes);
     let row = |change: &json::FleetSizeChange| {
         let size = format!("{} -> {}", change.from, change.to);
-        [ago(change.at_ms), size, change.reason.clone()]
+        [format_time_ago(change.at_ms), size, change.reason.clone()]
     };
     let rows: Vec<[String; 3]> = changes.map(row).collect();
     match rows.is_empty() {
         true => String::new(),
-        false => table(["SCALED", "SIZE", "REASON"], rows) + "\n",
+        false => format_table(["SCALED", "SIZE", "REASON"], rows) + "\n",
     }
 }
 
@@ -53,9 +53,9 @@ mod tests {
             }),
             ..Default::default()
         });
-        assert_eq!(size(&fleet), "5 (2 to 8): CPU at 55%");
-        assert!(changes(&fleet).ends_with("2 -> 5  CPU at 90%\n\n"));
+        assert_eq!(size_summary(&fleet), "5 (2 to 8): CPU at 55%");
+        assert!(size_change_table(&fleet).ends_with("2 -> 5  CPU at 90%\n\n"));
         let fixed = json::Fleet::from(v1::Fleet::default());
-        assert_eq!(size(&fixed) + &changes(&fixed), "");
+        assert_eq!(size_summary(&fixed) + &size_change_table(&fixed), "");
     }
 }

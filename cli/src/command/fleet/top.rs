@@ -9,7 +9,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, bytes, table};
+use crate::output::{OutputArgs, format_bytes, format_table};
 
 /// Interval between refreshes.
 const REFRESH: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ impl SortFigure {
 }
 
 /// Prints the figures.
-pub async fn top(
+pub async fn show_fleet_usage(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &TopArgs,
@@ -77,7 +77,7 @@ pub async fn top(
                 .instances
                 .sort_by_key(|one| std::cmp::Reverse(value(one)));
         }
-        let text = format!("{clear}{}", render(&usage));
+        let text = format!("{clear}{}", format_fleet_usage(&usage));
         output.one(&args.fleet, &json::FleetUsage::from(usage), || text)?;
         if !args.watch {
             return Ok(ProcessExit::Ok);
@@ -89,12 +89,12 @@ pub async fn top(
     }
 }
 
-fn render(usage: &v1::FleetUsage) -> String {
+fn format_fleet_usage(usage: &v1::FleetUsage) -> String {
     if usage.instances.is_empty() {
         return "No instance has the guest daemon yet.\n".to_owned();
     }
     let releases = usage.releases.iter().map(|one| {
-        let [cpu, memory, restarts, kills, errors] = cells(one.figures);
+        let [cpu, memory, restarts, kills, errors] = usage_cells(one.figures);
         let serving = format!("{}/{}", one.serving, one.instances);
         [
             one.release.clone(),
@@ -107,7 +107,7 @@ fn render(usage: &v1::FleetUsage) -> String {
         ]
     });
     let instances = usage.instances.iter().map(|one| {
-        let [cpu, memory, restarts, kills, errors] = cells(one.figures);
+        let [cpu, memory, restarts, kills, errors] = usage_cells(one.figures);
         let (name, release, state) = (one.name.clone(), one.release.clone(), one.condition.clone());
         [
             name,
@@ -118,10 +118,10 @@ fn render(usage: &v1::FleetUsage) -> String {
             restarts,
             kills,
             errors,
-            remarks(one),
+            instance_remarks(one),
         ]
     });
-    let releases = table(
+    let releases = format_table(
         [
             "RELEASE",
             "SERVING",
@@ -133,7 +133,7 @@ fn render(usage: &v1::FleetUsage) -> String {
         ],
         releases,
     );
-    let instances = table(
+    let instances = format_table(
         [
             "INSTANCE",
             "RELEASE",
@@ -151,14 +151,14 @@ fn render(usage: &v1::FleetUsage) -> String {
 }
 
 /// CPU is a percentage of one core, as in `docker stats`.
-fn cells(figures: Option<v1::UsageFigures>) -> [String; 5] {
+fn usage_cells(figures: Option<v1::UsageFigures>) -> [String; 5] {
     let Some(figures) = figures else {
         return ["-"; 5].map(str::to_owned);
     };
     let cpu = figures.cpu_millicores;
     let (used, limit) = (
-        bytes(figures.memory_bytes),
-        bytes(figures.memory_limit_bytes),
+        format_bytes(figures.memory_bytes),
+        format_bytes(figures.memory_limit_bytes),
     );
     [
         cpu.map_or_else(
@@ -172,7 +172,7 @@ fn cells(figures: Option<v1::UsageFigures>) -> [String; 5] {
     ]
 }
 
-fn remarks(instance: &v1::InstanceUsage) -> String {
+fn instance_remarks(instance: &v1::InstanceUsage) -> String {
     let inactive = instance.units.iter().filter(|unit| unit.state != "active");
     let mut remarks: Vec<String> = inactive
         .map(|unit| format!("{} is {}", unit.name, unit.state))
@@ -223,7 +223,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            render(&usage),
+            format_fleet_usage(&usage),
             "\
 RELEASE  SERVING  CPU     MEMORY              RESTARTS  OOM KILLS  ERROR LINES
 web:2    0/1      125.5%  30.0 MiB / 1.0 GiB  3         1          12

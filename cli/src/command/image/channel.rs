@@ -6,12 +6,15 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_proto::v1;
 
-use super::{await_removal, get};
+use super::{await_removal, fetch_version_summary};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm, count, note, plain, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_count, format_table, print_note,
+    strip_control_sequences,
+};
 
 /// Arguments of `oast image promote`.
 #[derive(Debug, clap::Args)]
@@ -110,20 +113,20 @@ async fn move_channel(
         })
         .await?;
     for warning in &moved.warnings {
-        note(format!("warning: {}", plain(warning)));
+        print_note(format!("warning: {}", strip_control_sequences(warning)));
     }
     let mut text = format!("{place} points to {}\n", moved.version);
     for line in &moved.fleets {
-        let _ = writeln!(text, "  {}", plain(line));
+        let _ = writeln!(text, "  {}", strip_control_sequences(line));
     }
     output.one(&place, &json::MoveChannelResponse::from(moved), || text)?;
     Ok(ProcessExit::Ok)
 }
 
 /// Points a channel to a version.
-pub async fn promote(args: &PromoteImageArgs) -> anyhow::Result<ProcessExit> {
+pub async fn promote_version(args: &PromoteImageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
-    let version = get(&client, &args.version).await?.version;
+    let version = fetch_version_summary(&client, &args.version).await?.version;
     let (image, number) = version.rsplit_once(':').unwrap_or((&version, "0"));
     let request = v1::MoveChannelRequest {
         request_id: random::request_id(),
@@ -136,7 +139,7 @@ pub async fn promote(args: &PromoteImageArgs) -> anyhow::Result<ProcessExit> {
 }
 
 /// Points a channel to its previous version.
-pub async fn revert(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
+pub async fn revert_channel(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
     let Some((image, channel)) = args.channel.split_once('@') else {
         let message = format!("`{}` is not a channel", args.channel);
         return Err(CliError::usage(message)
@@ -155,11 +158,11 @@ pub async fn revert(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
 }
 
 /// Revokes a version and lists where it runs.
-pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
+pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
-    let version = get(&client, &args.version).await?.version;
+    let version = fetch_version_summary(&client, &args.version).await?.version;
     let question = format!("Revoke {version}, and block new builds and rollouts from it?");
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let request = v1::RevokeVersionRequest {
@@ -181,27 +184,31 @@ pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
     };
     if !revoked.other_teams.is_empty() {
         let teams = revoked.other_teams.join(", ");
-        let _ = writeln!(text, "also revoked: versions of {}", plain(&teams));
+        let _ = writeln!(
+            text,
+            "also revoked: versions of {}",
+            strip_control_sequences(&teams)
+        );
     }
     text.push_str(&render_affected_fleets(&fleets));
     output_of(args.output, &version, revoked, text)?;
     for fleet in &fleets {
         if !fleet.other_team.is_empty() {
-            note(format!(
+            print_note(format!(
                 "Fleet {} keeps running it: tell team {} to roll back or rebuild.",
                 fleet.fleet, fleet.other_team
             ));
             continue;
         }
         if fleet.back_to.is_empty() {
-            note(format!(
+            print_note(format!(
                 "Fleet {} has no stable version to return to: roll out a new one.",
                 fleet.fleet
             ));
             continue;
         }
         if !args.rollback {
-            note(format!(
+            print_note(format!(
                 "To roll back: oast rollout rollback {} --to {}",
                 fleet.fleet, fleet.back_to
             ));
@@ -224,8 +231,8 @@ pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
             })
             .await;
         match begin_result {
-            Ok(_) => note(format!("{} rolls back to {}", fleet.fleet, fleet.back_to)),
-            Err(status) => note(format!(
+            Ok(_) => print_note(format!("{} rolls back to {}", fleet.fleet, fleet.back_to)),
+            Err(status) => print_note(format!(
                 "The rollback of {} was not accepted: {}",
                 fleet.fleet,
                 status.message()
@@ -248,7 +255,7 @@ fn output_of(
 }
 
 /// Undoes a revocation.
-pub async fn restore(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
+pub async fn restore_version(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let request = v1::RevokeVersionRequest {
         request_id: random::request_id(),
@@ -268,7 +275,7 @@ pub async fn restore(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
 }
 
 /// Lists the instances that run a version.
-pub async fn instances(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
+pub async fn list_version_instances(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let request = v1::FindInstancesRequest {
         version: args.version.clone(),
@@ -300,13 +307,13 @@ pub async fn instances(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
 }
 
 /// Deletes a version or a channel.
-pub async fn delete(args: &DeleteImageArgs) -> anyhow::Result<ProcessExit> {
+pub async fn delete_version_or_channel(args: &DeleteImageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     if let Some((image, channel)) = args.version.split_once('@') {
-        let version = get(&client, &args.version).await?;
+        let version = fetch_version_summary(&client, &args.version).await?;
         return delete_channel(&client, args, (image, channel), version).await;
     }
-    let version = match get(&client, &args.version).await {
+    let version = match fetch_version_summary(&client, &args.version).await {
         // Its copies may still be waiting for their deletion.
         Err(status) if args.keep_copies && status.code() == tonic::Code::NotFound => {
             v1::ImageVersion {
@@ -336,13 +343,15 @@ pub async fn delete(args: &DeleteImageArgs) -> anyhow::Result<ProcessExit> {
         "none" => {}
         "deleting" => {
             if await_removal(&client, image, Some(&id)).await? {
-                note("Its gallery copies are deleted.");
+                print_note("Its gallery copies are deleted.");
             }
         }
-        _ if args.keep_copies => note("Its gallery copies stay; Oast does not track them."),
-        _ => note("Any gallery copies stay: Oast deletes them from cluster version 4 onward."),
+        _ if args.keep_copies => print_note("Its gallery copies stay; Oast does not track them."),
+        _ => {
+            print_note("Any gallery copies stay: Oast deletes them from cluster version 4 onward.")
+        }
     }
-    note(
+    print_note(
         "Its files stay in the store until they are collected; see `oast operator store collect`.",
     );
     Ok(ProcessExit::Ok)
@@ -356,7 +365,7 @@ async fn delete_channel(
 ) -> anyhow::Result<ProcessExit> {
     let (place, target_version) = (&args.version, version.version.clone());
     let question = format!("Delete channel {place}, which points to {target_version}?");
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let request = v1::DeleteChannelRequest {
@@ -384,10 +393,10 @@ fn render_affected_fleets(fleets: &[v1::AffectedFleet]) -> String {
     let rows = fleets.iter().map(|fleet| {
         [
             fleet.fleet.clone(),
-            count(fleet.instances.len(), "instance"),
+            format_count(fleet.instances.len(), "instance"),
             fleet.instances.join(", "),
             fleet.back_to.clone(),
         ]
     });
-    table(["FLEET", "RUNNING ON", "NAMES", "ROLLBACK TO"], rows)
+    format_table(["FLEET", "RUNNING ON", "NAMES", "ROLLBACK TO"], rows)
 }

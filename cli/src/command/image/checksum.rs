@@ -16,7 +16,7 @@ use oast_proto::v1;
 use super::export::ExportFormat;
 use crate::client::FarmClient;
 use crate::fail::CliError;
-use crate::output::note;
+use crate::output::print_note;
 
 /// Bytes that are hashed at once.
 const BLOCK: usize = 1 << 20;
@@ -110,7 +110,7 @@ impl PlannedChecksum {
     /// Hashes the exported file, and writes the checksum and its signature.
     pub fn write(self) -> anyhow::Result<()> {
         let path_display = self.file.display();
-        note(format!("Hashing {path_display} for its checksum."));
+        print_note(format!("Hashing {path_display} for its checksum."));
         let hasher =
             hash_file(&self.file).with_context(|| format!("cannot read {path_display}"))?;
         let (signed, key) = match self.signer {
@@ -134,7 +134,7 @@ impl PlannedChecksum {
         ] {
             fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
         }
-        note(format!("Key {key} signed {}.", text.display()));
+        print_note(format!("Key {key} signed {}.", text.display()));
         Ok(())
     }
 }
@@ -143,7 +143,7 @@ async fn ask_farm(
     client: &FarmClient,
     request: v1::SignChecksumRequest,
 ) -> anyhow::Result<ChecksumSigner> {
-    note("Waiting for the farm to hash the disk.");
+    print_note("Waiting for the farm to hash the disk.");
     let opened = client.open(|member| {
         let request = request.clone();
         async move { member.images().sign_checksum(request).await }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::subject::ImageArgument;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, bytes, plain};
+use crate::output::{OutputArgs, format_bytes, strip_control_sequences};
 
 /// Arguments of `oast image diff`.
 #[derive(Debug, clap::Args)]
@@ -93,14 +93,14 @@ pub async fn run(args: &DiffArgs) -> anyhow::Result<ProcessExit> {
             (ImageArgument::Version(from), ImageArgument::Version(to))
                 if from.digest == to.digest =>
             {
-                diff::diff(&old.disk, &old.disk)?
+                diff::diff_images(&old.disk, &old.disk)?
             }
-            _ => diff::diff(&old.disk, &to.open(client.as_ref()).await?.disk)?,
+            _ => diff::diff_images(&old.disk, &to.open(client.as_ref()).await?.disk)?,
         };
         DiffOutput {
             changes: diff.has_changes(),
-            from: side(&from, diff.from),
-            to: side(&to, diff.to),
+            from: diff_side(&from, diff.from),
+            to: diff_side(&to, diff.to),
             packages: diff.packages,
             files: Some(diff.files),
             boot: Some(diff.boot),
@@ -114,7 +114,7 @@ pub async fn run(args: &DiffArgs) -> anyhow::Result<ProcessExit> {
     })
 }
 
-fn side(subject: &ImageArgument, sizes: ImageSizes) -> DiffSide {
+fn diff_side(subject: &ImageArgument, sizes: ImageSizes) -> DiffSide {
     DiffSide {
         image: subject.name().to_owned(),
         sizes,
@@ -149,8 +149,8 @@ fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<D
     };
     Ok(DiffOutput {
         changes: old.digest != new.digest,
-        from: side(from, sizes(old)),
-        to: side(to, sizes(new)),
+        from: diff_side(from, sizes(old)),
+        to: diff_side(to, sizes(new)),
         packages,
         files: None,
         boot: None,
@@ -159,7 +159,7 @@ fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<D
 
 fn render_diff(compared: &DiffOutput) -> String {
     let mut text = format!("{} -> {}\n", compared.from.image, compared.to.image);
-    heading(
+    write_change_heading(
         &mut text,
         "packages",
         compared.packages.iter().map(|package| package.change),
@@ -179,8 +179,8 @@ fn render_diff(compared: &DiffOutput) -> String {
             text,
             "  {:10}  {:width$}  {}",
             package.change.label(),
-            plain(&package.name),
-            plain(&versions)
+            strip_control_sequences(&package.name),
+            strip_control_sequences(&versions)
         );
     }
     for (what, files) in [
@@ -188,26 +188,30 @@ fn render_diff(compared: &DiffOutput) -> String {
         ("boot partition", &compared.boot),
     ] {
         let Some(files) = files else { continue };
-        heading(&mut text, what, files.iter().map(|file| file.change));
+        write_change_heading(&mut text, what, files.iter().map(|file| file.change));
         for file in files {
             let _ = writeln!(
                 text,
                 "  {:10}  {}{}",
                 file.change.label(),
-                plain(&file.path),
-                plain(&detail(file))
+                strip_control_sequences(&file.path),
+                strip_control_sequences(&file_change_detail(file))
             );
         }
     }
     let (from, to) = (compared.from.sizes, compared.to.sizes);
-    let _ = writeln!(text, "disk: {}", step(from.disk, to.disk));
+    let _ = writeln!(text, "disk: {}", format_size_change(from.disk, to.disk));
     if compared.files.is_some() {
-        let _ = writeln!(text, "all files: {}", step(from.files, to.files));
+        let _ = writeln!(
+            text,
+            "all files: {}",
+            format_size_change(from.files, to.files)
+        );
     }
     text
 }
 
-fn heading(text: &mut String, what: &str, changes: impl Iterator<Item = ChangeKind>) {
+fn write_change_heading(text: &mut String, what: &str, changes: impl Iterator<Item = ChangeKind>) {
     let changes: Vec<_> = changes.collect();
     let all = [
         ChangeKind::Added,
@@ -228,12 +232,12 @@ fn heading(text: &mut String, what: &str, changes: impl Iterator<Item = ChangeKi
     let _ = writeln!(text, "{what}: {summary}");
 }
 
-fn detail(file: &FileChange) -> String {
+fn file_change_detail(file: &FileChange) -> String {
     let sizes = match file.change {
-        ChangeKind::Added => bytes(file.to),
-        ChangeKind::Removed => bytes(file.from),
+        ChangeKind::Added => format_bytes(file.to),
+        ChangeKind::Removed => format_bytes(file.from),
         _ if file.from == file.to => String::new(),
-        _ => step(file.from, file.to),
+        _ => format_size_change(file.from, file.to),
     };
     let what = file.what.join(", ");
     match (what.is_empty(), sizes.is_empty()) {
@@ -244,15 +248,15 @@ fn detail(file: &FileChange) -> String {
     }
 }
 
-fn step(from: u64, to: u64) -> String {
+fn format_size_change(from: u64, to: u64) -> String {
     match from == to {
-        true => bytes(to),
+        true => format_bytes(to),
         false => format!(
             "{} -> {} ({}{})",
-            bytes(from),
-            bytes(to),
+            format_bytes(from),
+            format_bytes(to),
             if to > from { "+" } else { "-" },
-            bytes(to.abs_diff(from)),
+            format_bytes(to.abs_diff(from)),
         ),
     }
 }

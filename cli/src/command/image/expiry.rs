@@ -11,7 +11,9 @@ use tonic::Code;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, ago, note, plain, table};
+use crate::output::{
+    OutputArgs, format_table, format_time_ago, print_note, strip_control_sequences,
+};
 
 /// How long a command waits for gallery copies to be deleted.
 const REMOVAL_MAX: Duration = Duration::from_secs(15 * 60);
@@ -37,14 +39,18 @@ pub struct ExpiryArgs {
 pub async fn run(args: &ExpiryArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let image = args.image.as_deref().unwrap_or_default();
-    let expiry = fetch(&client, image, args.keep.unwrap_or(0)).await?;
-    let text = render(&expiry, args.keep);
+    let expiry = fetch_expiry(&client, image, args.keep.unwrap_or(0)).await?;
+    let text = format_expiry(&expiry, args.keep);
     args.output
         .one(image, &json::Expiry::from(expiry), || text)?;
     Ok(ProcessExit::Ok)
 }
 
-async fn fetch(client: &FarmClient, image: &str, keep: u32) -> Result<v1::Expiry, tonic::Status> {
+async fn fetch_expiry(
+    client: &FarmClient,
+    image: &str,
+    keep: u32,
+) -> Result<v1::Expiry, tonic::Status> {
     client
         .call(|member| {
             let image = image.to_owned();
@@ -54,10 +60,10 @@ async fn fetch(client: &FarmClient, image: &str, keep: u32) -> Result<v1::Expiry
         .await
 }
 
-fn render(expiry: &v1::Expiry, preview: Option<u32>) -> String {
+fn format_expiry(expiry: &v1::Expiry, preview: Option<u32>) -> String {
     let mut text = String::new();
     if !expiry.image.is_empty() {
-        let image = plain(&expiry.image);
+        let image = strip_control_sequences(&expiry.image);
         let _ = match (preview, expiry.keep) {
             (Some(keep), _) => writeln!(text, "With `publish.keep: {keep}`, for {image}:"),
             (None, 0) => writeln!(
@@ -67,18 +73,21 @@ fn render(expiry: &v1::Expiry, preview: Option<u32>) -> String {
             (None, keep) => writeln!(
                 text,
                 "{image} has `publish.keep: {keep}`, from {}.",
-                plain(&expiry.set_by)
+                strip_control_sequences(&expiry.set_by)
             ),
         };
         let rows = expiry.versions.iter().map(|one| {
             [
                 one.version.clone(),
-                ago(one.published_at_ms),
+                format_time_ago(one.published_at_ms),
                 if one.expires { "expires" } else { "kept" }.to_owned(),
                 one.reason.clone(),
             ]
         });
-        text.push_str(&table(["VERSION", "PUBLISHED", "STATE", "REASON"], rows));
+        text.push_str(&format_table(
+            ["VERSION", "PUBLISHED", "STATE", "REASON"],
+            rows,
+        ));
     }
     if !expiry.removals.is_empty() {
         if !text.is_empty() {
@@ -88,13 +97,13 @@ fn render(expiry: &v1::Expiry, preview: Option<u32>) -> String {
             [
                 one.version.clone(),
                 one.team.clone(),
-                ago(one.since_ms),
+                format_time_ago(one.since_ms),
                 one.state.clone(),
                 one.reason.clone(),
             ]
         });
         let heads = ["STILL IN THE GALLERY", "TEAM", "DELETED", "STATE", "REASON"];
-        text.push_str(&table(heads, rows));
+        text.push_str(&format_table(heads, rows));
     }
     if text.is_empty() {
         text.push_str("No deleted versions remain in a gallery.\n");
@@ -112,7 +121,7 @@ pub async fn await_removal(
     let deadline = SystemClock.monotonic() + REMOVAL_MAX;
     let mut is_announced = false;
     loop {
-        let mut removals = match fetch(client, image, 0).await {
+        let mut removals = match fetch_expiry(client, image, 0).await {
             Ok(expiry) => expiry.removals,
             // The image is gone, or the farm is of a version that deletes no copies.
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
@@ -127,17 +136,20 @@ pub async fn await_removal(
         let is_stuck = |one: &v1::GalleryRemoval| matches!(&*one.state, "failing" | "blocked");
         if removals.iter().any(is_stuck) || SystemClock.monotonic() >= deadline {
             for one in &removals {
-                let (version, state) = (plain(&one.version), plain(&one.state));
-                let reason = plain(&one.reason);
-                note(format!(
+                let (version, state) = (
+                    strip_control_sequences(&one.version),
+                    strip_control_sequences(&one.state),
+                );
+                let reason = strip_control_sequences(&one.reason);
+                print_note(format!(
                     "warning: the gallery still has {version} ({state}) {reason}"
                 ));
             }
-            note("The farm keeps trying; `oast image expiry` shows the progress.");
+            print_note("The farm keeps trying; `oast image expiry` shows the progress.");
             return Ok(false);
         }
         if !std::mem::replace(&mut is_announced, true) {
-            note("Deleting the gallery copies. This continues if you stop waiting.");
+            print_note("Deleting the gallery copies. This continues if you stop waiting.");
         }
         SystemClock.sleep(REMOVAL_POLL).await;
     }
@@ -167,7 +179,7 @@ mod tests {
                 ..v1::GalleryRemoval::default()
             }],
         };
-        let text = render(&expiry, None);
+        let text = format_expiry(&expiry, None);
         assert!(text.starts_with("web has `publish.keep: 1`, from an upload."));
         for words in [
             ["web:3", "kept", "it is the newest"],
@@ -177,7 +189,7 @@ mod tests {
             let has_all = |line: &str| words.iter().all(|word| line.contains(word));
             assert!(text.lines().any(has_all), "{words:?} in {text}");
         }
-        assert!(render(&expiry, Some(7)).starts_with("With `publish.keep: 7`"));
-        assert!(render(&v1::Expiry::default(), None).starts_with("No deleted version"));
+        assert!(format_expiry(&expiry, Some(7)).starts_with("With `publish.keep: 7`"));
+        assert!(format_expiry(&v1::Expiry::default(), None).starts_with("No deleted version"));
     }
 }

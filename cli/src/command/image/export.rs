@@ -22,7 +22,7 @@ use tonic::{Status, Streaming};
 
 use crate::client::FarmClient;
 use crate::fail::CliError;
-use crate::output::{OutputFormat, bytes, note};
+use crate::output::{OutputFormat, format_bytes, print_note};
 
 /// Zeros that are hashed at once.
 static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
@@ -90,7 +90,7 @@ pub fn revocation_message(version: &v1::ImageVersion) -> Option<String> {
 }
 
 /// Writes a version as Terraform variables, for users who manage their scale sets with Terraform.
-pub fn variables(
+pub fn write_terraform_variables(
     version: &v1::ImageVersion,
     file: &Path,
     force: bool,
@@ -115,12 +115,12 @@ pub fn variables(
     }
     let text = format!("{}\n", serde_json::to_string_pretty(&variables)?);
     std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
-    note(format!("{} in {}", version.version, file.display()));
+    print_note(format!("{} in {}", version.version, file.display()));
     Ok(ProcessExit::Ok)
 }
 
 /// Writes the version's disk to `file`.
-pub async fn export(
+pub async fn export_disk(
     client: &FarmClient,
     version: &str,
     format: ExportFormat,
@@ -148,27 +148,27 @@ pub async fn export(
     let draft = PartialFile::new(file)?;
     let writing = async {
         if format.is_converted_locally() {
-            let size = convert(client, version, format, draft, force).await?;
-            return Ok(bytes(size));
+            let size = download_and_convert(client, version, format, draft, force).await?;
+            return Ok(format_bytes(size));
         }
-        let stream = open(client, version, format).await?;
-        let (size, hash) = receive(stream, draft, force).await?;
-        anyhow::Ok(format!("{} (blake3 {hash})", bytes(size)))
+        let stream = open_export_stream(client, version, format).await?;
+        let (size, hash) = receive_disk(stream, draft, force).await?;
+        anyhow::Ok(format!("{} (blake3 {hash})", format_bytes(size)))
     };
     tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => {
-            note("Nothing was written.");
+            print_note("Nothing was written.");
             Ok(ProcessExit::Interrupted)
         }
         written = writing => {
-            note(format!("{version} in {}: {}", file.display(), written?));
+            print_note(format!("{version} in {}: {}", file.display(), written?));
             Ok(ProcessExit::Ok)
         }
     }
 }
 
-async fn open(
+async fn open_export_stream(
     client: &FarmClient,
     version: &str,
     format: ExportFormat,
@@ -188,7 +188,7 @@ async fn open(
 
 /// Converts the raw disk to another format. The raw disk is stored next to the target file in the
 /// meantime.
-async fn convert(
+async fn download_and_convert(
     client: &FarmClient,
     version: &str,
     format: ExportFormat,
@@ -201,8 +201,8 @@ async fn convert(
         .filter(|folder| *folder != Path::new(""));
     let folder = tempfile::tempdir_in(beside.unwrap_or_else(|| Path::new(".")))?;
     let raw = folder.path().join("disk.raw");
-    fetch(client, version, &raw).await?;
-    let failed = |err| failure(&draft.wanted, err);
+    download_raw_disk(client, version, &raw).await?;
+    let failed = |err| write_failure(&draft.wanted, err);
     match format {
         ExportFormat::Tar => {
             let raw =
@@ -229,25 +229,29 @@ async fn convert(
 
 /// Downloads the version's raw disk to a private file, which must not exist. The data is verified
 /// against the farm's hash.
-pub async fn fetch(client: &FarmClient, version: &str, file: &Path) -> anyhow::Result<()> {
-    let stream = open(client, version, ExportFormat::Raw).await?;
-    receive(stream, PartialFile::new(file)?, false)
+pub async fn download_raw_disk(
+    client: &FarmClient,
+    version: &str,
+    file: &Path,
+) -> anyhow::Result<()> {
+    let stream = open_export_stream(client, version, ExportFormat::Raw).await?;
+    receive_disk(stream, PartialFile::new(file)?, false)
         .await
         .map(drop)
 }
 
-async fn receive(
+async fn receive_disk(
     mut stream: Streaming<v1::ExportChunk>,
     mut draft: PartialFile,
     force: bool,
 ) -> anyhow::Result<(u64, blake3::Hash)> {
-    let header = match next(&mut stream).await? {
+    let header = match next_chunk(&mut stream).await? {
         Some(Content::Header(header)) => header,
         _ => anyhow::bail!("the farm sent no header before the disk"),
     };
     draft.prepare(header.size)?;
-    let bar = bar(header.size);
-    while let Some(content) = next(&mut stream).await? {
+    let bar = progress_bar(header.size);
+    while let Some(content) = next_chunk(&mut stream).await? {
         match content {
             Content::Data(data) => draft.data(&data)?,
             Content::ZeroBytes(count) => draft.zeros(count)?,
@@ -259,11 +263,11 @@ async fn receive(
     draft.finish(&header, force)
 }
 
-async fn next(stream: &mut Streaming<v1::ExportChunk>) -> Result<Option<Content>, Status> {
+async fn next_chunk(stream: &mut Streaming<v1::ExportChunk>) -> Result<Option<Content>, Status> {
     Ok(stream.message().await?.and_then(|chunk| chunk.content))
 }
 
-fn bar(size: u64) -> ProgressBar {
+fn progress_bar(size: u64) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
@@ -294,7 +298,7 @@ impl PartialFile {
         name.push(format!(".{:08x}.part", random::number() & 0xffff_ffff));
         let path = destination.with_file_name(name);
         let file = OpenOptions::new().write(true).create_new(true).open(&path);
-        let file = file.map_err(|err| failure(destination, err))?;
+        let file = file.map_err(|err| write_failure(destination, err))?;
         Ok(PartialFile {
             wanted: destination.to_owned(),
             path,
@@ -310,7 +314,7 @@ impl PartialFile {
         self.expected = size;
         self.file
             .set_len(size)
-            .map_err(|err| failure(&self.wanted, err))
+            .map_err(|err| write_failure(&self.wanted, err))
     }
 
     fn data(&mut self, data: &[u8]) -> anyhow::Result<()> {
@@ -318,7 +322,7 @@ impl PartialFile {
         self.hasher.update(data);
         self.file
             .write_all(data)
-            .map_err(|err| failure(&self.wanted, err))
+            .map_err(|err| write_failure(&self.wanted, err))
     }
 
     fn zeros(&mut self, count: u64) -> anyhow::Result<()> {
@@ -331,7 +335,7 @@ impl PartialFile {
         }
         self.file
             .seek(SeekFrom::Start(self.length))
-            .map_err(|err| failure(&self.wanted, err))?;
+            .map_err(|err| write_failure(&self.wanted, err))?;
         Ok(())
     }
 
@@ -349,8 +353,8 @@ impl PartialFile {
         anyhow::ensure!(
             self.length == self.expected,
             "the download is incomplete: received {} of {}; try again",
-            bytes(self.length),
-            bytes(self.expected)
+            format_bytes(self.length),
+            format_bytes(self.expected)
         );
         let hash = self.hasher.finalize();
         if !header.digest.is_empty() && hash.to_hex().as_str() != header.digest {
@@ -371,7 +375,7 @@ impl PartialFile {
     fn name(mut self, force: bool) -> anyhow::Result<()> {
         self.file
             .sync_all()
-            .map_err(|err| failure(&self.wanted, err))?;
+            .map_err(|err| write_failure(&self.wanted, err))?;
         let rename_result = if force {
             std::fs::rename(&self.path, &self.wanted)
         } else {
@@ -382,7 +386,7 @@ impl PartialFile {
                 _ => std::fs::rename(&self.path, &self.wanted),
             })
         };
-        rename_result.map_err(|err| failure(&self.wanted, err))?;
+        rename_result.map_err(|err| write_failure(&self.wanted, err))?;
         self.named = force || !self.path.exists();
         Ok(())
     }
@@ -397,7 +401,7 @@ impl Drop for PartialFile {
     }
 }
 
-fn failure(file: &Path, err: io::Error) -> anyhow::Error {
+fn write_failure(file: &Path, err: io::Error) -> anyhow::Error {
     if err.kind() == io::ErrorKind::StorageFull || err.kind() == io::ErrorKind::QuotaExceeded {
         let message = format!(
             "no space is left to write {}, so it was discarded",
@@ -493,7 +497,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_said_in_words() {
-        let err = failure(Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
+        let err = write_failure(Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
         assert!(err.to_string().contains("no space is left"), "{err}");
     }
 

@@ -3,12 +3,14 @@
 use std::fmt::Write as _;
 
 use oast_daemon::exit::ProcessExit;
-use oast_disk::inspect::lint::{FeatureFit, LintReport, LintSeverity, UploadMethod, azure};
+use oast_disk::inspect::lint::{
+    FeatureFit, LintReport, LintSeverity, UploadMethod, lint_for_azure,
+};
 use serde::Serialize;
 
 use super::subject::ImageArgument;
 use crate::context::ConnectArgs;
-use crate::output::{OutputArgs, count, facts, plain};
+use crate::output::{OutputArgs, format_count, format_facts, strip_control_sequences};
 
 /// Arguments of `oast image lint`.
 #[derive(Debug, clap::Args)]
@@ -52,7 +54,7 @@ pub async fn run(args: &LintArgs) -> anyhow::Result<ProcessExit> {
         ImageArgument::File(_) => (UploadMethod::AsIs, ""),
     };
     let declared = Some(declared).filter(|unit| !unit.is_empty());
-    let mut report = azure(&opened.disk, way, args.agent.as_deref().or(declared));
+    let mut report = lint_for_azure(&opened.disk, way, args.agent.as_deref().or(declared));
     if let ImageArgument::Version(version) = &subject {
         // The file no longer exists by the time the user reads the report.
         for finding in &mut report.findings {
@@ -95,22 +97,22 @@ fn render_report(report: &LintOutput) -> String {
             text,
             "{word}[{}]: {}: {}",
             finding.rule,
-            plain(&finding.place),
-            plain(&finding.reason)
+            strip_control_sequences(&finding.place),
+            strip_control_sequences(&finding.reason)
         );
-        let _ = writeln!(text, "  fix: {}", plain(&finding.fix));
+        let _ = writeln!(text, "  fix: {}", strip_control_sequences(&finding.fix));
     }
     if !report.report.findings.is_empty() {
         text.push('\n');
     }
-    text += &facts(&[
+    text += &format_facts(&[
         ("Image", report.image.clone()),
         (
             "Found",
             format!(
                 "{}, {}",
-                count(report.errors, "error"),
-                count(report.warnings, "warning")
+                format_count(report.errors, "error"),
+                format_count(report.warnings, "warning")
             ),
         ),
         ("Generation", render_fits(&report.report.generations)),
@@ -130,7 +132,12 @@ fn render_report(report: &LintOutput) -> String {
     .flatten()
     .filter(|fit| !fit.fits)
     {
-        let _ = writeln!(text, "not {}: {}", fit.name, plain(&fit.why));
+        let _ = writeln!(
+            text,
+            "not {}: {}",
+            fit.name,
+            strip_control_sequences(&fit.why)
+        );
     }
     text
 }

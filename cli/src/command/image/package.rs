@@ -10,7 +10,7 @@ use super::channel::{self, VersionArgs};
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, plain, table};
+use crate::output::{OutputArgs, format_table, strip_control_sequences};
 
 /// Arguments of `oast image instances`.
 #[derive(Debug, clap::Args)]
@@ -35,7 +35,7 @@ fn package_argument(text: &str) -> Result<String, &'static str> {
 }
 
 /// Runs `oast image instances`.
-pub async fn instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
+pub async fn find_instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
     let version = args.version.clone().unwrap_or_default();
     let Some(package) = &args.package else {
         let args = VersionArgs {
@@ -43,7 +43,7 @@ pub async fn instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
             connect: args.connect.clone(),
             output: args.output,
         };
-        return channel::instances(&args).await;
+        return channel::list_version_instances(&args).await;
     };
     let client = args.connect.client()?;
     let request = v1::FindInstancesRequest {
@@ -66,12 +66,13 @@ pub async fn instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
         return Err(error.hint("upgrade its members").into());
     }
     let response = json::FindInstancesResponse::from(response?);
-    args.output
-        .one(package, &response, || render(package, &response))?;
+    args.output.one(package, &response, || {
+        format_found_instances(package, &response)
+    })?;
     Ok(ProcessExit::Ok)
 }
 
-fn render(query: &str, response: &json::FindInstancesResponse) -> String {
+fn format_found_instances(query: &str, response: &json::FindInstancesResponse) -> String {
     let rows = response.packages.iter().filter_map(|used| {
         let package = used.package.as_ref()?;
         Some([
@@ -97,9 +98,9 @@ fn render(query: &str, response: &json::FindInstancesResponse) -> String {
         true => format!(
             "No fleet runs a version that lists {}.\nThis covers only the fleets that you may view; \
              `oast image usage NAME` lists those of other teams on an image that you share.\n",
-            plain(query)
+            strip_control_sequences(query)
         ),
-        false => table(heading, rows),
+        false => format_table(heading, rows),
     };
     if response.truncated {
         text.push_str(
@@ -114,7 +115,11 @@ fn render(query: &str, response: &json::FindInstancesResponse) -> String {
         ),
     ] {
         if !names.is_empty() {
-            let _ = writeln!(text, "{label}: {}", plain(&names.join(", ")));
+            let _ = writeln!(
+                text,
+                "{label}: {}",
+                strip_control_sequences(&names.join(", "))
+            );
         }
     }
     text
@@ -127,7 +132,7 @@ mod tests {
     #[test]
     fn an_empty_result_says_which_fleets_were_searched() {
         let found = json::FindInstancesResponse::from(v1::FindInstancesResponse::default());
-        let text = render("flask", &found);
+        let text = format_found_instances("flask", &found);
         assert!(text.contains("only the fleets that you may view"), "{text}");
     }
 }

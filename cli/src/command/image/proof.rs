@@ -15,11 +15,11 @@ use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use serde::Serialize;
 
-use super::get;
+use super::fetch_version_summary;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, facts, note, prefixed_line};
+use crate::output::{OutputArgs, format_facts, prefixed_line, print_note};
 
 /// Maximum size of a document read from a farm or a file.
 const DOCUMENT_MAX: u64 = 64 << 20;
@@ -72,13 +72,13 @@ pub struct VerifyArgs {
 }
 
 /// Prints a document as it is stored, byte for byte.
-pub async fn print(
+pub async fn print_document(
     connect: &ConnectArgs,
     version: &str,
     document: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let version = get(&client, version).await?.version;
+    let version = fetch_version_summary(&client, version).await?.version;
     let bytes = document_of(&client, &version, document).await?;
     let mut out = std::io::stdout().lock();
     out.write_all(&bytes)?;
@@ -107,9 +107,9 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
     let (version, key, own, proof) = match &args.version {
         Some(version) => {
             let client = args.connect.client()?;
-            let image_version = get(&client, version).await?;
+            let image_version = fetch_version_summary(&client, version).await?;
             if let Some(why) = super::export::revocation_message(&image_version) {
-                note(format!("{why}. The following only shows its origin."));
+                print_note(format!("{why}. The following only shows its origin."));
             }
             let (key, own) = match keys {
                 Some(keys) => {
@@ -125,7 +125,7 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
         None => {
             let keys = keys.context("clap wants a key")?;
             let file = args.provenance.as_deref();
-            let envelope = read(file.context("clap wants a statement")?)?;
+            let envelope = read_document_file(file.context("clap wants a statement")?)?;
             let key = expected_signer(&envelope, &keys);
             (None, key, false, verify_from_files(args, &key)?)
         }
@@ -163,7 +163,7 @@ fn render_verdict(verdict: &VerifyOutput) -> String {
             Some(other) => other.to_string(),
         };
     let details = &verdict.statement.predicate.run_details;
-    text += &facts(&[
+    text += &format_facts(&[
         ("Signed by", details.builder.id.clone()),
         (
             "Repository",
@@ -183,7 +183,7 @@ fn render_verdict(verdict: &VerifyOutput) -> String {
 /// # Errors
 /// Verification failed.
 pub async fn signed_provenance(client: &FarmClient, version: &str) -> anyhow::Result<String> {
-    let image_version = get(client, version).await?;
+    let image_version = fetch_version_summary(client, version).await?;
     let key = farm_key(client, version).await?;
     let proof = verify_from_farm(client, &image_version, &key, true).await?;
     let statement = &proof.statement.predicate;
@@ -243,7 +243,7 @@ fn verify_from_files(args: &VerifyArgs, key: &VerifyingKey) -> anyhow::Result<Ve
         .provenance
         .as_deref()
         .context("clap wants a statement")?;
-    let envelope = read(file)?;
+    let envelope = read_document_file(file)?;
     let disk = args.disk.as_deref().map(hash_of_file).transpose()?;
     let mut files = Vec::new();
     for (name, file) in [
@@ -251,7 +251,7 @@ fn verify_from_files(args: &VerifyArgs, key: &VerifyingKey) -> anyhow::Result<Ve
         (provenance::SPDX, &args.spdx),
     ] {
         if let Some(file) = file {
-            files.push((name, read(file)?));
+            files.push((name, read_document_file(file)?));
         }
     }
     let bills: Vec<(&'static str, &[u8])> = files
@@ -401,17 +401,17 @@ fn hash_of_file(path: &Path) -> anyhow::Result<String> {
 
 /// The key that signed an envelope. Otherwise the first, so that verification explains the mismatch.
 fn expected_signer(envelope: &[u8], keys: &[VerifyingKey]) -> VerifyingKey {
-    dsse::signer(envelope, keys).unwrap_or(keys[0])
+    dsse::find_signer(envelope, keys).unwrap_or(keys[0])
 }
 
 fn read_keys(path: &Path) -> anyhow::Result<Vec<VerifyingKey>> {
-    let text = String::from_utf8_lossy(&read(path)?).into_owned();
+    let text = String::from_utf8_lossy(&read_document_file(path)?).into_owned();
     VerifyingKey::read_all(&text).map_err(|err| {
         CliError::usage(format!("{} is not a public key: {err}", path.display())).into()
     })
 }
 
-fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+fn read_document_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read =
         File::open(path).and_then(|file| file.take(DOCUMENT_MAX + 1).read_to_end(&mut bytes));

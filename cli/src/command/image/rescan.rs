@@ -10,7 +10,7 @@ use oast_proto::v1;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, ago, note, plain};
+use crate::output::{OutputArgs, format_time_ago, print_note, strip_control_sequences};
 
 /// The time between two requests for the result.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -49,7 +49,7 @@ pub async fn run(args: &RescanArgs) -> anyhow::Result<ProcessExit> {
         without_packages: true,
     };
     if !args.detach {
-        note(format!("Waiting for a worker to scan {name}."));
+        print_note(format!("Waiting for a worker to scan {name}."));
     }
     let version = loop {
         let version = client
@@ -63,7 +63,10 @@ pub async fn run(args: &RescanArgs) -> anyhow::Result<ProcessExit> {
         }
         SystemClock.sleep(POLL_INTERVAL).await;
     };
-    let text = format!("{name}: {}\n", plain(&describe(&version)));
+    let text = format!(
+        "{name}: {}\n",
+        strip_control_sequences(&scan_summary(&version))
+    );
     args.output.one(&name, &version, || text)?;
     match version.scan.filter(|_| !args.detach) {
         Some(scan) if !scan.error.is_empty() => {
@@ -80,11 +83,11 @@ pub async fn run(args: &RescanArgs) -> anyhow::Result<ProcessExit> {
 }
 
 /// One line about a version's latest scan; empty if it has none.
-pub fn describe(version: &json::ImageVersion) -> String {
+pub fn scan_summary(version: &json::ImageVersion) -> String {
     let Some(scan) = &version.scan else {
         return String::new();
     };
-    let when = ago(scan.at_ms);
+    let when = format_time_ago(scan.at_ms);
     let mut parts = vec![match scan.result.as_str() {
         "failed" => format!("failed {when}: {}", scan.reason),
         _ => format!("passed {when}, by {}", scan.scanner),

@@ -6,7 +6,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, note, plain, table};
+use crate::output::{OutputArgs, format_table, print_note, strip_control_sequences};
 
 /// Arguments of `oast image share`.
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ pub struct ImageUsageArgs {
 }
 
 /// Runs `oast image share`.
-pub async fn share(args: &ShareImageArgs) -> anyhow::Result<ProcessExit> {
+pub async fn share_image(args: &ShareImageArgs) -> anyhow::Result<ProcessExit> {
     let request = v1::ShareImageRequest {
         request_id: random::request_id(),
         image: args.image.clone(),
@@ -73,16 +73,16 @@ pub async fn share(args: &ShareImageArgs) -> anyhow::Result<ProcessExit> {
         all: args.all,
         withdraw: false,
     };
-    let image = change(&args.connect, args.output, request).await?;
-    note(format!(
+    let image = change_sharing(&args.connect, args.output, request).await?;
+    print_note(format!(
         "Other teams can use it with `from: {{ image: {}, channel: CHANNEL }}`.",
-        plain(&image)
+        strip_control_sequences(&image)
     ));
     Ok(ProcessExit::Ok)
 }
 
 /// Runs `oast image unshare`.
-pub async fn unshare(args: &UnshareImageArgs) -> anyhow::Result<ProcessExit> {
+pub async fn unshare_image(args: &UnshareImageArgs) -> anyhow::Result<ProcessExit> {
     let request = v1::ShareImageRequest {
         request_id: random::request_id(),
         image: args.image.clone(),
@@ -90,16 +90,16 @@ pub async fn unshare(args: &UnshareImageArgs) -> anyhow::Result<ProcessExit> {
         all: args.all,
         withdraw: true,
     };
-    let image = change(&args.connect, args.output, request).await?;
-    note(format!(
+    let image = change_sharing(&args.connect, args.output, request).await?;
+    print_note(format!(
         "Versions that were built on it stay in use; `oast image usage {}` lists their fleets.",
-        plain(&image)
+        strip_control_sequences(&image)
     ));
     Ok(ProcessExit::Ok)
 }
 
 /// Sends a change and prints the grants after it. Returns the image's shared name.
-async fn change(
+async fn change_sharing(
     connect: &ConnectArgs,
     output: OutputArgs,
     request: v1::ShareImageRequest,
@@ -119,8 +119,8 @@ async fn change(
 
 /// A line that says which teams may use an image.
 pub(super) fn describe_grants(image: &str, all: bool, teams: &[String]) -> String {
-    let (image, team_list) = (plain(image), teams.join(", "));
-    let team_list = plain(&team_list);
+    let (image, team_list) = (strip_control_sequences(image), teams.join(", "));
+    let team_list = strip_control_sequences(&team_list);
     match (all, teams.is_empty()) {
         (false, true) => format!("{image} is not shared\n"),
         (false, false) => format!("{image} is shared with {team_list}\n"),
@@ -132,7 +132,7 @@ pub(super) fn describe_grants(image: &str, all: bool, teams: &[String]) -> Strin
 }
 
 /// Runs `oast image usage`.
-pub async fn usage(args: &ImageUsageArgs) -> anyhow::Result<ProcessExit> {
+pub async fn show_image_usage(args: &ImageUsageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let mut usage = client
         .call(|member| {
@@ -153,7 +153,7 @@ pub async fn usage(args: &ImageUsageArgs) -> anyhow::Result<ProcessExit> {
 fn render_usage(usage: &v1::ImageUsage, only_outdated: bool) -> String {
     if usage.fleets.is_empty() {
         let which = if only_outdated { "an old" } else { "a" };
-        let image = plain(&usage.image);
+        let image = strip_control_sequences(&usage.image);
         return format!("No fleet uses {which} version of {image}.\n");
     }
     let rows = usage.fleets.iter().map(|one| {
@@ -168,7 +168,7 @@ fn render_usage(usage: &v1::ImageUsage, only_outdated: bool) -> String {
             },
         ]
     });
-    table(["FLEET", "TEAM", "BUILT ON", "STATE", "INSTANCES"], rows)
+    format_table(["FLEET", "TEAM", "BUILT ON", "STATE", "INSTANCES"], rows)
 }
 
 #[cfg(test)]

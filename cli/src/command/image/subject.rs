@@ -6,11 +6,11 @@ use oast_disk::inspect::disk::DiskReader;
 use oast_model::names::scoped;
 use oast_proto::v1;
 
-use super::{export, fetch};
+use super::{export, fetch_version};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::note;
+use crate::output::print_note;
 
 /// An image given on the command line.
 #[derive(Debug)]
@@ -57,11 +57,11 @@ impl ImageArgument {
                 Some(client) => client,
                 None => client.insert(connect.client()?),
             };
-            anyhow::Ok(fetch(client, text, false).await?)
+            anyhow::Ok(fetch_version(client, text, false).await?)
         };
         let version = version.await;
         if version.is_err() && may_be_path(text) {
-            note(format!(
+            print_note(format!(
                 "There is no file {text}, so it was read as TEAM/NAME."
             ));
         }
@@ -91,7 +91,7 @@ impl ImageArgument {
                 let path = path.map_err(|path| {
                     CliError::usage(format!("TMPDIR is not valid UTF-8: {}", path.display()))
                 })?;
-                export::fetch(client, &version.version, path.as_std_path()).await?;
+                export::download_raw_disk(client, &version.version, path.as_std_path()).await?;
                 (path, Some(folder))
             }
         };

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::secret::Secret;
 use oast_identity::loopback::{challenge_of, random_value};
 use oast_proto::v1;
 
-use super::loopback::{LoopbackListener, respond};
+use super::loopback::{LoopbackListener, send_text_response};
 use crate::browser::open_url;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::note;
-use crate::sanitize::plain;
+use crate::output::print_note;
+use crate::sanitize::strip_control_sequences;
 
 /// A sign-in that the farm has begun.
 #[derive(Debug)]
@@ -60,18 +60,21 @@ impl BrowserLogin {
 
     /// Opens the page and waits for the user.
     pub(super) async fn finish(self, client: &FarmClient) -> anyhow::Result<v1::SignedIn> {
-        note(format!("Sign in at {}", plain(&self.begun.page)));
+        print_note(format!(
+            "Sign in at {}",
+            strip_control_sequences(&self.begun.page)
+        ));
         if !open_url(&self.begun.page) {
             let port = self.listener.port;
-            note(format!(
+            print_note(format!(
                 "If your browser is on another machine, forward the port first: ssh -L {port}:127.0.0.1:{port} THIS-HOST"
             ));
         }
         let patience = Duration::from_millis(self.begun.expires_in_ms);
-        let Ok(arrived) = timeout(&SystemClock, patience, self.listener.wait()).await else {
+        let Ok(arrived) = with_timeout(&SystemClock, patience, self.listener.wait()).await else {
             let hint = format!(
                 "the provider must accept the redirect URI {}; the alternative is `oast login --device-code`",
-                plain(&self.begun.redirect_uri)
+                strip_control_sequences(&self.begun.redirect_uri)
             );
             let error = CliError::new(ProcessExit::Denied, "the sign-in was not completed in time");
             return Err(error.hint(hint).into());
@@ -82,7 +85,7 @@ impl BrowserLogin {
             Ok(signed_in) => format!("Signed in as {}. You can close this tab.", signed_in.name),
             Err(_) => "The sign-in failed. Your terminal shows the reason.".to_owned(),
         };
-        respond(browser, "200 OK", &text).await;
+        send_text_response(browser, "200 OK", &text).await;
         outcome
     }
 
@@ -92,7 +95,10 @@ impl BrowserLogin {
         answer: Result<String, String>,
     ) -> anyhow::Result<v1::SignedIn> {
         let code = answer.map_err(|why| {
-            let message = format!("the provider denied the sign-in: {}", plain(&why));
+            let message = format!(
+                "the provider denied the sign-in: {}",
+                strip_control_sequences(&why)
+            );
             CliError::new(ProcessExit::Denied, message)
         })?;
         let finished = client.call(|member| {

@@ -9,14 +9,14 @@ use tonic::Status;
 
 use crate::client::FarmClient;
 use crate::fail::CliError;
-use crate::output::note;
-use crate::sanitize::plain;
+use crate::output::print_note;
+use crate::sanitize::strip_control_sequences;
 
 /// What each `slow_down` adds to the polling interval (RFC 8628, section 3.5).
 const SLOW_DOWN: Duration = Duration::from_secs(5);
 
 /// Asks the farm for a code.
-pub(super) async fn begin(client: &FarmClient) -> Result<v1::BeginSignInResponse, Status> {
+pub(super) async fn begin_sign_in(client: &FarmClient) -> Result<v1::BeginSignInResponse, Status> {
     let sign_in = client.call(|member| async move {
         let request = v1::BeginSignInRequest::default();
         member.sign_in().begin_sign_in(request).await
@@ -25,18 +25,21 @@ pub(super) async fn begin(client: &FarmClient) -> Result<v1::BeginSignInResponse
 }
 
 /// Shows the code and waits for the user.
-pub(super) async fn finish(
+pub(super) async fn wait_for_sign_in(
     client: &FarmClient,
     sign_in: &v1::BeginSignInResponse,
 ) -> anyhow::Result<v1::SignedIn> {
-    note(plain(&format!(
+    print_note(strip_control_sequences(&format!(
         "Open {} and enter {}",
         sign_in.page, sign_in.code
     )));
     if !sign_in.whole_page.is_empty() {
-        note(format!("or open {}", plain(&sign_in.whole_page)));
+        print_note(format!(
+            "or open {}",
+            strip_control_sequences(&sign_in.whole_page)
+        ));
     }
-    note("If the provider blocks device codes, use `oast login --browser`.");
+    print_note("If the provider blocks device codes, use `oast login --browser`.");
     let clock = SystemClock::shared();
     let end = clock.monotonic() + Duration::from_millis(sign_in.expires_in_ms);
     let mut interval = Duration::from_millis(sign_in.interval_ms.max(100));

@@ -37,7 +37,7 @@ impl LoopbackListener {
         })
     }
 
-    /// Waits for the browser, which then waits for [`respond`] on the returned connection.
+    /// Waits for the browser, which then waits for [`send_text_response`] on the returned connection.
     pub(super) async fn wait(&self) -> io::Result<(ProviderAnswer, TcpStream)> {
         let mut reading = FuturesUnordered::new();
         loop {
@@ -58,16 +58,16 @@ impl LoopbackListener {
         // Closing with unread bytes would reset the connection before the response arrives.
         while matches!(lines.next_line().await, Ok(Some(line)) if !line.is_empty()) {}
         drop(lines);
-        let Some(answer) = parse(&request, &self.state) else {
+        let Some(answer) = parse_redirect(&request, &self.state) else {
             let text = "This request does not belong to the running `oast login`.";
-            respond(stream, "404 Not Found", text).await;
+            send_text_response(stream, "404 Not Found", text).await;
             return None;
         };
         Some((answer, stream))
     }
 }
 
-fn parse(request_line: &str, state: &str) -> Option<ProviderAnswer> {
+fn parse_redirect(request_line: &str, state: &str) -> Option<ProviderAnswer> {
     let target = request_line.strip_prefix("GET ")?.split(' ').next()?;
     let query = target.strip_prefix(LOOPBACK_PATH)?.strip_prefix('?')?;
     let field = |name: &str| {
@@ -79,7 +79,7 @@ fn parse(request_line: &str, state: &str) -> Option<ProviderAnswer> {
 }
 
 /// Shows plain text in the browser.
-pub(super) async fn respond(mut stream: TcpStream, status: &str, text: &str) {
+pub(super) async fn send_text_response(mut stream: TcpStream, status: &str, text: &str) {
     let response = format!(
         "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n\
          Cache-Control: no-store\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}",
@@ -118,7 +118,7 @@ mod tests {
         };
         let cli = async {
             let (answer, stream) = listener.wait().await.unwrap();
-            respond(stream, "200 OK", "done").await;
+            send_text_response(stream, "200 OK", "done").await;
             answer
         };
         let (page, answer) = tokio::join!(browser, cli);
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_providers_error_is_passed_on() {
-        let answer = parse("GET /signed-in?state=s&error=access+denied HTTP/1.1", "s");
+        let answer = parse_redirect("GET /signed-in?state=s&error=access+denied HTTP/1.1", "s");
         assert_eq!(answer, Some(Err("access denied".to_owned())));
     }
 }

@@ -27,7 +27,7 @@ use super::ownership::give_to_owner;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, bytes, count, note};
+use crate::output::{OutputArgs, format_bytes, format_count, print_note};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
@@ -91,9 +91,9 @@ pub async fn run(
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
     let result = match command {
-        BackupCommand::Create(args) => make(args, connect, output).await,
-        BackupCommand::List { dir } => report::list(dir, output),
-        BackupCommand::Verify(args) => verify(args, output).await,
+        BackupCommand::Create(args) => create_backup(args, connect, output).await,
+        BackupCommand::List { dir } => report::list_backups(dir, output),
+        BackupCommand::Verify(args) => verify_backup(args, output).await,
         BackupCommand::Repair(args) => repair::run(args, connect, output).await,
         BackupCommand::Restore(args) => restore::run(args, output).await,
     };
@@ -105,14 +105,14 @@ pub async fn run(
     })
 }
 
-async fn make(
+async fn create_backup(
     args: &BackupCreateArgs,
     connect: &ConnectArgs,
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let backups = Arc::new(WritableBackups::lock(&args.dir, &SystemClock)?);
-    let saved = save(args, &client, &backups, output).await;
+    let saved = save_backup(args, &client, &backups, output).await;
     // Root may repair the directory of a member's schedule, which must still be able to use it.
     if std::fs::metadata(&args.dir).is_ok_and(|found| found.uid() != 0) {
         give_to_owner(&args.dir, BackupDirectory::PARTS, &args.dir)?;
@@ -120,7 +120,7 @@ async fn make(
     saved
 }
 
-async fn save(
+async fn save_backup(
     args: &BackupCreateArgs,
     client: &FarmClient,
     backups: &Arc<WritableBackups>,
@@ -137,8 +137,8 @@ async fn save(
     let backup = backup.await?;
     let summary = &backup.summary;
     let more = json!({ "fetchedBytes": backup.fetched_bytes, "problems": backup.gaps, "newlyLostLogs": backup.newly_lost_logs });
-    let fetched = [("transferred", bytes(backup.fetched_bytes))];
-    report::show(&backups.directory, summary, more, &fetched, output)?;
+    let fetched = [("transferred", format_bytes(backup.fetched_bytes))];
+    report::print_backup(&backups.directory, summary, more, &fetched, output)?;
     if backup.gaps.is_empty() {
         let request = v1::RecordBackupRequest {
             made_at_ms: summary.made_at_ms,
@@ -149,7 +149,7 @@ async fn save(
             client.call(|member| async move { member.operator().record_backup(request).await });
         if let Err(status) = recorded.await {
             let why = status.message();
-            note(format!(
+            print_note(format!(
                 "The backup is complete, but the farm's metrics will not show it: {why}"
             ));
         }
@@ -158,7 +158,10 @@ async fn save(
         let removed = backups.prune(keep, &summary.id);
         let removed = removed.context("the backup was saved, but older ones were not removed")?;
         if output.is_text() && !removed.is_empty() {
-            note(format!("Removed {}.", count(removed.len(), "older backup")));
+            print_note(format!(
+                "Removed {}.",
+                format_count(removed.len(), "older backup")
+            ));
         }
     }
     let hint = match backup.gaps.is_empty() {
@@ -171,7 +174,7 @@ async fn save(
     report::fail_on(&lacking, "the backup was saved, but the farm lacks", hint)
 }
 
-async fn verify(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn verify_backup(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let directory = BackupDirectory::open(&args.dir)?;
     let backup = OpenedBackup::open(&directory, args.id.as_deref())?;
     let summary = backup.summary.clone();
@@ -211,17 +214,17 @@ async fn verify(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<P
     let result = match (gaps.is_empty(), keys.is_some()) {
         (true, true) => format!("{intact}, and the key is correct"),
         (true, false) => format!("{intact}; --key-file also checks your key"),
-        (false, _) => count(gaps.len(), "problem"),
+        (false, _) => format_count(gaps.len(), "problem"),
     };
-    report::show(&directory, &summary, more, &[("result", result)], output)?;
+    report::print_backup(&directory, &summary, more, &[("result", result)], output)?;
     if output.is_text() && summary.relies_on.is_some() && !is_store_checked {
-        note(
+        print_note(
             "The account was not checked. To check it, pass --config with a member's \
              configuration.",
         );
     }
     if output.is_text() && is_store_checked {
-        note(
+        print_note(
             "The account's objects were compared by name and size; their contents were not read. \
              `oast operator store check --read-all` reads them.",
         );

@@ -11,7 +11,9 @@ use oast_proto::v1;
 use serde::Serialize;
 
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, ago, confirm, note, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
+};
 
 /// Inspect the export of the farm's records
 #[derive(Debug, clap::Subcommand)]
@@ -46,12 +48,14 @@ pub async fn run(
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
     match command {
-        ExportCommand::List => list(connect, output).await,
-        ExportCommand::Forget { destination, yes } => forget(connect, destination, *yes).await,
+        ExportCommand::List => list_exports(connect, output).await,
+        ExportCommand::Forget { destination, yes } => {
+            forget_export(connect, destination, *yes).await
+        }
     }
 }
 
-async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn list_exports(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let response = client.call(|member| async move {
         let request = v1::ListExportsRequest {};
@@ -75,20 +79,20 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
         "The leader exports no records. Set `[export]` in every member's configuration.",
         |exports| {
             let header = ["DESTINATION", "STARTED", "BACKLOG", "DELAY", "LOST"];
-            table(header, exports.iter().map(row))
+            format_table(header, exports.iter().map(export_row))
         },
     )?;
     Ok(ProcessExit::Ok)
 }
 
-fn row(export: &ExportOutput) -> [String; 5] {
+fn export_row(export: &ExportOutput) -> [String; 5] {
     let losses = export.losses.iter().filter(|(_, count)| **count > 0);
     let losses: Vec<String> = losses
         .map(|(why, count)| format!("{why}: {count}"))
         .collect();
     [
         export.destination.clone(),
-        ago(export.started_at_ms),
+        format_time_ago(export.started_at_ms),
         export.backlog.to_string(),
         TimeSpan::from_secs(export.delay_ms / 1000).to_string(),
         match losses.is_empty() {
@@ -98,7 +102,7 @@ fn row(export: &ExportOutput) -> [String; 5] {
     ]
 }
 
-async fn forget(
+async fn forget_export(
     connect: &ConnectArgs,
     destination: &str,
     yes: bool,
@@ -106,7 +110,7 @@ async fn forget(
     let client = connect.client()?;
     let question =
         format!("Forget the export to {destination}? Its pending records will never be sent.");
-    if !confirm(&question, yes)? {
+    if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
     let request = v1::ForgetExportRequest {
@@ -118,7 +122,7 @@ async fn forget(
         async move { member.operator().forget_export(request).await }
     });
     forgotten.await?;
-    note(format!(
+    print_note(format!(
         "Removed the export to {destination}. A leader that is configured for it starts a new one."
     ));
     Ok(ProcessExit::Ok)

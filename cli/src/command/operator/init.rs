@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use oast_coordinator::config::CoordinatorConfig;
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_daemon::config::{COMMON_ENV, load, process_env};
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
@@ -23,7 +23,7 @@ use crate::command::pki::members::{MembersArgs, SECRET};
 use crate::connection::TlsTrust;
 use crate::context::{self, ConnectArgs};
 use crate::fail::CliError;
-use crate::output::{OutputArgs, note};
+use crate::output::{OutputArgs, print_note};
 
 /// How long the members may take to find each other.
 const STARTED: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ pub async fn run(
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
     if let Some(warning) = connect.team_flag_warning(args.for_team.is_some(), "create a team") {
-        note(warning);
+        print_note(warning);
     }
     let dir = &args.dir;
     let mut members = MembersArgs::read(dir)?;
@@ -85,7 +85,7 @@ pub async fn run(
         bootstrap: read(SECRET)?.trim().to_owned(),
         admin_hash: hash(&admin),
         // Workers have certificates.
-        worker_hash: hash(&random::token()),
+        worker_hash: hash(&random::access_token()),
     };
     let client = FarmClient::with_trust(&addresses, None, &TlsTrust::trusting(&ca)?)?;
     let clock = SystemClock;
@@ -93,7 +93,7 @@ pub async fn run(
     loop {
         let mut operator = client.member().operator();
         let call = operator.init_farm(request.clone());
-        let why = match timeout(&clock, ANSWER, call).await {
+        let why = match with_timeout(&clock, ANSWER, call).await {
             Ok(Ok(_)) => break,
             Ok(Err(status)) if is_retryable(&status) => status.message().to_owned(),
             Ok(Err(status)) => return Err(status.into()),
@@ -136,7 +136,7 @@ pub async fn run(
     output.one(&farm, &json, || {
         format!("Farm {farm} is initialized, and you are its administrator.\n")
     })?;
-    note(format!(
+    print_note(format!(
         "Switched to its context, `{name}`. Next, for each worker: oast operator worker-token create --name NAME"
     ));
     Ok(ProcessExit::Ok)
@@ -150,7 +150,7 @@ fn pending_token(path: &Path) -> io::Result<Secret<String>> {
         Err(err) if err.kind() == io::ErrorKind::NotFound => {}
         Err(err) => return Err(err),
     }
-    let token = random::token();
+    let token = random::access_token();
     // Temporary files are readable only by their owner.
     let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
     file.write_all(token.expose().as_bytes())?;
@@ -160,7 +160,7 @@ fn pending_token(path: &Path) -> io::Result<Secret<String>> {
 }
 
 /// Creates a new administrator token, using a member's own files.
-pub async fn recover(
+pub async fn recover_admin_token(
     config: &Path,
     name: Option<&str>,
     output: OutputArgs,
@@ -169,7 +169,7 @@ pub async fn recover(
     let secret = &config.peer_token_file;
     let secret =
         fs::read_to_string(secret).with_context(|| format!("cannot read {}", secret.display()))?;
-    let token = random::token();
+    let token = random::access_token();
     let name = match name {
         Some(name) => name.to_owned(),
         None => format!("recovered-{:06x}", random::number() & 0xff_ffff),
@@ -208,6 +208,8 @@ pub async fn recover(
         .await?;
     let json = serde_json::json!({ "name": name, "token": token.expose() });
     output.one(token.expose(), &json, || format!("{}\n", token.expose()))?;
-    note("This is an administrator token. To save it: oast context set NAME --addr HOST:PORT");
+    print_note(
+        "This is an administrator token. To save it: oast context set NAME --addr HOST:PORT",
+    );
     Ok(ProcessExit::Ok)
 }

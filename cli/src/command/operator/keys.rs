@@ -8,7 +8,10 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, ago, confirm, note, plain, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
+    strip_control_sequences,
+};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum KeysCommand {
@@ -55,7 +58,7 @@ pub async fn run(
         KeysCommand::Rotate { reason, force, yes } => {
             let question =
                 "Replace the signing key? Consumers need the new public key for new images.";
-            if !confirm(question, *yes)? {
+            if !confirm_action(question, *yes)? {
                 return Ok(DECLINED);
             }
             let request = v1::RotateSigningKeyRequest {
@@ -71,7 +74,7 @@ pub async fn run(
         }
         KeysCommand::Reencrypt { yes } => {
             let question = "Change the encryption key? Every member must have the new one.";
-            if !confirm(question, *yes)? {
+            if !confirm_action(question, *yes)? {
                 return Ok(DECLINED);
             }
             let request = v1::ReencryptSecretsRequest { request_id };
@@ -84,10 +87,10 @@ pub async fn run(
     };
     let keys = json::FarmKeys::from(keys);
     for finding in keys.problems.iter().chain(&keys.warnings) {
-        note(format!(
+        print_note(format!(
             "warning: member {}: {}",
             keys.member,
-            plain(finding)
+            strip_control_sequences(finding)
         ));
     }
     let Some(current) = keys.signing_keys.first() else {
@@ -99,21 +102,26 @@ pub async fn run(
             out.write_all(key.pem.as_bytes())?;
         }
     } else {
-        output.one(&current.id, &keys, || render(&keys))?;
+        output.one(&current.id, &keys, || format_farm_keys(&keys))?;
     }
     Ok(ProcessExit::Ok)
 }
 
-fn render(keys: &json::FarmKeys) -> String {
+fn format_farm_keys(keys: &json::FarmKeys) -> String {
     let rows = keys.signing_keys.iter().enumerate().map(|(place, key)| {
         let state = if place == 0 { "current" } else { "retired" };
         let set = match key.set_at_ms {
             0 => String::new(),
-            at => ago(at),
+            at => format_time_ago(at),
         };
-        [key.id.clone(), state.to_owned(), set, plain(&key.set_by)]
+        [
+            key.id.clone(),
+            state.to_owned(),
+            set,
+            strip_control_sequences(&key.set_by),
+        ]
     });
-    let table = table(["SIGNING KEY", "STATE", "SET", "BY"], rows);
+    let table = format_table(["SIGNING KEY", "STATE", "SET", "BY"], rows);
     match keys.encryption_key.as_str() {
         "" => table,
         key => format!("{table}\nSecrets are encrypted with key {key}.\n"),

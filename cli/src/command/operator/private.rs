@@ -10,7 +10,7 @@ use oast_daemon::exit::ProcessExit;
 
 use super::ownership::keeping_owner;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, note};
+use crate::output::{OutputArgs, print_note};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -38,7 +38,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
             .map(|path| format!("moved to {path}\n"))
             .collect()
     })?;
-    note(format!(
+    print_note(format!(
         "Set this in the configuration of every member, then start them: private_dir = \"{}\"",
         args.to.display()
     ));

@@ -6,7 +6,10 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{ColumnRules, DECLINED, OutputArgs, confirm, facts, note, or_dash, table_with};
+use crate::output::{
+    ColumnRules, DECLINED, OutputArgs, confirm_action, format_facts, or_dash, print_note,
+    table_with,
+};
 
 /// Raft membership commands.
 #[derive(Debug, clap::Subcommand)]
@@ -62,24 +65,26 @@ pub async fn run(
     raft: &RaftCommand,
 ) -> anyhow::Result<ProcessExit> {
     match raft {
-        RaftCommand::ListPeers => list(connect, output).await,
-        RaftCommand::Status => status(connect, output).await,
-        RaftCommand::AddLearner { addresses } => add(connect, output, addresses).await,
+        RaftCommand::ListPeers => list_peers(connect, output).await,
+        RaftCommand::Status => show_raft_status(connect, output).await,
+        RaftCommand::AddLearner { addresses } => add_learners(connect, output, addresses).await,
         RaftCommand::Promote {
             member,
             replace,
             disk_lost,
-        } => promote(connect, output, *member, *replace, *disk_lost).await,
+        } => promote_member(connect, output, *member, *replace, *disk_lost).await,
         RaftCommand::RemovePeer {
             member,
             yes,
             disk_lost,
-        } => remove(connect, output, *member, *yes, *disk_lost).await,
-        RaftCommand::TransferLeader { member } => transfer(connect, output, *member).await,
+        } => remove_member(connect, output, *member, *yes, *disk_lost).await,
+        RaftCommand::TransferLeader { member } => {
+            transfer_leadership(connect, output, *member).await
+        }
     }
 }
 
-async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn list_peers(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let request = v1::ListPeersRequest { from_leader: true };
     let response = client
@@ -93,14 +98,14 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
         };
         format!(
             "{}\nterm {}: {leader}\n",
-            peers(&response.peers),
+            peer_table(&response.peers),
             response.term
         )
     })?;
     Ok(ProcessExit::Ok)
 }
 
-fn peers(peers: &[json::Peer]) -> String {
+fn peer_table(peers: &[json::Peer]) -> String {
     let rows = peers.iter().map(|peer| {
         let votes = match (peer.voter, peer.joined) {
             (true, _) => "voter",
@@ -112,7 +117,7 @@ fn peers(peers: &[json::Peer]) -> String {
             peer.address.clone(),
             peer.role.clone(),
             votes.to_owned(),
-            number(peer.matched),
+            format_known_number(peer.matched),
             match (peer.snapshot, peer.matched) {
                 (true, _) => "snapshot".to_owned(),
                 (false, 0) => "-".to_owned(),
@@ -147,19 +152,22 @@ fn peers(peers: &[json::Peer]) -> String {
 }
 
 /// 0 means that this member does not know the value.
-fn number(number: u64) -> String {
+fn format_known_number(number: u64) -> String {
     match number {
         0 => "-".to_owned(),
         number => number.to_string(),
     }
 }
 
-fn ids(members: &[u64]) -> String {
+fn format_member_ids(members: &[u64]) -> String {
     let members: Vec<String> = members.iter().map(u64::to_string).collect();
     members.join(", ")
 }
 
-async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn show_raft_status(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let request = v1::GetRaftStatusRequest {};
     let raft_status = client
@@ -174,7 +182,7 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
             }
             Some(ms) => format!("{ms:+}ms from most voters"),
         };
-        let facts = facts(&[
+        let facts = format_facts(&[
             ("Member", raft_status.member.to_string()),
             ("Farm", raft_status.farm.clone()),
             ("Role", raft_status.role.clone()),
@@ -186,15 +194,18 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
                 },
             ),
             ("Term", raft_status.term.to_string()),
-            ("Voters", ids(&raft_status.voters)),
-            ("Learners", ids(&raft_status.learners)),
+            ("Voters", format_member_ids(&raft_status.voters)),
+            ("Learners", format_member_ids(&raft_status.learners)),
             (
                 "Change",
                 match (raft_status.changing, raft_status.outgoing.is_empty()) {
                     (false, _) => "none".to_owned(),
                     (true, true) => "in progress".to_owned(),
                     (true, false) => {
-                        format!("in progress from voters {}", ids(&raft_status.outgoing))
+                        format!(
+                            "in progress from voters {}",
+                            format_member_ids(&raft_status.outgoing)
+                        )
                     }
                 },
             ),
@@ -204,8 +215,8 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
             ),
             ("Committed", raft_status.commit.to_string()),
             ("Applied", raft_status.applied.to_string()),
-            ("Snapshot", number(raft_status.snapshot)),
-            ("Compared", number(raft_status.compared)),
+            ("Snapshot", format_known_number(raft_status.snapshot)),
+            ("Compared", format_known_number(raft_status.compared)),
             (
                 "History",
                 match raft_status.history_missing {
@@ -215,12 +226,12 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
             ),
             ("Clock", clock),
         ]);
-        format!("{facts}\n{}", peers(&raft_status.peers))
+        format!("{facts}\n{}", peer_table(&raft_status.peers))
     })?;
     Ok(ProcessExit::Ok)
 }
 
-async fn add(
+async fn add_learners(
     connect: &ConnectArgs,
     output: OutputArgs,
     addresses: &[String],
@@ -242,21 +253,21 @@ async fn add(
         .zip(addresses)
         .map(|(id, address)| serde_json::json!({ "id": id, "address": address }))
         .collect();
-    output.one(&ids(&response.members), &json, || {
+    output.one(&format_member_ids(&response.members), &json, || {
         let lines = response.members.iter().zip(addresses);
         lines
             .map(|(id, address)| format!("member {id} at {address}\n"))
             .collect()
     })?;
     if output.is_text() {
-        note(
+        print_note(
             "Start it with `join` and this address in its configuration, then: oast operator raft promote ID",
         );
     }
     Ok(ProcessExit::Ok)
 }
 
-async fn promote(
+async fn promote_member(
     connect: &ConnectArgs,
     output: OutputArgs,
     member: u64,
@@ -284,7 +295,7 @@ async fn promote(
     Ok(ProcessExit::Ok)
 }
 
-async fn remove(
+async fn remove_member(
     connect: &ConnectArgs,
     output: OutputArgs,
     member: u64,
@@ -292,7 +303,7 @@ async fn remove(
     disk_lost: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    if !confirm(&format!("Remove member {member} permanently?"), yes)? {
+    if !confirm_action(&format!("Remove member {member} permanently?"), yes)? {
         return Ok(DECLINED);
     }
     let request = v1::RemoveMemberRequest {
@@ -313,7 +324,7 @@ async fn remove(
     Ok(ProcessExit::Ok)
 }
 
-async fn transfer(
+async fn transfer_leadership(
     connect: &ConnectArgs,
     output: OutputArgs,
     member: Option<u64>,

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use oast_coordinator::operations::recover::{SurvivorState, inspect_survivor, recover};
+use oast_coordinator::operations::recover::{SurvivorState, inspect_survivor, recover_member};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 
 use super::ownership::keeping_owner;
-use crate::output::{OutputArgs, facts, note};
+use crate::output::{OutputArgs, format_facts, print_note};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -33,15 +33,17 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
             "voters": survivor.voters,
         });
         output.one(&survivor.member.to_string(), &json, || {
-            facts(&lines(&survivor))
+            format_facts(&survivor_facts(&survivor))
         })?;
-        note(
+        print_note(
             "Nothing was changed. Compare all remaining members, then recover the one with the \
              highest last entry (term first) with --i-accept-that-acknowledged-writes-may-be-lost.",
         );
         return Ok(ProcessExit::Ok);
     }
-    let recovery = keeping_owner(&args.data_dir, || recover(&args.data_dir, &SystemClock))?;
+    let recovery = keeping_owner(&args.data_dir, || {
+        recover_member(&args.data_dir, &SystemClock)
+    })?;
     let cluster = recovery.cluster.to_string();
     let json = serde_json::json!({
         "cluster": cluster,
@@ -53,19 +55,19 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
         "historyLost": recovery.history_lost,
     });
     output.one(&cluster, &json, || {
-        let mut rows = lines(&recovery.found);
+        let mut rows = survivor_facts(&recovery.found);
         rows.push(("new cluster", cluster.clone()));
         rows.push(("continues from", format!("number {}", recovery.begun)));
-        facts(&rows)
+        format_facts(&rows)
     })?;
     if output.is_text() {
         if recovery.history_lost > 0 {
-            note(format!(
+            print_note(format!(
                 "{} records of finished work were only on the lost members.",
                 recovery.history_lost
             ));
         }
-        note(format!(
+        print_note(format!(
             "Member {} is now the only voter. Start it, then add new members: oast operator raft add-learner HOST:PORT",
             recovery.found.member
         ));
@@ -73,7 +75,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     Ok(ProcessExit::Ok)
 }
 
-fn lines(survivor: &SurvivorState) -> Vec<(&'static str, String)> {
+fn survivor_facts(survivor: &SurvivorState) -> Vec<(&'static str, String)> {
     let voters: Vec<String> = survivor.voters.iter().map(ToString::to_string).collect();
     vec![
         ("cluster", survivor.cluster.clone()),

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use oast_coordinator::operations::inspect::{BackupContents, inspect};
-use oast_coordinator::operations::restore::{RestorePlan, restore};
+use oast_coordinator::operations::inspect::{BackupContents, inspect_backup};
+use oast_coordinator::operations::restore::{RestorePlan, restore_member};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 use oast_model::ids::Seq;
@@ -21,7 +21,7 @@ use super::ownership::keeping_owner;
 use crate::client::is_retryable;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, facts, note};
+use crate::output::{OutputArgs, format_facts, print_note};
 
 /// How many times a broken stream is restarted on another member.
 const ATTEMPTS: usize = 5;
@@ -74,10 +74,10 @@ pub async fn run(
         SnapshotCommand::Save {
             file,
             without_quorum,
-        } => save(connect, output, file, *without_quorum).await,
+        } => save_snapshot(connect, output, file, *without_quorum).await,
         SnapshotCommand::Inspect { file } => {
-            let contents = inspect(file)?;
-            show(file, &contents, output)?;
+            let contents = inspect_backup(file)?;
+            print_snapshot(file, &contents, output)?;
             Ok(ProcessExit::Ok)
         }
         SnapshotCommand::Restore {
@@ -119,7 +119,7 @@ pub(super) fn parse_member(text: &str) -> Result<(u64, Option<String>), String> 
     }
 }
 
-async fn save(
+async fn save_snapshot(
     connect: &ConnectArgs,
     output: OutputArgs,
     file: &Path,
@@ -140,7 +140,7 @@ async fn save(
     let mut attempt = 1;
     loop {
         let member = client.member().clone();
-        match fetch(&member, &partial, stale).await? {
+        match try_download_snapshot(&member, &partial, stale).await? {
             Ok(()) => break,
             Err(status) if is_retryable(&status) && attempt < ATTEMPTS => {
                 attempt += 1;
@@ -153,7 +153,7 @@ async fn save(
         }
     }
     // Verify the file from disk before reporting success.
-    let contents = inspect(&partial)?;
+    let contents = inspect_backup(&partial)?;
     fs::rename(&partial, file).with_context(|| format!("cannot rename {}", file.display()))?;
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
@@ -162,12 +162,12 @@ async fn save(
     File::open(folder)
         .and_then(|folder| folder.sync_all())
         .context("cannot sync the snapshot's directory")?;
-    show(file, &contents, output)?;
+    print_snapshot(file, &contents, output)?;
     Ok(ProcessExit::Ok)
 }
 
 /// Makes one attempt. The outer error is local; the inner one comes from the farm.
-async fn fetch(
+async fn try_download_snapshot(
     member: &crate::client::MemberClient,
     partial: &Path,
     stale: bool,
@@ -190,7 +190,11 @@ async fn fetch(
     Ok(Ok(()))
 }
 
-fn show(file: &Path, contents: &BackupContents, output: OutputArgs) -> anyhow::Result<()> {
+fn print_snapshot(
+    file: &Path,
+    contents: &BackupContents,
+    output: OutputArgs,
+) -> anyhow::Result<()> {
     let header = &contents.header;
     let seq = Seq::from_u64(header.seq);
     let json = serde_json::json!({
@@ -209,8 +213,8 @@ fn show(file: &Path, contents: &BackupContents, output: OutputArgs) -> anyhow::R
         "tables": contents.tables,
         "history": contents.history.last,
         "bytes": contents.length,
-        "checksum": hex(&contents.checksum),
-        "digest": hex(&header.digest),
+        "checksum": to_hex(&contents.checksum),
+        "digest": to_hex(&header.digest),
     });
     output.one(&file.display().to_string(), &json, || {
         let tables: Vec<String> = contents
@@ -219,7 +223,7 @@ fn show(file: &Path, contents: &BackupContents, output: OutputArgs) -> anyhow::R
             .map(|(name, count)| format!("{count} {name}"))
             .collect();
         let position = header.mark.position;
-        facts(&[
+        format_facts(&[
             ("farm", header.farm.clone()),
             ("cluster", header.cluster.clone()),
             (
@@ -248,23 +252,23 @@ fn show(file: &Path, contents: &BackupContents, output: OutputArgs) -> anyhow::R
             ("size", format!("{} bytes", contents.length)),
             (
                 "checksum",
-                format!("{} (verified)", hex(&contents.checksum)),
+                format!("{} (verified)", to_hex(&contents.checksum)),
             ),
             (
                 "digest",
-                format!("{} (verified)", hex(&header.digest[..16])),
+                format!("{} (verified)", to_hex(&header.digest[..16])),
             ),
         ])
     })?;
     Ok(())
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<ProcessExit> {
-    let outcome = keeping_owner(&plan.directory, || restore(plan, &SystemClock))?;
+    let outcome = keeping_owner(&plan.directory, || restore_member(plan, &SystemClock))?;
     let cluster = outcome.cluster.to_string();
     let json = serde_json::json!({
         "dataDir": plan.directory,
@@ -276,7 +280,7 @@ fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<Process
         "begun": outcome.begun.to_string(),
     });
     output.one(&cluster, &json, || {
-        facts(&[
+        format_facts(&[
             ("data directory", plan.directory.display().to_string()),
             ("cluster", cluster.clone()),
             ("restored to", format!("number {}", outcome.kept)),
@@ -292,13 +296,13 @@ fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<Process
         let others = plan.members.iter().filter(|id| **id != plan.member);
         if plan.cluster.is_none() {
             for id in others {
-                note(format!(
+                print_note(format!(
                     "Member {id}: oast operator snapshot restore FILE --data-dir DIR --member {id} --members {} --cluster-id {cluster}",
                     ids.join(",")
                 ));
             }
         }
-        note(
+        print_note(
             "The artifact store and the key that decrypts secrets are not in the file; below cluster version 4, neither are the secrets. Never start a member of the old cluster again.",
         );
     }

@@ -12,7 +12,9 @@ use serde_json::json;
 
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, bytes, confirm, note, or_dash, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_bytes, format_table, or_dash, print_note,
+};
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum StoreCommand {
@@ -58,36 +60,36 @@ pub async fn run(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     match command {
-        StoreCommand::Status => status(&client, output).await?,
+        StoreCommand::Status => show_store_status(&client, output).await?,
         StoreCommand::Collect { older_than, yes } => {
             let question =
                 "Delete unreferenced artifacts? Finished runs may no longer be retryable.";
-            if !confirm(question, yes)? {
+            if !confirm_action(question, yes)? {
                 return Ok(DECLINED);
             }
-            collect(&client, output, older_than).await?;
+            collect_garbage(&client, output, older_than).await?;
         }
         StoreCommand::Check { read_all } => return check::run(&client, output, read_all).await,
         StoreCommand::Migrate(args) => return migrate::run(&client, output, &args).await,
         StoreCommand::Accept { yes } => {
             let question = "Accept the leader's store? Objects that it lacks are lost, and artifacts in it that this farm does not use will be deleted.";
-            if !confirm(question, yes)? {
+            if !confirm_action(question, yes)? {
                 return Ok(DECLINED);
             }
-            accept(&client, output, false).await?;
+            accept_store(&client, output, false).await?;
         }
         StoreCommand::TakeOver { yes } => {
             let question = "Take over the container? Its current owner loses it, and artifacts in it that this cluster does not use will be deleted.";
-            if !confirm(question, yes)? {
+            if !confirm_action(question, yes)? {
                 return Ok(DECLINED);
             }
-            accept(&client, output, true).await?;
+            accept_store(&client, output, true).await?;
         }
     }
     Ok(ProcessExit::Ok)
 }
 
-async fn status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
+async fn show_store_status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
     let call = client.call(|member| async move {
         let request = v1::GetStoreStatusRequest {};
         member.operator().get_store_status(request).await
@@ -113,28 +115,28 @@ async fn status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
     let id = response.folders.first().map_or("", |folder| &folder.id);
     output.one(id, &value, || {
         let folders = response.folders.iter().map(|folder| {
-            let free = or_dash(&folder.free_bytes.map(bytes).unwrap_or_default());
+            let free = or_dash(&folder.free_bytes.map(format_bytes).unwrap_or_default());
             [folder.name.clone(), free, or_dash(&folder.id)]
         });
         let members = response.members.iter();
         let members = members.map(|one| [one.member.to_string(), one.state.clone()]);
         let place = match response.folders.first() {
             Some(one) if !one.account.is_empty() => {
-                table(["ACCOUNT", "ID"], [[one.account.clone(), or_dash(&one.id)]])
+                format_table(["ACCOUNT", "ID"], [[one.account.clone(), or_dash(&one.id)]])
             }
-            _ => table(["DIRECTORY", "FREE", "ID"], folders),
+            _ => format_table(["DIRECTORY", "FREE", "ID"], folders),
         };
-        format!("{place}\n{}", table(["MEMBER", "STORE"], members))
+        format!("{place}\n{}", format_table(["MEMBER", "STORE"], members))
     })?;
     for folder in &response.folders {
         if output.is_text() && !folder.problem.is_empty() {
-            note(format!("Member {}: {}", response.member, folder.problem));
+            print_note(format!("Member {}: {}", response.member, folder.problem));
         }
     }
     Ok(())
 }
 
-async fn collect(
+async fn collect_garbage(
     client: &FarmClient,
     output: OutputArgs,
     older_than: Option<TimeSpan>,
@@ -155,19 +157,23 @@ async fn collect(
         "deferredBytes": summary.deferred_bytes,
     });
     output.one(&summary.removed_bytes.to_string(), &value, || {
-        format!("Freed {}.\n", bytes(summary.removed_bytes))
+        format!("Freed {}.\n", format_bytes(summary.removed_bytes))
     })?;
     if output.is_text() && summary.deferred_bytes > 0 {
-        note(format!(
+        print_note(format!(
             "Running tasks may be using another {}. Wait for them or cancel their runs, then \
              collect again.",
-            bytes(summary.deferred_bytes)
+            format_bytes(summary.deferred_bytes)
         ));
     }
     Ok(())
 }
 
-async fn accept(client: &FarmClient, output: OutputArgs, take_over: bool) -> anyhow::Result<()> {
+async fn accept_store(
+    client: &FarmClient,
+    output: OutputArgs,
+    take_over: bool,
+) -> anyhow::Result<()> {
     let request_id = random::request_id();
     let call = client.call(|member| {
         let request_id = request_id.clone();

@@ -11,7 +11,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    ColumnRules, DECLINED, OutputArgs, ago, confirm, note, now_ms, or_dash, span, table_with,
+    ColumnRules, DECLINED, OutputArgs, confirm_action, format_duration_ms, format_time_ago, now_ms,
+    or_dash, print_note, table_with,
 };
 
 /// Manage access tokens
@@ -86,12 +87,12 @@ impl TokenRole {
     }
 }
 
-fn state(token: &json::AccessToken) -> String {
+fn token_validity(token: &json::AccessToken) -> String {
     let now = now_ms();
     match token.expires_at_ms {
         0 => "valid".to_owned(),
         end if now >= end => "expired".to_owned(),
-        end => format!("valid for {}", span(end - now)),
+        end => format!("valid for {}", format_duration_ms(end - now)),
     }
 }
 
@@ -117,7 +118,7 @@ pub async fn run(
             }
             let purpose = "restrict the token";
             if let Some(warning) = connect.team_flag_warning(for_team.is_some(), purpose) {
-                note(warning);
+                print_note(warning);
             }
             let request = v1::CreateTokenRequest {
                 request_id: random::request_id(),
@@ -128,17 +129,19 @@ pub async fn run(
                 user: user.clone().unwrap_or_default(),
                 groups: group.clone(),
             };
-            create(connect, output, request).await
+            create_token(connect, output, request).await
         }
-        TokenCommand::List => list(connect, output).await,
-        TokenCommand::Revoke { name, yes, force } => revoke(connect, name, *yes, *force).await,
+        TokenCommand::List => list_tokens(connect, output).await,
+        TokenCommand::Revoke { name, yes, force } => {
+            revoke_token(connect, name, *yes, *force).await
+        }
         TokenCommand::Recover { config, name } => {
-            super::init::recover(config, name.as_deref(), output).await
+            super::init::recover_admin_token(config, name.as_deref(), output).await
         }
     }
 }
 
-async fn create(
+async fn create_token(
     connect: &ConnectArgs,
     output: OutputArgs,
     request: v1::CreateTokenRequest,
@@ -156,7 +159,7 @@ async fn create(
     let name = if response.name.is_empty() || response.name == name {
         name
     } else {
-        note(format!("The token is listed as {}.", response.name));
+        print_note(format!("The token is listed as {}.", response.name));
         response.name
     };
     let team = Some(team).filter(|team| !team.is_empty());
@@ -165,14 +168,14 @@ async fn create(
     // Every output format includes the token.
     output.one(&response.token, &json, || format!("{}\n", response.token))?;
     if output.is_text() {
-        note(
+        print_note(
             "It will not be shown again. Set it as OAST_TOKEN, or save it: oast context set NAME --addr HOST:PORT",
         );
     }
     Ok(ProcessExit::Ok)
 }
 
-async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn list_tokens(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let response = client
         .call(|member| async move {
@@ -203,11 +206,11 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
                     token.name.clone(),
                     token.current_role.clone(),
                     team,
-                    state(token),
-                    ago(token.created_at_ms),
+                    token_validity(token),
+                    format_time_ago(token.created_at_ms),
                     or_dash(&token.created_by),
                     or_dash(&token.user),
-                    or_dash(&ago(token.last_used_at_ms)),
+                    or_dash(&format_time_ago(token.last_used_at_ms)),
                 ]
             });
             table_with(
@@ -232,14 +235,14 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
     Ok(ProcessExit::Ok)
 }
 
-async fn revoke(
+async fn revoke_token(
     connect: &ConnectArgs,
     name: &str,
     yes: bool,
     force: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    if !confirm(&format!("Revoke the token of {name}?"), yes)? {
+    if !confirm_action(&format!("Revoke the token of {name}?"), yes)? {
         return Ok(DECLINED);
     }
     client
@@ -253,6 +256,6 @@ async fn revoke(
             }
         })
         .await?;
-    note(format!("Revoked the token of {name}."));
+    print_note(format!("Revoked the token of {name}."));
     Ok(ProcessExit::Ok)
 }

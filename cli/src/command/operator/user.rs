@@ -6,7 +6,9 @@ use oast_proto::v1;
 use serde::Serialize;
 
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, ago, confirm, note, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
+};
 
 /// Manage the names of users who sign in
 #[derive(Debug, clap::Subcommand)]
@@ -40,12 +42,12 @@ pub async fn run(
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
     match command {
-        UserCommand::List => list(connect, output).await,
-        UserCommand::Release { names, yes } => release(connect, names, *yes).await,
+        UserCommand::List => list_users(connect, output).await,
+        UserCommand::Release { names, yes } => release_user_names(connect, names, *yes).await,
     }
 }
 
-async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn list_users(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let response = client
         .call(|member| async move { member.operator().list_users(v1::ListUsersRequest {}).await })
@@ -67,16 +69,16 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
                     user.name.clone(),
                     user.subject.clone(),
                     user.issuer.clone(),
-                    ago(user.bound_at_ms),
+                    format_time_ago(user.bound_at_ms),
                 ]
             });
-            table(["NAME", "SUBJECT", "ISSUER", "BOUND"], rows)
+            format_table(["NAME", "SUBJECT", "ISSUER", "BOUND"], rows)
         },
     )?;
     Ok(ProcessExit::Ok)
 }
 
-async fn release(
+async fn release_user_names(
     connect: &ConnectArgs,
     names: &[String],
     yes: bool,
@@ -86,7 +88,7 @@ async fn release(
         "Release {}? The next account that signs in with a released name gets its roles.",
         names.join(", ")
     );
-    if !confirm(&question, yes)? {
+    if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
     for name in names {
@@ -100,7 +102,7 @@ async fn release(
                 async move { member.operator().release_user(request).await }
             })
             .await?;
-        note(format!("Released {name}."));
+        print_note(format!("Released {name}."));
     }
     Ok(ProcessExit::Ok)
 }

@@ -6,7 +6,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, note, table};
+use crate::output::{OutputArgs, format_table, print_note};
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub enum VersionCommand {
@@ -59,12 +59,12 @@ pub async fn run(
         let hold_state = if farm_version.held { ", held" } else { "" };
         format!(
             "{}\ncluster version {}{hold_state}\n",
-            table(["MEMBER", "SUPPORTS"], rows),
+            format_table(["MEMBER", "SUPPORTS"], rows),
             farm_version.version
         )
     })?;
     if output.is_text() && farm_version.held && farm_version.next > farm_version.version {
-        note(format!(
+        print_note(format!(
             "Every member supports {}. To make the upgrade permanent: oast operator version finalize",
             farm_version.next
         ));

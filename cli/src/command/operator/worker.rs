@@ -6,7 +6,7 @@ use oast_proto::v1;
 
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, confirm, note};
+use crate::output::{DECLINED, OutputArgs, confirm_action, print_note};
 
 /// List, drain, remove and reserve workers
 #[derive(Debug, clap::Subcommand)]
@@ -68,17 +68,19 @@ pub async fn run(
     let (name, reason, readmit) = match command {
         WorkerAdminCommand::Remove { name, reason, yes } => {
             let question = format!("Remove worker {name}?");
-            if !confirm(&question, *yes)? {
+            if !confirm_action(&question, *yes)? {
                 return Ok(DECLINED);
             }
             (name, reason.as_str(), false)
         }
         WorkerAdminCommand::Readmit { name } => (name, "", true),
-        WorkerAdminCommand::List => return crate::command::worker::list(connect, output).await,
-        WorkerAdminCommand::Drain { name, reason } => {
-            return drain(&client, name, Some(reason)).await;
+        WorkerAdminCommand::List => {
+            return crate::command::worker::list_workers(connect, output).await;
         }
-        WorkerAdminCommand::Undrain { name } => return drain(&client, name, None).await,
+        WorkerAdminCommand::Drain { name, reason } => {
+            return drain_worker(&client, name, Some(reason)).await;
+        }
+        WorkerAdminCommand::Undrain { name } => return drain_worker(&client, name, None).await,
         WorkerAdminCommand::Reserve {
             name,
             teams,
@@ -86,7 +88,7 @@ pub async fn run(
             ..
         } => {
             let teams = [teams.as_slice(), for_team.as_slice()].concat();
-            return reserve(&client, name, &teams).await;
+            return reserve_worker(&client, name, &teams).await;
         }
     };
     let request = v1::RemoveWorkerRequest {
@@ -101,7 +103,7 @@ pub async fn run(
             async move { member.operator().remove_worker(request).await }
         })
         .await?;
-    note(match readmit {
+    print_note(match readmit {
         true => format!("Readmitted worker {name}."),
         false => {
             format!("Worker {name} was removed. To readmit it: oast operator worker readmit {name}")
@@ -110,7 +112,11 @@ pub async fn run(
     Ok(ProcessExit::Ok)
 }
 
-async fn reserve(client: &FarmClient, name: &str, teams: &[String]) -> anyhow::Result<ProcessExit> {
+async fn reserve_worker(
+    client: &FarmClient,
+    name: &str,
+    teams: &[String],
+) -> anyhow::Result<ProcessExit> {
     let request = v1::ReserveWorkerRequest {
         request_id: random::request_id(),
         name: name.to_owned(),
@@ -121,14 +127,14 @@ async fn reserve(client: &FarmClient, name: &str, teams: &[String]) -> anyhow::R
         async move { member.operator().reserve_worker(request).await }
     });
     reserved.await?;
-    note(match teams {
+    print_note(match teams {
         [] => format!("Worker {name} is available to all teams."),
         teams => format!("Worker {name} is reserved for {}.", teams.join(", ")),
     });
     Ok(ProcessExit::Ok)
 }
 
-async fn drain(
+async fn drain_worker(
     client: &FarmClient,
     name: &str,
     reason: Option<&str>,
@@ -145,7 +151,7 @@ async fn drain(
             async move { member.operator().drain_worker(request).await }
         })
         .await?;
-    note(match reason {
+    print_note(match reason {
         Some(_) => format!(
             "Worker {name} is draining. `oast worker list` shows its remaining tasks. To resume: oast operator worker undrain {name}"
         ),

@@ -7,7 +7,10 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{self, OutputArgs, or_dash, plain, short, span, table};
+use crate::output::{
+    self, OutputArgs, format_duration_ms, format_table, or_dash, short_commit,
+    strip_control_sequences,
+};
 
 /// The arguments of `oast pipeline history`.
 #[derive(Debug, clap::Args)]
@@ -54,7 +57,7 @@ pub async fn run(
 fn render_history(history: &v1::PipelineHistory) -> String {
     let source = match history.branch.as_str() {
         "" => "uploaded files".to_owned(),
-        branch => format!("branch {}", plain(branch)),
+        branch => format!("branch {}", strip_control_sequences(branch)),
     };
     let runs = history.runs.iter();
     let runs: Vec<(&v1::TimedRun, &v1::Run)> = runs
@@ -68,34 +71,45 @@ fn render_history(history: &v1::PipelineHistory) -> String {
         let steps = timed.cached_steps + timed.executed_steps;
         [
             run.id.clone(),
-            or_dash(short(&run.commit)),
-            output::state(run.status.as_ref(), &run.phase).replace('_', " "),
-            span(timed.total_ms()),
-            span(timed.queue_ms),
-            span(timed.steps_ms),
-            span(timed.disk_ms),
-            span(timed.test_ms),
+            or_dash(short_commit(&run.commit)),
+            output::state_or_phase(run.status.as_ref(), &run.phase).replace('_', " "),
+            format_duration_ms(timed.total_ms()),
+            format_duration_ms(timed.queue_ms),
+            format_duration_ms(timed.steps_ms),
+            format_duration_ms(timed.disk_ms),
+            format_duration_ms(timed.test_ms),
             format!("{}/{steps}", timed.cached_steps),
         ]
     });
     let heads = [
         "RUN", "COMMIT", "STATUS", "TOTAL", "QUEUE", "STEPS", "DISK", "TEST", "CACHED",
     ];
-    text.push_str(&table(heads, rows));
+    text.push_str(&format_table(heads, rows));
     if runs.iter().any(|(timed, _)| !timed.misses.is_empty()) {
         text.push_str("\nCache misses:\n");
     }
     for (timed, run) in &runs {
         for miss in &timed.misses {
-            let (step, reason) = (plain(&miss.step), plain(&miss.reason));
-            let _ = writeln!(text, "  {}  {step}: {reason}", plain(&run.id));
+            let (step, reason) = (
+                strip_control_sequences(&miss.step),
+                strip_control_sequences(&miss.reason),
+            );
+            let _ = writeln!(
+                text,
+                "  {}  {step}: {reason}",
+                strip_control_sequences(&run.id)
+            );
         }
     }
     if !history.slowdowns.is_empty() {
         text.push('\n');
     }
     for slowdown in &history.slowdowns {
-        let _ = writeln!(text, "{}", plain(&describe_slowdown(slowdown)));
+        let _ = writeln!(
+            text,
+            "{}",
+            strip_control_sequences(&describe_slowdown(slowdown))
+        );
     }
     text
 }
@@ -103,9 +117,12 @@ fn render_history(history: &v1::PipelineHistory) -> String {
 fn describe_slowdown(slowdown: &v1::Slowdown) -> String {
     let place = match slowdown.commit.as_str() {
         "" => slowdown.run.clone(),
-        commit => format!("{} ({})", short(commit), slowdown.run),
+        commit => format!("{} ({})", short_commit(commit), slowdown.run),
     };
-    let (before, after) = (span(slowdown.before_ms), span(slowdown.after_ms));
+    let (before, after) = (
+        format_duration_ms(slowdown.before_ms),
+        format_duration_ms(slowdown.after_ms),
+    );
     let subject = slowdown.subject();
     format!("{subject} grew from {before} to {after} at {place}.")
 }

@@ -57,8 +57,8 @@ struct MemberArgument {
 impl MembersArgs {
     /// Starts an empty member list and generates the peer secret.
     pub fn initialize(dir: &Path, farm: &str, store: Option<&str>) -> anyhow::Result<()> {
-        let secret = random::token();
-        write(&dir.join(SECRET), secret.expose(), 0o600)?;
+        let secret = random::access_token();
+        write_file_with_mode(&dir.join(SECRET), secret.expose(), 0o600)?;
         let members = MembersArgs {
             farm: farm.to_owned(),
             store: store.map(str::to_owned),
@@ -80,7 +80,7 @@ impl MembersArgs {
     }
 
     fn save(&self, dir: &Path) -> anyhow::Result<()> {
-        write(&dir.join(FILE), &toml::to_string(self)?, 0o644)
+        write_file_with_mode(&dir.join(FILE), &toml::to_string(self)?, 0o644)
     }
 
     /// The farm's name and its members' API addresses. None if they are unknown.
@@ -149,11 +149,11 @@ impl MembersArgs {
             None => self.members.push(member),
         }
         let text = fs::read_to_string(&secret)?;
-        write(&out.join(SECRET), &text, 0o600)?;
+        write_file_with_mode(&out.join(SECRET), &text, 0o600)?;
         for (place, member) in self.members.iter().enumerate() {
             let is_new = member.name == name;
             if is_new || (!self.begun && member.out.exists()) {
-                write(&member.out.join(CONFIG), &self.config(place), 0o644)?;
+                write_file_with_mode(&member.out.join(CONFIG), &self.config(place), 0o644)?;
             }
         }
         self.save(dir)?;
@@ -203,7 +203,7 @@ impl MembersArgs {
     }
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+fn write_file_with_mode(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let writing = || {
         let mut options = fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(mode);

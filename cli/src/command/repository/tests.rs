@@ -44,7 +44,7 @@ fn an_existing_repository_keeps_its_settings_and_secrets() {
     let document = format!(
         "apiVersion: oast/v1\nkind: Repository\nname: web\nspec: {{ team: shop, url: '{URL}', poll: 1m, branches: [main], credentials: {{ secret: git }}, webhookSecret: {{ secret: hook }} }}"
     );
-    let before = parse(&document).unwrap();
+    let before = parse_repository_spec(&document).unwrap();
     let spec = gitea().configure(before.clone(), true).unwrap();
     assert_eq!(secrets(&spec), ["web-git-token", "git", "hook"]);
     assert_eq!((spec.poll, spec.branches), (before.poll, before.branches));

@@ -10,11 +10,11 @@ use oast_model::document::yaml::FILE_BYTES_MAX;
 use oast_model::resource::check::RESOURCES_MAX;
 use oast_model::resource::{self, Resource, file};
 
-use super::{KindArgument, find};
+use super::{KindArgument, fetch_resources};
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, OutputFormat, count, note, plain};
+use crate::output::{OutputArgs, OutputFormat, format_count, print_note, strip_control_sequences};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ExportArgs {
@@ -37,7 +37,7 @@ pub(super) async fn run(
             .hint("`oast resource list` supports the other formats")
             .into());
     }
-    let mut stored = find(&connect.client()?, args.kind).await?;
+    let mut stored = fetch_resources(&connect.client()?, args.kind).await?;
     let team = connect.explicit_team();
     stored.retain(|one| {
         !one.deleting
@@ -51,18 +51,21 @@ pub(super) async fn run(
             .hint("`oast resource list` shows what you can see")
             .into());
     }
-    let resources = stored.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let resources = stored
+        .iter()
+        .map(parse_stored_resource)
+        .collect::<Result<Vec<_>, _>>()?;
     match &args.dir {
-        Some(directory) => write(directory, &resources)?,
-        None => print(&resources)?,
+        Some(directory) => write_resource_files(directory, &resources)?,
+        None => print_resources(&resources)?,
     }
     Ok(ProcessExit::Ok)
 }
 
 /// Reads a document as `oast apply` would. That also keeps out a URL with credentials, which an
 /// earlier release may have stored.
-fn parse(stored: &json::Resource) -> Result<Resource, CliError> {
-    let checked = resource::parse(&stored.name, &stored.document);
+fn parse_stored_resource(stored: &json::Resource) -> Result<Resource, CliError> {
+    let checked = resource::parse_resources(&stored.name, &stored.document);
     let problems = checked.problems.iter();
     let problems: Vec<&str> = problems.map(|problem| problem.message.as_str()).collect();
     let message = format!(
@@ -72,12 +75,12 @@ fn parse(stored: &json::Resource) -> Result<Resource, CliError> {
         problems.join("; ")
     );
     checked.value.and_then(|mut all| all.pop()).ok_or_else(|| {
-        CliError::failed(plain(&message))
+        CliError::failed(strip_control_sequences(&message))
             .hint("use the farm's version of `oast`, or correct the resource and apply it")
     })
 }
 
-fn print(resources: &[Resource]) -> anyhow::Result<()> {
+fn print_resources(resources: &[Resource]) -> anyhow::Result<()> {
     // Each begins with its separator, so that exports can be joined.
     let documents = resources.iter().map(file::to_yaml);
     let text = documents.fold(String::new(), |text, one| text + "---\n" + &one);
@@ -91,7 +94,7 @@ fn print(resources: &[Resource]) -> anyhow::Result<()> {
 }
 
 /// Earlier files would declare resources that no longer exist, so the directory must be empty.
-fn write(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
+fn write_resource_files(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
     let dir_display = directory.display();
     fs::create_dir_all(directory).with_context(|| format!("cannot create {dir_display}"))?;
     for entry in fs::read_dir(directory).with_context(|| format!("cannot read {dir_display}"))? {
@@ -114,9 +117,9 @@ fn write(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
             fs::create_dir_all(&of_team).and_then(|()| fs::write(&path, file::to_yaml(resource)));
         write_result.with_context(|| format!("cannot write {}", path.display()))?;
     }
-    note(format!(
+    print_note(format!(
         "Wrote {} to {dir_display}.",
-        count(resources.len(), "resource")
+        format_count(resources.len(), "resource")
     ));
     Ok(())
 }
@@ -131,7 +134,7 @@ mod tests {
             document: "apiVersion: oast/v1\nkind: Repository\nname: web\nspec: { team: pay, url: \"https://ann:hunter2@git.example/web.git\" }\n".into(),
             ..oast_proto::v1::Resource::default()
         });
-        let error = parse(&stored).unwrap_err().to_string();
+        let error = parse_stored_resource(&stored).unwrap_err().to_string();
         assert!(
             error.contains("credentials") && !error.contains("hunter2"),
             "{error}"

@@ -5,14 +5,14 @@ use oast_daemon::random;
 use oast_proto::v1;
 
 use super::mistakes::check_version;
-use super::{get, resolve};
+use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
-use crate::command::fleet::get as get_fleet;
+use crate::command::fleet::fetch_fleet as get_fleet;
 use crate::command::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm, note, plain};
+use crate::output::{DECLINED, OutputArgs, confirm_action, print_note, strip_control_sequences};
 
 /// The option that sets a fleet's rollout policy aside.
 #[derive(Debug, clap::Args)]
@@ -143,7 +143,7 @@ async fn show_plan(
     if !plan.problem.is_empty() {
         return Err(CliError::failed(plan.problem).into());
     }
-    note(&plan.text);
+    print_note(&plan.text);
     Ok(plan)
 }
 
@@ -162,7 +162,7 @@ pub async fn request_plan(
 }
 
 /// Shows what a rollout would do.
-pub async fn plan(
+pub async fn show_rollout_plan(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &PlanArgs,
@@ -175,7 +175,7 @@ pub async fn plan(
     let exit = exit_of_plan(args.detailed_exitcode, &plan);
     let text = plan.text.clone();
     if args.version.is_empty() && output.is_text() {
-        note(format!(
+        print_note(format!(
             "Without a version, this plans a rollback. To plan a deployment: oast rollout plan {} VERSION\n",
             args.fleet
         ));
@@ -184,12 +184,12 @@ pub async fn plan(
     if output.is_text() {
         match problem.as_str() {
             "" if args.version.is_empty() => {
-                note(format!(
+                print_note(format!(
                     "\nTo roll back: oast rollout rollback {}",
                     args.fleet
                 ));
             }
-            "" => note(format!(
+            "" => print_note(format!(
                 "\nTo apply this plan: oast rollout start {} {to} --plan {id}{}",
                 args.fleet,
                 match args.policy.override_policy {
@@ -197,7 +197,7 @@ pub async fn plan(
                     None => "",
                 }
             )),
-            problem => note(format!("\nIt cannot start now: {problem}")),
+            problem => print_note(format!("\nIt cannot start now: {problem}")),
         }
     }
     Ok(exit)
@@ -213,7 +213,7 @@ fn exit_of_plan(detailed: bool, plan: &v1::RolloutPlan) -> ProcessExit {
 }
 
 /// Starts a rollout.
-pub async fn start(
+pub async fn start_rollout(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &StartArgs,
@@ -230,7 +230,7 @@ pub async fn start(
         warn_of_rejections(&client, args).await;
     }
     let question = format!("Roll out {} to fleet {}?", args.version, args.fleet);
-    if !confirm(&question, args.yes || !args.plan.is_empty())? {
+    if !confirm_action(&question, args.yes || !args.plan.is_empty())? {
         return Ok(DECLINED);
     }
     let request = v1::BeginRolloutRequest {
@@ -255,7 +255,7 @@ async fn warn_of_rejections(client: &FarmClient, args: &StartArgs) {
         && let Ok(plan) = request_plan(client, request).await
     {
         for warning in &plan.warnings {
-            note(format!("warning: {}", plain(warning)));
+            print_note(format!("warning: {}", strip_control_sequences(warning)));
         }
     }
 }
@@ -286,7 +286,7 @@ pub async fn start_and_follow(
     let exit = follow_rollout(client, &id, output, None).await?;
     if is_rollback && exit == ProcessExit::Failed {
         // A rollback that interrupts a rollout succeeds when that one has rolled back.
-        let final_rollout = get(client, &id).await?;
+        let final_rollout = fetch_rollout(client, &id).await?;
         if final_rollout.phase == "rolled_back" && final_rollout.from == fleet.target {
             return Ok(ProcessExit::Ok);
         }
@@ -302,7 +302,7 @@ pub async fn send_control(
     word: &ControlArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let id = resolve(&client, &word.of, true).await?;
+    let id = resolve_rollout_id(&client, &word.of, true).await?;
     let request = v1::SteerRolloutRequest {
         request_id: random::request_id(),
         rollout: id.clone(),
@@ -330,7 +330,7 @@ pub async fn send_control(
 }
 
 /// Promotes the soaking batch, or all remaining batches.
-pub async fn promote(
+pub async fn promote_rollout(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &PromoteRolloutArgs,
@@ -340,14 +340,14 @@ pub async fn promote(
 }
 
 /// Resumes a paused rollout, or restarts one that has ended.
-pub async fn retry(
+pub async fn retry_rollout(
     connect: &ConnectArgs,
     output: OutputArgs,
     word: &ControlArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let id = resolve(&client, &word.of, false).await?;
-    let before = get(&client, &id).await?;
+    let id = resolve_rollout_id(&client, &word.of, false).await?;
+    let before = fetch_rollout(&client, &id).await?;
     if !before.ended {
         return send_control(connect, output, "resume", word).await;
     }
@@ -373,7 +373,7 @@ pub async fn retry(
 }
 
 /// Prevents new batches from starting.
-pub async fn freeze(
+pub async fn freeze_rollouts(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &FreezeArgs,
@@ -383,7 +383,7 @@ pub async fn freeze(
 }
 
 /// Allows new batches to start again.
-pub async fn unfreeze(
+pub async fn unfreeze_rollouts(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &UnfreezeArgs,

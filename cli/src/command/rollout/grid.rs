@@ -8,15 +8,17 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
-use super::{format_waiting, outcome};
+use super::{format_waiting, gate_result_label};
 use crate::client::FarmClient;
 use crate::command::follow::{FollowEnd, FollowEvent, StreamFollower};
-use crate::command::progress::gate;
-use crate::output::{note, now_ms, phase, plain, state, took};
+use crate::command::progress::gate_label;
+use crate::output::{
+    format_elapsed, format_phase, now_ms, print_note, state_or_phase, strip_control_sequences,
+};
 
 /// Cells per row.
 const ROW: usize = 4;
@@ -47,8 +49,8 @@ impl WatchScreen {
             return Ok(());
         };
         let track = self.overview.as_ref();
-        let track = track.map(|overview| track::describe(overview, now_ms()));
-        let text = draw(rollout, &track.unwrap_or_default(), self.fleet.as_ref());
+        let track = track.map(|overview| track::format_track(overview, now_ms()));
+        let text = draw_grid(rollout, &track.unwrap_or_default(), self.fleet.as_ref());
         if text != self.shown {
             let mut out = std::io::stdout().lock();
             write!(out, "{CLEAR}{text}")?;
@@ -71,7 +73,7 @@ async fn refresh_track(
     };
     let mut fleets = client.member().fleets();
     let answer = fleets.get_rollout_overview(request);
-    let answer = timeout(&SystemClock, TRACK_TIMEOUT, answer).await;
+    let answer = with_timeout(&SystemClock, TRACK_TIMEOUT, answer).await;
     let answer = answer.ok().and_then(Result::ok);
     let mut screen = screen.borrow_mut();
     screen.overview = answer.map(tonic::Response::into_inner);
@@ -93,7 +95,7 @@ async fn keep_track_fresh(
 }
 
 /// Draws until the rollout ends. Returns how it ended, or none if the user stopped watching.
-pub async fn follow(
+pub async fn follow_rollout(
     client: &FarmClient,
     id: &str,
     fleet: &str,
@@ -120,7 +122,7 @@ pub async fn follow(
         error = keep_track_fresh(client, id, &screen) => return Err(error.into()),
     };
     if follow_end != FollowEnd::Itself {
-        note(format!(
+        print_note(format!(
             "\nrollout {id} continues. To follow it: oast rollout watch {fleet}"
         ));
         return Ok(None);
@@ -131,11 +133,11 @@ pub async fn follow(
 
 /// Exit code 0 if the rollout succeeded, 1 if it did not, and the Ctrl-C code if the wait was
 /// interrupted.
-pub fn exit(rollout: Option<&v1::Rollout>) -> ProcessExit {
+pub fn rollout_exit_code(rollout: Option<&v1::Rollout>) -> ProcessExit {
     rollout.map_or(ProcessExit::Interrupted, super::exit_of)
 }
 
-fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String {
+fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String {
     let (from, to) = (rollout.old_release(), rollout.new_release());
     let from = match from.as_str() {
         "" => "nothing",
@@ -143,10 +145,10 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
     };
     let mut text = format!(
         "{} {}: {from} -> {to}  {}  {}\n{track}\n",
-        plain(&rollout.fleet),
+        strip_control_sequences(&rollout.fleet),
         rollout.id,
-        phase(state(rollout.status.as_ref(), &rollout.phase)),
-        took(rollout.began_at_ms, rollout.ended_at_ms),
+        format_phase(state_or_phase(rollout.status.as_ref(), &rollout.phase)),
+        format_elapsed(rollout.began_at_ms, rollout.ended_at_ms),
     );
     let Some(fleet) = fleet else {
         text.push_str(&format_waiting(rollout.waiting.as_ref()));
@@ -173,7 +175,10 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
         .take(CELLS_MAX)
         .collect();
     for row in visible_instances.chunks(ROW) {
-        let cells: Vec<String> = row.iter().map(|instance| cell(instance, &to)).collect();
+        let cells: Vec<String> = row
+            .iter()
+            .map(|instance| instance_cell(instance, &to))
+            .collect();
         let _ = writeln!(text, "  {}", cells.join("  ").trim_end());
     }
     if let Some(batch) = rollout.batches.last() {
@@ -181,16 +186,16 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
             text,
             "\nbatch {} ({}): {}",
             rollout.batches.len(),
-            plain(&batch.kind),
-            phase(&batch.phase)
+            strip_control_sequences(&batch.kind),
+            format_phase(&batch.phase)
         );
         for reading in batch.readings.iter().filter(|r| r.outcome != "open") {
             let _ = writeln!(
                 text,
                 "  {} {}: {}",
-                gate(rollout, reading),
-                outcome(&reading.outcome),
-                plain(&reading.measured)
+                gate_label(rollout, reading),
+                gate_result_label(&reading.outcome),
+                strip_control_sequences(&reading.measured)
             );
         }
     }
@@ -203,7 +208,7 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
     };
     for line in [first, &rollout.reason] {
         if !line.is_empty() {
-            let _ = writeln!(text, "{}", plain(line));
+            let _ = writeln!(text, "{}", strip_control_sequences(line));
         }
     }
     text
@@ -211,7 +216,7 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
 
 /// Draws an instance with a symbol, so that colour is never the only cue: `+` new version, `-` old
 /// version, `~` in transition, `!` unhealthy.
-fn cell(instance: &v1::Instance, to: &str) -> String {
+fn instance_cell(instance: &v1::Instance, to: &str) -> String {
     let (mark, colour) = match (instance.state.as_str(), instance.healthy) {
         ("creating" | "missing", _) => ('~', 33),
         ("running", true) if !instance.in_rotation => ('~', 33),
@@ -219,7 +224,10 @@ fn cell(instance: &v1::Instance, to: &str) -> String {
         ("running", true) => ('-', 37),
         _ => ('!', 31),
     };
-    let name: String = plain(&instance.name).chars().take(NAME).collect();
+    let name: String = strip_control_sequences(&instance.name)
+        .chars()
+        .take(NAME)
+        .collect();
     format!("\u{1b}[{colour}m{mark} {name:<NAME$}\u{1b}[0m")
 }
 
@@ -258,7 +266,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let text = draw(&rollout, "", Some(&fleet));
+        let text = draw_grid(&rollout, "", Some(&fleet));
         assert!(text.ends_with("waits for approval (0 of 1)\n"), "{text}");
         assert!(text.contains("1 of 3 instances run web:2"), "{text}");
         for cell in ["+ web-0", "~ web-1", "- web-2"] {

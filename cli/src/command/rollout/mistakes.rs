@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::client::FarmClient;
 use crate::command::{fleet, run};
 use crate::fail::CliError;
-use crate::output::plain;
+use crate::output::strip_control_sequences;
 
 /// The error for a fleet that could not be read. If its name is a run's ID, it names that run's
 /// rollouts.
@@ -19,11 +19,13 @@ pub async fn explain_missing_fleet(
     if status.code() != Code::NotFound || name.parse::<RunId>().is_err() {
         return status.into();
     }
-    let run = run::get(client, name).await;
+    let run = run::fetch_run(client, name).await;
     let rollouts = run.map(|run| run.rollouts).unwrap_or_default();
     let message = format!("`{name}` is a run ID, but this command needs a fleet or a rollout");
     let error = CliError::new(ProcessExit::NotFound, message);
-    error.hint(plain(&rollouts_hint(&rollouts))).into()
+    error
+        .hint(strip_control_sequences(&rollouts_hint(&rollouts)))
+        .into()
 }
 
 fn rollouts_hint(rollouts: &[String]) -> String {
@@ -39,9 +41,11 @@ pub async fn check_version(client: &FarmClient, fleet: &str, version: &str) -> a
     if version.is_empty() || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(());
     }
-    let target = fleet::get(client, fleet).await?.target;
+    let target = fleet::fetch_fleet(client, fleet).await?.target;
     let error = CliError::usage(format!("the version `{version}` has no image name"));
-    Err(error.hint(plain(&version_hint(&target, version))).into())
+    Err(error
+        .hint(strip_control_sequences(&version_hint(&target, version)))
+        .into())
 }
 
 fn version_hint(target: &str, number: &str) -> String {

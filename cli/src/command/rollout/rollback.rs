@@ -5,10 +5,10 @@ use oast_daemon::random;
 use oast_proto::{release, v1};
 
 use super::{control, mistakes};
-use crate::command::fleet::get as get_fleet;
+use crate::command::fleet::fetch_fleet as get_fleet;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{DECLINED, OutputArgs, confirm, count, note};
+use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, print_note};
 
 /// Arguments of `oast rollout rollback`.
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ pub async fn roll_back(
     let is_default = version == fleet.previous_good;
     let is_running = version == fleet.good && version == fleet.target && !is_default;
     if is_running && fleet.active_rollout.is_empty() {
-        note(format!(
+        print_note(format!(
             "Fleet {name} already runs {version}. To roll it out again: oast rollout start {name} {version}"
         ));
         return Ok(ProcessExit::Ok);
@@ -73,28 +73,28 @@ pub async fn roll_back(
     let now = if fleet.target.is_empty() {
         "nothing".to_owned()
     } else {
-        release::name(&fleet.target, fleet.target_revision)
+        release::release_name(&fleet.target, fleet.target_revision)
     };
     let to = match is_default {
-        true => release::name(&version, fleet.previous_revision),
+        true => release::release_name(&version, fleet.previous_revision),
         false => version.clone(),
     };
     let instances = match !fleet.active_rollout.is_empty() && version == fleet.good {
         true => "the changed instances".to_owned(),
-        false => count(fleet.total as usize, "instance"),
+        false => format_count(fleet.total as usize, "instance"),
     };
     let change = match now == to {
         true => format!("{instances} of fleet {name} back to {to}"),
         false => format!("{instances} of fleet {name} back from {now} to {to}"),
     };
     if yes {
-        note(format!("Rolling {change}."));
+        print_note(format!("Rolling {change}."));
     }
     let question = match fleet.active_rollout.as_str() {
         active if active.is_empty() || now == to => format!("Roll {change}?"),
         active => format!("Stop rollout {active} and roll {change}?"),
     };
-    if !confirm(&question, yes)? {
+    if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
     let request = v1::BeginRolloutRequest {

@@ -8,7 +8,9 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{DECLINED, OutputArgs, confirm, note, plain, table};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_table, print_note, strip_control_sequences,
+};
 use crate::terraform::TerraformRunner;
 
 /// Arguments of `oast rollout terraform`.
@@ -77,23 +79,26 @@ pub async fn run(
     // The plan contains every variable's value, so keep it private and delete it afterwards.
     let folder = tempfile::Builder::new().prefix("oast-plan-").tempdir()?;
     let file = folder.path().join("plan");
-    let mut tell = |line: &str| note(line);
+    let mut tell = |line: &str| print_note(line);
     let changes = terraform.plan(&file, &mut tell)?;
-    let rows = changes
-        .iter()
-        .map(|change| [change.actions.join(", "), plain(&change.address)]);
+    let rows = changes.iter().map(|change| {
+        [
+            change.actions.join(", "),
+            strip_control_sequences(&change.address),
+        ]
+    });
     let text = match changes.is_empty() {
         true => format!("Nothing to change for {}.\n", version.version),
-        false => table(["ACTION", "RESOURCE"], rows),
+        false => format_table(["ACTION", "RESOURCE"], rows),
     };
     output.one(&version.version, &changes, || text)?;
     if changes.is_empty() || args.dry_run {
         return Ok(ProcessExit::Ok);
     }
     let question = format!("Apply this plan for {}?", version.version);
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
-    note(terraform.apply(&file, &mut tell)?);
+    print_note(terraform.apply(&file, &mut tell)?);
     Ok(ProcessExit::Ok)
 }

@@ -7,19 +7,19 @@ use oast_worker::source::pipeline_inputs;
 
 use super::tree::{self, WorkingTree};
 use crate::fail::CliError;
-use crate::output::note;
+use crate::output::print_note;
 use crate::validate::DirectoryFiles;
 
 /// Adds the submodules that the pipeline reads. Fails if it reads one that is not checked out, an LFS
 /// pointer or an ignored path. Prints a note for submodules and pointers that it does not read.
-pub(super) fn check(
+pub(super) fn check_pipeline_inputs(
     pipeline: &Pipeline,
     vars: &[(String, String)],
     tree: &mut WorkingTree,
     folder: &Path,
 ) -> anyhow::Result<()> {
     // The farm rejects the run if the values are invalid.
-    let resolved = pipeline::resolve(pipeline, &vars.iter().cloned().collect());
+    let resolved = pipeline::resolve_inputs(pipeline, &vars.iter().cloned().collect());
     let pipeline = resolved.as_ref().unwrap_or(pipeline);
     let inputs = pipeline_inputs(pipeline, |path| {
         let file = tree.files.iter().find(|file| file.path == path)?;
@@ -44,7 +44,7 @@ pub(super) fn check(
         }
     }
     for module in &tree.submodules {
-        note(format!(
+        print_note(format!(
             "Submodule {module} is skipped, because no step reads it."
         ));
     }
@@ -57,7 +57,7 @@ pub(super) fn check(
                 format!("{reader} needs {path}, which is stored in Git LFS and was not fetched");
             return Err(CliError::failed(message).hint("git lfs pull; if its pointer is damaged or needs an LFS extension, commit the file again").into());
         }
-        note(format!(
+        print_note(format!(
             "{path} is uploaded as a pointer: it is stored in Git LFS and was not fetched."
         ));
     }
@@ -103,17 +103,17 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a parent")).expect("mkdir");
             fs::write(path, text).expect("write");
         }
-        let mut tree = tree::gather(root).expect("a tree");
+        let mut tree = tree::collect_working_tree(root).expect("a tree");
         tree.pointers.push("roles/logo.png".to_owned());
         let text = format!(
             "apiVersion: oast/v1\nname: web\nteam: shop\ninputs: {{ name: {{ type: string, default: other }} }}\nbake:\n  from: debian-12\n  steps:\n    - {step}\npublish: {{ image: web, channel: candidate }}\n"
         );
-        let parsed = pipeline::parse("oast.yaml", &text);
+        let parsed = pipeline::parse_pipeline("oast.yaml", &text);
         let pipeline = parsed
             .value
             .unwrap_or_else(|| panic!("{:?}", parsed.problems));
         let vars = [("name".to_owned(), "logo".to_owned())];
-        let checked = check(&pipeline, &vars, &mut tree, root);
+        let checked = check_pipeline_inputs(&pipeline, &vars, &mut tree, root);
         checked.err().map(|err| err.to_string())
     }
 
@@ -138,9 +138,11 @@ mod tests {
             }
         }
         let text = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  steps:\n    - copy: { from: theme, to: /srv }\npublish: { image: web, channel: candidate }\n";
-        let pipeline = pipeline::parse("oast.yaml", text).value.expect("valid");
-        let mut tree = tree::gather(root).expect("a tree");
-        check(&pipeline, &[], &mut tree, root).expect("complete");
+        let pipeline = pipeline::parse_pipeline("oast.yaml", text)
+            .value
+            .expect("valid");
+        let mut tree = tree::collect_working_tree(root).expect("a tree");
+        check_pipeline_inputs(&pipeline, &[], &mut tree, root).expect("complete");
         let paths: Vec<&str> = tree.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!(paths, ["file", "theme/file"]);
     }

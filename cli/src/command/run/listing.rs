@@ -7,11 +7,12 @@ use super::{RunListArgs, first_line};
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{
-    ColumnRules, OutputArgs, OutputFormat, ago, note, or_dash, short, table, table_with, took,
+    ColumnRules, OutputArgs, OutputFormat, format_elapsed, format_table, format_time_ago, or_dash,
+    print_note, short_commit, table_with,
 };
 
 /// Lists runs.
-pub async fn list(
+pub async fn list_runs(
     connect: &ConnectArgs,
     output: OutputArgs,
     args: &RunListArgs,
@@ -42,7 +43,7 @@ pub async fn list(
             })
             .await?;
         for warning in &page.warnings {
-            note(format!("warning: {warning}"));
+            print_note(format!("warning: {warning}"));
         }
         runs.extend(page.runs.into_iter().map(json::Run::from));
         token = page.next_page_token;
@@ -68,13 +69,13 @@ pub async fn list(
         empty,
         |runs| {
             if output.format == OutputFormat::Wide {
-                return wide(runs);
+                return wide_run_table(runs);
             }
             run_table(runs)
         },
     )?;
     if !token.is_empty() && output.is_text() {
-        note("There are older runs. Use --limit N to show more.");
+        print_note("There are older runs. Use --limit N to show more.");
     }
     Ok(ProcessExit::Ok)
 }
@@ -95,12 +96,12 @@ fn run_table(runs: &[json::Run]) -> String {
             json::state(run.status.as_ref(), &run.phase),
             or_dash(&run.pipeline),
             or_dash(&run.branch),
-            or_dash(&marked_commit(short(&run.commit), run.dirty, "+")),
+            or_dash(&marked_commit(short_commit(&run.commit), run.dirty, "+")),
             or_dash(&first_line(&run.subject)),
             or_dash(author_name(&run.author)),
             or_dash(&run.version),
-            ago(run.started_at_ms),
-            took(run.started_at_ms, run.ended_at_ms),
+            format_time_ago(run.started_at_ms),
+            format_elapsed(run.started_at_ms, run.ended_at_ms),
             first_line(run_note(run)),
         ]
     });
@@ -130,7 +131,7 @@ pub(super) fn marked_commit(commit: &str, is_dirty: bool, mark: &str) -> String 
 }
 
 /// Renders every column without truncation.
-fn wide(runs: &[json::Run]) -> String {
+fn wide_run_table(runs: &[json::Run]) -> String {
     let rows = runs.iter().map(|run| {
         let reason = match run.waiting.as_str() {
             "" => run.reason.as_str(),
@@ -143,12 +144,12 @@ fn wide(runs: &[json::Run]) -> String {
             run.pipeline.clone(),
             run.repository.clone(),
             run.branch.clone(),
-            marked_commit(short(&run.commit), run.dirty, "+"),
+            marked_commit(short_commit(&run.commit), run.dirty, "+"),
             run.version.clone(),
             run.priority.clone(),
             run.started_by.clone(),
-            ago(run.started_at_ms),
-            took(run.started_at_ms, run.ended_at_ms),
+            format_time_ago(run.started_at_ms),
+            format_elapsed(run.started_at_ms, run.ended_at_ms),
             run.subject.clone(),
             reason.lines().next().unwrap_or_default().to_owned(),
         ]
@@ -169,7 +170,7 @@ fn wide(runs: &[json::Run]) -> String {
         "SUBJECT",
         "REASON",
     ];
-    table(heads, rows)
+    format_table(heads, rows)
 }
 
 #[cfg(test)]
@@ -183,7 +184,7 @@ mod tests {
             waiting: waiting.clone(),
             ..v1::Run::default()
         });
-        assert!(wide(&[run]).contains(&waiting));
+        assert!(wide_run_table(&[run]).contains(&waiting));
     }
 
     #[test]

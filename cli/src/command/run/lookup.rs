@@ -9,7 +9,7 @@ use crate::client::FarmClient;
 use crate::command::watch::run_id;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{note, plain, short};
+use crate::output::{print_note, short_commit, strip_control_sequences};
 
 /// The lengths of a commit ID, from Git's shortest abbreviation to SHA-256.
 const COMMIT_DIGITS: RangeInclusive<usize> = 7..=64;
@@ -32,7 +32,7 @@ pub async fn find_run(
     };
     // A number is a run's before it is a commit's.
     if let Ok(id) = run_id(commit)
-        && super::get(client, &id).await.is_ok()
+        && super::fetch_run(client, &id).await.is_ok()
     {
         return Ok(id);
     }
@@ -60,10 +60,10 @@ pub async fn find_run(
             .hint(hint)
             .into());
     };
-    let id = plain(&run.id);
-    note(match commit {
+    let id = strip_control_sequences(&run.id);
+    print_note(match commit {
         "" => format!("The newest run is {id}."),
-        _ => format!("The newest run of commit {} is {id}.", short(commit)),
+        _ => format!("The newest run of commit {} is {id}.", short_commit(commit)),
     });
     Ok(run.id)
 }

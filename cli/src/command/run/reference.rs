@@ -10,7 +10,7 @@ use oast_proto::v1;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, note, short};
+use crate::output::{OutputArgs, print_note, short_commit};
 
 /// Selects what to run of a repository.
 #[derive(Debug, clap::Args)]
@@ -62,7 +62,7 @@ pub(super) fn describe_pull_request(run: &v1::Run) -> String {
 }
 
 /// Lets the run of a fork's commit start.
-pub(super) async fn permit(
+pub(super) async fn permit_fork_run(
     connect: &ConnectArgs,
     output: OutputArgs,
     id: &str,
@@ -83,10 +83,10 @@ pub(super) async fn permit(
         let hint = "`oast run list` shows which runs await permission";
         return Err(CliError::failed(message).hint(hint).into());
     }
-    let text = format!("run {id} may build commit {}\n", short(&run.commit));
+    let text = format!("run {id} may build commit {}\n", short_commit(&run.commit));
     output.one(id, &json::Run::from(run), || text)?;
     if output.is_text() {
-        note(format!("To follow it: oast watch {id}"));
+        print_note(format!("To follow it: oast watch {id}"));
     }
     Ok(ProcessExit::Ok)
 }

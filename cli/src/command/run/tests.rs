@@ -2,11 +2,11 @@ use super::*;
 
 #[test]
 fn variables_have_a_name_and_no_secret() {
-    assert_eq!(variable("a=b=c"), Ok(("a".into(), "b=c".into())));
-    assert!(variable("a").is_err());
-    assert!(variable("=a").is_err());
+    assert_eq!(parse_variable("a=b=c"), Ok(("a".into(), "b=c".into())));
+    assert!(parse_variable("a").is_err());
+    assert!(parse_variable("=a").is_err());
     assert!(
-        variable("db_password=hunter2")
+        parse_variable("db_password=hunter2")
             .expect_err("a secret")
             .contains("oast secret set")
     );
@@ -108,7 +108,7 @@ fn a_run_is_shown_with_its_steps_and_second_attempts() {
         }],
         ..Default::default()
     };
-    let text = plain(&detail(&run));
+    let text = strip_control_sequences(&format_run_details(&run));
     for line in [
         "Reason   step 1 failed",
         "Took     4.5s",
@@ -136,7 +136,7 @@ fn the_result_of_a_run_names_every_fleet() {
         fleets: fleets.into(),
         ..Default::default()
     };
-    for text in [summary(&run), detail(&run)] {
+    for text in [format_run_summary(&run), format_run_details(&run)] {
         assert!(text.contains("trial  failed   ro-8"), "{text}");
         assert!(text.contains("live   skipped  -"), "{text}");
     }

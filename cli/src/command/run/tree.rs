@@ -51,7 +51,7 @@ impl WorkingTree {
         if self.untracked.contains(module) || !place.join(".git").exists() {
             return Ok(false);
         }
-        let inner = gather(&place)?;
+        let inner = collect_working_tree(&place)?;
         let inside = |path: String| format!("{module}/{path}");
         self.submodules.retain(|path| path != module);
         self.submodules
@@ -86,12 +86,12 @@ pub struct WorkingFile {
 }
 
 /// Collects the working tree by running Git.
-pub fn gather(folder: &Path) -> anyhow::Result<WorkingTree> {
+pub fn collect_working_tree(folder: &Path) -> anyhow::Result<WorkingTree> {
     let root = folder
         .canonicalize()
         .with_context(|| format!("cannot open the directory {}", folder.display()))?;
     let mut git = LocalGit::new(&root);
-    check(&git, &root)?;
+    require_work_tree(&git, &root)?;
     let blobs = tempfile::tempdir().context("cannot create a directory for the upload")?;
     let status = git.output_of(&[
         "status",
@@ -102,7 +102,7 @@ pub fn gather(folder: &Path) -> anyhow::Result<WorkingTree> {
         "--",
         ".",
     ])?;
-    let changes = split(&status)?;
+    let changes = split_on_nul(&status)?;
     let top = PathBuf::from(git.line(&["rev-parse", "--show-toplevel"])?);
     let prefix = git.line(&["rev-parse", "--show-prefix"])?;
     if !changes.is_empty() {
@@ -115,7 +115,7 @@ pub fn gather(folder: &Path) -> anyhow::Result<WorkingTree> {
         .map(|path| path.strip_prefix(&prefix).unwrap_or(path).to_owned())
         .collect();
     let untracked = submodules.clone();
-    let entries = entries(&git, &mut submodules)?;
+    let entries = list_index_entries(&git, &mut submodules)?;
     if entries.is_empty() {
         return Err(
             CliError::failed(format!("Git tracks no files in {}", root.display()))
@@ -149,14 +149,14 @@ pub fn ignore_rule(folder: &Path, path: &str) -> Option<String> {
     let rule = git
         .output_with_input(&["check-ignore", "--verbose", "-z", "--stdin"], first)
         .ok()?;
-    match split(&rule).ok()?[..] {
+    match split_on_nul(&rule).ok()?[..] {
         [file, line, pattern, _] => Some(format!("{file}:{line} ({pattern})")),
         _ => None,
     }
 }
 
 /// Checks that the directory is in a work tree, and suggests a fix if not.
-fn check(git: &LocalGit, root: &Path) -> anyhow::Result<()> {
+fn require_work_tree(git: &LocalGit, root: &Path) -> anyhow::Result<()> {
     let inside = git.try_run(&["rev-parse", "--is-inside-work-tree"], b"")?;
     if matches!(&inside, Ok(text) if text.starts_with(b"true")) {
         return Ok(());
@@ -190,10 +190,13 @@ struct IndexEntry {
     blob: String,
 }
 
-fn entries(git: &LocalGit, submodules: &mut BTreeSet<String>) -> anyhow::Result<Vec<IndexEntry>> {
+fn list_index_entries(
+    git: &LocalGit,
+    submodules: &mut BTreeSet<String>,
+) -> anyhow::Result<Vec<IndexEntry>> {
     let listing = git.output_of(&["ls-files", "--stage", "-z"])?;
     let mut index_entries: Vec<IndexEntry> = Vec::new();
-    for line in split(&listing)? {
+    for line in split_on_nul(&listing)? {
         let (head, path) = line.split_once('\t').unwrap_or_default();
         let words: Vec<&str> = head.split(' ').collect();
         let [mode, blob, _] = words[..] else {
@@ -520,7 +523,7 @@ impl LocalGit {
     }
 }
 
-fn split(listing: &[u8]) -> anyhow::Result<Vec<&str>> {
+fn split_on_nul(listing: &[u8]) -> anyhow::Result<Vec<&str>> {
     let names = listing
         .split(|byte| *byte == 0)
         .filter(|name| !name.is_empty());
@@ -572,7 +575,7 @@ mod tests {
             fs::write(root.join(name), text).expect("write");
         }
         commit(root);
-        assert_eq!(gather(root).expect("a tree").changed, 0);
+        assert_eq!(collect_working_tree(root).expect("a tree").changed, 0);
 
         fs::write(root.join("a"), "22").expect("write");
         fs::remove_file(root.join("gone")).expect("remove");
@@ -583,7 +586,7 @@ mod tests {
         fs::write(root.join("x.log"), "").expect("write");
         std::os::unix::fs::symlink("a", root.join("link")).expect("link");
 
-        let tree = gather(root).expect("a tree");
+        let tree = collect_working_tree(root).expect("a tree");
         let names: Vec<_> = tree.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!(names, [".gitignore", "a", "link", "new/tool"]);
         assert_eq!((tree.files[1].size, tree.files[3].mode & 0o111), (2, 0o111));
@@ -591,7 +594,7 @@ mod tests {
         assert_eq!(tree.changed, 4, "changed, deleted and two new ones");
         assert_eq!(tree.commit.len(), 40);
 
-        let part = gather(&root.join("new")).expect("a part");
+        let part = collect_working_tree(&root.join("new")).expect("a part");
         assert_eq!(part.files[0].path, "tool");
         assert_eq!(part.changed, 1);
     }
@@ -600,18 +603,18 @@ mod tests {
     fn before_the_first_commit_there_is_a_tree_without_one() {
         let folder = repository();
         fs::write(folder.path().join("a"), "1").expect("write");
-        let tree = gather(folder.path()).expect("a tree");
+        let tree = collect_working_tree(folder.path()).expect("a tree");
         assert_eq!((tree.commit.as_str(), tree.changed), ("", 1));
     }
 
     #[test]
     fn a_folder_that_is_no_repository_is_told_the_way_out() {
         let folder = tempfile::tempdir().expect("a folder");
-        let err = gather(folder.path()).expect_err("no repository");
+        let err = collect_working_tree(folder.path()).expect_err("no repository");
         assert!(err.to_string().contains("not a Git working tree"), "{err}");
         let folder = repository();
         assert!(
-            gather(folder.path())
+            collect_working_tree(folder.path())
                 .expect_err("empty")
                 .to_string()
                 .contains("tracks no files")
@@ -665,7 +668,7 @@ mod tests {
         let on_disk = fs::read(root.join("run.sh")).expect("read");
         assert_eq!(on_disk, b"#!/bin/sh\r\necho hi\r\n", "Git has changed it");
 
-        let tree = gather(root).expect("a tree");
+        let tree = collect_working_tree(root).expect("a tree");
         assert_eq!(tree.changed, 0);
         for (name, text) in files {
             assert_eq!(uploaded(&tree, name), text.as_bytes(), "{name}");
@@ -680,7 +683,7 @@ mod tests {
 
         // What is not committed yet goes along as it would be, and the repository stays as it is.
         fs::write(root.join("new.sh"), "one\r\ntwo\r\n").expect("write");
-        let tree = gather(root).expect("a tree");
+        let tree = collect_working_tree(root).expect("a tree");
         assert_eq!(uploaded(&tree, "new.sh"), b"one\ntwo\n");
         let status = git.output_of(&["status", "--porcelain"]).expect("status");
         assert_eq!(status, b"?? new.sh\n");
@@ -707,7 +710,7 @@ mod tests {
         let kept = root.join(".git/lfs/objects/2c/f2");
         fs::create_dir_all(&kept).expect("mkdir");
         fs::write(kept.join(HERE), "hello").expect("write");
-        let tree = gather(root).expect("a tree");
+        let tree = collect_working_tree(root).expect("a tree");
         assert_eq!(uploaded(&tree, "fetched.bin"), b"hello");
         assert_eq!(
             uploaded(&tree, "text"),
@@ -735,7 +738,7 @@ mod tests {
         other
             .output_of(&[&author[..], &commit].concat())
             .expect("commit");
-        let tree = gather(root).expect("a tree");
+        let tree = collect_working_tree(root).expect("a tree");
         let names: Vec<_> = tree.files.iter().map(|file| file.path.as_str()).collect();
         assert_eq!(names, ["a/inside", "b"]);
         assert_eq!(tree.submodules, ["other"]);

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::tree::{WorkingFile, WorkingTree};
 use crate::client::{FarmClient, is_retryable};
-use crate::output::{bytes, count, note};
+use crate::output::{format_bytes, format_count, print_note};
 
 /// Bytes of a file in one message, well below what a member accepts.
 const CHUNK: usize = 256 << 10;
@@ -23,16 +23,16 @@ const QUEUE: usize = 8;
 const TRIES: usize = 5;
 
 /// Uploads the tree. The farm deduplicates files that it already has.
-pub async fn upload(
+pub async fn upload_tree(
     client: &FarmClient,
     tree: &WorkingTree,
     team: &str,
 ) -> anyhow::Result<v1::UploadTreeResponse> {
     let size = tree.files.iter().map(|file| file.size).sum();
-    note(format!(
+    print_note(format!(
         "Uploading {} ({})",
-        count(tree.files.len(), "file"),
-        bytes(size)
+        format_count(tree.files.len(), "file"),
+        format_bytes(size)
     ));
     let mut tries = 0;
     loop {
@@ -44,7 +44,8 @@ pub async fn upload(
             message: Some(message),
             team: std::mem::take(&mut team),
         });
-        let (sent, answer) = tokio::join!(send(tree, sender), runs.upload_tree(messages));
+        let (sent, answer) =
+            tokio::join!(send_tree_files(tree, sender), runs.upload_tree(messages));
         // A local read error is the real cause if the farm reports a truncated upload.
         sent?;
         tries += 1;
@@ -56,7 +57,7 @@ pub async fn upload(
     }
 }
 
-async fn send(tree: &WorkingTree, sender: mpsc::Sender<Message>) -> anyhow::Result<()> {
+async fn send_tree_files(tree: &WorkingTree, sender: mpsc::Sender<Message>) -> anyhow::Result<()> {
     for file in &tree.files {
         let header = v1::UploadFile {
             path: file.path.clone(),

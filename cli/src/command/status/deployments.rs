@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::git::CommitDistance;
 use crate::client::FarmClient;
 use crate::command::image;
-use crate::output::{count, or_dash, short, state, table};
+use crate::output::{format_count, format_table, or_dash, short_commit, state_or_phase};
 
 /// Maximum number of versions that are requested at the same time.
 const CONCURRENT_REQUESTS: usize = 16;
@@ -59,7 +59,7 @@ pub async fn fetch_versions(
         .flat_map(|it| running_versions(it).into_keys());
     let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
     let responses: Vec<_> = stream::iter(names)
-        .map(|name| async move { (name, image::get(client, name).await) })
+        .map(|name| async move { (name, image::fetch_version_summary(client, name).await) })
         .buffer_unordered(CONCURRENT_REQUESTS)
         .collect()
         .await;
@@ -89,7 +89,7 @@ fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment
             let version = versions.get(name);
             FleetDeployment {
                 fleet: fleet.name.clone(),
-                status: state(fleet.status.as_ref(), "").to_owned(),
+                status: state_or_phase(fleet.status.as_ref(), "").to_owned(),
                 version: name.to_owned(),
                 instances,
                 total: fleet.total,
@@ -138,7 +138,7 @@ pub fn related_to(
 
 /// Answers whether the user's commit is part of a deployment.
 fn describe_relation(deployment: &FleetDeployment) -> String {
-    let commits = |number: u32| count(number as usize, "commit");
+    let commits = |number: u32| format_count(number as usize, "commit");
     let Some(CommitDistance { behind, ahead }) = deployment.distance else {
         return match (deployment.version.as_str(), deployment.commit.as_str()) {
             ("", _) => "no",
@@ -174,7 +174,7 @@ pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> 
             ),
             match has_commit {
                 true => describe_relation(deployment),
-                false => or_dash(short(&deployment.commit)),
+                false => or_dash(short_commit(&deployment.commit)),
             },
         ]
     });
@@ -184,7 +184,7 @@ pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> 
         "COMMIT"
     };
     let headings = ["FLEET", "STATUS", "VERSION", "INSTANCES", last];
-    table(headings, rows)
+    format_table(headings, rows)
 }
 
 #[cfg(test)]

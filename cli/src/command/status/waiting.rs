@@ -28,7 +28,7 @@ pub async fn find_pending_actions(
     let mut actions = Vec::new();
     for fleet in fleets.iter().filter(|fleet| needs_user(fleet)) {
         // Only this call tells whether the user is allowed to act.
-        let rollout = rollout::get(client, &fleet.active_rollout).await?;
+        let rollout = rollout::fetch_rollout(client, &fleet.active_rollout).await?;
         actions.extend(rollout_action(&rollout));
     }
     let active = client.call(|member| {

@@ -8,7 +8,10 @@ use crate::client::FarmClient;
 use crate::command::operator::token::TokenRole;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, ago, ask, confirm, count, note, or_dash, plain, table};
+use crate::output::{
+    DECLINED, OutputArgs, ask_yes_no, confirm_action, format_count, format_table, format_time_ago,
+    or_dash, print_note, strip_control_sequences,
+};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum MemberCommand {
@@ -74,7 +77,7 @@ impl MemberArgs {
     }
 
     fn describe(&self) -> String {
-        plain(&match &self.group {
+        strip_control_sequences(&match &self.group {
             Some(group) => format!("Group {group}"),
             None => format!("User {}", self.user.as_deref().unwrap_or_default()),
         })
@@ -88,21 +91,22 @@ pub(super) async fn run(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let answer = match command {
-        MemberCommand::Members { name } => return list(&client, name, output).await,
-        MemberCommand::AddMember { member, role } => add(&client, member, *role).await?,
+        MemberCommand::Members { name } => return list_members(&client, name, output).await,
+        MemberCommand::AddMember { member, role } => add_member(&client, member, *role).await?,
         MemberCommand::RemoveMember {
             member,
             revoke_tokens,
-        } => remove(&client, member, *revoke_tokens).await?,
+        } => remove_member(&client, member, *revoke_tokens).await?,
         MemberCommand::RevokeTokens {
             name,
             user,
             dry_run,
             yes,
         } => {
-            let response = send(&client, revocation(name, user), true).await?;
+            let response =
+                send_member_change(&client, revocation_request(name, user), true).await?;
             if response.tokens.is_empty() {
-                note(plain(&format!(
+                print_note(strip_control_sequences(&format!(
                     "Team {name} has no token that {user} holds or created."
                 )));
                 response
@@ -110,8 +114,8 @@ pub(super) async fn run(
                 show_tokens(name, user, &response.tokens);
                 if *dry_run {
                     response
-                } else if confirm(&revoke_question(&response.tokens), *yes)? {
-                    revoke(&client, name, user).await?
+                } else if confirm_action(&revoke_question(&response.tokens), *yes)? {
+                    revoke_user_tokens(&client, name, user).await?
                 } else {
                     return Ok(DECLINED);
                 }
@@ -135,7 +139,11 @@ async fn members_of(client: &FarmClient, team: &str) -> Result<Vec<v1::TeamMembe
     Ok(call.await?.members)
 }
 
-async fn list(client: &FarmClient, team: &str, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn list_members(
+    client: &FarmClient,
+    team: &str,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
     let members = members_of(client, team).await?.into_iter();
     let members: Vec<_> = members.map(json::TeamMember::from).collect();
     let empty = format!("Team {team} has no members. Add one with `oast team add-member`.");
@@ -148,7 +156,7 @@ async fn list(client: &FarmClient, team: &str, output: OutputArgs) -> anyhow::Re
             };
             [name_of(member), kind, member.role.as_str()].map(str::to_owned)
         });
-        table(["NAME", "KIND", "ROLE"], rows)
+        format_table(["NAME", "KIND", "ROLE"], rows)
     })?;
     Ok(ProcessExit::Ok)
 }
@@ -160,7 +168,7 @@ fn name_of(member: &json::TeamMember) -> &str {
     }
 }
 
-async fn add(
+async fn add_member(
     client: &FarmClient,
     member: &MemberArgs,
     role: TokenRole,
@@ -170,9 +178,9 @@ async fn add(
         role: role.to_owned(),
         ..member.request()
     };
-    let answer = send(client, request, false).await?;
+    let answer = send_member_change(client, request, false).await?;
     let who = member.describe();
-    note(match answer.previous_role.as_str() {
+    print_note(match answer.previous_role.as_str() {
         "" => format!("{who} is now {role} in team {team}."),
         same if same == role => format!("{who} is already {role} in team {team}."),
         before => format!("{who} is now {role} in team {team}, instead of {before}."),
@@ -189,7 +197,7 @@ async fn add(
     Ok(answer)
 }
 
-async fn remove(
+async fn remove_member(
     client: &FarmClient,
     member: &MemberArgs,
     revoke_tokens: bool,
@@ -201,16 +209,16 @@ async fn remove(
     };
     let (team, user) = (&member.name, request.user.clone());
     // Everything is read first, because callers may remove themselves.
-    let response = send(client, request.clone(), true).await?;
+    let response = send_member_change(client, request.clone(), true).await?;
     let members = members_of(client, team).await?;
     if !response.tokens.is_empty() {
         show_tokens(team, &user, &response.tokens);
         request.revoke_tokens =
-            revoke_tokens || ask(&revoke_question(&response.tokens))? == Some(true);
+            revoke_tokens || ask_yes_no(&revoke_question(&response.tokens))? == Some(true);
     }
     let revokes = request.revoke_tokens;
-    let answer = send(client, request, false).await?;
-    note(format!(
+    let answer = send_member_change(client, request, false).await?;
+    print_note(format!(
         "{} was removed from team {team}.",
         member.describe()
     ));
@@ -220,11 +228,11 @@ async fn remove(
         (false, false) => show_way_to_revoke(team, &user),
     }
     if member.group.is_some() {
-        note(format!(
+        print_note(format!(
             "The tokens that its users created remain valid. To revoke them: oast team revoke-tokens {team} USER"
         ));
     } else if members.iter().any(|member| !member.group.is_empty()) {
-        note(
+        print_note(
             "The team also lists groups. If the user is in one of them, they keep that group's \
              role.",
         );
@@ -234,8 +242,8 @@ async fn remove(
 
 /// Prints the tokens that a user leaves behind.
 pub fn show_tokens(team: &str, user: &str, tokens: &[v1::AccessToken]) {
-    let number = count(tokens.len(), "token");
-    note(plain(&format!(
+    let number = format_count(tokens.len(), "token");
+    print_note(strip_control_sequences(&format!(
         "{user} holds or created {number} of team {team}:"
     )));
     let rows = tokens.iter().map(|token| {
@@ -244,43 +252,46 @@ pub fn show_tokens(team: &str, user: &str, tokens: &[v1::AccessToken]) {
             token.current_role.clone(),
             or_dash(&token.user),
             or_dash(&token.created_by),
-            or_dash(&ago(token.last_used_at_ms)),
+            or_dash(&format_time_ago(token.last_used_at_ms)),
         ]
     });
-    note(table(["NAME", "ROLE", "USER", "BY", "LAST USED"], rows).trim_end());
+    print_note(format_table(["NAME", "ROLE", "USER", "BY", "LAST USED"], rows).trim_end());
 }
 
 /// Prints the command that revokes those tokens later.
 pub fn show_way_to_revoke(team: &str, user: &str) {
     // An address may contain an apostrophe.
     let quote = if user.contains('\'') { "\"" } else { "" };
-    note(plain(&format!(
+    print_note(strip_control_sequences(&format!(
         "To revoke them: oast team revoke-tokens {team} {quote}{user}{quote}"
     )));
 }
 
 pub fn revoke_question(tokens: &[v1::AccessToken]) -> String {
-    format!("Revoke {}?", count(tokens.len(), "token"))
+    format!("Revoke {}?", format_count(tokens.len(), "token"))
 }
 
 /// Revokes the team's tokens that a user holds or created, and names them.
-pub async fn revoke(
+pub async fn revoke_user_tokens(
     client: &FarmClient,
     team: &str,
     user: &str,
 ) -> Result<v1::ChangeTeamMemberResponse, tonic::Status> {
-    let answer = send(client, revocation(team, user), false).await?;
+    let answer = send_member_change(client, revocation_request(team, user), false).await?;
     show_revoked(&answer.tokens);
     Ok(answer)
 }
 
 fn show_revoked(tokens: &[v1::AccessToken]) {
     for token in tokens {
-        note(plain(&format!("Revoked the token of {}.", token.name)));
+        print_note(strip_control_sequences(&format!(
+            "Revoked the token of {}.",
+            token.name
+        )));
     }
 }
 
-fn revocation(team: &str, user: &str) -> v1::ChangeTeamMemberRequest {
+fn revocation_request(team: &str, user: &str) -> v1::ChangeTeamMemberRequest {
     v1::ChangeTeamMemberRequest {
         team: team.to_owned(),
         user: user.to_owned(),
@@ -289,7 +300,7 @@ fn revocation(team: &str, user: &str) -> v1::ChangeTeamMemberRequest {
     }
 }
 
-async fn send(
+async fn send_member_change(
     client: &FarmClient,
     request: v1::ChangeTeamMemberRequest,
     validate_only: bool,

@@ -8,7 +8,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, OutputFormat, bytes, note, table};
+use crate::output::{OutputArgs, OutputFormat, format_bytes, format_table, print_note};
 
 /// The flags of `oast team usage`.
 #[derive(Debug, clap::Args)]
@@ -49,19 +49,19 @@ pub async fn run(
     let rows: Vec<json::MonthlyUsage> = response.usage.into_iter().map(Into::into).collect();
     if args.csv {
         let mut out = anstream::stdout().lock();
-        out.write_all(csv(&rows).as_bytes())?;
+        out.write_all(format_csv(&rows).as_bytes())?;
         out.flush()?;
         return Ok(ProcessExit::Ok);
     }
     let empty = "No usage is recorded for that period.";
     output.list(&rows, |row| &row.team, empty, usage_table)?;
     if output.is_text() {
-        response.quotas.iter().map(quota_line).for_each(note);
+        response.quotas.iter().map(quota_line).for_each(print_note);
     }
     Ok(ProcessExit::Ok)
 }
 
-fn hours(ms: u64) -> f64 {
+fn ms_to_hours(ms: u64) -> f64 {
     ms as f64 / 3_600_000.0
 }
 
@@ -74,11 +74,11 @@ fn usage_table(rows: &[json::MonthlyUsage]) -> String {
                 if row.deleted { " (deleted)" } else { "" }
             ),
             row.month.clone(),
-            format!("{:.2}", hours(row.slot_ms)),
-            bytes(row.stored_bytes),
+            format!("{:.2}", ms_to_hours(row.slot_ms)),
+            format_bytes(row.stored_bytes),
             row.gallery_versions.to_string(),
-            format!("{:.2}", hours(row.bake_vm_ms)),
-            format!("{:.2}", hours(row.instance_ms)),
+            format!("{:.2}", ms_to_hours(row.bake_vm_ms)),
+            format!("{:.2}", ms_to_hours(row.instance_ms)),
         ]
     });
     let heads = [
@@ -90,33 +90,33 @@ fn usage_table(rows: &[json::MonthlyUsage]) -> String {
         "BAKE VM HOURS",
         "INSTANCE HOURS",
     ];
-    table(heads, rows)
+    format_table(heads, rows)
 }
 
 fn quota_line(quota: &v1::QuotaUse) -> String {
     let (used, limit) = match quota.resource.as_str() {
-        "storage" => (bytes(quota.used), bytes(quota.limit)),
+        "storage" => (format_bytes(quota.used), format_bytes(quota.limit)),
         _ => (quota.used.to_string(), quota.limit.to_string()),
     };
     let (team, resource) = (&quota.team, &quota.resource);
-    crate::output::plain(&format!(
+    crate::output::strip_control_sequences(&format!(
         "Team {team} now uses {used} of {limit} (quota.{resource})."
     ))
 }
 
 /// The rows in the format of RFC 4180.
-fn csv(rows: &[json::MonthlyUsage]) -> String {
+fn format_csv(rows: &[json::MonthlyUsage]) -> String {
     let head = "team,month,slot_hours,stored_bytes,gallery_versions,bake_vm_hours,instance_hours,deleted\r\n";
     let lines = rows.iter().map(|row| {
         format!(
             "{},{},{:.4},{},{},{:.4},{:.4},{}\r\n",
             text_cell(&row.team),
-            quoted(&without_formula(&row.month)),
-            hours(row.slot_ms),
+            quote_csv_field(&without_formula(&row.month)),
+            ms_to_hours(row.slot_ms),
             row.stored_bytes,
             row.gallery_versions,
-            hours(row.bake_vm_ms),
-            hours(row.instance_ms),
+            ms_to_hours(row.bake_vm_ms),
+            ms_to_hours(row.instance_ms),
             row.deleted,
         )
     });
@@ -126,12 +126,12 @@ fn csv(rows: &[json::MonthlyUsage]) -> String {
 /// A cell that a spreadsheet shows as text. Quotes do not ensure that, but an apostrophe does.
 fn text_cell(name: &str) -> String {
     match is_converted(name) {
-        true => quoted(&format!("'{name}")),
-        false => quoted(&without_formula(name)),
+        true => quote_csv_field(&format!("'{name}")),
+        false => quote_csv_field(&without_formula(name)),
     }
 }
 
-fn quoted(text: &str) -> String {
+fn quote_csv_field(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }
 
@@ -187,7 +187,7 @@ mod tests {
             bake_vm_ms: 900_000,
             instance_ms: 7_200_000,
         };
-        let text = csv(&[row.into()]);
+        let text = format_csv(&[row.into()]);
         let row = "deleted\r\n\"shop\",\"2026-11\",0.5000,2048,3,0.2500,2.0000,false\r\n";
         assert!(text.ends_with(row), "{text}");
     }

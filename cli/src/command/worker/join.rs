@@ -10,16 +10,16 @@ use anyhow::Context;
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::load;
 use oast_daemon::exit::ProcessExit;
-use oast_model::document::reader::respell;
+use oast_model::document::reader::suggest_valid_name;
 use oast_model::names;
 use oast_worker::WorkerConfig;
 use oast_worker::address::MemberAddress;
 use oast_worker::join::JoinOptions;
 
-use super::token;
+use super::read_join_token;
 use crate::command::doctor::missing_programs;
 use crate::fail::CliError;
-use crate::output::note;
+use crate::output::print_note;
 use crate::service_user::{SERVICE_USER, ServiceUser};
 
 /// Join a farm as a worker; reads the token from standard input
@@ -72,7 +72,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         write_config(args, &name)
             .with_context(|| format!("cannot write {}", args.config.display()))?;
     }
-    if !has_joined && let Err(err) = join(args, &name, &folder).await {
+    if !has_joined && let Err(err) = join_farm(args, &name, &folder).await {
         if is_new {
             // The next attempt may have other flags.
             let _ = fs::remove_file(&args.config);
@@ -83,15 +83,15 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         set_owner(&args.data_dir, &folder, &user)?;
     }
     let already = if has_joined { " already" } else { "" };
-    note(format!(
+    print_note(format!(
         "Worker {name} has{already} joined. To start it: systemctl enable --now oast-worker"
     ));
     Ok(ProcessExit::Ok)
 }
 
-async fn join(args: &Args, name: &str, folder: &Path) -> anyhow::Result<()> {
+async fn join_farm(args: &Args, name: &str, folder: &Path) -> anyhow::Result<()> {
     let join = JoinOptions {
-        token: token("-")?,
+        token: read_join_token("-")?,
         ca_hash: args.ca_hash.clone(),
         coordinators: args.coordinator.clone(),
         worker: name.to_owned(),
@@ -107,7 +107,7 @@ fn worker_name(args: &Args) -> anyhow::Result<String> {
             let uname = rustix::system::uname();
             let host = uname.nodename().to_string_lossy().to_lowercase();
             let host = host.split('.').next().unwrap_or_default();
-            respell(host).unwrap_or_else(|| host.to_owned())
+            suggest_valid_name(host).unwrap_or_else(|| host.to_owned())
         }
     };
     if let Err(why) = names::check(&name) {
@@ -130,7 +130,7 @@ fn check_addresses(members: &[MemberAddress]) -> anyhow::Result<()> {
         return Err(CliError::failed(message).hint(hint).into());
     }
     if !unresolved.is_empty() {
-        note(format!("warning: {message}"));
+        print_note(format!("warning: {message}"));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ const SERVERS: [(&str, u16); 6] = [
 ];
 
 /// `port_of_source` is asked if the Dockerfile names no port.
-pub(super) fn recipe(
+pub(super) fn dockerfile_recipe(
     files: &RepositoryFiles,
     port_of_source: impl FnOnce() -> Option<u16>,
 ) -> Result<AppRecipe, String> {

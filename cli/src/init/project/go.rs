@@ -16,7 +16,10 @@ const ASSETS: [&str; 6] = [
 /// Usual names of a server's package, among several programs.
 const SERVER_NAMES: [&str; 4] = ["server", "web", "api", "app"];
 
-pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+pub(super) fn go_recipe(
+    files: &RepositoryFiles,
+    release: DebianRelease,
+) -> Result<AppRecipe, String> {
     let mut sources = files.sources(&[".go"]);
     sources.retain(|path| !path.ends_with("_test.go"));
     let package = main_package(files, &sources).ok_or("the module has no `package main`")?;
@@ -24,7 +27,7 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     let lines = module.lines().filter_map(|line| line.split("//").next());
     let module = lines.collect::<Vec<&str>>().join("\n");
     let required_version = module.lines().find_map(|line| line.strip_prefix("go "));
-    let required_version = requirement::numbers(required_version.unwrap_or_default());
+    let required_version = requirement::version_numbers(required_version.unwrap_or_default());
     let minor = required_version
         .get(1)
         .filter(|minor| **minor > release.pick(19, 24));

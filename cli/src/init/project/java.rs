@@ -26,8 +26,11 @@ const VERSION_KEYS: [&str; 9] = [
 const RUN_JAR: &str = "java -jar app.jar";
 const NO_MAIN: &str = "no class has a `main` method";
 
-pub(super) fn maven(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
-    let poms = texts(files, &["pom.xml"]);
+pub(super) fn maven_recipe(
+    files: &RepositoryFiles,
+    release: DebianRelease,
+) -> Result<AppRecipe, String> {
+    let poms = read_build_files(files, &["pom.xml"]);
     let version = other_version(&poms, release);
     let image = version.map(|version| format!("maven:3-eclipse-temurin-{version}"));
     let build = RecipeStage::with_tools(image, &["default-jdk-headless", "maven"]);
@@ -57,11 +60,14 @@ pub(super) fn maven(files: &RepositoryFiles, release: DebianRelease) -> Result<A
         (script, run_main_class(files)?)
     };
     let build = finish_build(build, &script, "/root/.m2");
-    Ok(service(files, build, version, start))
+    Ok(java_recipe(files, build, version, start))
 }
 
-pub(super) fn gradle(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
-    let scripts = texts(files, &GRADLE_FILES);
+pub(super) fn gradle_recipe(
+    files: &RepositoryFiles,
+    release: DebianRelease,
+) -> Result<AppRecipe, String> {
+    let scripts = read_build_files(files, &GRADLE_FILES);
     let version = other_version(&scripts, release);
     let (image, program) = match (files.has("gradle/wrapper/gradle-wrapper.jar"), version) {
         (true, None) => (None, "sh gradlew"),
@@ -87,11 +93,11 @@ pub(super) fn gradle(files: &RepositoryFiles, release: DebianRelease) -> Result<
     };
     let script = format!("{program} --no-daemon {task}\n{collect}");
     let build = finish_build(build, &script, "/root/.gradle");
-    Ok(service(files, build, version, start))
+    Ok(java_recipe(files, build, version, start))
 }
 
 /// The build files of all modules, as one text without comments.
-fn texts(files: &RepositoryFiles, names: &[&str]) -> String {
+fn read_build_files(files: &RepositoryFiles, names: &[&str]) -> String {
     let paths = files.sources(names);
     let texts = paths.iter().map(|path| files.text(path));
     texts.map(|text| without_comments(&text)).collect()
@@ -124,7 +130,7 @@ fn other_version(build_files: &str, release: DebianRelease) -> Option<u32> {
         let (_, rest) = build_files.split_once(key)?;
         let rest = rest.trim_start_matches([' ', '=', '"', '\'']);
         let end = rest.find(|c: char| !c.is_ascii_digit())?;
-        requirement::numbers(&rest[..end]).first().copied()
+        requirement::version_numbers(&rest[..end]).first().copied()
     })?;
     // A Gradle toolchain accepts no newer JDK.
     let is_exact = ["JavaLanguageVersion.of(", "jvmToolchain("];
@@ -171,7 +177,7 @@ fn finish_build(mut build: RecipeStage, script: &str, cache: &str) -> RecipeStag
     build
 }
 
-fn service(
+fn java_recipe(
     files: &RepositoryFiles,
     build: RecipeStage,
     version: Option<u32>,

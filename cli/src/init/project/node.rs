@@ -45,7 +45,10 @@ struct NodeProject<'a> {
     lock: Value,
 }
 
-pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+pub(super) fn node_recipe(
+    files: &RepositoryFiles,
+    release: DebianRelease,
+) -> Result<AppRecipe, String> {
     let project = NodeProject {
         files,
         manifest: files.json("package.json")?,
@@ -137,7 +140,7 @@ impl NodeProject<'_> {
 
     /// The major version to take from a registry, if Debian's does not do.
     fn other_version(&self, release: DebianRelease) -> Option<u32> {
-        let pinned = pin::pinned(
+        let pinned = pin::pinned_version(
             self.files,
             &[".nvmrc", ".node-version"],
             &["nodejs", "node"],
@@ -159,7 +162,7 @@ impl NodeProject<'_> {
         let choose = |requirements: &[&str]| {
             let mut majors = [debian].into_iter().chain(REGISTRY_VERSIONS);
             majors.find(|major| {
-                (requirements.iter()).all(|text| requirement::allows(text, &[*major]))
+                (requirements.iter()).all(|text| requirement::allows_series(text, &[*major]))
             })
         };
         let major = choose(&requirements).or_else(|| choose(&requirements[..own]));

@@ -34,7 +34,10 @@ const PACKAGED_EXTENSIONS: [&str; 13] = [
 ];
 const USER: &str = "www-data";
 
-pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+pub(super) fn php_recipe(
+    files: &RepositoryFiles,
+    release: DebianRelease,
+) -> Result<AppRecipe, String> {
     let entry = files.first(&ENTRIES);
     let entry = entry.ok_or("there is no index.php in the root, public, web, webroot or www")?;
     let root = format!("/app/{}", entry.trim_end_matches("index.php"));
@@ -50,26 +53,27 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         ..AppRecipe::default()
     };
     let required_version = manifest["require"]["php"].as_str().unwrap_or_default();
-    if !requirement::allows(required_version, &[8, minor]) {
+    if !requirement::allows_series(required_version, &[8, minor]) {
         recipe.notes.push(format!(
             "composer.json requires PHP {}, and {} has 8.{minor}; choose another `--base`, or add a Dockerfile",
             required_version.escape_debug(),
             release.name()
         ));
     }
-    let extensions = extensions(files);
+    let extensions = extension_packages(files);
     let with_extensions = |tools: &[&str]| {
         let mut stage = RecipeStage::with_tools(None, tools);
         stage.packages.extend(extensions.iter().cloned());
         stage
     };
     recipe.runtime = with_extensions(&["nginx-light", "php-cli", "php-fpm"]);
-    recipe
-        .runtime
-        .run(&configuration(root.trim_end_matches('/'), minor), None);
+    recipe.runtime.run(
+        &server_config_script(root.trim_end_matches('/'), minor),
+        None,
+    );
     if has_composer {
         let mut build = with_extensions(&["composer", "git", "unzip"]);
-        install(files, &manifest, &mut build);
+        add_composer_steps(files, &manifest, &mut build);
         recipe.stages.push(("build", build));
         let runtime = &mut recipe.runtime;
         runtime.step("copy: { stage: build, from: /app/vendor, to: /app/vendor }");
@@ -90,7 +94,7 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         let note = "Laravel needs APP_KEY; add it to the fleet's `settings` as a secret";
         recipe.notes.push(note.to_owned());
         let example = files.text(".env.example");
-        if pin::uncommented(&example).any(|line| line.ends_with("=database")) {
+        if pin::lines_without_comments(&example).any(|line| line.ends_with("=database")) {
             let note = "Laravel keeps sessions, its cache or its queue in the database, so pages \
                 fail until the fleet sets DB_CONNECTION and DB_URL, and runs `migrate` in `hooks`";
             recipe.notes.push(note.to_owned());
@@ -108,7 +112,7 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
 }
 
 /// The packages of the extensions that the application or a dependency requires.
-fn extensions(files: &RepositoryFiles) -> Vec<String> {
+fn extension_packages(files: &RepositoryFiles) -> Vec<String> {
     let lock = files.json("composer.lock").unwrap_or_default();
     let own = files.json("composer.json").unwrap_or_default();
     let locked = lock["packages"].as_array().into_iter().flatten();
@@ -121,7 +125,7 @@ fn extensions(files: &RepositoryFiles) -> Vec<String> {
     names.map(|name| format!("php-{name}")).collect()
 }
 
-fn install(files: &RepositoryFiles, manifest: &Value, build: &mut RecipeStage) {
+fn add_composer_steps(files: &RepositoryFiles, manifest: &Value, build: &mut RecipeStage) {
     const INSTALL: &str = "composer install --no-dev --no-interaction";
     const CACHE: Option<&str> = Some("/root/.cache/composer");
     // Laravel and Symfony have different words.
@@ -144,7 +148,7 @@ fn install(files: &RepositoryFiles, manifest: &Value, build: &mut RecipeStage) {
 }
 
 /// The script that configures both servers.
-fn configuration(root: &str, minor: u32) -> String {
+fn server_config_script(root: &str, minor: u32) -> String {
     // If the repository's root is served, so would be its dependencies and their lists.
     let hidden = match root {
         "/app" => r"/\.(?!well-known)|^/(vendor/|composer\.)",

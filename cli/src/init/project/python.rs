@@ -33,16 +33,19 @@ struct PythonStart {
     server: Option<&'static str>,
 }
 
-pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+pub(super) fn python_recipe(
+    files: &RepositoryFiles,
+    release: DebianRelease,
+) -> Result<AppRecipe, String> {
     let procfile = ProcfileEntries::read(files);
-    let start = start(files, &procfile).ok_or(
+    let start = detect_start_command(files, &procfile).ok_or(
         "no Django, Flask or FastAPI application and no app.py, main.py or server.py was found; \
          name the command as `web:` in a Procfile",
     )?;
     let project = toml::from_str::<toml::Table>(&files.text("pyproject.toml"));
     let project = project.map_err(|error| format!("pyproject.toml: {}", error.message()))?;
     let declared = MANIFESTS.map(|path| files.text(path)).join("\n");
-    let declared = Vec::from_iter(pin::uncommented(&declared)).join("\n");
+    let declared = Vec::from_iter(pin::lines_without_comments(&declared)).join("\n");
     let declared = declared.to_lowercase();
     let declares = |name: &str| {
         let mut words = declared.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
@@ -70,7 +73,7 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     let mut build = RecipeStage::with_tools(image.clone(), &tools);
     build.step("workdir: /app");
     build.run("python3 -m venv /opt/venv", None);
-    install(files, &project, &mut build);
+    add_install_steps(files, &project, &mut build);
     if let Some(server) = start.server.filter(|server| !declares(server)) {
         build.run(&format!("{BIN}/pip install {server}"), CACHE);
     }
@@ -124,10 +127,10 @@ fn has_static_root(files: &RepositoryFiles) -> bool {
     let mut settings = sources
         .iter()
         .filter(|path| path.contains("settings") || path.contains("conf"));
-    settings.any(|path| pin::uncommented(&files.text(path)).any(sets_it))
+    settings.any(|path| pin::lines_without_comments(&files.text(path)).any(sets_it))
 }
 
-fn value<'a>(table: &'a toml::Table, path: &[&str]) -> Option<&'a toml::Value> {
+fn toml_value_at<'a>(table: &'a toml::Table, path: &[&str]) -> Option<&'a toml::Value> {
     let (first, rest) = path.split_first()?;
     (rest.iter()).try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
@@ -140,11 +143,11 @@ fn other_version(
 ) -> Result<Option<u32>, String> {
     let pipfile: toml::Table = toml::from_str(&files.text("Pipfile")).unwrap_or_default();
     let keys = [
-        value(project, &["project", "requires-python"]),
-        value(project, &["tool", "poetry", "dependencies", "python"]),
-        value(&pipfile, &["requires", "python_version"]),
+        toml_value_at(project, &["project", "requires-python"]),
+        toml_value_at(project, &["tool", "poetry", "dependencies", "python"]),
+        toml_value_at(&pipfile, &["requires", "python_version"]),
     ];
-    let pinned = pin::pinned(files, &[".python-version", "runtime.txt"], &["python"]);
+    let pinned = pin::pinned_version(files, &[".python-version", "runtime.txt"], &["python"]);
     let mut version_requirements: Vec<&str> =
         keys.into_iter().filter_map(|key| key?.as_str()).collect();
     // A name may come first, as in `python-3.12.1` or `cpython@3.12`.
@@ -155,10 +158,10 @@ fn other_version(
             .map(|text| text.trim_start_matches(is_name)),
     );
     let requirements = files.text("requirements.txt").to_lowercase();
-    let has_django_6 = pin::uncommented(&requirements).any(is_django_6);
+    let has_django_6 = pin::lines_without_comments(&requirements).any(is_django_6);
     version_requirements.extend(has_django_6.then_some(">=3.12"));
     let fits = |minor: &u32| {
-        (version_requirements.iter()).all(|text| requirement::allows(text, &[3, *minor]))
+        (version_requirements.iter()).all(|text| requirement::allows_series(text, &[3, *minor]))
     };
     if fits(&release.pick(11, 13)) {
         return Ok(None);
@@ -179,13 +182,14 @@ fn is_django_6(line: &str) -> bool {
         return false;
     };
     let name = name.split(['[', '>', '~', ' ']).next();
-    let version = requirement::numbers(version.trim_start_matches('='));
+    let version = requirement::version_numbers(version.trim_start_matches('='));
     name == Some("django") && version.first().is_some_and(|major| *major >= 6)
 }
 
 /// Adds the steps that install the dependencies into /opt/venv.
-fn install(files: &RepositoryFiles, project: &toml::Table, build: &mut RecipeStage) {
-    let is_poetry = files.has("poetry.lock") || value(project, &["tool", "poetry"]).is_some();
+fn add_install_steps(files: &RepositoryFiles, project: &toml::Table, build: &mut RecipeStage) {
+    let is_poetry =
+        files.has("poetry.lock") || toml_value_at(project, &["tool", "poetry"]).is_some();
     let tool = |name: &str, command: &str| {
         format!(
             "python3 -m venv /opt/tool\n/opt/tool/bin/pip install {name}\n\
@@ -228,7 +232,10 @@ fn install(files: &RepositoryFiles, project: &toml::Table, build: &mut RecipeSta
     build.run(&command, CACHE);
 }
 
-fn start(files: &RepositoryFiles, procfile: &ProcfileEntries) -> Option<PythonStart> {
+fn detect_start_command(
+    files: &RepositoryFiles,
+    procfile: &ProcfileEntries,
+) -> Option<PythonStart> {
     let sources = files.sources(&[".py"]);
     let script = files.first(&["app.py", "main.py", "server.py"]);
     let port_of = |path: &str| port::in_text(&files.text(path));
@@ -241,7 +248,10 @@ fn start(files: &RepositoryFiles, procfile: &ProcfileEntries) -> Option<PythonSt
             server: None,
         });
     }
-    if let Some((server, path, object)) = sources.iter().find_map(|path| application(files, path)) {
+    if let Some((server, path, object)) = sources
+        .iter()
+        .find_map(|path| find_web_application(files, path))
+    {
         let (folder, path) = match path.strip_prefix("src/") {
             Some(path) => ("src", path),
             None => (".", path),
@@ -266,7 +276,7 @@ fn start(files: &RepositoryFiles, procfile: &ProcfileEntries) -> Option<PythonSt
 }
 
 /// The server for the WSGI or ASGI application in a file, the file, and the application's name.
-fn application<'a>(
+fn find_web_application<'a>(
     files: &RepositoryFiles,
     path: &'a str,
 ) -> Option<(&'static str, &'a str, String)> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, EVIDENCE_BATCHES, LogSegmentError};
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_model::ids::Seq;
 use oast_model::ledger::BatchPhase;
 use oast_model::names::{FleetName, TeamName};
@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::api::ApiService;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::find_fleet;
-use crate::api::runs::parse;
+use crate::api::runs::parse_required_field;
 use crate::status;
 
 /// Maximum documents in a response.
@@ -71,11 +71,12 @@ impl ApiService {
         let view = self.read_ledger(caller).await?.view;
         let (fleet, team, rollout) = match (request.fleet.as_str(), request.rollout.as_str()) {
             (name, "") => {
-                let spec = &find_fleet(&view, &parse("fleet", name)?, caller)?.spec;
+                let spec = &find_fleet(&view, &parse_required_field("fleet", name)?, caller)?.spec;
                 (spec.name.clone(), spec.team.clone(), None)
             }
             ("", id) => {
-                let record = self.visible_rollout(&view, parse("rollout", id)?, caller)?;
+                let record =
+                    self.visible_rollout(&view, parse_required_field("rollout", id)?, caller)?;
                 let mut batches = record.rollout.batches.iter();
                 if !batches.any(|batch| matches!(batch.phase, BatchPhase::Failed { .. })) {
                     return Ok(Vec::new());
@@ -85,7 +86,12 @@ impl ApiService {
                 let own = (record.rollout.id.to_string(), tokens);
                 (record.rollout.fleet, record.rollout.team, Some(own))
             }
-            _ => return Err(status::invalid("rollout", "name a fleet or a rollout")),
+            _ => {
+                return Err(status::invalid_field(
+                    "rollout",
+                    "name a fleet or a rollout",
+                ));
+            }
         };
         let query = EvidenceQuery {
             fleet,
@@ -102,7 +108,7 @@ impl ApiService {
             query.read(&store, is_visible)
         };
         let evidence_items = self.on_store("read-evidence", reading).await?;
-        evidence_items.map_err(|err| status::internal(&err))
+        evidence_items.map_err(|err| status::internal_error(&err))
     }
 
     /// Evidence for a page, which is shown without it if it cannot be read.
@@ -122,7 +128,7 @@ impl ApiService {
             return cached_evidence;
         }
         let evidence_items =
-            timeout(&**clock, PAGE_PATIENCE, self.evidence(caller, &request)).await;
+            with_timeout(&**clock, PAGE_PATIENCE, self.evidence(caller, &request)).await;
         let evidence_items: Arc<[_]> = evidence_items
             .ok()
             .and_then(Result::ok)

@@ -16,13 +16,13 @@ use oast_proto::worker::v1::shell_to_worker::Message as ToWorker;
 use tonic::{Status, Streaming};
 use tracing::info;
 
-use super::{named_instance, release_of, unreachable};
+use super::{guest_unreachable_error, named_instance, release_of};
 use crate::api::auth::ApiCaller;
 use crate::api::fleet_streams::FleetPermission;
 use crate::api::fleets::find_fleet;
 use crate::api::forward::forwarded_request;
-use crate::api::relay::{first_message, messages, relay, resize};
-use crate::api::runs::parse;
+use crate::api::relay::{client_messages, first_message, relay_session, resize_message};
+use crate::api::runs::parse_required_field;
 use crate::api::{ApiService, ResponseStream};
 use crate::{audit, status};
 
@@ -40,17 +40,21 @@ impl ApiService {
     ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
         let first = first_message(&**self.farm.clock(), &mut input).await?;
         let Some(Input::Open(mut request)) = first.and_then(|first| first.input) else {
-            return Err(status::invalid("input", "a command must begin with `open`"));
+            return Err(status::invalid_field(
+                "input",
+                "a command must begin with `open`",
+            ));
         };
         if let Some(leader) = self.leader_connection(caller)? {
             let first = v1::ExecInput {
                 input: Some(Input::Open(request)),
             };
-            let all = forwarded_request(stream::iter([first]).chain(messages(input)), caller)?;
+            let all =
+                forwarded_request(stream::iter([first]).chain(client_messages(input)), caller)?;
             let output = DiagnosisClient::new(leader).exec_command(all).await?;
             return Ok(Box::pin(output.into_inner()));
         }
-        let name: FleetName = parse("fleet", &request.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &request.fleet)?;
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
         caller.may(AccessVerb::Exec, Some(&fleet.spec.team))?;
@@ -72,7 +76,12 @@ impl ApiService {
         };
         let object = format!("instance {} of fleet {name}: {line}", started.instance);
         // Not through the audit queue, which a crash would lose.
-        let records = vec![audit::action(&caller.principal, what, object, Some(team))];
+        let records = vec![audit::action_record(
+            &caller.principal,
+            what,
+            object,
+            Some(team),
+        )];
         self.farm
             .write_as_leader(Command::NoteAudit { records })
             .await?;
@@ -85,12 +94,12 @@ impl ApiService {
             verb: AccessVerb::Exec,
         };
         let end = self.live_state.diagnose(name, Order::Exec(request)).await?;
-        let input = messages(input)
+        let input = client_messages(input)
             .filter_map(|message| std::future::ready(message.input.and_then(for_worker)))
             // Only `stdin_end` ends the input, so a broken upload never looks complete.
             .chain(stream::pending());
         Ok(self.fleet_stream_to(caller, needed, "exec", move |sender| {
-            relay(end, input, sender, move |message| {
+            relay_session(end, input, sender, move |message| {
                 for_user(message, &started)
             })
         }))
@@ -100,7 +109,7 @@ impl ApiService {
 fn for_worker(input: Input) -> Option<ToWorker> {
     match input {
         Input::Stdin(bytes) => Some(ToWorker::Typed(bytes)),
-        Input::Size(size) => Some(resize(size)),
+        Input::Size(size) => Some(resize_message(size)),
         Input::StdinEnd(_) => Some(ToWorker::TypedEnd(true)),
         Input::Open(_) => None,
     }
@@ -116,7 +125,10 @@ fn for_user(
         FromWorker::Stderr(bytes) => Output::Stderr(bytes),
         FromWorker::Exit(code) => Output::Exit(code),
         FromWorker::Failed(why) => {
-            return Err(unreachable(format!("instance {}: {why}", started.instance)));
+            return Err(guest_unreachable_error(format!(
+                "instance {}: {why}",
+                started.instance
+            )));
         }
         FromWorker::Id(_) | FromWorker::Lines(_) | FromWorker::Moved(_) => return Ok(None),
     };
@@ -133,21 +145,29 @@ fn any_instance(observation: &ObservedFleet) -> Result<&InstanceView, Status> {
     };
     let able = observation.instances.iter().filter(responds);
     able.min_by_key(|one| !one.healthy).ok_or_else(|| {
-        unreachable("no instance's guest daemon is responding: `oast fleet top FLEET` shows why")
+        guest_unreachable_error(
+            "no instance's guest daemon is responding: `oast fleet top FLEET` shows why",
+        )
     })
 }
 
 /// The command on one line, quoted so that its arguments stay apart.
 fn command_line(request: &v1::ExecRequest) -> Result<String, Status> {
     if request.command.first().is_none_or(String::is_empty) {
-        return Err(status::invalid("command", "name the program to run"));
+        return Err(status::invalid_field("command", "name the program to run"));
     }
     if request.command.iter().any(|word| word.contains('\0')) {
-        return Err(status::invalid("command", "it contains a NUL character"));
+        return Err(status::invalid_field(
+            "command",
+            "it contains a NUL character",
+        ));
     }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
     if request.terminal.len() > TERMINAL_BYTES || !request.terminal.chars().all(is_plain) {
-        return Err(status::invalid("terminal", "it is not a terminal type"));
+        return Err(status::invalid_field(
+            "terminal",
+            "it is not a terminal type",
+        ));
     }
     let quote = |word: &String| match !word.is_empty() && word.chars().all(is_plain) {
         true => word.clone(),
@@ -162,7 +182,7 @@ fn command_line(request: &v1::ExecRequest) -> Result<String, Status> {
     if line.len() > COMMAND_BYTES {
         let message =
             format!("it is longer than {COMMAND_BYTES} bytes; pass a script on standard input");
-        return Err(status::invalid("command", message));
+        return Err(status::invalid_field("command", message));
     }
     Ok(line)
 }

@@ -13,13 +13,13 @@ use oast_proto::worker::v1::open_shell::Diagnosis as Order;
 use oast_proto::worker::v1::shell_from_worker::Message as FromWorker;
 use tonic::{Code, Status};
 
-use super::{named_instance, unreachable};
+use super::{guest_unreachable_error, named_instance};
 use crate::api::auth::ApiCaller;
 use crate::api::fleet_streams::FleetPermission;
 use crate::api::fleets::find_fleet;
 use crate::api::forward::forwarded_request;
-use crate::api::relay::relay;
-use crate::api::runs::parse;
+use crate::api::relay::relay_session;
+use crate::api::runs::parse_required_field;
 use crate::api::{ApiService, ResponseStream};
 use crate::status;
 
@@ -43,7 +43,7 @@ impl ApiService {
                 .await?;
             return Ok(Box::pin(lines.into_inner()));
         }
-        let name: FleetName = parse("fleet", &params.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
         check_limits(&params)?;
@@ -63,19 +63,24 @@ impl ApiService {
         let end = self.live_state.diagnose(name, Order::Logs(params)).await?;
         Ok(
             self.fleet_stream_to(caller, needed, "fleet-logs", move |sender| {
-                relay(end, futures_util::stream::pending(), sender, convert)
+                relay_session(
+                    end,
+                    futures_util::stream::pending(),
+                    sender,
+                    log_lines_from_worker,
+                )
             }),
         )
     }
 }
 
-fn convert(message: FromWorker) -> Result<Option<v1::FleetLogLines>, Status> {
+fn log_lines_from_worker(message: FromWorker) -> Result<Option<v1::FleetLogLines>, Status> {
     match message {
         FromWorker::Lines(lines) => Ok(Some(lines)),
-        FromWorker::Failed(why) => Err(unreachable(why)),
+        FromWorker::Failed(why) => Err(guest_unreachable_error(why)),
         FromWorker::Moved(_) => {
             let message = "the worker has stopped watching the fleet: repeat the call";
-            Err(status::error(Code::Unavailable, "NO_WORKER", message))
+            Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
         }
         _ => Ok(None),
     }
@@ -85,28 +90,31 @@ fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
     for (field, names) in [("instances", &request.instances), ("units", &request.units)] {
         if names.len() > NAMES_MAX {
             let message = format!("name at most {NAMES_MAX} {field}");
-            return Err(status::invalid(field, message));
+            return Err(status::invalid_field(field, message));
         }
     }
     if request.tail.is_some_and(|tail| tail > TAIL_MAX) {
         let message = format!("at most {TAIL_MAX} past lines can be read; select them by time");
-        return Err(status::invalid("tail", message));
+        return Err(status::invalid_field("tail", message));
     }
     if request.until_us > 0 && request.follow {
-        return Err(status::invalid(
+        return Err(status::invalid_field(
             "until_us",
             "an end time cannot be combined with following the log",
         ));
     }
     if request.until_us > 0 && request.until_us < request.since_us {
-        return Err(status::invalid("until_us", "the end is before the start"));
+        return Err(status::invalid_field(
+            "until_us",
+            "the end is before the start",
+        ));
     }
     if !request.release.is_empty() && request.release.parse::<ReleaseRef>().is_err() {
         let message = format!(
             "`{}` is not a release; write web:3, or web:3+2 for one revision of its settings",
             request.release
         );
-        return Err(status::invalid("release", message));
+        return Err(status::invalid_field("release", message));
     }
     Ok(())
 }
@@ -143,7 +151,7 @@ fn check_units(units: &[String], services: &BTreeSet<&str>) -> Result<(), Status
         "`{unknown}` is not one of the services ({}); name another unit in full, such as ssh.service",
         service_names.join(", ")
     );
-    Err(status::invalid("units", message))
+    Err(status::invalid_field("units", message))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::release_of;
 use crate::api::ApiService;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::find_fleet;
-use crate::api::runs::parse;
+use crate::api::runs::parse_required_field;
 
 impl ApiService {
     pub(super) async fn fleet_usage(
@@ -28,7 +28,7 @@ impl ApiService {
                 .await?;
             return Ok(usage.into_inner());
         }
-        let name: FleetName = parse("fleet", &params.fleet)?;
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
         let observation = self.diagnosable(&view, fleet)?;
@@ -66,7 +66,7 @@ fn of_instance(instance: &InstanceView) -> v1::InstanceUsage {
         name: instance.name.to_string(),
         release: release_of(instance),
         condition: InstanceCondition::of(instance).as_str().to_owned(),
-        figures: report.and_then(figures),
+        figures: report.and_then(usage_figures),
         units: units.collect(),
         modified: report.is_some_and(|report| report.modified),
         unreachable: match report {
@@ -76,7 +76,7 @@ fn of_instance(instance: &InstanceView) -> v1::InstanceUsage {
     }
 }
 
-fn figures(report: &GuestReport) -> Option<v1::UsageFigures> {
+fn usage_figures(report: &GuestReport) -> Option<v1::UsageFigures> {
     let figures = report.figures.as_ref()?;
     Some(v1::UsageFigures {
         cpu_millicores: report.cpu_millicores.map(u64::from),
@@ -99,14 +99,14 @@ fn by_release(instances: &[v1::InstanceUsage]) -> Vec<v1::ReleaseUsage> {
         if let Some(figures) = &instance.figures
             && instance.unreachable.is_empty()
         {
-            add(sum.figures.get_or_insert_default(), figures);
+            add_usage_figures(sum.figures.get_or_insert_default(), figures);
         }
     }
     releases.into_values().collect()
 }
 
 /// Saturates, because an instance can report any number.
-fn add(sum: &mut v1::UsageFigures, one: &v1::UsageFigures) {
+fn add_usage_figures(sum: &mut v1::UsageFigures, one: &v1::UsageFigures) {
     if let Some(cpu) = one.cpu_millicores {
         sum.cpu_millicores = Some(sum.cpu_millicores.unwrap_or(0).saturating_add(cpu));
     }

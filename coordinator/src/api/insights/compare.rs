@@ -11,13 +11,13 @@ use oast_disk::inspect::layer_diff::{LayerDiff, LayerDiffError, compare_layers};
 use oast_model::ledger::{FleetRecord, ImageVersion, Ledger, RevisionRecord};
 use oast_model::release::{SettingChange, SettingsRevision};
 use oast_proto::v1;
-use oast_replication::consensus::chain;
+use oast_replication::consensus::format_error_chain;
 use tonic::{Code, Status};
 
 use super::to_count;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::find_fleet;
-use crate::api::runs::parse;
+use crate::api::runs::parse_required_field;
 use crate::api::{ApiService, commits, sharing};
 use crate::ledger_client::FarmView;
 use crate::status;
@@ -48,7 +48,11 @@ impl ApiService {
         let view = self.read_ledger(caller).await?.view;
         let fleet = match request.fleet.as_str() {
             "" => None,
-            name => Some(find_fleet(&view, &parse("fleet", name)?, caller)?),
+            name => Some(find_fleet(
+                &view,
+                &parse_required_field("fleet", name)?,
+                caller,
+            )?),
         };
         let from = resolve_release(&view, caller, "from", &request.from, fleet)?;
         let to = resolve_release(&view, caller, "to", &request.to, fleet)?;
@@ -173,7 +177,7 @@ impl ApiService {
             // The error can contain this member's paths.
             Ok(Err(error)) => {
                 let (from, to) = (&from.version, &to.version);
-                tracing::warn!(%from, %to, error = %chain(&error), "Failed to compare two versions.");
+                tracing::warn!(%from, %to, error = %format_error_chain(&error), "Failed to compare two versions.");
                 Err(STORE_NOTE.to_owned())
             }
             Err(_) => Err(STORE_NOTE.to_owned()),
@@ -193,17 +197,17 @@ fn resolve_release<'v>(
     fleet: Option<&'v FleetRecord>,
 ) -> Result<ResolvedRelease<'v>, Status> {
     if text.is_empty() {
-        return Err(status::invalid(field, "name a version or a fleet"));
+        return Err(status::invalid_field(field, "name a version or a fleet"));
     }
     if !text.contains([':', '@']) {
-        let fleet = find_fleet(view, &parse(field, text)?, caller)?;
+        let fleet = find_fleet(view, &parse_required_field(field, text)?, caller)?;
         let version = fleet
             .good
             .as_ref()
             .and_then(|good| view.versions().get(good));
         let version = version.ok_or_else(|| {
             let message = format!("fleet `{text}` has no stable release yet");
-            status::error(Code::FailedPrecondition, "WRONG_STATE", message)
+            status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
         return Ok(ResolvedRelease {
             version,
@@ -213,13 +217,15 @@ fn resolve_release<'v>(
     }
     let (name, revision) = match text.rsplit_once('+') {
         // A tag can contain a plus sign too.
-        Some((name, revision)) if ends_with_version_number(name) => (name, parse(field, revision)?),
+        Some((name, revision)) if ends_with_version_number(name) => {
+            (name, parse_required_field(field, revision)?)
+        }
         _ => (text, 0),
     };
     let version = sharing::find_readable(view, name, caller)?;
     if revision > 0 && fleet.is_none() {
         let message = format!("`{text}` has a settings revision: also name the fleet that owns it");
-        return Err(status::invalid("fleet", message));
+        return Err(status::invalid_field("fleet", message));
     }
     Ok(ResolvedRelease {
         version,

@@ -76,7 +76,7 @@ impl ApiService {
         request: v1::GetPipelineHistoryRequest,
     ) -> Result<v1::PipelineHistory, Status> {
         if request.uploads && !request.branch.is_empty() {
-            return Err(status::invalid("branch", "uploads have no branch"));
+            return Err(status::invalid_field("branch", "uploads have no branch"));
         }
         let pipeline = self.pipeline_named(&caller, &request).await?;
         let name = match pipeline.branches.first() {
@@ -84,7 +84,7 @@ impl ApiService {
             _ => request.branch,
         };
         let branch = SelectedBranch { pipeline, name };
-        let limit = page::size(request.limit, RUNS, RUNS_MAX);
+        let limit = page::effective_page_size(request.limit, RUNS, RUNS_MAX);
         // Listing the pipelines has brought this member up to date.
         let view = self.farm.view();
         let (api, ledger, selected) = (self.clone(), view.clone(), branch.clone());
@@ -128,7 +128,7 @@ impl ApiService {
         caller: &ApiCaller,
         request: &v1::GetPipelineHistoryRequest,
     ) -> Result<v1::Pipeline, Status> {
-        let (owner, name) = scoped::split(&request.pipeline);
+        let (owner, name) = scoped::split_team(&request.pipeline);
         let owner = self.optional_team(caller, owner.unwrap_or_default())?;
         let team = match owner {
             // Another team's pipeline does not exist for the caller.
@@ -151,7 +151,7 @@ impl ApiService {
             _ => {
                 let choices = matching.iter().map(|one| format!("{}/{name}", one.team));
                 let choices = choices.collect::<Vec<_>>().join(", ");
-                Err(status::ambiguous(format!(
+                Err(status::ambiguous_name(format!(
                     "several teams have a pipeline `{name}`: use one of {choices}"
                 )))
             }
@@ -258,7 +258,8 @@ impl ApiService {
         let store = self.artifacts.clone();
         let reading = self.on_store("read-key-parts", move || {
             let layers = missing.into_iter();
-            let layers = layers.map(|address| (address, provenance::parts(&store, address)));
+            let layers =
+                layers.map(|address| (address, provenance::layer_key_parts(&store, address)));
             layers.collect::<KeyParts>()
         });
         for (address, parts) in reading.await.unwrap_or_default() {

@@ -31,7 +31,7 @@ impl ApiService {
         let query = query.trim();
         if query.is_empty() || query.len() > QUERY_MAX {
             let message = format!("enter 1 to {QUERY_MAX} bytes to search for");
-            return Err(status::invalid("query", message));
+            return Err(status::invalid_field("query", message));
         }
         // Listing the pipelines also brings this member up to date.
         let listing = v1::ListPipelinesRequest::default();
@@ -54,7 +54,7 @@ impl ApiService {
             // Packages are written with the same characters.
             match sharing::find_readable(&view, query, caller) {
                 Ok(version) => versions.push(version),
-                Err(status) if fault::reason(&status).as_deref() == Some("AMBIGUOUS") => {
+                Err(status) if fault::stable_reason(&status).as_deref() == Some("AMBIGUOUS") => {
                     return Err(status);
                 }
                 Err(_) => {}
@@ -78,7 +78,7 @@ impl ApiService {
         let is_identifier = !results.hits.is_empty();
         add_name_hits(&mut results, &view, caller, pipelines, &lowercase);
         let mut names = results.hits.iter().map(|hit| hit.name.as_str());
-        let is_name = names.any(|name| name == lowercase || scoped::bare(name) == lowercase);
+        let is_name = names.any(|name| name == lowercase || scoped::strip_team(name) == lowercase);
         if !is_identifier && !is_name {
             self.add_package_hits(&mut results, caller, query).await;
         }
@@ -217,12 +217,12 @@ fn add_name_hits(
         ..v1::SearchHit::default()
     });
     let kinds: [Vec<v1::SearchHit>; 3] = [fleets.collect(), pipelines.collect(), images.collect()];
-    let (team, part) = scoped::split(text);
+    let (team, part) = scoped::split_team(text);
     for mut hits in kinds {
         hits.retain(|hit| {
-            team.is_none_or(|team| team == hit.team) && scoped::bare(&hit.name).contains(part)
+            team.is_none_or(|team| team == hit.team) && scoped::strip_team(&hit.name).contains(part)
         });
-        hits.sort_by_key(|hit| scoped::bare(&hit.name).len());
+        hits.sort_by_key(|hit| scoped::strip_team(&hit.name).len());
         add_hits(results, hits.into_iter());
     }
 }

@@ -148,7 +148,7 @@ async fn the_leader_signs_the_chain_once_per_change_with_the_farms_key() {
     let member = Member::with_two_teams().await;
     member.secret("npm", b"value").await;
     for _ in 0..2 {
-        assert!(audit::seal(&member.farm, &member.signer).await);
+        assert!(audit::seal_audit_log(&member.farm, &member.signer).await);
         member.farm.read().await.unwrap();
     }
     let key = member.secrets.public_keys().await.unwrap()[0];

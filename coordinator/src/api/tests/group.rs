@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_model::bake::{BakedImage, SbomDigests};
 use oast_model::digest::Digest;
 use oast_model::fleet::ObservedFleet;
@@ -82,7 +82,7 @@ pub(super) async fn finish_run(leader: &Member, run: &str, disk: &[u8], file: &s
     leader.lead(begin).await;
     let stored = leader.artifacts.put_bytes(disk).unwrap();
     let packages = leader.artifacts.put_bytes(b"[]").unwrap();
-    let pipeline = oast_model::pipeline::parse("oast.yaml", file)
+    let pipeline = oast_model::pipeline::parse_pipeline("oast.yaml", file)
         .value
         .unwrap();
     let source = SourceOutput {
@@ -345,7 +345,7 @@ async fn a_member_alone_answers_as_old_as_it_is_allowed_and_says_how_old() {
             clock.sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(&clock, PATIENCE, old)
+    with_timeout(&clock, PATIENCE, old)
         .await
         .expect("nobody refreshes it");
     let refused = refusal(member.runs(ADMIN).list_runs(list("1000")).await);
@@ -424,7 +424,7 @@ async fn a_member_is_healthy_while_it_knows_a_leader_and_needs_no_token_to_say_s
         ServingStatus::Serving
     );
     drop(rest);
-    let change = timeout(&SystemClock, PATIENCE, watch.message()).await;
+    let change = with_timeout(&SystemClock, PATIENCE, watch.message()).await;
     let change = change.expect("it gives up its lead").unwrap().unwrap();
     assert_eq!(change.status(), ServingStatus::NotServing);
 }

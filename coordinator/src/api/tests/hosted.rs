@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use super::audited::recorded;
 use super::{ADMIN, Member};
-use crate::git::process::{GitError, git, output};
+use crate::git::process::{GitError, git_command, run_for_output};
 
 pub(super) fn repository(name: &str, team: &str, hosted: &str) -> String {
     format!(
@@ -17,10 +17,10 @@ pub(super) fn repository(name: &str, team: &str, hosted: &str) -> String {
 }
 
 pub(super) async fn client(folder: &Path, words: &[&str]) -> Result<String, GitError> {
-    let mut command = git(folder);
+    let mut command = git_command(folder);
     command.current_dir(folder).env("no_proxy", "127.0.0.1");
     command.args(["-c", "user.name=Ann", "-c", "user.email=ann@example.com"]);
-    let printed = output(command, words.iter().copied()).await?;
+    let printed = run_for_output(command, words.iter().copied()).await?;
     Ok(String::from_utf8(printed).unwrap())
 }
 

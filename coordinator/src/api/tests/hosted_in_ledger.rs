@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_model::ledger::{
     Command, CommandRequest, HostedAction, HostedBlob, HostedChange, HostedRecord, LFS_BATCH_MAX,
     PlacementChange, StoreIdentity, VERSION,
@@ -99,7 +99,7 @@ impl WorkTree {
 
     /// Whether the push succeeded, and what git said.
     async fn push(&self, url: &str, words: &[&str]) -> (bool, String) {
-        let mut command = crate::git::process::git(self.0.path());
+        let mut command = crate::git::process::git_command(self.0.path());
         command.current_dir(self.0.path()).env("no_proxy", "*");
         let pushing = command.args(["push", url]).args(words).output();
         let ended = pushing.await.unwrap();
@@ -128,7 +128,9 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             SystemClock.sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(&SystemClock, PATIENCE, waiting).await.expect(what);
+    with_timeout(&SystemClock, PATIENCE, waiting)
+        .await
+        .expect(what);
 }
 
 /// Pushes through a relay, which holds back the end of the pack while `meanwhile` runs.
@@ -491,7 +493,7 @@ async fn a_member_without_quorum_sends_what_it_has_and_denies_nothing() {
     copy.git(&["push", &url(&member), "main"]).await;
     let send = async |part: SourcePart<'_>| {
         let take = |_| std::future::ready(true);
-        let sent = pack::send(&member.repositories, "site", part, take).await;
+        let sent = pack::stream_source_part(&member.repositories, "site", part, take).await;
         sent.map_err(|status| status.code())
     };
     let [known, unknown] = [&known, &unknown].map(|id| SourcePart::Commit { id, have: &[] });

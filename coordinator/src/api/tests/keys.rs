@@ -47,7 +47,7 @@ pub(super) async fn lease(member: &Member, run: &str) -> oast_model::ids::LeaseT
 async fn read_source(member: &Member, run: &str) -> oast_model::ids::LeaseToken {
     let more = "- run: \"true\"\n    - run: install\n    - run: configure";
     let text = PIPELINE.replace("- run: \"true\"", more);
-    let pipeline = oast_model::pipeline::parse("oast.yaml", &text)
+    let pipeline = oast_model::pipeline::parse_pipeline("oast.yaml", &text)
         .value
         .unwrap();
     let source = SourceOutput {

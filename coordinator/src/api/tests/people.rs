@@ -68,7 +68,7 @@ async fn an_administrator_sees_the_real_role_of_a_session_and_releases_its_name(
         subject: "17".into(),
     };
     let session = Command::CreateToken {
-        hash: auth::hash("session"),
+        hash: auth::hash_token("session"),
         name: "ann 1".into(),
         role: TeamRole::Admin,
         team: None,

@@ -2,7 +2,7 @@
 
 use oast_attest::checksum::ChecksumFile;
 use oast_attest::dsse;
-use oast_attest::hash::sha256;
+use oast_attest::hash::sha256_hex;
 use oast_attest::key::VerifyingKey;
 use oast_model::ledger::{AuditRecord, Command};
 use oast_proto::v1;
@@ -34,13 +34,13 @@ async fn a_rotation_is_audited_and_earlier_signatures_still_verify() {
     leader.secrets.import().await.unwrap();
     follower.secret("db", b"value").await;
     leader.farm.read().await.unwrap();
-    assert!(audit::seal(&leader.farm, &leader.signer).await);
+    assert!(audit::seal_audit_log(&leader.farm, &leader.signer).await);
 
     let keys = rotate(follower).await.unwrap();
     assert_eq!(keys.signing_keys.len(), 2);
     assert_eq!(rotate(follower).await.unwrap(), keys);
     leader.farm.read().await.unwrap();
-    assert!(audit::seal(&leader.farm, &leader.signer).await);
+    assert!(audit::seal_audit_log(&leader.farm, &leader.signer).await);
 
     let request = v1::ListAuditRequest {
         after: Some(0),
@@ -52,7 +52,7 @@ async fn a_rotation_is_audited_and_earlier_signatures_still_verify() {
     let mut signers = Vec::new();
     for change in &log.changes {
         let record: AuditRecord = serde_json::from_str(&change.record).unwrap();
-        signers.extend(dsse::signer(record.seal.as_bytes(), &public));
+        signers.extend(dsse::find_signer(record.seal.as_bytes(), &public));
     }
     assert_eq!(signers, [public[1], public[0]]);
     let rotation = log.changes.iter().find(|change| change.what == "rotated");
@@ -104,7 +104,7 @@ async fn the_farm_signs_the_hash_of_what_it_exports_and_nothing_else() {
             }
         }
         let file = checksum(&member, format, "disk").await.unwrap();
-        let hash = sha256(&bytes);
+        let hash = sha256_hex(&bytes);
         let expected = format!("{hash}  disk\n# web:1 of oast://test as {format}\n");
         assert_eq!(file.text, expected);
         assert!(file.is_signed_by(&key));

@@ -205,7 +205,7 @@ async fn a_worker_reads_only_the_trees_and_layers_of_its_own_leases_and_shells()
     assert_eq!(reads("w1").await, [false; 5], "a source task of a commit");
     let source = SourceOutput {
         tree: own.0,
-        pipeline: oast_model::pipeline::parse("oast.yaml", PIPELINE)
+        pipeline: oast_model::pipeline::parse_pipeline("oast.yaml", PIPELINE)
             .value
             .unwrap(),
         subject: None,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_proto::v1;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_stream::StreamExt as _;
@@ -37,7 +37,7 @@ async fn revoke(member: &Member, name: &str) {
 /// The error that ends a stream.
 async fn ending<T>(stream: Streaming<T>, within: Duration) -> Code {
     let mut errors = stream.filter_map(Result::err);
-    let ended = timeout(&SystemClock, within, errors.next()).await;
+    let ended = with_timeout(&SystemClock, within, errors.next()).await;
     ended.expect("in time").expect("with an error").code()
 }
 
@@ -125,7 +125,7 @@ async fn a_move_ends_the_old_teams_stalled_push() {
     assert_eq!(&status, b"HTTP/1.1 100");
     move_to_ads(&member, "Repository", "site").await;
     let mut rest = Vec::new();
-    let closed = timeout(&SystemClock, CUTOFF, connection.read_to_end(&mut rest)).await;
+    let closed = with_timeout(&SystemClock, CUTOFF, connection.read_to_end(&mut rest)).await;
     assert!(closed.is_ok(), "the push is still open");
 }
 
@@ -155,7 +155,7 @@ async fn a_revoked_token_ends_live_pages_and_stalled_exports() {
 
     revoke(&member, "bo").await;
     let mut rest = Vec::new();
-    let closed = timeout(&SystemClock, CUTOFF, page.read_to_end(&mut rest)).await;
+    let closed = with_timeout(&SystemClock, CUTOFF, page.read_to_end(&mut rest)).await;
     closed.expect("the page ends in time").unwrap();
     // The export is read only after its cutoff, so it cannot have finished before.
     SystemClock.sleep(CUTOFF).await;
@@ -206,11 +206,11 @@ async fn a_revoked_token_ends_stalled_uploads_and_pushes() {
         revoke(&member, "bo").await;
         for mut connection in transfers {
             let mut rest = Vec::new();
-            let closed = timeout(&SystemClock, CUTOFF, connection.read_to_end(&mut rest));
+            let closed = with_timeout(&SystemClock, CUTOFF, connection.read_to_end(&mut rest));
             closed.await.expect("the transfer ends in time").unwrap();
         }
     };
     let both = async { tokio::join!(upload, revoking).0 };
-    let ended = timeout(&SystemClock, PATIENCE, both).await;
+    let ended = with_timeout(&SystemClock, PATIENCE, both).await;
     assert_eq!(ended.unwrap().unwrap_err().code(), Code::Unauthenticated);
 }

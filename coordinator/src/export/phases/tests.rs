@@ -122,12 +122,12 @@ fn a_new_export_gets_no_phase_of_a_forgotten_one() {
 fn the_file_restores_the_queue_and_a_damaged_one_is_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join(FILE);
-    assert_eq!(load(&file), PhaseQueue::default());
+    assert_eq!(load_phase_queue(&file), PhaseQueue::default());
     let mut queue = new_queue();
     add(&mut queue, 12, run_in("baking"), Some(10));
-    save(&file, &queue).unwrap();
-    assert_eq!(load(&file), queue);
+    save_phase_queue(&file, &queue).unwrap();
+    assert_eq!(load_phase_queue(&file), queue);
     let bytes = fs::read(&file).unwrap();
     fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
-    assert_eq!(load(&file), PhaseQueue::default());
+    assert_eq!(load_phase_queue(&file), PhaseQueue::default());
 }

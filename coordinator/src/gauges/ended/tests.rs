@@ -1,4 +1,4 @@
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_model::ledger::CommandReply;
 use oast_proto::v1::CancelRunRequest;
 
@@ -29,7 +29,7 @@ async fn what_ends_is_counted_once_from_now_on() {
     let clock = SystemClock::shared();
     let tasks = TaskRegistry::new(clock.clone(), shutdown.clone());
     let metrics = MetricsRegistry::new();
-    let counting = count(
+    let counting = count_ended_work(
         &metrics,
         member.farm.clone(),
         tasks.clone(),
@@ -46,7 +46,7 @@ async fn what_ends_is_counted_once_from_now_on() {
             clock.sleep(Duration::from_millis(20)).await;
         }
     };
-    let counted = timeout(&*clock, PATIENCE, counted).await;
+    let counted = with_timeout(&*clock, PATIENCE, counted).await;
     assert!(counted.is_ok(), "{}", metrics.render());
     // Rare events start at zero, so that their first occurrence is an increase.
     for series in [

@@ -8,11 +8,11 @@ use axum::response::Response;
 use base64::Engine as _;
 use oast_model::ledger::{AuditRecord, CommandRejection, ScopedKind};
 use oast_model::names::{RepositoryName, TeamName};
-use oast_model::principal::{AccessVerb, Principal, authorize};
+use oast_model::principal::{AccessVerb, Principal, authorize_access};
 use oast_model::resource::RepositorySpec;
 use tracing::warn;
 
-use super::refusal::{refuse, refuse_for, refuse_for_folder};
+use super::refusal::{refusal_response, refuse_for, refuse_for_folder};
 use super::{GitHost, GitService, run_to_completion};
 use crate::git::folder::{create_repository, is_complete_repository, place};
 use crate::git::guard::TransferGuard;
@@ -55,29 +55,28 @@ impl GitHost {
         service: GitService,
         headers: &HeaderMap,
     ) -> Result<AdmittedRequest, Response> {
-        let view = self
-            .farm
-            .read()
-            .await
-            .map_err(|err| refuse(StatusCode::SERVICE_UNAVAILABLE, err.to_string()))?;
-        let token = token(headers).ok_or_else(|| {
-            refuse(
+        let view =
+            self.farm.read().await.map_err(|err| {
+                refusal_response(StatusCode::SERVICE_UNAVAILABLE, err.to_string())
+            })?;
+        let token = token_from_headers(headers).ok_or_else(|| {
+            refusal_response(
                 StatusCode::UNAUTHORIZED,
                 "a token is required: use any user name, with the token as the password",
             )
         })?;
         let now = self.farm.clock().wall();
-        let principal = tokens::holder(&view, &token, now)
-            .ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "this token is unknown"))?;
+        let principal = tokens::token_principal(&view, &token, now)
+            .ok_or_else(|| refusal_response(StatusCode::UNAUTHORIZED, "this token is unknown"))?;
         self.notes
             .token_uses
-            .note(&view, &tokens::hash(&token), now);
+            .note(&view, &tokens::hash_token(&token), now);
         let bare_path = path.strip_suffix(".git").unwrap_or(path);
         let kind = ScopedKind::HostedRepository;
         let key = match view.resolve_name(kind, &principal, None, bare_path) {
             Ok(key) => key,
             Err(choose @ CommandRejection::Ambiguous { .. }) => {
-                return Err(refuse(StatusCode::NOT_FOUND, choose.to_string()));
+                return Err(refusal_response(StatusCode::NOT_FOUND, choose.to_string()));
             }
             // It is missing, or is refused below and recorded for its owner.
             Err(_) => view.key_in_url(kind, bare_path),
@@ -98,34 +97,37 @@ impl GitHost {
             let object = format!("repository {repository_key}");
             self.notes.add(AuditRecord {
                 refused: why,
-                ..audit::action(&principal, &what, object, Some(owner.clone()))
+                ..audit::action_record(&principal, &what, object, Some(owner.clone()))
             });
         };
         // A repository that the caller may not see is reported as missing.
         let visible_repository = repository_entry.filter(|(_, repository)| {
-            let sees = authorize(&principal, AccessVerb::View, Some(&repository.team));
+            let sees = authorize_access(&principal, AccessVerb::View, Some(&repository.team));
             sees.map_err(|denied| refused(&repository.team, denied.to_string()))
                 .is_ok()
         });
         let Some((name, repository)) = visible_repository else {
             if let Some(notice) = view.move_notice_for(kind, &principal, bare_path) {
-                return Err(refuse(StatusCode::NOT_FOUND, notice));
+                return Err(refusal_response(StatusCode::NOT_FOUND, notice));
             }
             let text = format!(
                 "no repository `{bare_path}` is hosted here: declare a resource of kind Repository with `url: farm:{bare_path}` and `oast apply` it"
             );
-            return Err(refuse(StatusCode::NOT_FOUND, text));
+            return Err(refusal_response(StatusCode::NOT_FOUND, text));
         };
-        authorize(&principal, service.needs(), Some(&repository.team)).map_err(|denied| {
-            refused(&repository.team, denied.to_string());
-            refuse(StatusCode::FORBIDDEN, denied.to_string())
-        })?;
+        authorize_access(&principal, service.needs(), Some(&repository.team)).map_err(
+            |denied| {
+                refused(&repository.team, denied.to_string());
+                refusal_response(StatusCode::FORBIDDEN, denied.to_string())
+            },
+        )?;
         let (view, pass) = match service {
             GitService::Upload => (view, None),
             GitService::Receive => {
                 let entered = self.repositories.switch().enter().await;
-                let (view, pass) = entered
-                    .map_err(|err| refuse(StatusCode::SERVICE_UNAVAILABLE, err.to_string()))?;
+                let (view, pass) = entered.map_err(|err| {
+                    refusal_response(StatusCode::SERVICE_UNAVAILABLE, err.to_string())
+                })?;
                 (view, Some(pass))
             }
         };
@@ -176,7 +178,7 @@ impl GitHost {
             let init_result = run_to_completion(&self.tasks, "git-init", making).await?;
             init_result.map_err(|err| {
                 warn!(repository = %name, error = %err, "Failed to create a repository.");
-                refuse(StatusCode::INTERNAL_SERVER_ERROR, err.to_string())
+                refusal_response(StatusCode::INTERNAL_SERVER_ERROR, err.to_string())
             })?;
         }
         Ok(place)
@@ -184,7 +186,7 @@ impl GitHost {
 }
 
 /// The token of a Bearer header, or the password of a Basic one.
-fn token(headers: &HeaderMap) -> Option<String> {
+fn token_from_headers(headers: &HeaderMap) -> Option<String> {
     let text = headers.get(AUTHORIZATION)?.to_str().ok()?;
     if let Some(token) = text.strip_prefix("Bearer ") {
         return Some(token.to_owned());

@@ -44,11 +44,11 @@ impl GitHost {
                     cause: "git receive-pack failed".to_owned(),
                 }),
             };
-            if pusher::updated(&report).is_empty() {
+            if pusher::updated_refs(&report).is_empty() {
                 self.repositories.distrust(&workspace).await;
             }
             if let Err(refusal) = committed {
-                let refused = report::refused(&report, &refusal);
+                let refused = report::with_refs_refused(&report, &refusal);
                 report = refused.ok_or(refusal.cause)?;
             }
         }
@@ -63,12 +63,12 @@ impl GitHost {
     /// Records a push even if its report lists nothing, because a client can decline the report.
     fn note_push(&self, admitted: &AdmittedRequest, report: &[u8]) {
         let hosted = admitted.repository.hosted().unwrap_or_default();
-        let object = match pusher::updated(report).as_slice() {
+        let object = match pusher::updated_refs(report).as_slice() {
             [] => format!("repository {hosted}"),
             refs => format!("repository {hosted}: {}", refs.join(", ")),
         };
         let team = Some(admitted.repository.team.clone());
-        let record = audit::action(&admitted.principal, "pushed to", object, team);
+        let record = audit::action_record(&admitted.principal, "pushed to", object, team);
         self.notes.add(record);
     }
 
@@ -78,7 +78,7 @@ impl GitHost {
         let folder = self.repositories.git_dir();
         let look = || async {
             let mut heads = hosted_heads(&self.farm, folder, &admitted.repository).await?;
-            heads.scan.pushed = pusher::branches(report);
+            heads.scan.pushed = pusher::updated_branches(report);
             Ok::<_, ListRefsError>(heads)
         };
         let mut reported_refs = scan_and_report(&self.farm, &admitted.name, None, None, look).await;

@@ -3,13 +3,13 @@
 use axum::http::header::WWW_AUTHENTICATE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tracing::warn;
 
 use crate::git::hosted::HostedError;
 use crate::shared_folder::{FolderFault, FolderState};
 
-pub(super) fn refuse(status: StatusCode, text: impl Into<String>) -> Response {
+pub(super) fn refusal_response(status: StatusCode, text: impl Into<String>) -> Response {
     let mut response = (status, text.into() + "\n").into_response();
     if status == StatusCode::UNAUTHORIZED {
         let realm = HeaderValue::from_static("Basic realm=\"oast\"");
@@ -23,7 +23,7 @@ pub(super) fn refuse_for_folder(fault: FolderFault) -> Response {
         FolderState::Full => StatusCode::INSUFFICIENT_STORAGE,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    refuse(status, fault.message)
+    refusal_response(status, fault.message)
 }
 
 pub(in crate::git) fn status_of(error: &HostedError) -> StatusCode {
@@ -37,7 +37,7 @@ pub(in crate::git) fn status_of(error: &HostedError) -> StatusCode {
 }
 
 pub(super) fn refuse_for(error: HostedError) -> Response {
-    let text = chain(&error).to_string();
+    let text = error_chain(&error).to_string();
     warn!(error = %text, "A hosted repository cannot be served.");
-    refuse(status_of(&error), text)
+    refusal_response(status_of(&error), text)
 }

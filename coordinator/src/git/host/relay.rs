@@ -17,11 +17,11 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tracing::warn;
 
 use super::directory::GitDirectory;
-use super::refusal::{refuse, refuse_for};
+use super::refusal::{refusal_response, refuse_for};
 use super::{GitHost, GitService, RepositoryPlace, run_to_completion};
 use crate::git::folder::remove_stale_locks;
 use crate::git::path::RepositoryPath;
-use crate::git::process::{GitError, git, output};
+use crate::git::process::{GitError, git_command, run_for_output};
 use crate::git::{pusher, remark};
 
 /// Maximum request body size of a push, compressed or not.
@@ -41,14 +41,14 @@ pub(super) struct ServicePath {
     service: String,
 }
 
-pub(super) async fn advertise(
+pub(super) async fn advertise_refs(
     State(host): State<GitHost>,
     UrlPath(path): UrlPath<RepositoryPath>,
     Query(query): Query<ServiceQuery>,
     headers: HeaderMap,
 ) -> Response {
     let Some(service) = query.service.as_deref().and_then(GitService::parse) else {
-        return refuse(
+        return refusal_response(
             StatusCode::FORBIDDEN,
             "only Git's smart protocol is supported",
         );
@@ -61,8 +61,8 @@ pub(super) async fn advertise(
         Ok(directory) => directory,
         Err(error) => return refuse_for(error),
     };
-    let mut command = git(host.repositories.folder());
-    if let Some(protocol) = protocol(&headers) {
+    let mut command = git_command(host.repositories.folder());
+    if let Some(protocol) = requested_protocol(&headers) {
         command.env("GIT_PROTOCOL", protocol);
     }
     let arguments = [service.verb(), "--stateless-rpc", "--advertise-refs"];
@@ -70,7 +70,7 @@ pub(super) async fn advertise(
         .map(std::ffi::OsStr::new)
         .into_iter()
         .chain([directory.path().as_os_str()]);
-    match output(command, arguments).await {
+    match run_for_output(command, arguments).await {
         Ok(refs) => {
             let line = format!("# service=git-{}\n", service.verb());
             let mut body = format!("{:04x}{line}0000", line.len() + 4).into_bytes();
@@ -84,19 +84,19 @@ pub(super) async fn advertise(
         }
         Err(error) => {
             host.distrust(&directory).await;
-            refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+            refusal_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
         }
     }
 }
 
-pub(super) async fn exchange(
+pub(super) async fn serve_git_service(
     State(host): State<GitHost>,
     UrlPath(path): UrlPath<RepositoryPath>,
     UrlPath(ServicePath { service }): UrlPath<ServicePath>,
     request: Request,
 ) -> Response {
     let Some(service) = GitService::parse(&service) else {
-        return refuse(StatusCode::NOT_FOUND, "unknown Git service");
+        return refusal_response(StatusCode::NOT_FOUND, "unknown Git service");
     };
     let admitted = match host
         .admit(&path.into_text(), service, request.headers())
@@ -122,7 +122,7 @@ pub(super) async fn exchange(
         }
     }
     let headers = request.headers().clone();
-    let farm = remark::farm(&headers, request.uri(), &host.address);
+    let farm = remark::farm_base_url(&headers, request.uri(), &host.address);
     let compressed = headers
         .get(CONTENT_ENCODING)
         .is_some_and(|encoding| encoding.as_bytes() == b"gzip");
@@ -136,7 +136,7 @@ pub(super) async fn exchange(
         Ok(directory) => directory,
         Err(error) => return refuse_for(error),
     };
-    let mut command = git(host.repositories.folder());
+    let mut command = git_command(host.repositories.folder());
     if let GitDirectory::Own(_, Some(_)) = directory {
         // The pack shares its disk with the Raft log. Git reads 0 as no limit.
         let room = host.repositories.room().unwrap_or(0).max(1);
@@ -146,10 +146,10 @@ pub(super) async fn exchange(
         // Git refuses by default too, but then advises users to change this setting.
         command.args(["-c", "receive.denyDeleteCurrent=refuse"]);
     }
-    if let Some(protocol) = protocol(&headers) {
+    if let Some(protocol) = requested_protocol(&headers) {
         command.env("GIT_PROTOCOL", protocol);
     }
-    pusher::record(&mut command, &admitted.principal.name);
+    pusher::record_pusher(&mut command, &admitted.principal.name);
     command
         .arg(service.verb())
         .arg("--stateless-rpc")
@@ -160,14 +160,14 @@ pub(super) async fn exchange(
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(err) => {
-            return refuse(
+            return refusal_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 GitError::Start(err).to_string(),
             );
         }
     };
     let (Some(stdin), Some(mut stdout)) = (child.stdin.take(), child.stdout.take()) else {
-        return refuse(StatusCode::INTERNAL_SERVER_ERROR, "git has no pipes");
+        return refusal_response(StatusCode::INTERNAL_SERVER_ERROR, "git has no pipes");
     };
     // Git reads the whole request before it responds, but its pipe is small, so feed it
     // concurrently with reading.
@@ -189,7 +189,7 @@ pub(super) async fn exchange(
     };
     host.tasks
         .spawn("git-request", TaskPolicy::BACKGROUND, async move {
-            if let Err(error) = feed(body, stdin, compressed, require_room).await {
+            if let Err(error) = pipe_body_to_git(body, stdin, compressed, require_room).await {
                 warn!(%error, "A git request ended early.");
             }
         });
@@ -205,7 +205,7 @@ pub(super) async fn exchange(
                 let report = remark::with_error(report, no_room.get().map(String::as_str));
                 (head, remark::with_run_links(report, &runs, &farm)).into_response()
             }
-            Ok(Err(why)) => refuse(StatusCode::INTERNAL_SERVER_ERROR, why),
+            Ok(Err(why)) => refusal_response(StatusCode::INTERNAL_SERVER_ERROR, why),
             Err(refused) => refused,
         };
     }
@@ -244,7 +244,7 @@ fn sets_deletion_rule(repository: &std::path::Path) -> bool {
 
 /// Writes the decompressed request body to git, then closes its input. `require_room` is asked before
 /// each piece.
-async fn feed(
+async fn pipe_body_to_git(
     body: Body,
     mut stdin: impl AsyncWrite + Unpin,
     compressed: bool,
@@ -282,7 +282,7 @@ async fn feed(
 }
 
 /// The requested protocol, if git itself would accept it.
-fn protocol(headers: &HeaderMap) -> Option<String> {
+fn requested_protocol(headers: &HeaderMap) -> Option<String> {
     let text = headers.get("git-protocol")?.to_str().ok()?;
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '=' | ':' | '.' | '-');
     (text.len() < 100 && text.chars().all(plain)).then(|| text.to_owned())
@@ -301,7 +301,7 @@ mod tests {
             true => Err("no room".to_owned()),
             false => Ok(()),
         };
-        let fed = feed(body, &mut written, false, require_room).await;
+        let fed = pipe_body_to_git(body, &mut written, false, require_room).await;
         assert_eq!((fed, written), (Err("no room".to_owned()), b"one".to_vec()));
     }
 }

@@ -12,8 +12,8 @@ use std::time::{Duration, SystemTime};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, StoreError};
-use oast_daemon::staging::{StagedPath, remove};
-use oast_daemon::telemetry::chain;
+use oast_daemon::staging::{StagedPath, remove_if_exists};
+use oast_daemon::telemetry::error_chain;
 use oast_model::digest::Digest;
 use oast_model::ledger::HostedBlob;
 use tokio::sync::Semaphore;
@@ -93,7 +93,7 @@ impl PackCache {
             if let Some(bytes) = sizes.get(&blob).filter(fits) {
                 kept_bytes += bytes;
             } else if let Ok(_unused) = self.entry(blob).try_lock() {
-                remove(&self.path(blob))?;
+                remove_if_exists(&self.path(blob))?;
             }
         }
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
@@ -116,7 +116,7 @@ impl HostedRepositories {
             (cache.path(pack.blob), entry.verified.take(), target.clone());
         let linking = move || {
             let linked = || {
-                let stamps = verify(&path, verified_stamps)?;
+                let stamps = verify_entry(&path, verified_stamps)?;
                 link_files(&path.join(STEM), &link).map(|()| stamps)
             };
             linked().map_err(|err| path.exists().then_some(err))
@@ -164,24 +164,26 @@ impl HostedRepositories {
     /// The caller holds the entry's lock. A failure only costs another load.
     async fn insert(&self, blob: Digest, file: Utf8PathBuf) -> Option<FileStamps> {
         let path = self.0.cache.path(blob);
-        let inserting = move || replace(&path, &file).map_err(file_error(&path));
+        let inserting = move || replace_entry(&path, &file).map_err(file_error(&path));
         let inserted = self.0.tasks.blocking("cache-pack", inserting).await.ok()?;
-        let warn = |error: &HostedError| warn!(error = %chain(error), "A Git pack was not cached.");
+        let warn =
+            |error: &HostedError| warn!(error = %error_chain(error), "A Git pack was not cached.");
         inserted.inspect_err(warn).ok()
     }
 }
 
 /// Makes the entry at `path` from a pack and the index beside it.
-fn replace(path: &Utf8Path, file: &Utf8Path) -> io::Result<FileStamps> {
+fn replace_entry(path: &Utf8Path, file: &Utf8Path) -> io::Result<FileStamps> {
     // The draft is beside the workspace, where a restart removes it.
     let draft = StagedPath::from_existing(file.with_extension("draft"), path);
     fs::create_dir(draft.path())?;
     link_files(file, &draft.path().join(STEM))?;
-    let mut whole = draft.verify(|draft| fs::write(draft.join(CHECKSUM), checksum(draft)?))?;
-    remove(path)?;
+    let mut whole =
+        draft.verify(|draft| fs::write(draft.join(CHECKSUM), entry_checksum(draft)?))?;
+    remove_if_exists(path)?;
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     whole.place()?;
-    stamps(path)
+    entry_file_stamps(path)
 }
 
 fn link_files(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
@@ -190,16 +192,16 @@ fn link_files(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
     })
 }
 
-fn verify(entry: &Utf8Path, verified_stamps: Option<FileStamps>) -> io::Result<FileStamps> {
-    let current_stamps = stamps(entry)?;
+fn verify_entry(entry: &Utf8Path, verified_stamps: Option<FileStamps>) -> io::Result<FileStamps> {
+    let current_stamps = entry_file_stamps(entry)?;
     let is_known = verified_stamps.as_ref() == Some(&current_stamps);
-    if is_known || fs::read(entry.join(CHECKSUM))? == checksum(entry)? {
+    if is_known || fs::read(entry.join(CHECKSUM))? == entry_checksum(entry)? {
         return Ok(current_stamps);
     }
     Err(io::Error::other("its checksum does not match"))
 }
 
-fn stamps(entry: &Utf8Path) -> io::Result<FileStamps> {
+fn entry_file_stamps(entry: &Utf8Path) -> io::Result<FileStamps> {
     let stamp = |ending: &&str| {
         let metadata = fs::metadata(entry.join(STEM).with_extension(ending))?;
         Ok((metadata.len(), metadata.modified()?))
@@ -207,7 +209,7 @@ fn stamps(entry: &Utf8Path) -> io::Result<FileStamps> {
     ENDINGS.iter().map(stamp).collect()
 }
 
-fn checksum(entry: &Utf8Path) -> io::Result<[u8; 32]> {
+fn entry_checksum(entry: &Utf8Path) -> io::Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
     for ending in ENDINGS {
         let mut file = File::open(entry.join(STEM).with_extension(ending))?;

@@ -18,7 +18,7 @@ const KEPT_MAX: usize = PACKS_WANTED / 2;
 
 /// The packs to merge. One that is twice as large as all smaller ones together is left alone, so an
 /// object is rewritten only a logarithmic number of times.
-fn choose(packs: &[HostedBlob]) -> Vec<HostedBlob> {
+fn choose_packs_to_merge(packs: &[HostedBlob]) -> Vec<HostedBlob> {
     if packs.len() <= PACKS_WANTED {
         return Vec::new();
     }
@@ -43,7 +43,7 @@ impl HostedRepositories {
         self.0.farm.store().require_room()?;
         let (write, view) = self.begin(repository, team, false).await?;
         let record = view.hosted_records().get(repository);
-        let parts = record.map_or_else(Vec::new, |record| choose(&record.packs));
+        let parts = record.map_or_else(Vec::new, |record| choose_packs_to_merge(&record.packs));
         let workspace = self.workspace(FIRST_HEAD, RefTable::new(), &parts).await?;
         self.require_room(total_bytes(&parts))?;
         let name = |part: &HostedBlob| {
@@ -89,7 +89,7 @@ mod tests {
         let (mut packs, mut rewritten) = (vec![first], 0);
         for number in 1..=10_000 {
             packs.push(pack(number, 1_000));
-            let parts = choose(&packs);
+            let parts = choose_packs_to_merge(&packs);
             if !parts.is_empty() {
                 rewritten += total_bytes(&parts);
                 packs.retain(|it| !parts.contains(it));
@@ -103,6 +103,6 @@ mod tests {
     #[test]
     fn packs_of_any_sizes_are_merged() {
         let packs: Vec<HostedBlob> = (0..17).map(|power| pack(power, 1 << (2 * power))).collect();
-        assert_eq!(choose(&packs).len(), 17 - KEPT_MAX);
+        assert_eq!(choose_packs_to_merge(&packs).len(), 17 - KEPT_MAX);
     }
 }

@@ -14,9 +14,9 @@ use oast_model::ledger::{
 use oast_model::names::TeamName;
 use tokio::process::Command;
 
-use super::workspace::{RefTable, differences, read_refs, refs_in};
+use super::workspace::{RefTable, read_refs, ref_updates_between, refs_in};
 use super::{HostedError, HostedRepositories, Workspace, file_error};
-use crate::git::process::{git, output};
+use crate::git::process::{git_command, run_for_output};
 use crate::git::pusher;
 use crate::shared_folder::repository_path;
 
@@ -113,7 +113,7 @@ impl RepositoryImport<'_> {
     }
 
     fn git(&self) -> Command {
-        let mut command = git(&self.repositories.0.git_dir);
+        let mut command = git_command(&self.repositories.0.git_dir);
         command.arg("--git-dir").arg(&self.place);
         command
     }
@@ -122,7 +122,7 @@ impl RepositoryImport<'_> {
     async fn read(&self) -> Result<Option<FolderContents>, HostedError> {
         let (farm, tasks) = (&self.repositories.0.farm, &self.repositories.0.tasks);
         let place = self.place.clone();
-        let listing = move || list(&place).map_err(file_error(&place));
+        let listing = move || read_head_and_lfs_objects(&place).map_err(file_error(&place));
         let listing_result = farm.git_folder().run(tasks, "list-repository", listing);
         let Some((head, lfs_files)) = listing_result.await?? else {
             return Ok(None);
@@ -169,7 +169,7 @@ impl RepositoryImport<'_> {
         known_refs: &RefTable,
         source_refs: &RefTable,
     ) -> Result<usize, HostedError> {
-        let updates = differences(known_refs, source_refs);
+        let updates = ref_updates_between(known_refs, source_refs);
         let mut updates: Vec<(String, HostedRefUpdate)> = updates.into_iter().collect();
         // A deleted name may be the directory of a new one.
         updates.sort_by_key(|(_, update)| update.new.is_some());
@@ -177,7 +177,7 @@ impl RepositoryImport<'_> {
         for (name, update) in &mut updates {
             let Some(new) = &mut update.new else { continue };
             if let Some(branch) = name.strip_prefix("refs/heads/") {
-                new.pusher = pusher::of(&self.place, branch, &new.object).await;
+                new.pusher = pusher::find_pusher(&self.place, branch, &new.object).await;
             }
             new_objects.push(new.object.clone());
         }
@@ -211,7 +211,7 @@ impl RepositoryImport<'_> {
         known_refs: &RefTable,
     ) -> Result<Option<Utf8PathBuf>, HostedError> {
         if known_refs.is_empty() {
-            let counts = output(self.git(), ["count-objects", "-v"]).await?;
+            let counts = run_for_output(self.git(), ["count-objects", "-v"]).await?;
             self.repositories.require_room(size_in(&counts))?;
         }
         // Git may have pruned a known object since the last pass.
@@ -221,7 +221,8 @@ impl RepositoryImport<'_> {
             .collect();
         let mut finding = self.git();
         finding.stdin(workspace.input(&String::from_iter(known_refs))?);
-        let check_output = output(finding, ["cat-file", "--batch-check=^%(objectname)"]).await?;
+        let check_output =
+            run_for_output(finding, ["cat-file", "--batch-check=^%(objectname)"]).await?;
         let check_output = String::from_utf8_lossy(&check_output);
         let mut lines: Vec<&str> = check_output
             .lines()
@@ -266,7 +267,9 @@ fn size_in(counts: &[u8]) -> u64 {
 }
 
 /// A repository's `HEAD` and its LFS objects by id; None if it was never used. Blocks.
-fn list(place: &Path) -> io::Result<Option<(String, BTreeMap<String, Utf8PathBuf>)>> {
+fn read_head_and_lfs_objects(
+    place: &Path,
+) -> io::Result<Option<(String, BTreeMap<String, Utf8PathBuf>)>> {
     // Unlike `exists`, this tells a missing repository from a failing mount.
     if !place.join("objects/info").try_exists()? {
         return Ok(None);

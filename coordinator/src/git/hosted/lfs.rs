@@ -7,7 +7,7 @@ use bytes::Bytes;
 use camino::Utf8Path;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use oast_artifacts::{ArtifactStore, StoreError, StoreObject, for_each_parallel};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::digest::Digest;
 use oast_model::ledger::{HostedAction, HostedBlob};
 use tracing::warn;
@@ -103,7 +103,7 @@ impl HostedRepositories {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
-        warn!(oid, error = %chain(&error), "A Git LFS object could not be read.");
+        warn!(oid, error = %error_chain(&error), "A Git LFS object could not be read.");
         let HostedError::Store(StoreError::Missing { .. } | StoreError::Corrupt { .. }) = error
         else {
             return Err(error);

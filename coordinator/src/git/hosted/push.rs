@@ -1,10 +1,10 @@
 //! Makes a push that git has accepted in a workspace durable and visible.
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ledger::{CommandRejection, HostedAction};
 use tracing::warn;
 
-use super::workspace::{differences, read_refs};
+use super::workspace::{read_refs, ref_updates_between};
 use super::{HostedError, HostedRepositories, OpenWrite, Workspace};
 use crate::git::report::PushRefusal;
 use crate::ledger_client::WriteError;
@@ -31,7 +31,7 @@ impl HostedRepositories {
             }
             Err(error) => error,
         };
-        let mut cause = chain(&error).to_string();
+        let mut cause = error_chain(&error).to_string();
         let (meter, summary) = match error {
             HostedError::Refused(CommandRejection::WrongState(_))
             | HostedError::Write(WriteError::Rejected(CommandRejection::WrongState(_))) => {
@@ -64,7 +64,7 @@ impl HostedRepositories {
         workspace: &Workspace,
         user: &str,
     ) -> Result<bool, HostedError> {
-        let mut updates = differences(&workspace.refs, &read_refs(workspace.git()).await?);
+        let mut updates = ref_updates_between(&workspace.refs, &read_refs(workspace.git()).await?);
         if updates.is_empty() {
             return Ok(false);
         }

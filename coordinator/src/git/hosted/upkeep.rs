@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::ledger::{HOSTED_WRITE_TTL, HostedAction, Ledger};
 use tracing::{info, warn};
 
@@ -80,7 +80,7 @@ impl HostedRepositories {
                 continue;
             }
             let view = self.0.farm.view();
-            for (repository, action) in leftovers(&view, clock.wall()) {
+            for (repository, action) in cleanup_actions(&view, clock.wall()) {
                 if let Err(error) = self.change(&repository, false, action).await {
                     warn!(repository, %error, "Failed to tidy a hosted repository.");
                 }
@@ -101,7 +101,7 @@ impl HostedRepositories {
                         self.0.meters.compacted.inc();
                     }
                     Err(error) => {
-                        let error = chain(&error).to_string();
+                        let error = error_chain(&error).to_string();
                         warn!(repository, error, "Failed to merge packs; will retry.");
                         self.0.meters.not_compacted.inc();
                         retries.insert(repository.to_owned(), clock.monotonic() + PAUSE);
@@ -135,7 +135,7 @@ impl HostedRepositories {
 }
 
 /// The changes that end expired writes, or remove the imports of an abandoned migration.
-fn leftovers(view: &Ledger, now: oast_model::time::Timestamp) -> Vec<(String, HostedAction)> {
+fn cleanup_actions(view: &Ledger, now: oast_model::time::Timestamp) -> Vec<(String, HostedAction)> {
     let is_abandoned = !view.hosts_repositories() && !view.is_store_migrating();
     let mut changes = Vec::new();
     for (repository, record) in view.hosted_records().iter() {

@@ -15,7 +15,7 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 
 use super::{HostedError, HostedRepositories, file_error};
-use crate::git::process::{GitError, git, output};
+use crate::git::process::{GitError, git_command, run_for_output};
 use crate::ledger_client::FarmView;
 
 /// A push stays one pack, and nothing here needs to survive a crash or be tidied. Forced pushes are
@@ -48,7 +48,7 @@ impl Workspace {
     }
 
     pub(super) fn git(&self) -> Command {
-        let mut command = git(self.path.as_std_path());
+        let mut command = git_command(self.path.as_std_path());
         command.arg("--git-dir").arg(&self.path);
         command
     }
@@ -114,10 +114,10 @@ impl Workspace {
 /// Verifies a pack and writes its index beside it.
 pub(super) async fn index_pack(pack: &Utf8Path) -> Result<(), HostedError> {
     let folder = pack.parent().unwrap_or(pack);
-    let mut command = git(folder.as_std_path());
+    let mut command = git_command(folder.as_std_path());
     // Otherwise git would take its settings from any repository around the data directory.
     command.env("GIT_DIR", "/dev/null");
-    output(command, ["index-pack", pack.as_str()]).await?;
+    run_for_output(command, ["index-pack", pack.as_str()]).await?;
     Ok(())
 }
 
@@ -126,7 +126,7 @@ pub(super) async fn read_refs(mut git: Command) -> Result<RefTable, HostedError>
     // Older versions of Git omit a ref whose object they cannot find, as if it were deleted.
     git.env("GIT_REF_PARANOIA", "1");
     let format = "--format=%(refname) %(objectname) %(*objectname)";
-    let listing = output(git, ["for-each-ref", format]).await?;
+    let listing = run_for_output(git, ["for-each-ref", format]).await?;
     let mut refs = RefTable::new();
     for line in listing.split(|byte| *byte == b'\n') {
         let text = String::from_utf8_lossy(line);
@@ -154,7 +154,7 @@ pub(super) fn refs_in(view: &Ledger, repository: &str) -> RefTable {
 }
 
 /// The updates that turn `before` into `after`.
-pub(super) fn differences(
+pub(super) fn ref_updates_between(
     before: &RefTable,
     after: &RefTable,
 ) -> BTreeMap<String, HostedRefUpdate> {

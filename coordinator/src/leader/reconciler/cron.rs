@@ -95,7 +95,7 @@ impl CronTriggers {
 /// An expression from a newer version that cannot be parsed here never fires.
 fn next_after((text, zone): &(String, String), after: Timestamp) -> Option<Timestamp> {
     let schedule: cron::CronSchedule = text.parse().ok()?;
-    schedule.next_after(after, &cron::zone(zone)?)
+    schedule.next_after(after, &cron::find_time_zone(zone)?)
 }
 
 #[cfg(test)]

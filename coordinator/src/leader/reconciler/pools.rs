@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use oast_model::ledger::{Command, Ledger};
 use oast_model::names::{FleetName, SetName, WorkerName};
-use oast_model::schedule::{PoolDemand, instance_of, needs};
+use oast_model::schedule::{PoolDemand, instance_of, pool_demands};
 use oast_model::time::Timestamp;
 use tracing::info;
 
@@ -36,7 +36,7 @@ impl LeaderReconciler {
     /// Proposes resizes of worker sets and cordons surplus workers. Runs before leases are granted.
     pub(super) fn size_pools(&mut self, view: &Ledger, time: Timestamp, now: Duration) -> Duration {
         let sessions = self.term_state.sessions().map(|(_, one)| &one.session);
-        let needs = needs(view, sessions, time);
+        let needs = pool_demands(view, sessions, time);
         let mut next = TURN_MAX;
         let mut trends = DemandTrends::new();
         let mut leaving = BTreeSet::new();

@@ -10,8 +10,10 @@ use oast_model::ledger::{
     BatchKind, BatchPhase, ByHand, Command, CommandStart, FleetRecord, Ledger,
 };
 use oast_model::names::FleetName;
-use oast_model::rollout::{PlannerDecision, PlannerInput, ReplacementInput, plan, windows};
-use oast_model::schedule::{schedule, unsupported_leases};
+use oast_model::rollout::{
+    PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, plan,
+};
+use oast_model::schedule::{assign_tasks, unsupported_leases};
 use oast_model::time::Timestamp;
 use tracing::info;
 
@@ -135,7 +137,7 @@ impl LeaderReconciler {
             .term_state
             .sessions()
             .map(|(_, connected)| &connected.session);
-        let schedule = schedule(view, &self.overlay, sessions, &self.rules, time);
+        let schedule = assign_tasks(view, &self.overlay, sessions, &self.rules, time);
         self.vacant = schedule.vacant.into();
         for grant in schedule.grants {
             let command = Command::GrantLease {
@@ -239,7 +241,8 @@ impl LeaderReconciler {
                 continue;
             }
             let replacement = self.replacement_input(view, fleet);
-            let decision = decide(view, fleet, observation, replacement, (time, since), wall);
+            let decision =
+                decide_next_step(view, fleet, observation, replacement, (time, since), wall);
             let (note, until, command) = match decision {
                 PlannerDecision::Begin(begin) => {
                     let note = match fleet.deleting {
@@ -393,7 +396,7 @@ impl LeaderReconciler {
                 *loads.entry(id).or_default() += 1;
                 watches_by_session.entry(id).or_default().push(FleetWatch {
                     fleet: view.watched_fleet(fleet),
-                    probe: probe(view, fleet),
+                    probe: gate_probe(view, fleet),
                     look: self.looks.number(name),
                     farm: view.farm().id.clone(),
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
@@ -443,7 +446,7 @@ impl LeaderReconciler {
     }
 }
 
-fn decide(
+fn decide_next_step(
     view: &Ledger,
     fleet: &FleetRecord,
     observation: &ObservedFleet,
@@ -477,7 +480,7 @@ fn decide(
         since,
         frozen: view.frozen(&fleet.spec.name),
         // Deployment windows use wall-clock time.
-        windows: &windows(gates.unwrap_or_default(), wall),
+        windows: &evaluate_window_gates(gates.unwrap_or_default(), wall),
         revoked: fleet.good.as_ref().is_some_and(revoked),
         withdrawn: rollout.is_some_and(|rollout| revoked(&rollout.to)),
         policy_wait: view.policy_wait(fleet, now).as_ref(),
@@ -487,7 +490,7 @@ fn decide(
 }
 
 /// The gate probe for the soaking batch, or for a failed one.
-fn probe(view: &Ledger, fleet: &FleetRecord) -> Option<GateProbe> {
+fn gate_probe(view: &Ledger, fleet: &FleetRecord) -> Option<GateProbe> {
     let rollout = view.rollouts().get(&fleet.active?)?;
     let batch = rollout.batches.last()?;
     let gates = match (&batch.phase, batch.kind) {

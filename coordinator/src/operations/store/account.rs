@@ -96,7 +96,11 @@ pub(super) struct AccountSigns {
 }
 
 /// The time between two checks, from the last one's result and the signs when it began.
-pub(super) fn pause(state: FolderState, then: AccountSigns, now: AccountSigns) -> Duration {
+pub(super) fn check_interval(
+    state: FolderState,
+    then: AccountSigns,
+    now: AccountSigns,
+) -> Duration {
     match state == FolderState::Ready && then == now {
         true => QUIET_PAUSE,
         false => ALERT_PAUSE,
@@ -141,11 +145,11 @@ mod tests {
         let state = check_account(&backend, &AccountEvidence::Id(id), "demo", "1").unwrap();
         let quiet = AccountSigns::default();
         let each_minute = 3 * (backend.requests() - before) * 60;
-        assert!(each_minute / pause(state, quiet, quiet).as_secs() <= 10);
+        assert!(each_minute / check_interval(state, quiet, quiet).as_secs() <= 10);
         let failed = AccountSigns {
             failures: 1,
             ..quiet
         };
-        assert_eq!(pause(state, quiet, failed), ALERT_PAUSE);
+        assert_eq!(check_interval(state, quiet, failed), ALERT_PAUSE);
     }
 }

@@ -104,7 +104,7 @@ impl FolderCheck {
         }
         let folder = self.location.path(self.kind);
         let write_result = self.write();
-        let space = measure(folder);
+        let space = measure_disk_space(folder);
         let fault = match &write_result {
             Err(fault) => Some(fault.clone()),
             Ok(_) => space.and_then(|(free, size)| {
@@ -158,7 +158,7 @@ pub(super) fn create_layout(folder: &Path) -> Result<(), FolderFault> {
 }
 
 /// The available and total bytes of a folder's file system, if it reports them.
-fn measure(folder: &Path) -> Option<(u64, u64)> {
+fn measure_disk_space(folder: &Path) -> Option<(u64, u64)> {
     let stats = statvfs(folder).ok().filter(|stats| stats.f_blocks > 0)?;
     let has_inodes = stats.f_files == 0 || stats.f_favail > 0;
     let free = if has_inodes { stats.f_bavail } else { 0 };

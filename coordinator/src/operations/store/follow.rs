@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tracing::{info, warn};
 
 use super::StoreMonitor;
@@ -27,7 +27,7 @@ impl StoreMonitor {
         };
         self.set_gates();
         if let Err(err) = switched {
-            let (place, cause) = (&self.location.place, chain(&*err));
+            let (place, cause) = (&self.location.place, error_chain(&*err));
             let message = format!(
                 "the farm's store has moved to {place}, which this member cannot open: {cause}; correct that and restart the member"
             );

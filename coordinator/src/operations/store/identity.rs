@@ -20,7 +20,7 @@ const IDENTITY_COPY: &str = "store.json";
 const ACCOUNT_COPY: &str = "store-url";
 
 /// Records the leader's store as the farm's.
-pub(super) async fn adopt(
+pub(super) async fn adopt_leader_store(
     farm: LedgerClient,
     tasks: TaskRegistry,
     location: StoreLocation,
@@ -36,7 +36,7 @@ pub(super) async fn adopt(
                 require_unused(&*location.artifacts.backend(), member.handle().cluster())?
             }
         }
-        identify(&member, &location.place, &location.git_dir)
+        identify_store(&member, &location.place, &location.git_dir)
     };
     // An account's gate admits nothing else before it is recorded.
     let stamping = farm
@@ -62,7 +62,7 @@ pub(crate) fn record_command(place: &StorePlace, identity: StoreIdentity) -> Com
 
 /// The ids of an account or of both folders, which get new ones where they have none. An account that
 /// another cluster owns is refused. Blocks.
-pub(crate) fn identify(
+pub(crate) fn identify_store(
     farm: &LedgerClient,
     place: &StorePlace,
     git_dir: &Path,

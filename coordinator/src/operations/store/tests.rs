@@ -1,6 +1,6 @@
 use std::fs;
 
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::health::HealthRegistry;
 use oast_model::ledger::{Command, VERSION};
 use oast_proto::v1;
@@ -16,7 +16,9 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             SystemClock::shared().sleep(TURN / 5).await;
         }
     };
-    timeout(&SystemClock, PATIENCE, waiting).await.expect(what);
+    with_timeout(&SystemClock, PATIENCE, waiting)
+        .await
+        .expect(what);
 }
 
 async fn current_member() -> Member {
@@ -111,7 +113,7 @@ async fn a_farm_without_a_record_does_not_adopt_a_folder_that_lacks_its_data() {
     member.see('a').await;
     member.farm.read().await.unwrap();
     let tasks = TaskRegistry::new(SystemClock::shared(), CancellationToken::new());
-    let adopting = || adopt(member.farm.clone(), tasks.clone(), location(&member));
+    let adopting = || adopt_leader_store(member.farm.clone(), tasks.clone(), location(&member));
     let branches = member.folder.path().join("git/site.git/refs/heads");
     fs::create_dir_all(&branches).unwrap();
     let refused = adopting().await.unwrap_err().to_string();

@@ -10,7 +10,7 @@ use std::process::{Command as Process, Stdio};
 use std::sync::Arc;
 
 use oast_daemon::build_info::BuildInfo;
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_replication::consensus::driver;
 use oast_replication::consensus::machine::StateView as _;
 use oast_replication::consensus::replica::{GossipMessage, ReplicaStatus};
@@ -55,7 +55,7 @@ impl PeerTransport for FromDisk {
         let bytes = std::fs::read(&self.file.path).unwrap();
         for piece in bytes[usize::try_from(offset).unwrap()..].chunks(bytes.len() / 2 + 1) {
             sink(piece).unwrap();
-            fault::point("a piece came");
+            fault::crash_point("a piece came");
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ async fn install(directory: &Path, source: &Source) -> Result<(), String> {
     let group = Group::in_folder(directory.parent().unwrap(), [1, 2, 3]);
     let mut setup = group.setup(BEHIND);
     setup.directory = directory.to_owned();
-    let open = driver::open::<LedgerMachine>(setup).map_err(|error| error.to_string())?;
+    let open = driver::open_member::<LedgerMachine>(setup).map_err(|error| error.to_string())?;
     let handle = open.handle();
     let running = open.start(source.transport.clone()).unwrap();
     let mut status = handle.status();
@@ -168,7 +168,7 @@ async fn install(directory: &Path, source: &Source) -> Result<(), String> {
             }
         }
     };
-    timeout(&SystemClock, PATIENCE, done)
+    with_timeout(&SystemClock, PATIENCE, done)
         .await
         .map_err(|_| format!("{:?}", handle.status().borrow()))?;
     assert_eq!(handle.view().view.digest(), source.digest);
@@ -198,10 +198,10 @@ fn told(name: &str) -> Option<PathBuf> {
 async fn install_until_killed(directory: &Path) {
     let source = source(directory.parent().unwrap());
     let point = told(POINT).unwrap().to_string_lossy().parse().unwrap();
-    fault::arm(point);
+    fault::abort_at_point(point);
     install(directory, &source).await.unwrap();
     use std::io::Write as _;
-    writeln!(std::io::stdout(), "\npassed {}", fault::passed()).unwrap();
+    writeln!(std::io::stdout(), "\npassed {}", fault::points_passed()).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,11 +22,11 @@ use oast_replication::store::backup::{BackupHeader, BackupReader, BackupWriter};
 use oast_replication::store::log::LogPosition;
 use oast_replication::store::members::MemberTable;
 use oast_replication::store::snapshot::{self, SnapshotHeader, SnapshotStore};
-use oast_replication::store::state::{AppliedMark, HistoryTail, StateChanges, tombstone};
+use oast_replication::store::state::{AppliedMark, HistoryTail, StateChanges, tombstone_of};
 use raft::eraftpb::ConfState;
 
 use super::Group;
-use crate::operations::inspect::inspect;
+use crate::operations::inspect::inspect_backup;
 use crate::state_machine::LedgerMachine;
 
 /// Recordings, oldest first; old ones stay.
@@ -98,7 +98,7 @@ fn recorded_entries_and_files_lead_to_the_same_state() {
         assert_eq!(end(recording, none, 0), expected);
 
         let backup = path(&format!("farm-{recording}.oast"));
-        let contents = inspect(&backup).unwrap();
+        let contents = inspect_backup(&backup).unwrap();
         assert!(contents.history.last > 0);
         let bytes = std::fs::read(&backup).unwrap();
         let mut reader = BackupReader::new(&bytes[..]).unwrap();
@@ -117,7 +117,7 @@ fn recorded_entries_and_files_lead_to_the_same_state() {
         let file = snapshot_store.newest(|_| true).unwrap().unwrap();
         assert_eq!(file.header.digest, contents.header.digest);
         assert_eq!(file.header.history, contents.history);
-        let records = snapshot::records(&file).unwrap().map(Result::unwrap);
+        let records = snapshot::open_records(&file).unwrap().map(Result::unwrap);
         assert_eq!(end(recording, loaded(records), place), expected);
     }
 }
@@ -167,7 +167,7 @@ fn record(log: &[(u64, EncodedCommand)]) -> Recording {
         history.extend(changes.history);
         for number in changes.pruned {
             let record = &mut history[usize::try_from(number).unwrap() - 1];
-            *record = tombstone(record);
+            *record = tombstone_of(record);
         }
     }
     let end = hex(&machine.view().digest());
@@ -264,9 +264,9 @@ async fn a_recorded_backup_becomes_a_farm() {
         addresses: std::collections::BTreeMap::new(),
         cluster: None,
     };
-    crate::operations::restore::restore(&plan, &oast_daemon::clock::SystemClock).unwrap();
+    crate::operations::restore::restore_member(&plan, &oast_daemon::clock::SystemClock).unwrap();
     let mut group = Group::in_folder(folder.path(), [1]);
-    group.farm = inspect(&plan.file).unwrap().header.farm;
+    group.farm = inspect_backup(&plan.file).unwrap().header.farm;
     group.start(1).unwrap();
     group.leader().await;
     assert!(group.seq().await.epoch() > 0);

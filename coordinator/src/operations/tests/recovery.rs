@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::lock::DirLock;
 use oast_model::ledger::{Command, CommandRequest};
 use oast_model::principal::Principal;
@@ -11,13 +11,13 @@ use oast_replication::consensus::replica::ProposeError;
 use oast_replication::store::identity::MemberIdentity;
 
 use super::{Group, PATIENCE, assert_runs};
-use crate::operations::inspect::inspect;
-use crate::operations::recover::{RecoverError, RecoveredMember, inspect_survivor, recover};
+use crate::operations::inspect::inspect_backup;
+use crate::operations::recover::{RecoverError, RecoveredMember, inspect_survivor, recover_member};
 
 /// Another test that starts a process holds our lock until that process has begun its program.
 fn when_free(directory: &Path) -> Result<RecoveredMember, RecoverError> {
     loop {
-        match recover(directory, &SystemClock) {
+        match recover_member(directory, &SystemClock) {
             Err(RecoverError::Lock(_)) => std::thread::yield_now(),
             done => return done,
         }
@@ -59,7 +59,7 @@ async fn one_survivor_of_three_goes_on_with_higher_numbers_and_refuses_the_other
     let other = group.handle(3);
     let mut applied = group.handle(2).status();
     group.must(super::submit()).await;
-    timeout(
+    with_timeout(
         &SystemClock,
         PATIENCE,
         applied.wait_for(|status| status.voters == [2] && status.leader == Some(2)),
@@ -186,7 +186,7 @@ async fn a_damaged_state_is_rebuilt_before_it_is_recovered() {
     group.runs(3).await;
     let file = folder.path().join("farm.oast");
     group.save(1, &file);
-    let left = inspect(&file).unwrap().history.last;
+    let left = inspect_backup(&file).unwrap().history.last;
     assert_eq!(left, 15 - done.history_lost + 2);
 }
 
@@ -195,7 +195,7 @@ async fn recovery_refuses_a_running_member_and_a_directory_of_nobody() {
     let folder = tempfile::tempdir().unwrap();
     let nobody = folder.path().join("nobody");
     assert!(matches!(
-        recover(&nobody, &SystemClock),
+        recover_member(&nobody, &SystemClock),
         Err(RecoverError::NoMember { .. })
     ));
     assert!(!nobody.exists());
@@ -206,7 +206,7 @@ async fn recovery_refuses_a_running_member_and_a_directory_of_nobody() {
     let lock = DirLock::acquire(&group.path(1), "coordinator", &SystemClock).unwrap();
     for refused in [
         inspect_survivor(&group.path(1), &SystemClock).map(drop),
-        recover(&group.path(1), &SystemClock).map(drop),
+        recover_member(&group.path(1), &SystemClock).map(drop),
     ] {
         assert!(matches!(refused, Err(RecoverError::Lock(_))), "{refused:?}");
     }

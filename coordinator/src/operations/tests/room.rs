@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock as _, SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_model::ledger::CommandRequest;
 use oast_model::principal::Principal;
 use oast_replication::consensus::replica::{ProposeError, ReplicaStatus};
@@ -33,7 +33,7 @@ impl Group {
                 SystemClock.sleep(LOOK).await;
             }
         };
-        let reached = timeout(&SystemClock, PATIENCE, looks).await;
+        let reached = with_timeout(&SystemClock, PATIENCE, looks).await;
         assert!(reached.is_ok(), "{:?}", status.borrow());
     }
 }

@@ -10,9 +10,9 @@ use oast_replication::store::identity::ClusterId;
 
 use super::{Group, assert_runs};
 use crate::archive::HistoryArchive;
-use crate::operations::inspect::inspect;
-use crate::operations::recover::recover;
-use crate::operations::restore::{RestoreError, RestorePlan, RestoredMember, restore};
+use crate::operations::inspect::inspect_backup;
+use crate::operations::recover::recover_member;
+use crate::operations::restore::{RestoreError, RestorePlan, RestoredMember, restore_member};
 
 fn plan(file: &Path, directory: &Path, member: u64, members: &[u64]) -> RestorePlan {
     RestorePlan {
@@ -30,7 +30,7 @@ fn clock(seconds: u64) -> ManualClock {
 }
 
 fn restored(plan: &RestorePlan, seconds: u64) -> RestoredMember {
-    restore(plan, &clock(seconds)).unwrap()
+    restore_member(plan, &clock(seconds)).unwrap()
 }
 
 /// The farm works on after the snapshot was taken and is lost. It is restored, works, is lost, and
@@ -48,7 +48,7 @@ async fn numbers_after_a_restore_exceed_every_number_ever_issued() {
     let mut highest = group.seq().await;
     group.stop_all();
 
-    let contents = inspect(&file).unwrap();
+    let contents = inspect_backup(&file).unwrap();
     assert_eq!(contents.header.seq, kept.as_u64());
     assert_eq!(contents.history.last, 30);
     assert_eq!(contents.tables["runs"], 30);
@@ -159,7 +159,7 @@ async fn a_restore_refuses_what_it_cannot_do_right_and_leaves_no_trace() {
     let place = folder.path().join("new");
     let whole = std::fs::read(&file).unwrap();
     let refusal = |plan: &RestorePlan| {
-        let error = restore(plan, &clock(9)).unwrap_err();
+        let error = restore_member(plan, &clock(9)).unwrap_err();
         assert!(!place.join(".restore").exists());
         error
     };
@@ -235,7 +235,7 @@ async fn a_file_with_a_good_checksum_and_foreign_content_is_refused() {
             writer.history(record).unwrap();
         }
         std::fs::write(&file, writer.finish().unwrap()).unwrap();
-        inspect(&file).map_err(|error| error.to_string())
+        inspect_backup(&file).map_err(|error| error.to_string())
     };
     write(&header, &records, &history).unwrap();
 
@@ -268,7 +268,7 @@ async fn a_snapshot_is_taken_from_any_member_while_the_farm_works() {
         for member in 1..=3 {
             let file = folder.path().join(format!("from-{member}"));
             group.save(member, &file);
-            let contents = inspect(&file).unwrap();
+            let contents = inspect_backup(&file).unwrap();
             let last = before.last().map(|run| run.0.as_u64());
             assert!(Some(contents.header.seq) >= last);
             assert!(contents.history.last >= 3);
@@ -298,7 +298,7 @@ async fn pruned_history_is_saved_restored_and_recovered() {
     };
     group.must(prune(1, runs[0])).await;
     group.save(1, &file);
-    assert_eq!(inspect(&file).unwrap().history.last, 3);
+    assert_eq!(inspect_backup(&file).unwrap().history.last, 3);
     group.must(prune(3, runs[4])).await;
     group.stop_all();
 
@@ -315,12 +315,12 @@ async fn pruned_history_is_saved_restored_and_recovered() {
     let new = Group::started(&folder.path().join("new"), [1]);
     new.leader().await;
     gone(&new, &[0]);
-    recover(&group.path(1), &clock(9)).unwrap();
+    recover_member(&group.path(1), &clock(9)).unwrap();
     group.start(1).unwrap();
     group.leader().await;
     gone(&group, &[0, 4]);
     for group in [new, group] {
         group.save(1, &file);
-        assert_eq!(inspect(&file).unwrap().history.last, 3);
+        assert_eq!(inspect_backup(&file).unwrap().history.last, 3);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::feature::Feature;
 use oast_model::ledger::{Command, Ledger, ScopedKind, SecretScope, VaultOrigin};
 use oast_model::names::{FleetName, SecretName, scoped};
@@ -77,7 +77,7 @@ impl VaultSync {
             let label = format!("{name} of fleet {fleet}");
             let command = Command::DeleteFleetSecret { fleet, name };
             if let Err(err) = self.change("deleted", &label, command).await {
-                let why = format!("its copy could not be removed: {}", chain(&err));
+                let why = format!("its copy could not be removed: {}", error_chain(&err));
                 skipped.insert(label, why);
             }
         }
@@ -98,7 +98,7 @@ impl VaultSync {
             );
         }
         let (team, fleet_tag) = (&self.vault.team, entry.tag(FLEET_TAG).unwrap_or_default());
-        let (prefix, bare) = scoped::split(fleet_tag);
+        let (prefix, bare) = scoped::split_team(fleet_tag);
         let key = view.key_for(ScopedKind::Fleet, team, bare);
         let is_own = prefix
             .is_none_or(|prefix| prefix == team.as_str() || view.renamed_to(prefix) == Some(team));
@@ -110,7 +110,7 @@ impl VaultSync {
     }
 
     async fn copy_to_fleet(&self, key: &FleetSecretKey, entry: &VaultEntry) -> Result<(), String> {
-        let describe = |err: SecretError| chain(&err).to_string();
+        let describe = |err: SecretError| error_chain(&err).to_string();
         let ((fleet, name), view) = (key, self.secrets.farm.view());
         let copied_url = view.fleets().get(fleet).and_then(|record| {
             let secret = record.secret(name)?;

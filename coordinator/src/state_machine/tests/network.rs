@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, SystemClock, timeout};
+use oast_daemon::clock::{SharedClock, SystemClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_model::ledger::{Command, CommandReply, CommandRequest};
 use oast_model::principal::Principal;
@@ -63,7 +63,7 @@ impl Farm {
     fn start(&mut self, member: u64, listener: tokio::net::TcpListener) {
         let stop = CancellationToken::new();
         let tasks = TaskRegistry::new(self.clock.clone(), stop.clone());
-        let open = driver::open::<LedgerMachine>(MemberSetup {
+        let open = driver::open_member::<LedgerMachine>(MemberSetup {
             directory: self.directory.path().join(member.to_string()),
             membership: InitialMembership {
                 cluster: "test".to_owned(),
@@ -120,7 +120,7 @@ impl Farm {
             let mut status = node.handle.status();
             Box::pin(async move {
                 let leads = status.wait_for(|status| status.role == RaftRole::Leader);
-                timeout(&SystemClock, PATIENCE, leads)
+                with_timeout(&SystemClock, PATIENCE, leads)
                     .await
                     .unwrap()
                     .unwrap();
@@ -194,7 +194,7 @@ async fn the_ledger_is_replicated_over_grpc_and_a_follower_carries_writes() {
     farm.leader().await;
     let mut digests = Vec::new();
     for node in farm.nodes.values() {
-        let read = timeout(&SystemClock, PATIENCE, node.handle.read_barrier())
+        let read = with_timeout(&SystemClock, PATIENCE, node.handle.read_barrier())
             .await
             .unwrap();
         read.unwrap();
@@ -254,7 +254,7 @@ async fn a_snapshot_of_the_ledger_travels_over_grpc() {
     farm.start(behind, listener);
     let node = &farm.nodes[&behind];
     loop {
-        let read = timeout(&SystemClock, PATIENCE, node.handle.read_barrier())
+        let read = with_timeout(&SystemClock, PATIENCE, node.handle.read_barrier())
             .await
             .unwrap();
         if read.is_ok() {

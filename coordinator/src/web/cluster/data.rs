@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_proto::v1;
 use oast_proto::v1::operator_server::Operator;
 use tonic::Status;
@@ -19,36 +19,36 @@ const ANSWER: Duration = Duration::from_secs(2);
 const EXPORT_LATE_MS: u64 = 15 * 60 * 1000;
 
 /// The caller checks that the visitor is a farm administrator.
-pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Markup {
+pub(super) async fn load_section(api: &ApiService, visitor: &PageVisitor) -> Markup {
     let migrating = api.get_store_migration(visitor.api_request(v1::GetStoreMigrationRequest {}));
     let exporting = api.list_exports(visitor.api_request(v1::ListExportsRequest {}));
     let (migrating, last, exporting) = tokio::join!(
-        answer(api, migrating),
-        answer(api, api.backups.recent_last()),
-        answer(api, exporting),
+        call_with_timeout(api, migrating),
+        call_with_timeout(api, api.backups.recent_last()),
+        call_with_timeout(api, exporting),
     );
     let (is_scheduled, problem) = api.backups.schedule_state();
     let now_ms = api.farm.clock().wall().as_millis();
     html! {
         h2 { "Migration" }
-        (or_problem(migrating.map(|status| migration(status.get_ref()))))
+        (or_problem(migrating.map(|status| migration_section(status.get_ref()))))
         h2 { "Backups" }
-        (or_problem(last.map(|last| backup(last.as_ref(), now_ms))))
+        (or_problem(last.map(|last| backup_section(last.as_ref(), now_ms))))
         @if let Some(problem) = problem {
             p.problem role="alert" { "✖ This member's scheduled backup failed: " (problem) }
         } @else if is_scheduled {
             p.quiet { "This member creates backups on a schedule." }
         }
         h2 { "Exports" }
-        (or_problem(exporting.map(|listed| exports(&listed.get_ref().exports))))
+        (or_problem(exporting.map(|listed| exports_section(&listed.get_ref().exports))))
     }
 }
 
-async fn answer<T>(
+async fn call_with_timeout<T>(
     api: &ApiService,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, String> {
-    match timeout(&**api.farm.clock(), ANSWER, call).await {
+    match with_timeout(&**api.farm.clock(), ANSWER, call).await {
         Ok(answer) => answer.map_err(|status| status.message().to_owned()),
         Err(_) => Err(format!("no response within {} seconds", ANSWER.as_secs())),
     }
@@ -58,7 +58,7 @@ fn or_problem(part: Result<Markup, String>) -> Markup {
     part.unwrap_or_else(|problem| html! { p.problem { "✖ Unknown: " (problem) } })
 }
 
-fn migration(status: &v1::StoreMigrationStatus) -> Markup {
+fn migration_section(status: &v1::StoreMigrationStatus) -> Markup {
     // A farm that began on an account reports a finished migration without a start.
     if status.began_ms == 0 {
         return html! { p.quiet { "No migration has started." } };
@@ -66,24 +66,24 @@ fn migration(status: &v1::StoreMigrationStatus) -> Markup {
     html! {
         @if !status.problem.is_empty() { p.problem role="alert" { "✖ " (status.problem) } }
         dl.facts {
-            dt { "Phase" } dd { (words::phase(&status.phase)) }
+            dt { "Phase" } dd { (words::phase_label(&status.phase)) }
             dt { "Container" } dd { code { (status.url) } }
-            dt { "Began" } dd { (words::moment(status.began_ms)) }
+            dt { "Began" } dd { (words::past_time(status.began_ms)) }
             @if status.objects > 0 {
                 dt { "Verified" } dd {
                     (status.verified_objects) " of " (status.objects) " objects, "
-                    (words::size(status.verified_bytes)) " of " (words::size(status.bytes))
+                    (words::format_bytes(status.verified_bytes)) " of " (words::format_bytes(status.bytes))
                 }
             }
             @if status.damaged_objects > 0 {
                 dt { "Damaged objects" } dd.bad { (status.damaged_objects) ", which were left out" }
             }
-            @for obstacle in &status.waiting { dt { "Waiting for" } dd { (words::message(obstacle)) } }
+            @for obstacle in &status.waiting { dt { "Waiting for" } dd { (words::render_message(obstacle)) } }
         }
     }
 }
 
-fn backup(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
+fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
     let Some(last) = last else {
         return html! {
             p.note { "The farm has no complete backup. " code { "oast operator backup create DIR" } " creates one." }
@@ -94,16 +94,16 @@ fn backup(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
             p.problem role="alert" { "✖ The last complete backup is over two days old." }
         }
         dl.facts {
-            dt { "Last complete" } dd { (words::moment(last.made_at_ms)) " by " (last.by) }
+            dt { "Last complete" } dd { (words::past_time(last.made_at_ms)) " by " (last.by) }
             dt { "Size" } dd {
-                (words::size(last.bytes))
+                (words::format_bytes(last.bytes))
                 @if last.state_only { ", the state only; the rest is in the storage account" }
             }
         }
     }
 }
 
-fn exports(exports: &[v1::Export]) -> Markup {
+fn exports_section(exports: &[v1::Export]) -> Markup {
     if exports.is_empty() {
         return html! { p.quiet { "The leader exports no records." } };
     }
@@ -114,16 +114,16 @@ fn exports(exports: &[v1::Export]) -> Markup {
                 dd {
                     "Backlog: " (export.backlog) ". "
                     @if export.delay_ms > EXPORT_LATE_MS {
-                        span.bad { "✖ Delayed by " (words::span(export.delay_ms)) ". " }
+                        span.bad { "✖ Delayed by " (words::format_duration_ms(export.delay_ms)) ". " }
                     }
-                    "Lost: " (losses(export)) "."
+                    "Lost: " (format_losses(export)) "."
                 }
             }
         }
     }
 }
 
-fn losses(export: &v1::Export) -> String {
+fn format_losses(export: &v1::Export) -> String {
     let losses = export.losses.iter().filter(|(_, count)| **count > 0);
     let mut losses: Vec<String> = losses
         .map(|(why, count)| format!("{why} {count}"))
@@ -152,7 +152,7 @@ mod tests {
             problem: "<b>denied".to_owned(),
             ..v1::StoreMigrationStatus::default()
         };
-        let text = migration(&status).into_string();
+        let text = migration_section(&status).into_string();
         let parts = [
             "copying",
             &status.url,
@@ -189,7 +189,7 @@ mod tests {
             state_only: true,
             by: "ann".to_owned(),
         };
-        let at = |now_ms| backup(Some(&last), now_ms).into_string();
+        let at = |now_ms| backup_section(Some(&last), now_ms).into_string();
         assert!(!at(BACKUP_OLD_MS).contains('✖') && at(0).contains("the state only"));
         assert!(at(BACKUP_OLD_MS + 1).contains("over two days old"));
     }
@@ -204,7 +204,7 @@ mod tests {
             losses: losses.map(|(why, count)| (why.to_owned(), count)).into(),
             ..v1::Export::default()
         };
-        let text = exports(&[export]).into_string();
+        let text = exports_section(&[export]).into_string();
         for part in [
             "Backlog: 7",
             "Delayed by 30 min",

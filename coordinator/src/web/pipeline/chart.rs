@@ -24,13 +24,13 @@ pub(super) fn stacked_bars(runs: &[v1::TimedRun]) -> Markup {
     let column = 100.0 / runs.len().max(COLUMNS_MIN) as f64;
     let label = format!(
         "Duration by stage of the last {}. The longest took {}.",
-        words::count(runs.len(), "run"),
-        words::span(longest)
+        words::format_count(runs.len(), "run"),
+        words::format_duration_ms(longest)
     );
     html! {
         figure.duration-chart {
             div.duration-axis aria-hidden="true" {
-                span { (words::span(longest)) } span { (words::span(longest / 2)) } span { "0" }
+                span { (words::format_duration_ms(longest)) } span { (words::format_duration_ms(longest / 2)) } span { "0" }
             }
             svg role="img" aria-label=(label) width="100%" height="180" {
                 @for y in ["0", "50%", "100%"] { line x1="0" x2="100%" y1=(y) y2=(y) {} }
@@ -50,7 +50,7 @@ fn run_bar(timed: &v1::TimedRun, left: f64, column: f64, longest: u64) -> Markup
     let percent = |value: f64| format!("{value:.2}%");
     html! {
         g {
-            title { @if let Some(run) = &timed.run { (run.id) " " (words::short(&run.commit)) ": " } (describe_stages(timed)) }
+            title { @if let Some(run) = &timed.run { (run.id) " " (words::short_hash(&run.commit)) ": " } (describe_stages(timed)) }
             @for segment in bar_segments(timed, longest) {
                 rect class={ "stage-" (segment.stage) } x=(percent(left + column * 0.15)) width=(percent(column * 0.7))
                     y=(percent(segment.top)) height=(percent(segment.height)) {}
@@ -76,7 +76,7 @@ fn bar_segments(run: &v1::TimedRun, longest: u64) -> Vec<BarSegment> {
 pub(super) fn describe_stages(run: &v1::TimedRun) -> String {
     let stages = STAGES.into_iter().zip(run.stages_ms());
     let stages = stages.filter(|(_, ms)| *ms > 0);
-    let stages = stages.map(|(stage, ms)| format!("{stage} {}", words::span(ms)));
+    let stages = stages.map(|(stage, ms)| format!("{stage} {}", words::format_duration_ms(ms)));
     stages.collect::<Vec<_>>().join(", ")
 }
 

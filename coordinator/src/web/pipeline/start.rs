@@ -19,7 +19,7 @@ use crate::web::{actions, page, redirect_local, session};
 const INPUT_PREFIX: &str = "input.";
 
 /// Empty unless the visitor can start a run of this branch.
-pub(super) fn button(
+pub(super) fn start_run_button(
     visitor: &PageVisitor,
     pipeline: &v1::Pipeline,
     history: &v1::PipelineHistory,
@@ -42,7 +42,7 @@ pub(super) fn button(
             button.main { "Run " (pipeline.name) }
         }
     };
-    actions::dialog("act-run", "Run", form)
+    actions::dialog_button("act-run", "Run", form)
 }
 
 fn input_field(input: &v1::PipelineInput) -> Markup {
@@ -85,7 +85,7 @@ pub(in crate::web) async fn start_run(
         Ok(run) => redirect_local(&format!("/runs/{}", run.get_ref().id)),
         Err(status) => {
             api.audit_denial(&visitor.caller, "pressed run on", &status);
-            page::failed(&api, &visitor, &status)
+            page::error_page(&api, &visitor, &status)
         }
     }
 }

@@ -184,7 +184,7 @@ impl DirectoryBackend {
             let flow = if metadata.is_dir() || is_shard {
                 self.walk(&format!("{name}/"), prefix, page, visit)?
             } else {
-                page.push(describe(name, &metadata, is_trash));
+                page.push(object_info(name, &metadata, is_trash));
                 match page.len() >= PAGE_OBJECTS {
                     true => visit(std::mem::take(page)),
                     false => ControlFlow::Continue(()),
@@ -214,7 +214,7 @@ fn version_of(metadata: &Metadata, is_trash: bool) -> ObjectVersion {
     ))
 }
 
-fn describe(name: String, metadata: &Metadata, is_trash: bool) -> ObjectInfo {
+fn object_info(name: String, metadata: &Metadata, is_trash: bool) -> ObjectInfo {
     let modified_at = metadata.modified().unwrap_or_else(|_| wall_clock());
     // Rounded up, so that a move never seems earlier than it was.
     let changed = Duration::from_secs(u64::try_from(metadata.ctime()).unwrap_or(0) + 1);
@@ -242,7 +242,7 @@ impl StoreBackend for DirectoryBackend {
     fn stat(&self, name: &str) -> Result<Option<ObjectInfo>, BackendError> {
         let entry = self.find(name, |path| fs::metadata(path))?;
         let entry = entry.filter(|(metadata, _)| !metadata.is_dir());
-        Ok(entry.map(|(metadata, file)| describe(name.to_owned(), &metadata, file.is_trash)))
+        Ok(entry.map(|(metadata, file)| object_info(name.to_owned(), &metadata, file.is_trash)))
     }
 
     fn get(&self, name: &str) -> Result<Option<(ObjectInfo, Bytes)>, BackendError> {
@@ -254,7 +254,7 @@ impl StoreBackend for DirectoryBackend {
         let limit = StoreObject::from_name(name).map_or(u64::MAX, |_| MAX_OBJECT_BYTES);
         let mut bytes = Vec::with_capacity(metadata.len().min(MAX_OBJECT_BYTES) as usize);
         opened.take(limit).read_to_end(&mut bytes).map_err(failed)?;
-        let info = describe(name.to_owned(), &metadata, file.is_trash);
+        let info = object_info(name.to_owned(), &metadata, file.is_trash);
         Ok(Some((info, bytes.into())))
     }
 

@@ -11,7 +11,7 @@ use super::{
     APPEND_BYTES_MAX, APPENDS_MAX, BackendError, BackendErrorKind, DELETE_BATCH, ObjectInfo,
     ObjectVersion, PageVisitor, StoreBackend, WriteCondition, wall_clock,
 };
-use crate::parallel::locked;
+use crate::parallel::lock_ignoring_poison;
 
 /// Objects per page of a listing.
 const PAGE_OBJECTS: usize = 5000;
@@ -63,12 +63,12 @@ impl MemoryObject {
 impl MemoryBackend {
     /// The requests so far. Each page of a listing is one.
     pub fn requests(&self) -> u64 {
-        locked(&self.0).requests
+        lock_ignoring_poison(&self.0).requests
     }
 
     /// Makes every later request fail in this way, or succeed again.
     pub fn fail_with(&self, fault: Option<BackendErrorKind>) {
-        locked(&self.0).fault = fault;
+        lock_ignoring_poison(&self.0).fault = fault;
     }
 
     fn request(
@@ -76,7 +76,7 @@ impl MemoryBackend {
         action: &'static str,
         name: &str,
     ) -> Result<MutexGuard<'_, MemoryState>, BackendError> {
-        let mut state = locked(&self.0);
+        let mut state = lock_ignoring_poison(&self.0);
         state.requests += 1;
         match state.fault {
             Some(kind) => Err(BackendError::new(kind, action, name, "a test's fault")),

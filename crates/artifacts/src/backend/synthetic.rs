@@ -17,7 +17,7 @@ use super::{
 };
 use crate::manifest::{BlobManifest, CHUNK_BYTES};
 use crate::object::StoreObject;
-use crate::parallel::locked;
+use crate::parallel::lock_ignoring_poison;
 
 const OBJECTS_PER_BLOB: usize = 4;
 const PAGE_OBJECTS: usize = 5000;
@@ -39,7 +39,7 @@ pub struct SyntheticBackend {
 }
 
 /// A chunk's digest ends with its number.
-fn chunk(number: usize) -> Digest {
+fn chunk_digest(number: usize) -> Digest {
     let number = (number as u64).to_le_bytes();
     let mut digest = *Digest::of(&number).as_bytes();
     digest[24..].copy_from_slice(&number);
@@ -47,13 +47,14 @@ fn chunk(number: usize) -> Digest {
 }
 
 /// The blob begins with a hole, so collection does not read its chunks.
-fn manifest(number: usize) -> BlobManifest {
-    let chunks = (0..OBJECTS_PER_BLOB).map(|index| (index > 0).then(|| chunk(number + index)));
+fn blob_manifest(number: usize) -> BlobManifest {
+    let chunks =
+        (0..OBJECTS_PER_BLOB).map(|index| (index > 0).then(|| chunk_digest(number + index)));
     BlobManifest::new((OBJECTS_PER_BLOB * CHUNK_BYTES) as u64, chunks.collect())
         .expect("the length fits the chunks")
 }
 
-fn word(digest: Digest, index: usize) -> u64 {
+fn digest_u64_at(digest: Digest, index: usize) -> u64 {
     u64::from_le_bytes(digest.as_bytes().as_chunks::<8>().0[index])
 }
 
@@ -68,7 +69,7 @@ impl SyntheticBackend {
         });
         Self {
             manifests: manifests
-                .map(|number| (word(manifest(number).digest(), 0), number))
+                .map(|number| (digest_u64_at(blob_manifest(number).digest(), 0), number))
                 .collect(),
             states: Mutex::new(states.collect()),
         }
@@ -77,18 +78,18 @@ impl SyntheticBackend {
     /// The blobs that are in use.
     pub fn roots(&self) -> impl Iterator<Item = Digest> + use<> {
         let blobs = (0..self.manifests.len()).step_by(2);
-        blobs.map(|blob| manifest(blob * OBJECTS_PER_BLOB).digest())
+        blobs.map(|blob| blob_manifest(blob * OBJECTS_PER_BLOB).digest())
     }
 
     fn number(&self, name: &str) -> Option<usize> {
         match StoreObject::from_name(name)? {
-            StoreObject::Manifest(digest) => self.manifests.get(&word(digest, 0)).copied(),
-            StoreObject::Chunk(digest) => Some(word(digest, 3) as usize),
+            StoreObject::Manifest(digest) => self.manifests.get(&digest_u64_at(digest, 0)).copied(),
+            StoreObject::Chunk(digest) => Some(digest_u64_at(digest, 3) as usize),
         }
     }
 
     fn describe(&self, number: usize, name: String) -> Option<ObjectInfo> {
-        let trashed = match locked(&self.states).get(number)? {
+        let trashed = match lock_ignoring_poison(&self.states).get(number)? {
             SyntheticState::Stored => None,
             SyntheticState::Trashed => Some(wall_clock()),
             SyntheticState::Expired => Some(SystemTime::UNIX_EPOCH),
@@ -104,13 +105,13 @@ impl SyntheticBackend {
     }
 
     fn set(&self, name: &str, state: SyntheticState) -> bool {
-        let mut states = locked(&self.states);
+        let mut states = lock_ignoring_poison(&self.states);
         let slot = self.number(name).and_then(|number| states.get_mut(number));
         slot.map(|slot| *slot = state).is_some()
     }
 }
 
-fn unsupported(action: &'static str, name: &str) -> BackendError {
+fn unsupported_error(action: &'static str, name: &str) -> BackendError {
     BackendError::new(BackendErrorKind::Other, action, name, "it is made up")
 }
 
@@ -126,19 +127,19 @@ impl StoreBackend for SyntheticBackend {
 
     fn get(&self, name: &str) -> Result<Option<(ObjectInfo, Bytes)>, BackendError> {
         let entry = self.stat(name)?.zip(self.number(name));
-        Ok(entry.map(|(info, number)| (info, manifest(number).encode().into())))
+        Ok(entry.map(|(info, number)| (info, blob_manifest(number).encode().into())))
     }
 
     fn get_range(&self, name: &str, _: Range<u64>) -> Result<Option<Bytes>, BackendError> {
-        Err(unsupported("read", name))
+        Err(unsupported_error("read", name))
     }
 
     fn put(&self, name: &str, _: Bytes, _: WriteCondition) -> Result<(), BackendError> {
-        Err(unsupported("write", name))
+        Err(unsupported_error("write", name))
     }
 
     fn append(&self, name: &str, _: u64, _: Bytes) -> Result<u64, BackendError> {
-        Err(unsupported("append to", name))
+        Err(unsupported_error("append to", name))
     }
 
     fn touch(&self, name: &str) -> Result<(), BackendError> {
@@ -165,8 +166,8 @@ impl StoreBackend for SyntheticBackend {
         let count = self.manifests.len() * OBJECTS_PER_BLOB;
         let mut objects = (0..count).filter_map(|number| {
             let object = match (number % OBJECTS_PER_BLOB, prefix) {
-                (0, "manifests/") => StoreObject::Manifest(manifest(number).digest()),
-                (1.., "chunks/") => StoreObject::Chunk(chunk(number)),
+                (0, "manifests/") => StoreObject::Manifest(blob_manifest(number).digest()),
+                (1.., "chunks/") => StoreObject::Chunk(chunk_digest(number)),
                 _ => return None,
             };
             self.describe(number, object.name())

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use oast_types::digest::Digest;
 
-use super::{REQUIRED, noise};
+use super::{REQUIRED, incompressible_bytes};
 use crate::backend::{
     BackendErrorKind, DELETE_BATCH, ObjectInfo, StoreBackend, WriteCondition, delete_all, list_all,
     wall_clock,
@@ -14,31 +14,39 @@ use crate::backend::{
 use crate::object::StoreObject;
 use crate::parallel::{for_each_parallel, map_on_threads};
 
-pub(super) fn check(backend: &dyn StoreBackend) {
-    assert_eq!(names(backend, ""), [""; 0], "the backend must be empty");
+pub(super) fn check_object_operations(backend: &dyn StoreBackend) {
+    assert_eq!(
+        sorted_object_names(backend, ""),
+        [""; 0],
+        "the backend must be empty"
+    );
     objects_are_read_whole_and_in_ranges(backend);
     conditions_guard_writes_and_deletions(backend);
     the_trash_keeps_names_and_a_touch_prevents_deletion(backend);
     appends_happen_once_and_leave_no_gap(backend);
     listings_are_complete_and_batches_are_deleted(backend);
-    assert_eq!(names(backend, ""), [""; 0], "all objects were deleted");
+    assert_eq!(
+        sorted_object_names(backend, ""),
+        [""; 0],
+        "all objects were deleted"
+    );
 }
 
-fn names(backend: &dyn StoreBackend, prefix: &str) -> Vec<String> {
+fn sorted_object_names(backend: &dyn StoreBackend, prefix: &str) -> Vec<String> {
     let all = list_all(backend, prefix).expect(REQUIRED).into_iter();
     let mut names: Vec<String> = all.map(|info| info.name).collect();
     names.sort();
     names
 }
 
-fn put(backend: &dyn StoreBackend, name: &str, text: &'static str) -> ObjectInfo {
+fn put_and_stat(backend: &dyn StoreBackend, name: &str, text: &'static str) -> ObjectInfo {
     backend
         .put(name, text.into(), WriteCondition::Always)
         .expect(REQUIRED);
-    stat(backend, name)
+    stat_existing(backend, name)
 }
 
-fn stat(backend: &dyn StoreBackend, name: &str) -> ObjectInfo {
+fn stat_existing(backend: &dyn StoreBackend, name: &str) -> ObjectInfo {
     backend
         .stat(name)
         .expect(REQUIRED)
@@ -63,7 +71,7 @@ fn objects_are_read_whole_and_in_ranges(backend: &dyn StoreBackend) {
         BackendErrorKind::Missing
     );
     for text in ["", "0123456789"] {
-        let info = put(backend, name, text);
+        let info = put_and_stat(backend, name, text);
         assert_eq!(
             (&*info.name, info.size, info.trashed),
             (name, text.len() as u64, None)
@@ -83,7 +91,7 @@ fn objects_are_read_whole_and_in_ranges(backend: &dyn StoreBackend) {
             assert_eq!(read, Some(part.into()), "{start}..{end} of {text:?}");
         }
     }
-    assert!(delete_version(backend, &stat(backend, name)));
+    assert!(delete_version(backend, &stat_existing(backend, name)));
 }
 
 fn conditions_guard_writes_and_deletions(backend: &dyn StoreBackend) {
@@ -101,7 +109,7 @@ fn conditions_guard_writes_and_deletions(backend: &dyn StoreBackend) {
         1,
         "one creator wins"
     );
-    let first = stat(backend, name);
+    let first = stat_existing(backend, name);
     let unchanged = || WriteCondition::Unchanged(first.version.clone());
     assert!(is_written("second", unchanged()).expect(REQUIRED));
     assert!(!is_written("third", unchanged()).expect(REQUIRED));
@@ -115,7 +123,7 @@ fn conditions_guard_writes_and_deletions(backend: &dyn StoreBackend) {
 fn the_trash_keeps_names_and_a_touch_prevents_deletion(backend: &dyn StoreBackend) {
     let name = &StoreObject::Chunk(Digest::of(b"trash")).name();
     let at = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
-    let first = put(backend, name, "chunk");
+    let first = put_and_stat(backend, name, "chunk");
     backend.touch(name).expect(REQUIRED);
     assert!(
         backend
@@ -125,9 +133,9 @@ fn the_trash_keeps_names_and_a_touch_prevents_deletion(backend: &dyn StoreBacken
     );
 
     backend
-        .trash(name, &stat(backend, name).version, at)
+        .trash(name, &stat_existing(backend, name).version, at)
         .expect(REQUIRED);
-    let trashed = stat(backend, name);
+    let trashed = stat_existing(backend, name);
     assert_eq!(trashed.trashed, Some(at));
     assert!(trashed.modified >= first.modified);
     assert_eq!(
@@ -140,19 +148,19 @@ fn the_trash_keeps_names_and_a_touch_prevents_deletion(backend: &dyn StoreBacken
             std::slice::from_ref(&trashed)
         );
     }
-    assert_eq!(names(backend, "manifests/"), [""; 0]);
+    assert_eq!(sorted_object_names(backend, "manifests/"), [""; 0]);
 
     backend.touch(name).expect(REQUIRED);
     assert!(!delete_version(backend, &trashed));
-    let restored = stat(backend, name);
+    let restored = stat_existing(backend, name);
     assert_eq!(restored.trashed, None);
 
     backend.trash(name, &restored.version, at).expect(REQUIRED);
-    let trashed = stat(backend, name);
-    let again = put(backend, name, "chunk");
+    let trashed = stat_existing(backend, name);
+    let again = put_and_stat(backend, name, "chunk");
     delete_version(backend, &trashed);
     assert_eq!(
-        stat(backend, name).trashed,
+        stat_existing(backend, name).trashed,
         None,
         "a write survives the trash"
     );
@@ -167,7 +175,7 @@ fn the_trash_keeps_names_and_a_touch_prevents_deletion(backend: &dyn StoreBacken
 
 fn appends_happen_once_and_leave_no_gap(backend: &dyn StoreBackend) {
     let name = "logs/checks/task/1.log";
-    let log = Bytes::from(noise("log", 2 << 20));
+    let log = Bytes::from(incompressible_bytes("log", 2 << 20));
     let append = |from: usize, to: usize| {
         let length = backend.append(name, from as u64, log.slice(from..to));
         length.expect(REQUIRED) as usize
@@ -176,7 +184,7 @@ fn appends_happen_once_and_leave_no_gap(backend: &dyn StoreBackend) {
         (append(5, 9), backend.stat(name).expect(REQUIRED)),
         (0, None)
     );
-    assert_eq!((append(0, 0), stat(backend, name).size), (0, 0));
+    assert_eq!((append(0, 0), stat_existing(backend, name).size), (0, 0));
     assert_eq!(
         [append(0, 9), append(0, 9), append(0, 4), append(20, 30)],
         [9; 4]
@@ -219,9 +227,9 @@ fn listings_are_complete_and_batches_are_deleted(backend: &dyn StoreBackend) {
         backend.put(name, "x".into(), WriteCondition::Always)
     })
     .expect(REQUIRED);
-    let beside = put(backend, "checks/many-more", "x");
-    assert_eq!(names(backend, "checks/many/"), many);
-    assert_eq!(names(backend, "checks/none/"), [""; 0]);
+    let beside = put_and_stat(backend, "checks/many-more", "x");
+    assert_eq!(sorted_object_names(backend, "checks/many/"), many);
+    assert_eq!(sorted_object_names(backend, "checks/none/"), [""; 0]);
     let mut folders = backend.folders("checks/many/").expect(REQUIRED);
     folders.sort();
     assert_eq!(folders, ["0", "1", "2"]);

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use camino::Utf8Path;
 use oast_types::digest::Digest;
 
-use super::{REQUIRED, noise};
+use super::{REQUIRED, incompressible_bytes};
 use crate::backend::{StoreBackend, WriteCondition, list_all, wall_clock};
 use crate::{
     ArtifactStore, CHUNK_BYTES, FileSource, LocalSpace, LogSegmentError, LogStream, NoteAct,
@@ -17,7 +17,7 @@ use crate::{
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-pub(super) fn check(backend: &Arc<dyn StoreBackend>, scratch: &Utf8Path) {
+pub(super) fn check_store_operations(backend: &Arc<dyn StoreBackend>, scratch: &Utf8Path) {
     let [one, other] = ["one", "other"].map(|name| {
         let local = LocalSpace::new(scratch.join(name));
         let store = ArtifactStore::on_backend(Arc::clone(backend), &local).expect(REQUIRED);
@@ -122,7 +122,7 @@ fn blobs_are_stored_once_and_read_in_every_way(
     other: &ArtifactStore,
     scratch: &Utf8Path,
 ) {
-    let mut content = noise("blob", 4 * CHUNK_BYTES + 17);
+    let mut content = incompressible_bytes("blob", 4 * CHUNK_BYTES + 17);
     content[CHUNK_BYTES..2 * CHUNK_BYTES].fill(0);
     let stored = one.put_bytes(&content).expect(REQUIRED);
     assert_eq!((stored.chunks, stored.new_chunks), (4, 4));
@@ -157,7 +157,7 @@ fn a_manifest_needs_its_chunks(one: &ArtifactStore, other: &ArtifactStore) {
 }
 
 fn a_corrupt_chunk_is_quarantined_and_stored_afresh(one: &ArtifactStore, other: &ArtifactStore) {
-    let content = noise("corrupt", CHUNK_BYTES);
+    let content = incompressible_bytes("corrupt", CHUNK_BYTES);
     let blob = one.put_bytes(&content).expect(REQUIRED).blob;
     let (backend, name) = (
         one.backend(),

@@ -89,7 +89,7 @@ impl ChunkBatch {
         if !self.placement.is_folder() {
             self.enqueue(digest, QueuedChunk::Raw(raw.to_vec()))?;
         } else if !self.has(digest) {
-            self.write(digest, &chunk::encode(raw))?;
+            self.write(digest, &chunk::encode_chunk(raw))?;
         }
         Ok(digest)
     }
@@ -103,7 +103,7 @@ impl ChunkBatch {
             let object = StoreObject::Chunk(digest);
             self.store.rejection_error(object, err.to_string())
         };
-        chunk::decode(digest, file).map_err(refused)?;
+        chunk::decode_chunk(digest, file).map_err(refused)?;
         match self.placement.is_folder() {
             true => self.write(digest, file),
             false => self.enqueue(digest, QueuedChunk::Encoded(file.to_vec())),

@@ -23,7 +23,7 @@ use oast_types::digest::Digest;
 
 pub(super) use self::state::CacheState;
 pub(super) use self::upload::Shipment;
-use super::collect::{count, each_file};
+use super::collect::{count_swept_file, each_file};
 use super::{
     ArtifactStore, CHUNKS, LOGS, MANIFESTS, Placement, ReplacedBackend, SHARDS, StoreError,
     SweepStats,
@@ -153,7 +153,7 @@ impl ArtifactStore {
             }
             fs::remove_file(&path).map_err(|err| StoreError::io("remove", path, err))?;
             left -= metadata.len();
-            count(&mut swept, &metadata);
+            count_swept_file(&mut swept, &metadata);
         }
         Ok(swept)
     }
@@ -167,14 +167,14 @@ pub(super) fn ask_status(upstream: &dyn RemoteStore, blob: Digest) -> Option<Rem
     status.ok()
 }
 
-fn distinct<'c>(chunks: impl Iterator<Item = &'c Digest>) -> Vec<Digest> {
+fn distinct_digests<'c>(chunks: impl Iterator<Item = &'c Digest>) -> Vec<Digest> {
     let chunks: BTreeSet<&Digest> = chunks.collect();
     chunks.into_iter().copied().collect()
 }
 
 /// Divides a transfer into calls. Calls of equal size would all end at once, and leave the link
 /// idle for a round trip.
-fn groups(mut chunks: &[Digest]) -> Vec<&[Digest]> {
+fn split_into_calls(mut chunks: &[Digest]) -> Vec<&[Digest]> {
     let mut groups = Vec::new();
     while !chunks.is_empty() {
         let (group, rest) = chunks.split_at((TOGETHER - groups.len() % TOGETHER).min(chunks.len()));

@@ -39,18 +39,18 @@ pub enum ChunkDecodeError {
 
 /// Encodes a chunk file. Compresses only if that saves at least an eighth: a smaller gain is not
 /// worth every reader's decompression.
-pub fn encode(raw: &[u8]) -> Vec<u8> {
+pub fn encode_chunk(raw: &[u8]) -> Vec<u8> {
     debug_assert!(raw.len() <= CHUNK_BYTES);
     if raw.len() >= MIN_COMPRESSED_BYTES
-        && let Some(packed) = compress(raw)
+        && let Some(packed) = compress_chunk(raw)
         && packed.len() < raw.len() - raw.len() / 8
     {
-        return frame(CODEC_ZSTD, raw.len(), &packed);
+        return with_chunk_header(CODEC_ZSTD, raw.len(), &packed);
     }
-    frame(CODEC_RAW, raw.len(), raw)
+    with_chunk_header(CODEC_RAW, raw.len(), raw)
 }
 
-/// Whether [`encode`] can make a file of this size, from `raw_len` bytes if that is known.
+/// Whether [`encode_chunk`] can make a file of this size, from `raw_len` bytes if that is known.
 pub fn is_possible_size(size: u64, raw_len: Option<usize>) -> bool {
     let size = usize::try_from(size).unwrap_or(usize::MAX);
     match (size.checked_sub(HEADER_BYTES), raw_len) {
@@ -62,11 +62,11 @@ pub fn is_possible_size(size: u64, raw_len: Option<usize>) -> bool {
     }
 }
 
-fn compress(raw: &[u8]) -> Option<Vec<u8>> {
+fn compress_chunk(raw: &[u8]) -> Option<Vec<u8>> {
     COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(raw).ok())
 }
 
-fn frame(codec: u8, raw_len: usize, payload: &[u8]) -> Vec<u8> {
+fn with_chunk_header(codec: u8, raw_len: usize, payload: &[u8]) -> Vec<u8> {
     let mut file = Vec::with_capacity(HEADER_BYTES + payload.len());
     file.extend_from_slice(MAGIC);
     file.extend_from_slice(&[codec, 0, 0, 0]);
@@ -77,7 +77,7 @@ fn frame(codec: u8, raw_len: usize, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes a chunk file and verifies the content against `digest`.
-pub fn decode(digest: Digest, file: &[u8]) -> Result<Vec<u8>, ChunkDecodeError> {
+pub fn decode_chunk(digest: Digest, file: &[u8]) -> Result<Vec<u8>, ChunkDecodeError> {
     let (header, payload) = file
         .split_at_checked(HEADER_BYTES)
         .ok_or(ChunkDecodeError::Header)?;
@@ -111,9 +111,9 @@ mod tests {
         let mut noise = vec![0; 4096];
         getrandom::fill(&mut noise).unwrap();
         for raw in [b"".to_vec(), b"x".to_vec(), vec![7; CHUNK_BYTES], noise] {
-            let file = encode(&raw);
+            let file = encode_chunk(&raw);
             assert!(file.len() <= raw.len() + HEADER_BYTES);
-            assert_eq!(decode(Digest::of(&raw), &file).unwrap(), raw);
+            assert_eq!(decode_chunk(Digest::of(&raw), &file).unwrap(), raw);
             assert!(is_possible_size(file.len() as u64, Some(raw.len())));
         }
     }
@@ -136,12 +136,12 @@ mod tests {
     #[test]
     fn a_flipped_bit_never_changes_what_is_read() {
         let raw = b"a chunk that is worth keeping. ".repeat(40);
-        let file = encode(&raw);
+        let file = encode_chunk(&raw);
         for at in 0..file.len() {
             let mut damaged = file.clone();
             damaged[at] ^= 0x10;
             // A few bits of a compressed frame mean nothing; all others must be noticed.
-            if let Ok(read) = decode(Digest::of(&raw), &damaged) {
+            if let Ok(read) = decode_chunk(Digest::of(&raw), &damaged) {
                 assert_eq!(read, raw, "byte {at}");
             }
         }

@@ -272,7 +272,7 @@ impl ArtifactStore {
     }
 }
 
-pub(super) fn count(swept: &mut SweepStats, metadata: &fs::Metadata) {
+pub(super) fn count_swept_file(swept: &mut SweepStats, metadata: &fs::Metadata) {
     swept.add(metadata.len());
 }
 

@@ -15,7 +15,7 @@ use super::{ArtifactStore, StoreError, StoreObject};
 use crate::backend::{BackendError, ObjectInfo, each_page};
 use crate::manifest::BlobManifest;
 use crate::object::{CHUNKS, MANIFESTS, digest_key};
-use crate::parallel::{locked, on_threads};
+use crate::parallel::{lock_ignoring_poison, on_threads};
 
 /// A larger blob is not a list: a tree's list is at most 128 MiB.
 const LIST_BYTES_MAX: u64 = 128 << 20;
@@ -32,7 +32,7 @@ fn is_digit(byte: &u8) -> bool {
 }
 
 /// The addresses that appear in a record or text.
-pub fn addresses(bytes: &[u8]) -> impl Iterator<Item = Digest> + '_ {
+pub fn find_addresses(bytes: &[u8]) -> impl Iterator<Item = Digest> + '_ {
     let runs = bytes.split(|byte| !is_digit(byte));
     // An address may be followed by a byte that looks like a digit but belongs to the next field.
     let first = runs.filter_map(|run| str::from_utf8(run.get(..ADDRESS_DIGITS)?).ok());
@@ -69,7 +69,7 @@ struct ReferenceWalk<'a> {
 
 impl ReferenceWalk<'_> {
     fn mark_chunks(&self, chunks: impl Iterator<Item = Digest>) {
-        let mut marks = locked(&self.marks);
+        let mut marks = lock_ignoring_poison(&self.marks);
         for chunk in chunks {
             marks.chunks.insert(digest_key(chunk) as u64);
         }
@@ -80,21 +80,21 @@ impl ReferenceWalk<'_> {
         self.mark_chunks([address].into_iter());
         let key = digest_key(address);
         let may_exist = self.manifests.iter().all(|all| all.contains(&(key as u64)));
-        if may_exist && locked(&self.marks).blobs.insert(key) {
-            locked(&self.next).push(address);
+        if may_exist && lock_ignoring_poison(&self.marks).blobs.insert(key) {
+            lock_ignoring_poison(&self.next).push(address);
         }
     }
 
     fn run(&self, mut roots: impl Iterator<Item = Digest>) -> Result<(), BackendError> {
         let threads = self.placement.threads().min(MARK_THREADS);
         loop {
-            while locked(&self.next).len() < WAVE_BLOBS
+            while lock_ignoring_poison(&self.next).len() < WAVE_BLOBS
                 && let Some(root) = roots.next()
             {
                 self.mark_address(root);
             }
             let wave = {
-                let mut next = locked(&self.next);
+                let mut next = lock_ignoring_poison(&self.next);
                 let start = next.len().saturating_sub(WAVE_BLOBS);
                 next.split_off(start)
             };
@@ -139,7 +139,7 @@ impl ReferenceWalk<'_> {
                 return Ok(());
             }
             text.extend_from_slice(&raw);
-            addresses(&text).for_each(|address| self.mark_address(address));
+            find_addresses(&text).for_each(|address| self.mark_address(address));
             // The digits at the end may begin an address that the next chunk completes.
             let digits = text.iter().rev().take_while(|byte| is_digit(byte)).count();
             text.drain(..text.len() - digits);

@@ -16,7 +16,7 @@ use super::{ArtifactStore, StoreError, SweepStats, sweep_folder};
 use crate::backend::files::make_folder;
 use crate::backend::{DirectoryBackend, StoreBackend, wall_clock};
 use crate::object::TEMPORARY;
-use crate::parallel::{PARALLEL_REQUESTS, locked};
+use crate::parallel::{PARALLEL_REQUESTS, lock_ignoring_poison};
 use crate::remote::RemoteStore;
 
 /// The default size of the read cache.
@@ -182,7 +182,9 @@ impl ArtifactStore {
     pub fn root(&self) -> &Utf8Path {
         match &self.pin {
             Some(pinned) => &pinned.root,
-            None => (locked(&self.shared.current).1).unwrap_or(&self.shared.first_root),
+            None => {
+                (lock_ignoring_poison(&self.shared.current).1).unwrap_or(&self.shared.first_root)
+            }
         }
     }
 
@@ -202,14 +204,14 @@ impl ArtifactStore {
         // Callers may still borrow an earlier root. A process moves its store only a few times.
         let root = (placement.root != self.shared.first_root)
             .then(|| &*Box::leak(placement.root.clone().into_boxed_path()));
-        let mut current = locked(&self.shared.current);
+        let mut current = lock_ignoring_poison(&self.shared.current);
         let (old, _) = std::mem::replace(&mut *current, (Arc::new(placement), root));
         ReplacedBackend(Arc::downgrade(&old))
     }
 
     pub(crate) fn placement(&self) -> Arc<Placement> {
         let pinned = self.pin.clone();
-        pinned.unwrap_or_else(|| Arc::clone(&locked(&self.shared.current).0))
+        pinned.unwrap_or_else(|| Arc::clone(&lock_ignoring_poison(&self.shared.current).0))
     }
 
     /// A handle that stays on the current placement.

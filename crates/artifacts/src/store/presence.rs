@@ -18,7 +18,7 @@ use super::placement::Placement;
 use super::{ArtifactStore, StoreError, StoreObject};
 use crate::backend::{BackendError, BackendErrorKind, ObjectVersion, WriteCondition};
 use crate::object::{CHUNKS, digest_key};
-use crate::parallel::{locked, map_on_threads};
+use crate::parallel::{lock_ignoring_poison, map_on_threads};
 
 /// An empty object whose version changes whenever remembered chunks may be gone.
 const COLLECTION: &str = "collection";
@@ -40,12 +40,14 @@ pub(super) struct KnownChunks(Mutex<Option<(CollectionEpoch, HashSet<u128>)>>);
 impl KnownChunks {
     /// The last epoch that was read. It may be outdated.
     pub(super) fn epoch(&self) -> Option<CollectionEpoch> {
-        locked(&self.0).as_ref().map(|(epoch, _)| epoch.clone())
+        lock_ignoring_poison(&self.0)
+            .as_ref()
+            .map(|(epoch, _)| epoch.clone())
     }
 
     /// Takes a freshly read epoch, and returns the chunks that are not known in it.
     fn unknown(&self, epoch: &CollectionEpoch, chunks: &[Digest]) -> Vec<Digest> {
-        let mut state = locked(&self.0);
+        let mut state = lock_ignoring_poison(&self.0);
         state.take_if(|(earlier, _)| earlier != epoch);
         let (_, known_chunks) = state.get_or_insert_with(|| (epoch.clone(), HashSet::new()));
         let chunks = chunks.iter().copied();
@@ -56,7 +58,7 @@ impl KnownChunks {
 
     /// Remembers chunks that were seen after `epoch` was read.
     pub(super) fn insert(&self, epoch: &CollectionEpoch, chunks: impl Iterator<Item = Digest>) {
-        if let Some((current, known_chunks)) = &mut *locked(&self.0)
+        if let Some((current, known_chunks)) = &mut *lock_ignoring_poison(&self.0)
             && current == epoch
         {
             for chunk in chunks {
@@ -76,7 +78,7 @@ impl Placement {
             return Ok(());
         };
         // This process forgets them even if it cannot tell the others.
-        locked(&caches.known.0).take();
+        lock_ignoring_poison(&caches.known.0).take();
         if self.restore(COLLECTION)? {
             return Ok(());
         }

@@ -42,7 +42,7 @@ pub(super) fn decode_manifest(blob: Digest, record: &[u8]) -> Result<BlobManifes
 }
 
 pub(super) fn decode_chunk(digest: Digest, file: &[u8]) -> Result<Vec<u8>, String> {
-    chunk::decode(digest, file).map_err(|err| err.to_string())
+    chunk::decode_chunk(digest, file).map_err(|err| err.to_string())
 }
 
 impl ArtifactStore {

@@ -12,7 +12,7 @@ use oast_types::digest::Digest;
 
 use super::StoreError;
 use crate::backend::files::{make_folder, replace_file, unique_name};
-use crate::parallel::locked;
+use crate::parallel::lock_ignoring_poison;
 
 /// A file takes whole blocks. Counting them also bounds the index.
 const BLOCK_BYTES: u64 = 4096;
@@ -75,12 +75,14 @@ impl ReadCache {
     }
 
     pub(super) fn contains(&self, chunk: Digest) -> bool {
-        locked(&self.index).chunks.contains_key(&chunk)
+        lock_ignoring_poison(&self.index)
+            .chunks
+            .contains_key(&chunk)
     }
 
     pub(super) fn get(&self, chunk: Digest) -> Option<Vec<u8>> {
         {
-            let mut index = locked(&self.index);
+            let mut index = lock_ignoring_poison(&self.index);
             let size = index.remove(chunk)?;
             index.insert(chunk, size);
         }
@@ -98,7 +100,7 @@ impl ReadCache {
 
     /// Counts a file, and evicts the least recently used ones beyond the limit.
     fn record(&self, chunk: Digest, size: u64) {
-        let mut index = locked(&self.index);
+        let mut index = lock_ignoring_poison(&self.index);
         index.insert(chunk, size.next_multiple_of(BLOCK_BYTES));
         while index.bytes > self.most
             && let Some(oldest) = index.by_use.values().next().copied()

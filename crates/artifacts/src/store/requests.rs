@@ -54,7 +54,10 @@ impl ChunkQueue {
         let epoch = caches.known.epoch();
         let write_results = map_on_threads(placement.threads(), &chunks, |(digest, chunk)| {
             let (file, condition) = match chunk {
-                QueuedChunk::Raw(raw) => (Bytes::from(chunk::encode(raw)), WriteCondition::Absent),
+                QueuedChunk::Raw(raw) => (
+                    Bytes::from(chunk::encode_chunk(raw)),
+                    WriteCondition::Absent,
+                ),
                 // Its sender does not learn whether it was new, so one request suffices.
                 QueuedChunk::Encoded(file) => {
                     (Bytes::copy_from_slice(file), WriteCondition::Always)

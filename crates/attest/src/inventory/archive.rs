@@ -21,7 +21,7 @@ pub(super) fn is_java(name: &str) -> bool {
     matches!(extension, Some("jar" | "war" | "ear" | "hpi" | "jpi"))
 }
 
-pub(super) fn packages(path: &str, bytes: &[u8]) -> Parsed<Vec<FoundPackage>> {
+pub(super) fn find_archive_packages(path: &str, bytes: &[u8]) -> Parsed<Vec<FoundPackage>> {
     let mut search = ArchiveSearch {
         found: Vec::new(),
         bytes_left: UNPACKED_MAX,
@@ -56,7 +56,8 @@ impl ArchiveSearch {
                 && name.strip_suffix("/package.json").is_some_and(is_npm)
             {
                 let text = text_of(&self.unpack(&archive, &entry)?);
-                self.found.extend(manifests::npm(&name, &text)?);
+                self.found
+                    .extend(manifests::parse_npm_manifest(&name, &text)?);
             }
         }
         if is_java(path) {

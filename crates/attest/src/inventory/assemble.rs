@@ -148,7 +148,7 @@ impl Findings<'_, '_> {
         let mut packages = packages.to_vec();
         for package in &mut packages {
             if let Some(FileFinding::Copyright(lines)) = self.get(root, &package.copyright_path()) {
-                package.licence = licence::combine(&package.name, lines);
+                package.licence = licence::combine_licences(&package.name, lines);
             }
         }
         packages

@@ -143,20 +143,24 @@ impl EvidenceKind {
                 return Ok(licence::licence_lines(&file.text()?).map(FileFinding::Copyright));
             }
             EvidenceKind::DpkgFiles => return Ok(system::dpkg_files(&file.text()?)),
-            EvidenceKind::ApkDatabase => return Ok(system::apk(&file.text()?)),
-            EvidenceKind::RpmDatabase => return rpm::database(&file.whole()?),
+            EvidenceKind::ApkDatabase => return Ok(system::parse_apk_database(&file.text()?)),
+            EvidenceKind::RpmDatabase => return rpm::parse_rpm_database(&file.whole()?),
             EvidenceKind::RpmJournal => {
                 return Err("rpm has not merged these changes into its database".to_owned());
             }
-            EvidenceKind::NpmManifest => Vec::from_iter(manifests::npm(path, &file.text()?)?),
+            EvidenceKind::NpmManifest => {
+                Vec::from_iter(manifests::parse_npm_manifest(path, &file.text()?)?)
+            }
             EvidenceKind::NpmLock => manifests::npm_lock(&file.text()?)?,
             EvidenceKind::PythonMetadata => {
-                vec![manifests::python(&text_of(&file.part(0, HEADER_BYTES)?))?]
+                vec![manifests::parse_python_metadata(&text_of(
+                    &file.part(0, HEADER_BYTES)?,
+                ))?]
             }
-            EvidenceKind::ComposerList => manifests::composer(&file.text()?)?,
+            EvidenceKind::ComposerList => manifests::parse_composer_packages(&file.text()?)?,
             EvidenceKind::CargoLock => manifests::cargo_lock(&file.text()?)?,
-            EvidenceKind::Archive => archive::packages(path, &file.whole()?)?,
-            EvidenceKind::Program => program::packages(file)?,
+            EvidenceKind::Archive => archive::find_archive_packages(path, &file.whole()?)?,
+            EvidenceKind::Program => program::find_embedded_packages(file)?,
         };
         Ok(FileFinding::listing(packages, Vec::new()))
     }

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::finding::{FoundPackage, Parsed};
-use crate::control::stanzas;
+use crate::control::parse_stanzas;
 use crate::package::Ecosystem;
 
 const NODE_MODULES: &str = "node_modules/";
@@ -52,7 +52,7 @@ pub(super) fn is_npm_package(folder: &str) -> bool {
     name.matches('/').count() == usize::from(name.starts_with('@'))
 }
 
-pub(super) fn npm(path: &str, text: &str) -> Parsed<Option<FoundPackage>> {
+pub(super) fn parse_npm_manifest(path: &str, text: &str) -> Parsed<Option<FoundPackage>> {
     let is_installed = path.contains(NODE_MODULES);
     match serde_json::from_str::<JsonPackage>(text) {
         // A private application is in no registry, where its name may be another's.
@@ -79,8 +79,11 @@ pub(super) fn npm_lock(text: &str) -> Parsed<Vec<FoundPackage>> {
     Ok(found_packages.collect())
 }
 
-pub(super) fn python(metadata: &str) -> Parsed<FoundPackage> {
-    let headers = stanzas(metadata).into_iter().next().unwrap_or_default();
+pub(super) fn parse_python_metadata(metadata: &str) -> Parsed<FoundPackage> {
+    let headers = parse_stanzas(metadata)
+        .into_iter()
+        .next()
+        .unwrap_or_default();
     let field = |name: &str| headers.get(name).map(String::as_str);
     let package = field("name").zip(field("version"));
     let package =
@@ -92,7 +95,7 @@ pub(super) fn python(metadata: &str) -> Parsed<FoundPackage> {
         .licensed(licence))
 }
 
-pub(super) fn composer(text: &str) -> Parsed<Vec<FoundPackage>> {
+pub(super) fn parse_composer_packages(text: &str) -> Parsed<Vec<FoundPackage>> {
     #[derive(Deserialize)]
     struct Installed {
         packages: Vec<JsonPackage>,

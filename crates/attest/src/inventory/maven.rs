@@ -68,7 +68,7 @@ impl JarMetadata {
         if let [Some(group), Some(name), Some(version)] =
             ["groupId", "artifactId", "version"].map(value)
         {
-            self.poms.extend(artifact(group, name, version));
+            self.poms.extend(maven_package(group, name, version));
         }
     }
 
@@ -131,11 +131,11 @@ impl JarMetadata {
             Some(name),
         ];
         let mut groups = groups.into_iter().flatten();
-        groups.find_map(|group| artifact(group, name, version))
+        groups.find_map(|group| maven_package(group, name, version))
     }
 }
 
-fn artifact(group: &str, name: &str, version: &str) -> Option<FoundPackage> {
+fn maven_package(group: &str, name: &str, version: &str) -> Option<FoundPackage> {
     FoundPackage::new(Ecosystem::Maven, &format!("{group}:{name}"), version)
 }
 

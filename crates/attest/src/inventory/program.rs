@@ -33,10 +33,10 @@ struct Section {
     size: u64,
 }
 
-pub(super) fn packages(file: &mut FileContent<'_>) -> Parsed<Vec<FoundPackage>> {
+pub(super) fn find_embedded_packages(file: &mut FileContent<'_>) -> Parsed<Vec<FoundPackage>> {
     let sections = match file.part(0, 5)?.as_slice() {
-        b"\x7fELF\x01" => sections::<FileHeader32<Endianness>>(file),
-        b"\x7fELF\x02" => sections::<FileHeader64<Endianness>>(file),
+        b"\x7fELF\x01" => elf_sections::<FileHeader32<Endianness>>(file),
+        b"\x7fELF\x02" => elf_sections::<FileHeader64<Endianness>>(file),
         _ => None,
     };
     // A program runs without a valid section table, so its absence is no damage.
@@ -61,7 +61,7 @@ pub(super) fn packages(file: &mut FileContent<'_>) -> Parsed<Vec<FoundPackage>> 
     Ok(found_packages)
 }
 
-fn sections<Elf: FileHeader<Endian = Endianness>>(
+fn elf_sections<Elf: FileHeader<Endian = Endianness>>(
     file: &mut FileContent<'_>,
 ) -> Option<Vec<Section>> {
     let cache = ReadCache::new(file);
@@ -89,7 +89,10 @@ fn go_texts(
     let [pointer_bytes, flags] = array_at(info.strip_prefix(GO_MAGIC)?, 0)?;
     let (release, modules) = if flags & 2 != 0 {
         let mut rest = info.get(GO_HEADER_BYTES..)?;
-        (counted(&mut rest)?.to_vec(), counted(&mut rest)?.to_vec())
+        (
+            take_length_prefixed(&mut rest)?.to_vec(),
+            take_length_prefixed(&mut rest)?.to_vec(),
+        )
     } else {
         // Before Go 1.18, the header points to two strings, each an address and a length.
         let word = |bytes: &[u8], index: usize| match pointer_bytes {
@@ -116,7 +119,7 @@ fn go_texts(
 }
 
 /// Takes bytes that follow their length, which is a little-endian base-128 number.
-fn counted<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+fn take_length_prefixed<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let all: &'b [u8] = bytes;
     let digits = all.iter().take(4).position(|byte| byte & 0x80 == 0)? + 1;
     let (number, rest) = all.split_at(digits);

@@ -18,8 +18,9 @@ const FOLDER_NAMES: u32 = 1118;
 /// The length of an entry in a header's index: tag, type, offset and count.
 const ENTRY_BYTES: usize = 16;
 
-pub(super) fn database(bytes: &[u8]) -> Parsed<Option<FileFinding>> {
-    let blobs = rpm_store::headers(bytes).ok_or("it is damaged, or in an unknown format")?;
+pub(super) fn parse_rpm_database(bytes: &[u8]) -> Parsed<Option<FileFinding>> {
+    let blobs =
+        rpm_store::read_header_blobs(bytes).ok_or("it is damaged, or in an unknown format")?;
     let (mut packages, mut owned) = (Vec::new(), Vec::new());
     for blob in &blobs {
         let header = Header::parse(blob).ok_or("it has a damaged header")?;

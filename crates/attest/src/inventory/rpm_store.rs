@@ -29,31 +29,31 @@ const NDB_BLOCK_BYTES: usize = 16;
 const PAGE_BYTES: std::ops::RangeInclusive<usize> = 512..=65536;
 
 /// The stored headers.
-pub(super) fn headers(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn read_header_blobs(file: &[u8]) -> Option<Vec<Vec<u8>>> {
     if file.starts_with(SQLITE_MAGIC) {
-        sqlite(file)
+        read_sqlite_blobs(file)
     } else if file.starts_with(NDB_MAGIC) {
-        ndb(file)
-    } else if little32(file, 12)? == BERKELEY_HASH_MAGIC {
-        berkeley(file)
+        read_ndb_blobs(file)
+    } else if read_u32_le(file, 12)? == BERKELEY_HASH_MAGIC {
+        read_berkeley_blobs(file)
     } else {
         None
     }
 }
 
-fn big16(bytes: &[u8], offset: usize) -> Option<usize> {
+fn read_u16_be(bytes: &[u8], offset: usize) -> Option<usize> {
     Some(u16::from_be_bytes(array_at(bytes, offset)?).into())
 }
 
-fn big32(bytes: &[u8], offset: usize) -> Option<usize> {
+fn read_u32_be(bytes: &[u8], offset: usize) -> Option<usize> {
     u32::from_be_bytes(array_at(bytes, offset)?).try_into().ok()
 }
 
-fn little16(bytes: &[u8], offset: usize) -> Option<usize> {
+fn read_u16_le(bytes: &[u8], offset: usize) -> Option<usize> {
     Some(u16::from_le_bytes(array_at(bytes, offset)?).into())
 }
 
-fn little32(bytes: &[u8], offset: usize) -> Option<usize> {
+fn read_u32_le(bytes: &[u8], offset: usize) -> Option<usize> {
     u32::from_le_bytes(array_at(bytes, offset)?).try_into().ok()
 }
 
@@ -80,8 +80,8 @@ impl<'f> Pages<'f> {
     }
 }
 
-fn sqlite(file: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let size = match big16(file, 16)? {
+fn read_sqlite_blobs(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let size = match read_u16_be(file, 16)? {
         1 => 65536,
         size => size,
     };
@@ -131,18 +131,18 @@ fn sqlite_rows(pages: &mut Pages<'_>, usable: usize, root: usize) -> Option<Vec<
             _ => return None,
         };
         if !is_leaf {
-            open.push(big32(header, 8)?);
+            open.push(read_u32_be(header, 8)?);
         }
         let pointers = if is_leaf { 8 } else { 12 };
-        for index in 0..big16(header, 3)? {
-            let cell = page.get(big16(header, pointers + 2 * index)?..)?;
+        for index in 0..read_u16_be(header, 3)? {
+            let cell = page.get(read_u16_be(header, pointers + 2 * index)?..)?;
             if is_leaf {
                 let row = sqlite_record(pages, usable, cell)?;
                 // Cells of a damaged page can overlap.
                 bytes_left = bytes_left.checked_sub(row.len() + 1)?;
                 rows.push(row);
             } else {
-                open.push(big32(cell, 0)?);
+                open.push(read_u32_be(cell, 0)?);
             }
         }
     }
@@ -161,10 +161,10 @@ fn sqlite_record(pages: &mut Pages<'_>, usable: usize, mut cell: &[u8]) -> Optio
     let local = local_min + (len - local_min) % (usable - 4);
     let local = if local <= local_max { local } else { local_min };
     let mut record = cell.get(..local)?.to_vec();
-    let mut next = big32(cell, local)?;
+    let mut next = read_u32_be(cell, local)?;
     while record.len() < len {
         let page = pages.take(next.checked_sub(1)?)?;
-        next = big32(page, 0)?;
+        next = read_u32_be(page, 0)?;
         record.extend_from_slice(&page[4..usable]);
     }
     record.truncate(len);
@@ -191,22 +191,22 @@ fn sqlite_columns(record: &[u8]) -> Option<Vec<&[u8]>> {
     Some(columns)
 }
 
-fn berkeley(file: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut pages = Pages::new(file, little32(file, 20)?)?;
+fn read_berkeley_blobs(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut pages = Pages::new(file, read_u32_le(file, 20)?)?;
     let mut blobs = Vec::new();
     for page in file.chunks_exact(pages.size).skip(1) {
         if !BERKELEY_HASH_PAGES.contains(&page[25]) {
             continue;
         }
         // Keys and values alternate, and fill the page from its end.
-        let offset = |index: usize| little16(page, BERKELEY_HEADER_BYTES + 2 * index);
+        let offset = |index: usize| read_u16_le(page, BERKELEY_HEADER_BYTES + 2 * index);
         let mut end = page.len();
-        for pair in 0..little16(page, 20)? / 2 {
+        for pair in 0..read_u16_le(page, 20)? / 2 {
             let (key, value) = (offset(2 * pair)?, offset(2 * pair + 1)?);
             let (item, key) = (page.get(value..key)?, page.get(key..end)?);
             end = value;
             // The key 0 holds the number of the next package.
-            if little32(key, 1)? == 0 {
+            if read_u32_le(key, 1)? == 0 {
                 continue;
             }
             let (kind, inline) = item.split_first()?;
@@ -214,12 +214,12 @@ fn berkeley(file: &[u8]) -> Option<Vec<Vec<u8>>> {
                 blobs.push(inline.to_vec());
                 continue;
             }
-            let (mut next, mut blob) = (little32(item, 4)?, Vec::new());
+            let (mut next, mut blob) = (read_u32_le(item, 4)?, Vec::new());
             while next != 0 {
                 let overflow = pages.take(next)?;
                 let data = &overflow[BERKELEY_HEADER_BYTES..];
-                blob.extend_from_slice(data.get(..little16(overflow, 22)?)?);
-                next = little32(overflow, 16)?;
+                blob.extend_from_slice(data.get(..read_u16_le(overflow, 22)?)?);
+                next = read_u32_le(overflow, 16)?;
             }
             blobs.push(blob);
         }
@@ -227,17 +227,17 @@ fn berkeley(file: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(blobs)
 }
 
-fn ndb(file: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let slots = file.get(2 * NDB_BLOCK_BYTES..little32(file, 12)? * NDB_PAGE_BYTES)?;
+fn read_ndb_blobs(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let slots = file.get(2 * NDB_BLOCK_BYTES..read_u32_le(file, 12)? * NDB_PAGE_BYTES)?;
     let (mut blobs, mut bytes_left) = (Vec::new(), file.len());
     for slot in slots.chunks(NDB_BLOCK_BYTES) {
         // A slot has a marker, a package number, and its blob's offset and length.
-        if little32(slot, 4)? == 0 {
+        if read_u32_le(slot, 4)? == 0 {
             continue;
         }
-        let block = file.get(little32(slot, 8)? * NDB_BLOCK_BYTES..)?;
+        let block = file.get(read_u32_le(slot, 8)? * NDB_BLOCK_BYTES..)?;
         block.starts_with(b"BlbS").then_some(())?;
-        let blob = block.get(NDB_BLOCK_BYTES..NDB_BLOCK_BYTES + little32(block, 12)?)?;
+        let blob = block.get(NDB_BLOCK_BYTES..NDB_BLOCK_BYTES + read_u32_le(block, 12)?)?;
         bytes_left = bytes_left.checked_sub(blob.len())?;
         blobs.push(blob.to_vec());
     }

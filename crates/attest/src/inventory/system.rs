@@ -50,7 +50,7 @@ pub(super) fn from_dpkg(package: &DpkgPackage) -> Option<FoundPackage> {
 }
 
 /// Each paragraph is a package, with one letter for each field.
-pub(super) fn apk(database: &str) -> Option<FileFinding> {
+pub(super) fn parse_apk_database(database: &str) -> Option<FileFinding> {
     let (mut packages, mut owned) = (Vec::new(), Vec::new());
     for paragraph in database.split("\n\n") {
         let mut fields: BTreeMap<&str, &str> = BTreeMap::new();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::purl::located_purl;
 use super::{CopiedFile, Sbom, purl};
 use crate::dpkg::DpkgPackage;
-use crate::hash::sha256;
+use crate::hash::sha256_hex;
 use crate::inventory::LocatedPackage;
 use crate::licence::spdx_expression;
 use crate::package::Ecosystem;
@@ -22,10 +22,14 @@ pub fn cyclonedx(bom: &Sbom) -> Vec<u8> {
             {"name": "oast:image:arch", "value": bom.arch},
         ],
     });
-    let mut components = vec![system(bom)];
-    components.extend(bom.packages.iter().map(|package| library(bom, package)));
-    components.extend(bom.others.iter().enumerate().map(located));
-    components.extend(bom.files.iter().map(file));
+    let mut components = vec![os_component(bom)];
+    components.extend(
+        bom.packages
+            .iter()
+            .map(|package| dpkg_component(bom, package)),
+    );
+    components.extend(bom.others.iter().enumerate().map(located_package_component));
+    components.extend(bom.files.iter().map(file_component));
     let refs: Vec<&Value> = components.iter().map(|part| &part["bom-ref"]).collect();
     let dependencies = json!([{"ref": "image", "dependsOn": refs}]);
     let metadata = json!({
@@ -42,7 +46,7 @@ pub fn cyclonedx(bom: &Sbom) -> Vec<u8> {
         "$schema": "http://cyclonedx.org/schema/bom-1.6.schema.json",
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
-        "serialNumber": format!("urn:uuid:{}", uuid(&content)),
+        "serialNumber": format!("urn:uuid:{}", uuid_from_hash(&content)),
         "version": 1,
         "metadata": metadata,
         "components": components,
@@ -53,7 +57,7 @@ pub fn cyclonedx(bom: &Sbom) -> Vec<u8> {
     bytes
 }
 
-fn system(bom: &Sbom) -> Value {
+fn os_component(bom: &Sbom) -> Value {
     let mut part = json!({
         "type": "operating-system",
         "bom-ref": "os",
@@ -66,7 +70,7 @@ fn system(bom: &Sbom) -> Value {
     part
 }
 
-fn library(bom: &Sbom, package: &DpkgPackage) -> Value {
+fn dpkg_component(bom: &Sbom, package: &DpkgPackage) -> Value {
     let purl = purl(&bom.os, package);
     let mut part = json!({
         "type": "library",
@@ -91,7 +95,7 @@ fn library(bom: &Sbom, package: &DpkgPackage) -> Value {
     part
 }
 
-fn located((index, located): (usize, &LocatedPackage)) -> Value {
+fn located_package_component((index, located): (usize, &LocatedPackage)) -> Value {
     let package = &located.package;
     // A container and the system can have the same package, so its URL is not unique.
     let mut part = json!({"type": "library", "bom-ref": format!("package-{index}")});
@@ -117,7 +121,7 @@ fn located((index, located): (usize, &LocatedPackage)) -> Value {
     part
 }
 
-fn file(file: &CopiedFile) -> Value {
+fn file_component(file: &CopiedFile) -> Value {
     json!({
         "type": "file",
         "bom-ref": format!("file:{}", file.path),
@@ -128,8 +132,8 @@ fn file(file: &CopiedFile) -> Value {
 }
 
 /// Derives a custom (version 8) UUID from a hash.
-fn uuid(content: &str) -> String {
-    let hash = sha256(content.as_bytes());
+fn uuid_from_hash(content: &str) -> String {
+    let hash = sha256_hex(content.as_bytes());
     format!(
         "{}-{}-8{}-8{}-{}",
         &hash[..8],

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::purl::located_purl;
 use super::{CopiedFile, Sbom, purl};
 use crate::dpkg::DpkgPackage;
-use crate::hash::sha256;
+use crate::hash::sha256_hex;
 use crate::inventory::LocatedPackage;
 use crate::licence::spdx_expression;
 
@@ -16,15 +16,15 @@ const UNKNOWN: &str = "NOASSERTION";
 
 /// Renders the document as indented JSON with a trailing newline.
 pub fn spdx(bom: &Sbom) -> Vec<u8> {
-    let mut packages = vec![image(bom)];
+    let mut packages = vec![image_element(bom)];
     packages.extend(
         bom.packages
             .iter()
             .map(|package| package_element(bom, package)),
     );
-    packages.extend(bom.others.iter().enumerate().map(located));
-    let files: Vec<Value> = bom.files.iter().map(file).collect();
-    let mut relations = vec![relation("SPDXRef-DOCUMENT", "DESCRIBES", IMAGE)];
+    packages.extend(bom.others.iter().enumerate().map(located_package_element));
+    let files: Vec<Value> = bom.files.iter().map(file_element).collect();
+    let mut relations = vec![spdx_relationship("SPDXRef-DOCUMENT", "DESCRIBES", IMAGE)];
     // A package may not contain files unless all of its files are listed, so the document describes
     // the files directly.
     for (from, kind, elements) in [
@@ -35,7 +35,7 @@ pub fn spdx(bom: &Sbom) -> Vec<u8> {
             let id = element["SPDXID"]
                 .as_str()
                 .expect("every element has its id");
-            relations.push(relation(from, kind, id));
+            relations.push(spdx_relationship(from, kind, id));
         }
     }
     let references: BTreeMap<&String, (&String, &String)> = bom
@@ -63,7 +63,7 @@ pub fn spdx(bom: &Sbom) -> Vec<u8> {
         "dataLicense": "CC0-1.0",
         "SPDXID": "SPDXRef-DOCUMENT",
         "name": bom.image,
-        "documentNamespace": format!("oast://sbom/{}/{}", bom.image, sha256(content.as_bytes())),
+        "documentNamespace": format!("oast://sbom/{}/{}", bom.image, sha256_hex(content.as_bytes())),
         "creationInfo": {
             "created": bom.created,
             "creators": [concat!("Tool: oast-", env!("CARGO_PKG_VERSION"))],
@@ -82,7 +82,7 @@ pub fn spdx(bom: &Sbom) -> Vec<u8> {
     bytes
 }
 
-fn image(bom: &Sbom) -> Value {
+fn image_element(bom: &Sbom) -> Value {
     json!({
         "SPDXID": IMAGE,
         "name": bom.image,
@@ -111,7 +111,7 @@ fn package_element(bom: &Sbom, package: &DpkgPackage) -> Value {
         "SPDXID": format!("SPDXRef-Package-{}-{}", escape_id(name), escape_id(arch)),
         "name": name,
         "versionInfo": version,
-        "supplier": supplier(&package.maintainer),
+        "supplier": format_supplier(&package.maintainer),
         "sourceInfo": format!("built from {source} {source_version}"),
         "downloadLocation": UNKNOWN,
         "filesAnalyzed": false,
@@ -126,7 +126,7 @@ fn package_element(bom: &Sbom, package: &DpkgPackage) -> Value {
     })
 }
 
-fn located((index, located): (usize, &LocatedPackage)) -> Value {
+fn located_package_element((index, located): (usize, &LocatedPackage)) -> Value {
     let package = &located.package;
     let licence = package.licence.as_deref();
     let expression = licence.and_then(spdx_expression);
@@ -155,7 +155,7 @@ fn located((index, located): (usize, &LocatedPackage)) -> Value {
 
 /// A package's maintainers, who supply it on behalf of its archive, as `Organization: NAME (ADDRESS)`.
 /// SPDX gives parentheses a meaning, so the name has none.
-fn supplier(maintainer: &str) -> String {
+fn format_supplier(maintainer: &str) -> String {
     let (name, address) = maintainer.split_once('<').unwrap_or((maintainer, ""));
     let address = address.split('>').next().unwrap_or_default().trim();
     let name = name.replace(['(', ')', '"'], "");
@@ -166,9 +166,9 @@ fn supplier(maintainer: &str) -> String {
     }
 }
 
-fn file(file: &CopiedFile) -> Value {
+fn file_element(file: &CopiedFile) -> Value {
     json!({
-        "SPDXID": format!("SPDXRef-File-{}", sha256(file.path.as_bytes())),
+        "SPDXID": format!("SPDXRef-File-{}", sha256_hex(file.path.as_bytes())),
         "fileName": format!("./{}", file.path),
         "checksums": [
             {"algorithm": "SHA1", "checksumValue": file.hashes.sha1},
@@ -180,7 +180,7 @@ fn file(file: &CopiedFile) -> Value {
     })
 }
 
-fn relation(from: &str, kind: &str, to: &str) -> Value {
+fn spdx_relationship(from: &str, kind: &str, to: &str) -> Value {
     json!({
         "spdxElementId": from,
         "relationshipType": kind,

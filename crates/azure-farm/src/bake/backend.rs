@@ -189,7 +189,7 @@ impl VmBackend<'_> {
 
     /// A layer's snapshot; `None` for the record of a base.
     fn snapshot_of(&self, layer: &CachedLayer) -> Result<Option<AzureDisk>, AttemptError> {
-        let record = manifest::get(&self.bake.context.store, layer.manifest);
+        let record = manifest::read_record(&self.bake.context.store, layer.manifest);
         Ok(record.map_err(|err| AttemptError::error(&err))?.azure)
     }
 
@@ -221,7 +221,7 @@ impl VmBackend<'_> {
                 disk: None,
                 azure: snapshot,
             };
-            let manifest = manifest::put(&store, &record);
+            let manifest = manifest::store_record(&store, &record);
             let manifest = manifest.map_err(|err| AttemptError::error(&err))?;
             Ok(BuiltLayer { manifest, record })
         };

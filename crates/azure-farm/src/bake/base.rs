@@ -72,7 +72,7 @@ impl AzureBaker {
         Ok(VmBase {
             source,
             os: image.os,
-            key: key::azure(bake.key_scope(), image, &freshness),
+            key: key::for_azure_image(bake.key_scope(), image, &freshness),
             parent: None,
         })
     }
@@ -80,7 +80,7 @@ impl AzureBaker {
 
 /// A layer of another image as a base; `None` if the layer has no snapshot.
 fn layer_base(bake: &ActiveBake<'_>, manifest: Digest) -> Result<Option<VmBase>, AttemptError> {
-    let record = manifest::get(&bake.context.store, manifest);
+    let record = manifest::read_record(&bake.context.store, manifest);
     let record = record.map_err(|err| AttemptError::error(&err))?;
     let layer = bake.describe_layer(manifest, &record, bake.base_label().title);
     Ok(record.azure.map(|snapshot| VmBase {

@@ -16,7 +16,9 @@ const READ_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// The VM is still running. The error has the script's output if the agent can report it.
-pub(super) async fn wait(builder: &BuilderVm<'_>) -> Result<ScriptResult, AttemptError> {
+pub(super) async fn wait_for_power_off(
+    builder: &BuilderVm<'_>,
+) -> Result<ScriptResult, AttemptError> {
     match builder.wait_for_power_off(POWER_OFF).await? {
         ScriptResult::Late => {}
         ended => return Ok(ended),

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use oast_artifacts::{ArtifactStore, Digest, EntryKind, TreeEntry};
 use oast_azure::ArmName;
 use oast_azure::blob::{SasUrl, UploadOptions, upload};
-use oast_azure::compute::{disks, options, read};
-use oast_daemon::telemetry::chain;
+use oast_azure::compute::{disks, options, parse_model};
+use oast_daemon::telemetry::error_chain;
 use oast_model::pipeline::{CopyFiles, CopySource, StepAction};
 use oast_worker::bake::steps::copy::{CommitSelection, select_from_commit};
 use oast_worker::runner::AttemptError;
@@ -46,28 +46,28 @@ impl AzureBaker {
         let source = StoredDisk::open(store, stored.blob, content, self.tasks.clone());
         let source = source.map_err(|err| AttemptError::error(&err))?;
         let size = oast_azure::blob::UploadSource::size(&source);
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.region,
             "sku": {"name": "Standard_LRS"},
             "tags": tags,
             "properties": {"creationData": {"createOption": "Upload", "uploadSizeBytes": size}},
         }));
         let call = model.and_then(|model| disks::put(&self.scope, name, model));
-        let call = call.map(|call| options::disk(call, &self.options.vm));
+        let call = call.map(|call| options::with_disk_options(call, &self.options.vm));
         self.ask
             .run_to_completion("create a disk for files", call, SHORT)
             .await?;
-        let call = disks::grant(&self.scope, name, disks::DiskAccess::Write, LINK_SECONDS);
+        let call = disks::grant_access(&self.scope, name, disks::DiskAccess::Write, LINK_SECONDS);
         let granted = self
             .ask
             .run_to_completion("request a SAS URL for the disk", call, SHORT)
             .await?;
-        let link = disks::link(granted.as_ref());
+        let link = disks::granted_sas_url(granted.as_ref());
         let link = link.map_err(|problem| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         let sent = upload(&self.storage, &link, &source, UploadOptions::default()).await;
-        sent.map_err(|err| AttemptError::errored(format!("upload files: {}", chain(&err))))?;
-        let call = disks::revoke(&self.scope, name);
+        sent.map_err(|err| AttemptError::errored(format!("upload files: {}", error_chain(&err))))?;
+        let call = disks::revoke_access(&self.scope, name);
         self.ask
             .run_to_completion("finish the upload", call, SHORT)
             .await
@@ -181,7 +181,7 @@ impl VmBackend<'_> {
                             .store
                             .read_file(&self.bake.tree, &entry.path, left);
                     let bytes = bytes.map_err(|err| {
-                        let text = chain(&err).to_string();
+                        let text = error_chain(&err).to_string();
                         AttemptError::failed(format!("copy {} to a VM: {text}", entry.path))
                     })?;
                     left = left.saturating_sub(*size);
@@ -205,16 +205,18 @@ impl VmBackend<'_> {
             added.map_err(|err| AttemptError::errored(format!("pack {path}: {err}")))?;
         }
         for (index, export) in exports {
-            stage_copy::append(&mut archive, *index, export, &mut left).map_err(|err| {
-                let text = format!(
-                    "{}: copy its files to the VM: {err}",
-                    self.bake.label(*index)
-                );
-                match err.kind() {
-                    std::io::ErrorKind::FileTooLarge => AttemptError::failed(text),
-                    _ => AttemptError::errored(text),
-                }
-            })?;
+            stage_copy::append_stage_files(&mut archive, *index, export, &mut left).map_err(
+                |err| {
+                    let text = format!(
+                        "{}: copy its files to the VM: {err}",
+                        self.bake.label(*index)
+                    );
+                    match err.kind() {
+                        std::io::ErrorKind::FileTooLarge => AttemptError::failed(text),
+                        _ => AttemptError::errored(text),
+                    }
+                },
+            )?;
         }
         for file in app_files {
             let mut header = tar::Header::new_gnu();

@@ -59,14 +59,14 @@ impl VmBackend<'_> {
         let mut evictions = 0;
         loop {
             self.vm.ensure_running(&source).await?;
-            let script = script::generalize(self.base.os).to_owned();
+            let script = script::generalize_script(self.base.os).to_owned();
             let name = format!("generalize-{evictions}");
             let script_result = self
                 .vm
                 .run(&name, script, GENERALIZE, Vec::new(), |_, _| ());
             let script_result = match script_result.await? {
                 ScriptResult::Ran { exit: 0, .. } if self.base.os == OsFamily::Linux => {
-                    deprovision::wait(&self.vm).await?
+                    deprovision::wait_for_power_off(&self.vm).await?
                 }
                 // Only a successful deprovisioning powers the VM off.
                 ScriptResult::Off if self.base.os == OsFamily::Linux => return Ok(()),

@@ -45,7 +45,7 @@ impl VmBackend<'_> {
             format!("{step_name}-leaks"),
             search_script(secrets.len(), DISK_MOUNTS),
         );
-        let parameters = parameters(&secrets);
+        let parameters = secret_pattern_parameters(&secrets);
         let searching = self
             .vm
             .run(&name, script, SEARCH_TIMEOUT, parameters, |_, _| {});
@@ -70,7 +70,7 @@ impl VmBackend<'_> {
 
 /// One protected parameter per secret, with the patterns for `grep`. It matches within lines, so a
 /// form with several lines is represented by its longest.
-fn parameters(secrets: &[WatchedSecret]) -> Vec<(String, Secret<String>)> {
+fn secret_pattern_parameters(secrets: &[WatchedSecret]) -> Vec<(String, Secret<String>)> {
     let parameter = |(number, secret): (usize, &WatchedSecret)| {
         let is_one_line = |form: &&[u8]| !form.contains(&b'\n');
         let mut patterns: Vec<&[u8]> = secret.forms.texts().filter(is_one_line).collect();
@@ -146,7 +146,7 @@ mod tests {
         let search = search_script(secrets.len(), &disk.display().to_string());
         let script = format!("{MARK_START}{step}{search}");
         let script = script.replace("/run/oast", &run.display().to_string());
-        let parameters = parameters(&secrets);
+        let parameters = secret_pattern_parameters(&secrets);
         let ran = Command::new("/bin/sh")
             .args(["-c", &script])
             .envs(

@@ -19,11 +19,11 @@ use oast_artifacts::LogStream;
 use oast_azure::compute::commands::{self, RunCommandScript, ScriptExecution};
 use oast_azure::compute::machines::{self, AdminLogin, VmImage, VmSpec};
 use oast_azure::compute::traits::{self, ImageTraits};
-use oast_azure::compute::{PowerState, disks, interfaces, options, read, snapshots};
+use oast_azure::compute::{PowerState, disks, interfaces, options, parse_model, snapshots};
 use oast_azure::{ArmName, AzureError, ErrorClass, OperationError};
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::bake::AzureDisk;
 use oast_model::pipeline::{AzureImageId, OsFamily};
 use oast_worker::runner::{AttemptError, TaskAttempt};
@@ -197,14 +197,14 @@ impl AzureBaker {
                 Err(_) => continue,
             };
             if let Err(error) = delete_result {
-                warn!(%machine, script = %name, error = %chain(error.problem()), "Failed to delete a finished Run Command.");
+                warn!(%machine, script = %name, error = %error_chain(error.problem()), "Failed to delete a finished Run Command.");
             }
         }
     }
 
     /// How a script without a result has ended, if its VM is not running.
     async fn interruption(&self, machine: &ArmName) -> Result<Option<ScriptResult>, AttemptError> {
-        let call = machines::view(&self.scope, machine);
+        let call = machines::get_instance_view(&self.scope, machine);
         let view = self.ask.get_optional("read the VM's state", call).await?;
         Ok(match view.as_ref().map(PowerState::of_view) {
             None | Some(PowerState::Deallocated) => Some(ScriptResult::Gone),
@@ -242,7 +242,7 @@ impl AzureBaker {
             .await;
         let look = || commands::get(scope, machine, &command);
         let call = commands::run(scope, machine, &command, &script);
-        let call = call.map(|call| options::tagged(call, &self.options.vm));
+        let call = call.map(|call| options::with_tags(call, &self.options.vm));
         let call = call.map_err(|problem| attempt_error("run a script", &problem))?;
         // The script can start long before Azure confirms the request.
         let began = clock.monotonic();
@@ -515,8 +515,9 @@ impl<'a> BuilderVm<'a> {
         for (size, spot) in self.builder_spec.candidates() {
             let plan = self.plan(&name, &size, spot, image.clone());
             let call = plan.put(&self.bakes.scope, &name);
-            let call = call
-                .map(|call| options::machine(call, &bake_options.vm, bake_options.plan.as_ref()));
+            let call = call.map(|call| {
+                options::with_vm_options(call, &bake_options.vm, bake_options.plan.as_ref())
+            });
             let call = call.map_err(|problem| attempt_error("create a VM", &problem))?;
             self.log_line(format!(
                 "create a VM of size {size}{}",
@@ -584,9 +585,9 @@ impl<'a> BuilderVm<'a> {
             body["properties"]["diskSizeGB"] =
                 json!(source.size_gb.unwrap_or(0).max(disk_gb.into()));
         }
-        let model = read(body);
+        let model = parse_model(body);
         let call = model.and_then(|model| disks::put(&self.bakes.scope, &name, model));
-        let call = call.map(|call| options::disk(call, vm));
+        let call = call.map(|call| options::with_disk_options(call, vm));
         let doing = "create a disk from the previous step's snapshot";
         self.bakes.ask.run_to_completion(doing, call, SHORT).await?;
         Ok(self.bakes.scope.compute("disks", &name))
@@ -610,7 +611,10 @@ impl<'a> BuilderVm<'a> {
             computer_name: "oast-bake".to_owned(),
             user: "oast".to_owned(),
             // Azure requires three character classes. The password is never disclosed.
-            login: AdminLogin::Password(Secret::new(format!("{}-aA1", random::token().expose()))),
+            login: AdminLogin::Password(Secret::new(format!(
+                "{}-aA1",
+                random::access_token().expose()
+            ))),
             identity: None,
             user_data: None,
             tags: BTreeMap::from([(RUN.to_owned(), self.run_tag())]),
@@ -648,7 +652,7 @@ impl<'a> BuilderVm<'a> {
         };
         let end = clock.monotonic() + limit;
         while clock.monotonic() < end {
-            let call = machines::view(&bakes.scope, &present.name);
+            let call = machines::get_instance_view(&bakes.scope, &present.name);
             let view = bakes
                 .ask
                 .get_optional("check whether the VM is stopped", call);
@@ -675,7 +679,7 @@ impl<'a> BuilderVm<'a> {
         let Some(name) = self.machine() else {
             return Ok(false);
         };
-        let call = machines::view(&self.bakes.scope, name);
+        let call = machines::get_instance_view(&self.bakes.scope, name);
         let view = self
             .bakes
             .ask
@@ -718,7 +722,7 @@ impl<'a> BuilderVm<'a> {
         let call = snapshots::of_disk(scope, name, &self.bakes.region, &disk, tags, kind);
         let bake_options = &self.bakes.options;
         let call = call.map(|call| {
-            options::disk(call, &bake_options.vm).edit_json(|body| {
+            options::with_disk_options(call, &bake_options.vm).edit_json(|body| {
                 if let Some(plan) = &bake_options.plan {
                     body["properties"]["purchasePlan"] = json!(plan);
                 }

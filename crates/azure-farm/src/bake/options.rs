@@ -71,7 +71,7 @@ impl AzureBaker {
         let mut base = base.map_err(|problem| attempt_error("read the base image", &problem))?;
         let (plan, arch) = (
             self.options.plan.as_ref(),
-            definition::architecture(request.bake.arch),
+            definition::azure_architecture(request.bake.arch),
         );
         for (key, differs) in [
             (
@@ -193,7 +193,7 @@ impl AzureBaker {
         // The workers of other regions have their own sizes.
         if request.publish.boot_test && regions.contains(&self.region) {
             let image = ImageTraits {
-                architecture: Some(definition::architecture(request.bake.arch).to_owned()),
+                architecture: Some(definition::azure_architecture(request.bake.arch).to_owned()),
                 ..base.clone()
             };
             self.boot_test_sizes(&image).await?;
@@ -239,7 +239,9 @@ impl AzureBaker {
         let call = definition::of_image(&scope, &gallery, &request.image, &self.region);
         if let Ok(call) = call.and_then(|definition| definition.get()) {
             let existing = self.preflight.read_uncached(&call).await;
-            if let Some(conflict) = definition::conflict(&request.image, &existing, &result) {
+            if let Some(conflict) =
+                definition::definition_conflict(&request.image, &existing, &result)
+            {
                 return Err(AttemptError::failed(conflict));
             }
         }

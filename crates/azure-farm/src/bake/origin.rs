@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use oast_azure::blob::{SasUrl, download};
-use oast_azure::compute::{disks, options, read};
+use oast_azure::compute::{disks, options, parse_model};
 use oast_azure::{ArmName, AzureError};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::pipeline::{AzureImage, AzureImageId};
 use oast_worker::runner::{AttemptError, TaskAttempt};
 use serde_json::{Value, json};
@@ -65,33 +65,34 @@ impl AzureBaker {
         to: &Utf8Path,
     ) -> Result<(), AttemptError> {
         let scope = &self.scope;
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.region,
             "sku": {"name": "Standard_LRS"},
             "tags": {RUN: run_of(attempt)},
             "properties": {"creationData": source},
         }));
         let call = model.and_then(|model| disks::put(scope, name, model));
-        let call = call.map(|call| options::disk(call, &self.options.vm));
+        let call = call.map(|call| options::with_disk_options(call, &self.options.vm));
         let doing = format!("create a disk from {image}");
         self.ask.run_to_completion(&doing, call, SHORT).await?;
-        let call = disks::grant(scope, name, disks::DiskAccess::Read, LINK_SECONDS);
+        let call = disks::grant_access(scope, name, disks::DiskAccess::Read, LINK_SECONDS);
         let granted = self
             .ask
             .run_to_completion("request a SAS URL for the disk", call, SHORT);
-        let link = disks::link(granted.await?.as_ref());
+        let link = disks::granted_sas_url(granted.await?.as_ref());
         let link = link
             .map_err(|problem: AzureError| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         attempt.log.engine(0, format!("read the disk of {image}"));
         let read = download(&self.storage, &link, to.as_std_path(), PART).await;
         // A disk cannot be deleted while it has an active SAS.
-        let call = disks::revoke(scope, name);
+        let call = disks::revoke_access(scope, name);
         self.ask
             .run_to_completion("revoke the SAS URL", call, SHORT)
             .await?;
-        let read =
-            read.map_err(|err| AttemptError::errored(format!("read the disk: {}", chain(&err))))?;
+        let read = read.map_err(|err| {
+            AttemptError::errored(format!("read the disk: {}", error_chain(&err)))
+        })?;
         attempt
             .log
             .engine(0, format!("{} MiB of the disk downloaded", read >> 20));

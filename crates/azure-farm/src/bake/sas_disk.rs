@@ -14,7 +14,7 @@ use oast_disk::inspect::disk::{DiskReader, DiskSource};
 use oast_disk::inspect::lint;
 use oast_model::pipeline::OsFamily;
 use oast_worker::bake::sbom::{self, SbomSubject, StoredSbom};
-use oast_worker::publish::lint::enforce;
+use oast_worker::publish::lint::enforce_findings;
 use oast_worker::runner::AttemptError;
 use tokio::runtime::Handle;
 
@@ -92,9 +92,9 @@ impl VmBackend<'_> {
             return Ok(None);
         }
         let (scope, ask) = (&self.baker.scope, &self.baker.ask);
-        let call = snapshots::grant(scope, name, LINK_SECONDS);
+        let call = snapshots::grant_access(scope, name, LINK_SECONDS);
         let granted = ask.run_to_completion("request a SAS URL for the disk snapshot", call, SHORT);
-        let link = disks::link(granted.await?.as_ref());
+        let link = disks::granted_sas_url(granted.await?.as_ref());
         let link = link.ok().and_then(|link| SasUrl::new(link.expose()).ok());
         let (read, findings) = match link {
             Some(link) => {
@@ -106,7 +106,8 @@ impl VmBackend<'_> {
                     blocks: Mutex::default(),
                 };
                 let about = SbomSubject {
-                    image: oast_model::names::scoped::bare(&self.bake.request.image).to_owned(),
+                    image: oast_model::names::scoped::strip_team(&self.bake.request.image)
+                        .to_owned(),
                     disk: name.to_string(),
                     base: self.bake.request.bake.from.to_string(),
                     arch: self.bake.request.bake.arch,
@@ -117,7 +118,7 @@ impl VmBackend<'_> {
                 let reading = move || {
                     let source: DiskSource = Arc::new(far);
                     let disk = DiskReader::without_esp("the disk".into(), &source, len);
-                    let findings = lint::provisioning(&disk, agent.as_deref());
+                    let findings = lint::lint_provisioning(&disk, agent.as_deref());
                     (sbom::of_disk(&store, &source, len, about), findings)
                 };
                 self.bake
@@ -128,12 +129,12 @@ impl VmBackend<'_> {
             }
             None => (Err("Azure returned no SAS URL".to_owned()), Vec::new()),
         };
-        let call = snapshots::revoke(scope, name);
+        let call = snapshots::revoke_access(scope, name);
         ask.run_to_completion("revoke the SAS URL", call, SHORT)
             .await?;
         let last = u16::try_from(self.finished.len() - 1).unwrap_or(u16::MAX);
         let has_own_agent = self.bake.request.publish.agent.is_some();
-        enforce(self.bake.attempt, last, &findings, has_own_agent)?;
+        enforce_findings(self.bake.attempt, last, &findings, has_own_agent)?;
         match read {
             Ok(bill) => {
                 self.log_step(last, format!("{} packages", bill.count));

@@ -39,7 +39,7 @@ fn heredoc_delimiter(text: &str) -> String {
 }
 
 /// The name of the parameter that passes a secret to the script.
-pub(super) fn parameter(delivery: &SecretDelivery) -> String {
+pub(super) fn secret_parameter_name(delivery: &SecretDelivery) -> String {
     match delivery {
         SecretDelivery::Env(name) => name.clone(),
         SecretDelivery::File(name) => {
@@ -54,13 +54,13 @@ pub(super) fn parameter(delivery: &SecretDelivery) -> String {
 /// Renders the script of a step that does more than change a setting.
 pub(super) fn render_step(action: &StepAction, state: &StepEnvironment, os: OsFamily) -> String {
     match os {
-        OsFamily::Linux => linux(action, state),
-        OsFamily::Windows => windows(action, state),
+        OsFamily::Linux => linux_script(action, state),
+        OsFamily::Windows => windows_script(action, state),
     }
 }
 
 /// The VM reboots after each step, and systems usually clear `/tmp` at boot or keep it in memory.
-/// Steps leave files there for later steps, so it is preserved until [`generalize`].
+/// Steps leave files there for later steps, so it is preserved until [`generalize_script`].
 const KEEP_TMP: &str = "\
 if [ ! -e /var/lib/oast-tmp ]; then
   for unit in /etc/tmpfiles.d/tmp.conf /etc/systemd/system/tmp.mount; do
@@ -127,7 +127,7 @@ if [ -d "$from" ]; then as_owner mkdir -p "$to"; as_owner cp -RL "$from/." "$to/
 else as_owner mkdir -p "$(dirname "$to")"; as_owner cp -L "$from" "$to"; fi
 "#;
 
-fn linux(action: &StepAction, state: &StepEnvironment) -> String {
+fn linux_script(action: &StepAction, state: &StepEnvironment) -> String {
     let mut script =
         format!("set -e\nexport DEBIAN_FRONTEND=noninteractive HOME=/root\n{KEEP_TMP}");
     if !action.sources().is_empty() || matches!(action, StepAction::App(_)) {
@@ -139,8 +139,8 @@ fn linux(action: &StepAction, state: &StepEnvironment) -> String {
     match action {
         StepAction::Run(run) => run_linux(&mut script, run, state),
         StepAction::Copy(copy) => copy_linux(&mut script, copy),
-        StepAction::Packages(packages) => install(&mut script, packages),
-        StepAction::Systemd(units) => systemd(&mut script, units),
+        StepAction::Packages(packages) => append_package_install(&mut script, packages),
+        StepAction::Systemd(units) => append_systemd_commands(&mut script, units),
         // The caller appends the layer's own script.
         StepAction::App(_) => {
             let _ = writeln!(script, "from={FILES}/{APP_FILES}");
@@ -168,7 +168,7 @@ fn run_linux(script: &mut String, run: &RunStep, state: &StepEnvironment) {
         if let SecretDelivery::File(name) = &secret.delivery {
             let (path, from) = (
                 shell_quote(&format!("{SECRETS}/{name}")),
-                parameter(&secret.delivery),
+                secret_parameter_name(&secret.delivery),
             );
             let _ = writeln!(
                 script,
@@ -294,7 +294,7 @@ fn copy_linux(script: &mut String, copy: &CopyFiles) {
     );
 }
 
-fn install(script: &mut String, packages: &PackagesStep) {
+fn append_package_install(script: &mut String, packages: &PackagesStep) {
     let names: Vec<String> = packages
         .install
         .iter()
@@ -313,7 +313,7 @@ fn install(script: &mut String, packages: &PackagesStep) {
     );
 }
 
-fn systemd(script: &mut String, units: &SystemdStep) {
+fn append_systemd_commands(script: &mut String, units: &SystemdStep) {
     for path in &units.install {
         let name = last_segment(path);
         let from = shell_quote(&format!("{FILES}/{}", path.trim_start_matches("./")));
@@ -328,20 +328,20 @@ fn systemd(script: &mut String, units: &SystemdStep) {
     }
 }
 
-fn windows(action: &StepAction, state: &StepEnvironment) -> String {
+fn windows_script(action: &StepAction, state: &StepEnvironment) -> String {
     let mut script = String::new();
     if let StepAction::Run(run) = action {
         // On Windows, Azure passes secrets as script parameters.
         let names: Vec<String> = run
             .secrets
             .iter()
-            .map(|secret| format!("[string]${}", parameter(&secret.delivery)))
+            .map(|secret| format!("[string]${}", secret_parameter_name(&secret.delivery)))
             .collect();
         if !names.is_empty() {
             let _ = writeln!(script, "param({})", names.join(", "));
         }
         for secret in &run.secrets {
-            let name = parameter(&secret.delivery);
+            let name = secret_parameter_name(&secret.delivery);
             let _ = writeln!(script, "$env:{name} = ${name}");
         }
     }
@@ -438,7 +438,7 @@ fn copy_windows(script: &mut String, copy: &CopyFiles) {
 /// On Linux the VM shuts itself down after the script has ended, because deprovisioning stops the
 /// agent that reports script results (`stop_agent_service` in WALinuxAgent's
 /// `pa/deprovision/default.py`).
-pub(super) fn generalize(os: OsFamily) -> &'static str {
+pub(super) fn generalize_script(os: OsFamily) -> &'static str {
     match os {
         OsFamily::Linux => {
             include_str!("generalize.sh")

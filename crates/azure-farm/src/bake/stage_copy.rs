@@ -23,7 +23,7 @@ pub(super) fn from_archive(index: usize, copy: &CopyFiles, export: &StageExport)
 }
 
 /// Adds a step's files to the archive, and subtracts their size from `left`.
-pub(super) fn append(
+pub(super) fn append_stage_files(
     archive: &mut tar::Builder<Vec<u8>>,
     index: usize,
     export: &StageExport,
@@ -76,9 +76,9 @@ mod tests {
         };
 
         let mut archive = tar::Builder::new(Vec::new());
-        let too_large = append(&mut archive, 2, &export, &mut 6).unwrap_err();
+        let too_large = append_stage_files(&mut archive, 2, &export, &mut 6).unwrap_err();
         assert_eq!(too_large.kind(), io::ErrorKind::FileTooLarge);
-        append(&mut archive, 2, &export, &mut 1000).unwrap();
+        append_stage_files(&mut archive, 2, &export, &mut 1000).unwrap();
         let bytes = archive.into_inner().unwrap();
         tar::Archive::new(&bytes[..]).unpack(vm.path()).unwrap();
 

@@ -113,7 +113,7 @@ impl VmBackend<'_> {
                     secret_uses.name, secret_uses.name
                 ))
             })?;
-            let name = script::parameter(&secret_uses.delivery);
+            let name = script::secret_parameter_name(&secret_uses.delivery);
             Ok((name, Secret::new(secret_value.clone())))
         });
         secret_uses.collect()

@@ -12,7 +12,7 @@ use oast_model::resource::OrchestrationMode;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use serde_json::{Value, json};
 
-use super::finding;
+use super::new_finding;
 
 /// The limit for one request and its operation.
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -51,9 +51,9 @@ impl AssumptionCheck<'_> {
             ),
         };
         match holds {
-            Ok(true) => finding(name, PreflightOutcome::Passed, passed.to_owned(), None),
-            Ok(false) => finding(name, PreflightOutcome::Failed, failed.to_owned(), Some(fix)),
-            Err(problem) => finding(
+            Ok(true) => new_finding(name, PreflightOutcome::Passed, passed.to_owned(), None),
+            Ok(false) => new_finding(name, PreflightOutcome::Failed, failed.to_owned(), Some(fix)),
+            Err(problem) => new_finding(
                 name,
                 PreflightOutcome::Failed,
                 format!("could not be tested: {problem}"),
@@ -69,7 +69,7 @@ impl AssumptionCheck<'_> {
             return Ok(false);
         };
         let write = |value: &str| {
-            let mut all = tags::of(&before);
+            let mut all = tags::from_resource(&before);
             all.insert(PROBE_TAG.to_owned(), value.to_owned());
             tags::replace(&read, &all).if_match(etag)
         };
@@ -84,7 +84,7 @@ impl AssumptionCheck<'_> {
     async fn update_keeps_interface(&self) -> Result<bool, AzureError> {
         let list = machines::in_set(self.scope, &ArmName::new(self.set)?)?;
         let machine = self.azure.list(&list, TIMEOUT).await?.pop();
-        let machine = machine.ok_or_else(|| missing("the instance's VM"))?;
+        let machine = machine.ok_or_else(|| not_listed_error("the instance's VM"))?;
         let name = ArmName::new(machine["name"].as_str().unwrap_or_default())?;
         let machine = self.read_idle(&machines::get(self.scope, &name)?).await?;
         let is_attached = |one: &Value| {
@@ -95,14 +95,15 @@ impl AssumptionCheck<'_> {
         let list = interfaces::list(self.scope);
         let all = self.azure.list(&list, TIMEOUT).await?;
         let interface = all.into_iter().find(is_attached);
-        let interface = interface.ok_or_else(|| missing("the VM's network interface"))?;
+        let interface = interface.ok_or_else(|| not_listed_error("the VM's network interface"))?;
         let own = ArmName::new(interface["name"].as_str().unwrap_or_default())?;
         let read = interfaces::get(self.scope, &own);
 
         let mut edited = self.read_idle(&read).await?;
         edited["tags"][PROBE_TAG] = json!("edited");
         let address = edited.pointer_mut("/properties/ipConfigurations/0/properties");
-        address.ok_or_else(|| missing("the interface's address"))?[ALLOCATION] = json!("Static");
+        address.ok_or_else(|| not_listed_error("the interface's address"))?[ALLOCATION] =
+            json!("Static");
         let write = ArmCall::new(Method::PUT, &*read.target).with_json(&edited);
         self.write(&write).await?;
         let before = self.read_idle(&read).await?;
@@ -111,7 +112,7 @@ impl AssumptionCheck<'_> {
         let disks = machine["properties"]["storageProfile"]["dataDisks"].as_array();
         let disks = disks.map_or(&[][..], Vec::as_slice);
         // The tag keeps Azure from skipping a request that changes nothing.
-        let mut all = tags::of(&machine);
+        let mut all = tags::from_resource(&machine);
         all.insert(PROBE_TAG.to_owned(), "updated".to_owned());
         let update = machines::set_data_disks(self.scope, &name, disks);
         let update = update.edit_json(|body| body["tags"] = json!(all));
@@ -146,7 +147,7 @@ impl AssumptionCheck<'_> {
     }
 }
 
-fn missing(what: &str) -> AzureError {
+fn not_listed_error(what: &str) -> AzureError {
     let why = format!("{what} is not listed");
     AzureError::ours(ErrorClass::Transient, ours::UNREADABLE, why)
 }

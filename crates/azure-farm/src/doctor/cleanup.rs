@@ -9,7 +9,7 @@ use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, ErrorClass, GroupSco
 use oast_daemon::clock::SharedClock;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
-use super::finding;
+use super::new_finding;
 use crate::definition;
 use crate::settings::{AzureSettings, SettingsError};
 
@@ -70,7 +70,7 @@ impl CheckCleanup {
                 0
             };
             if empty == EMPTY_PASSES {
-                return finding(
+                return new_finding(
                     "cleanup",
                     PreflightOutcome::Passed,
                     "all resources are deleted".to_owned(),
@@ -101,7 +101,7 @@ impl CheckCleanup {
                 .iter()
                 .map(|(id, problem)| format!("{id}: {problem}")),
         );
-        finding(
+        new_finding(
             "cleanup",
             PreflightOutcome::Failed,
             "resources may remain and cost money".to_owned(),

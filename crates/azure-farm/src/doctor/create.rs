@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::assumptions::AssumptionCheck;
 use super::cleanup::CheckCleanup;
-use super::{WITHIN, finding, pools};
+use super::{WITHIN, new_finding, pools};
 use crate::AzureComponents;
 use crate::settings::{AzureSettings, SettingsError};
 
@@ -240,7 +240,7 @@ impl CreateCheck {
         progress: &dyn Fn(&str),
         interrupted: impl Future,
     ) -> Result<Vec<PreflightFinding>, SettingsError> {
-        let (azure, wire) = crate::client(
+        let (azure, wire) = crate::create_client(
             &self.settings,
             &process.clock,
             Arc::new(OpenGate),
@@ -249,7 +249,7 @@ impl CreateCheck {
         if !self.may_clean_up(&azure).await? {
             let fix = format!("add {DELETE_DEFINITION} to the identity's role");
             let reason = "the identity could not delete the images, so nothing was created";
-            return Ok(vec![finding(
+            return Ok(vec![new_finding(
                 "cleanup",
                 PreflightOutcome::Failed,
                 reason.to_owned(),
@@ -265,10 +265,11 @@ impl CreateCheck {
         let skipped = self
             .skipped
             .iter()
-            .map(|why| finding("not checked", PreflightOutcome::Skipped, why.clone(), None));
+            .map(|why| new_finding("not checked", PreflightOutcome::Skipped, why.clone(), None));
         let mut findings: Vec<_> = skipped.collect();
         for (label, instances) in &self.sets {
-            findings.extend(pools::check(&azure, label, instances, &self.settings.region).await);
+            findings
+                .extend(pools::check_pools(&azure, label, instances, &self.settings.region).await);
         }
         let mut run = CheckRun {
             check: self,
@@ -284,7 +285,7 @@ impl CreateCheck {
             _ = interrupted => false,
         };
         if !finished {
-            run.findings.push(finding(
+            run.findings.push(new_finding(
                 "check",
                 PreflightOutcome::Failed,
                 "interrupted".to_owned(),
@@ -300,9 +301,12 @@ impl CreateCheck {
     /// list its permissions.
     async fn may_clean_up(&self, azure: &AzureClient) -> Result<bool, SettingsError> {
         let (scope, _) = self.settings.gallery()?;
-        let granted_permissions = azure.list(&groups::permissions(&scope), WITHIN).await.ok();
+        let granted_permissions = azure
+            .list(&groups::list_permissions(&scope), WITHIN)
+            .await
+            .ok();
         Ok(granted_permissions
-            .is_none_or(|permissions| groups::allows(&permissions, DELETE_DEFINITION)))
+            .is_none_or(|permissions| groups::allows_action(&permissions, DELETE_DEFINITION)))
     }
 
     fn name(&self, part: &str) -> String {
@@ -312,7 +316,7 @@ impl CreateCheck {
 
 /// The check's own steps, with a pipeline's Azure settings and, if it bakes in a VM, its base.
 fn bake_of(pipeline: Option<&Pipeline>) -> BakeSpec {
-    let own = pipeline::parse("doctor", PIPELINE).into_result();
+    let own = pipeline::parse_pipeline("doctor", PIPELINE).into_result();
     let mut bake = own.expect("the built-in pipeline is valid").bake;
     let Some(Pipeline {
         bake: pipeline_bake,
@@ -473,7 +477,7 @@ impl CheckRun<'_> {
         let fix = result
             .is_err()
             .then_some("correct the setting, quota or policy named in the error");
-        self.findings.push(finding(name, outcome, text, fix));
+        self.findings.push(new_finding(name, outcome, text, fix));
         result.ok()
     }
 

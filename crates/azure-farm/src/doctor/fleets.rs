@@ -11,7 +11,7 @@ use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_worker::provider::FleetProvider as _;
 use serde_json::Value;
 
-use super::finding;
+use super::new_finding;
 use crate::fleet::router::FleetRouter;
 use crate::settings::{AzureSettings, SettingsError};
 
@@ -25,7 +25,8 @@ pub async fn examine_fleets(
     clock: &SharedClock,
 ) -> Result<Vec<PreflightFinding>, SettingsError> {
     let settings = AzureSettings::read(table)?;
-    let (azure, wire) = crate::client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
+    let (azure, wire) =
+        crate::create_client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
     let tasks = TaskRegistry::new(clock.clone(), Default::default());
     let router = FleetRouter::new(&azure, wire, &settings, clock, &tasks, &Default::default())?;
     let mut all = Vec::new();
@@ -36,24 +37,24 @@ pub async fn examine_fleets(
         let name = format!("fleet {}", fleet.name);
         if examined.findings.is_empty() {
             let text = "its network, quota and permissions allow a rollout".to_owned();
-            all.push(finding(&name, PreflightOutcome::Passed, text, None));
+            all.push(new_finding(&name, PreflightOutcome::Passed, text, None));
         }
         all.extend(
             examined
                 .findings
                 .into_iter()
-                .map(|found| convert(&name, found)),
+                .map(|found| to_preflight_finding(&name, found)),
         );
     }
     Ok(all)
 }
 
-pub(super) fn convert(name: &str, fleet_finding: FleetFinding) -> PreflightFinding {
+pub(super) fn to_preflight_finding(name: &str, fleet_finding: FleetFinding) -> PreflightFinding {
     let outcome = match fleet_finding.blocks {
         true => PreflightOutcome::Failed,
         false => PreflightOutcome::Limited,
     };
-    finding(
+    new_finding(
         name,
         outcome,
         fleet_finding.problem,

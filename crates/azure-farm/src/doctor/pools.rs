@@ -6,10 +6,10 @@ use oast_azure::{AzureClient, ErrorClass};
 use oast_model::resource::AzureInstances;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
-use super::{WITHIN, finding};
+use super::{WITHIN, new_finding};
 
 /// One finding for each pool of the instances.
-pub(super) async fn check(
+pub(super) async fn check_pools(
     azure: &AzureClient,
     label: &str,
     instances: &AzureInstances,
@@ -30,20 +30,20 @@ pub(super) async fn check(
     let mut findings = Vec::new();
     for (key, ids) in keys {
         for id in ids {
-            let (outcome, text) = examine(azure, id, instances, region).await;
+            let (outcome, text) = check_pool(azure, id, instances, region).await;
             let fix = match outcome {
                 PreflightOutcome::Passed => None,
                 PreflightOutcome::Failed => Some(format!("correct `{key}`")),
                 _ => Some("give the identity read access to its load balancer or gateway".into()),
             };
             let (name, text) = (format!("pool of {label}"), format!("{id} {text}"));
-            findings.push(finding(&name, outcome, text, fix.as_deref()));
+            findings.push(new_finding(&name, outcome, text, fix.as_deref()));
         }
     }
     findings
 }
 
-async fn examine(
+async fn check_pool(
     azure: &AzureClient,
     id: &str,
     instances: &AzureInstances,

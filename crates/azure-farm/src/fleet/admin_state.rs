@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use oast_azure::compute::{groups, pools};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_worker::provider::{ErrorKind, ProviderError};
 use tracing::warn;
 
 use super::inventory::ObservedSet;
-use super::options::locked;
+use super::options::lock_ignoring_poison;
 use super::record::SetTags;
 use super::uniform::write_batcher::{Asked, WriteBatcher};
 use super::uniform::{GATHER, retry_later};
@@ -91,10 +91,10 @@ impl ProviderInner {
 
     /// `None` if Azure does not answer.
     async fn can_set_admin_state(&self, pool: &str) -> Option<bool> {
-        let call = groups::permissions(&pools::scope(pool)?);
+        let call = groups::list_permissions(&pools::resource_group_scope(pool)?);
         let permissions = self.preflight.read_optional(call).await;
         let permissions = permissions["value"].as_array()?;
-        let allowed = |action: &&str| groups::allows(permissions, action);
+        let allowed = |action: &&str| groups::allows_action(permissions, action);
         if !OF_POOLS.iter().all(allowed) {
             return Some(false);
         }
@@ -116,7 +116,7 @@ impl ProviderInner {
         if !is_final || self.options_of(set)?.fleet.drain_by_admin_state.is_some() {
             return Err(error);
         }
-        warn!(set = %set.name, error = %chain(&error), "Draining by removal from the pools, which may close connections.");
+        warn!(set = %set.name, error = %error_chain(&error), "Draining by removal from the pools, which may close connections.");
         Ok(Some(format!("{error}; draining by removal from the pools")))
     }
 
@@ -137,7 +137,7 @@ impl ProviderInner {
             .pools_while_draining(set.record.pools(), Duration::ZERO)
         {
             let doing = format!("set the admin state in {pool} (`azure.drainByAdminState`)");
-            let writer = locked(&self.pool_writers.0)
+            let writer = lock_ignoring_poison(&self.pool_writers.0)
                 .entry(pool.clone())
                 .or_default()
                 .clone();
@@ -191,7 +191,9 @@ impl ProviderInner {
             .await
             .map_err(|problem| retry_later(provider_error(doing, &problem)));
         for (caller, (member, _)) in callers.into_iter().zip(&states) {
-            let is_listed = write_result.as_ref().map(|pool| pools::lists(pool, member));
+            let is_listed = write_result
+                .as_ref()
+                .map(|pool| pools::has_member(pool, member));
             // The caller may have been cancelled and then needs no response.
             let _ = caller.send(is_listed.map_err(Clone::clone));
         }

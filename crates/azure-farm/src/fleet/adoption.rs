@@ -102,7 +102,7 @@ struct ExistingSet {
     interfaces: Vec<Value>,
 }
 
-fn text<'v>(value: &'v Value, path: &str) -> &'v str {
+fn str_at<'v>(value: &'v Value, path: &str) -> &'v str {
     value
         .pointer(path)
         .and_then(Value::as_str)
@@ -111,13 +111,13 @@ fn text<'v>(value: &'v Value, path: &str) -> &'v str {
 
 impl ExistingSet {
     fn is_uniform(&self) -> bool {
-        text(&self.body, "/properties/orchestrationMode") != "Flexible"
+        str_at(&self.body, "/properties/orchestrationMode") != "Flexible"
     }
 
     fn has_instance(&self, id: &str) -> bool {
         self.instances
             .iter()
-            .any(|vm| text(vm, "/id").eq_ignore_ascii_case(id))
+            .any(|vm| str_at(vm, "/id").eq_ignore_ascii_case(id))
     }
 
     /// The update that replaces the farm's tags on a resource; `None` if it has them already.
@@ -127,7 +127,7 @@ impl ExistingSet {
         body: &Value,
         set: BTreeMap<String, String>,
     ) -> Result<Option<TagChange>, AzureError> {
-        let before = tags::of(body);
+        let before = tags::from_resource(body);
         let mut after = before.clone();
         // Operators set the protection themselves, possibly before the adoption.
         after.retain(|name, _| !name.starts_with(PREFIX) || name == machine::PROTECTED);
@@ -135,7 +135,7 @@ impl ExistingSet {
         if after == before {
             return Ok(None);
         }
-        let name = ArmName::new(text(body, "/name"))?;
+        let name = ArmName::new(str_at(body, "/name"))?;
         let call = tags::replace(&read(&self.scope, &name)?, &after);
         Ok(Some(TagChange {
             resource: name.to_string(),
@@ -144,7 +144,7 @@ impl ExistingSet {
                 .into_keys()
                 .filter(|name| !after.contains_key(name))
                 .collect(),
-            call: match text(body, "/etag") {
+            call: match str_at(body, "/etag") {
                 "" => call,
                 etag => call.if_match(etag),
             },
@@ -167,7 +167,8 @@ impl SetAdopter {
     /// A setting is invalid.
     pub fn new(table: &Value, clock: &SharedClock) -> Result<SetAdopter, AdoptionError> {
         let settings = AzureSettings::read(table)?;
-        let (azure, _) = crate::client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
+        let (azure, _) =
+            crate::create_client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
         Ok(SetAdopter {
             azure,
             scopes: settings.fleet_scopes()?,
@@ -201,9 +202,9 @@ impl SetAdopter {
                 .list(&machines::in_set(scope, &name)?, TIMEOUT)
                 .await?;
             set.instances
-                .sort_by(|a, b| text(a, "/name").cmp(text(b, "/name")));
+                .sort_by(|a, b| str_at(a, "/name").cmp(str_at(b, "/name")));
             let mut all = azure.list(&interfaces::list(scope), TIMEOUT).await?;
-            all.retain(|one| set.has_instance(text(one, "/properties/virtualMachine/id")));
+            all.retain(|one| set.has_instance(str_at(one, "/properties/virtualMachine/id")));
             set.interfaces = all;
         }
         Ok(set)
@@ -223,7 +224,7 @@ impl SetAdopter {
             DesiredSet::of(spec).map_err(|error| AdoptionError::Refused(error.reason))?;
         let set = self.read(set).await?;
         let mut plan = AdoptionPlan {
-            scale_set: text(&set.body, "/id").to_owned(),
+            scale_set: str_at(&set.body, "/id").to_owned(),
             ..Default::default()
         };
         let team = spec.tags.get("team").cloned().unwrap_or_default();
@@ -262,16 +263,16 @@ impl SetAdopter {
         ]);
         desired_set.record.write(&mut record, &Default::default());
         if set.is_uniform() {
-            let numbers = set.instances.iter().map(|one| text(one, "/instanceId"));
+            let numbers = set.instances.iter().map(|one| str_at(one, "/instanceId"));
             plan.blockers
-                .extend(uniform::adopt(numbers, &mut record).err());
+                .extend(uniform::assign_adopted_slots(numbers, &mut record).err());
         } else {
             for (slot, vm) in set.instances.iter().enumerate() {
-                let tags = machine::adopted_tags(slot, text(vm, "/id"));
+                let tags = machine::adopted_tags(slot, str_at(vm, "/id"));
                 plan.changes.extend(set.retag(machines::get, vm, tags)?);
             }
         }
-        checks::adoption(&set, spec, count, record.len(), &mut plan);
+        checks::check_adoption(&set, spec, count, record.len(), &mut plan);
         plan.changes
             .extend(set.retag(sets::get, &set.body, record)?);
         Ok(plan)
@@ -284,17 +285,17 @@ impl SetAdopter {
     pub async fn plan_release(&self, set: &str) -> Result<AdoptionPlan, AdoptionError> {
         let set = self.read(set).await?;
         let mut plan = AdoptionPlan {
-            scale_set: text(&set.body, "/id").to_owned(),
+            scale_set: str_at(&set.body, "/id").to_owned(),
             ..Default::default()
         };
-        checks::release(&set, &mut plan);
+        checks::check_release(&set, &mut plan);
         plan.changes
             .extend(set.retag(sets::get, &set.body, BTreeMap::new())?);
         if set.is_uniform() {
             return Ok(plan);
         }
         let mut attached = self.azure.list(&disks::list(&set.scope)?, TIMEOUT).await?;
-        attached.retain(|disk| set.has_instance(text(disk, "/managedBy")));
+        attached.retain(|disk| set.has_instance(str_at(disk, "/managedBy")));
         let parts: [(ReadCall, &[Value]); 3] = [
             (
                 |scope, name| Ok(interfaces::get(scope, name)),

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use oast_azure::compute::options::{self, DEFAULT_DISK_TYPE};
-use oast_azure::compute::{PowerState, disks, machines, read};
+use oast_azure::compute::{PowerState, disks, machines, parse_model};
 use oast_azure::{ArmCall, ArmName, AzureError, ErrorClass};
 use oast_model::azure::DataDiskOptions;
 use oast_worker::provider::{ErrorKind, ProviderError};
@@ -48,7 +48,7 @@ impl InstanceDisks<'_> {
             }
             let disk_resource = self.find(disk).await?;
             match disk_resource["properties"]["provisioningState"].as_str() {
-                Some("Succeeded") => attachments.push(attachment(disk, &disk_resource)),
+                Some("Succeeded") => attachments.push(disk_attachment(disk, &disk_resource)),
                 None | Some("Failed") => self.start_operation(self.create(disk)).await?,
                 Some(_) => {}
             }
@@ -78,7 +78,7 @@ impl InstanceDisks<'_> {
             if disk.is_persistent() {
                 let disk_resource = self.find(disk).await?;
                 if !disk_resource.is_null() && disk_resource["managedBy"].is_null() {
-                    detached.push(attachment(disk, &disk_resource));
+                    detached.push(disk_attachment(disk, &disk_resource));
                 }
             }
         }
@@ -97,7 +97,11 @@ impl InstanceDisks<'_> {
             return Ok(());
         };
         let scope = &self.inner.scope;
-        match PowerState::of_view(&self.read(machines::view(scope, &old.name)).await?) {
+        match PowerState::of_view(
+            &self
+                .read(machines::get_instance_view(scope, &old.name))
+                .await?,
+        ) {
             // The shutdown flushes the file systems.
             PowerState::Running | PowerState::Starting => {
                 self.start_operation(machines::power_off(scope, &old.name))
@@ -162,7 +166,7 @@ impl InstanceDisks<'_> {
             .as_deref()
             .unwrap_or(DEFAULT_DISK_TYPE);
         let zone = zone_of(self.set, self.slot).filter(|_| !kind.ends_with("_ZRS"));
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.set.region,
             "zones": zone.as_slice(),
             "sku": {"name": kind},
@@ -173,7 +177,7 @@ impl InstanceDisks<'_> {
             },
         }))?;
         let call = disks::put(&self.inner.scope, &self.name(disk)?, model)?;
-        Ok(options::disk(call, &self.options.fleet.vm))
+        Ok(options::with_disk_options(call, &self.options.fleet.vm))
     }
 
     fn name(&self, disk: &DataDiskOptions) -> Result<ArmName, AzureError> {
@@ -214,6 +218,6 @@ impl InstanceDisks<'_> {
     }
 }
 
-fn attachment(disk: &DataDiskOptions, disk_resource: &Value) -> Value {
+fn disk_attachment(disk: &DataDiskOptions, disk_resource: &Value) -> Value {
     options::attached_disk(disk, disk_resource["id"].as_str().unwrap_or_default())
 }

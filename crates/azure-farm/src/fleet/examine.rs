@@ -134,7 +134,7 @@ impl FleetRouter {
                 daemon: daemon_use(fleet),
             };
             findings.extend(checks.inbound(&network).await);
-            needs(home, &network, found_set.as_ref(), &mut needed);
+            add_required_actions(home, &network, found_set.as_ref(), &mut needed);
             let demand = demands.entry(region).or_default();
             // Hooks and jobs run in the region of the first set.
             demand.runs_commands |= runs_commands(fleet) && set.name == fleet.sets[0].name;
@@ -213,7 +213,7 @@ fn daemon_use(fleet: &FleetSpec) -> DaemonUse {
 }
 
 /// Adds the actions without which a rollout to a set fails.
-fn needs(
+fn add_required_actions(
     home: &ProviderInner,
     network: &SetNetwork<'_>,
     found_set: Option<&FoundSet<'_>>,
@@ -291,7 +291,7 @@ fn needs(
             .iter()
             .filter_map(|vm| Some(vm.interface.as_ref()?.body()));
         let model = (!is_flexible).then_some(&set.model.interface);
-        for id in interfaces.chain(model).flat_map(network::references) {
+        for id in interfaces.chain(model).flat_map(network::referenced_ids) {
             needed.refer_to("the network interfaces of the instances", id);
         }
     }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::flexible::FlexibleSet;
 use super::inventory::ObservedSet;
 use super::machine::FleetMachine;
-use super::options::{digest, locked};
+use super::options::{lock_ignoring_poison, options_digest};
 use super::{CALL, ProviderResult};
 use crate::refusal::provider_error;
 
@@ -32,7 +32,7 @@ pub(super) struct ExtensionPolls(Mutex<BTreeMap<String, Duration>>);
 
 impl ExtensionPolls {
     fn is_due(&self, machine: &FleetMachine, now: Duration, interval: Duration) -> bool {
-        let mut polls = locked(&self.0);
+        let mut polls = lock_ignoring_poison(&self.0);
         polls.retain(|_, next| *next > now);
         let due = !polls.contains_key(machine.name.as_str());
         if due {
@@ -60,7 +60,7 @@ impl FlexibleSet<'_> {
             return Ok(());
         };
         let is_current =
-            [required, &set.record.options_digest].contains(&&*digest(&set_options.fleet));
+            [required, &set.record.options_digest].contains(&&*options_digest(&set_options.fleet));
         let interval = inner.settings.poll_interval.duration();
         if !is_current
             || !inner
@@ -92,7 +92,7 @@ impl FlexibleSet<'_> {
                         && same(&one["type"], &extension.kind)
                 });
             let call = extensions::put(&inner.scope, &machine.name, &set.region, extension);
-            let call = call.map(|call| options::tagged(call, &set_options.fleet.vm));
+            let call = call.map(|call| options::with_tags(call, &set_options.fleet.vm));
             let call = call.map_err(|problem| provider_error(&*doing, &problem))?;
             let subject = format!("`{}` of `azure.extensions`", extension.name);
             let failure =

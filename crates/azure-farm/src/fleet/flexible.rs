@@ -26,7 +26,7 @@ use super::data_disks::InstanceDisks;
 use super::extensions::REQUIRED_TAG;
 use super::inventory::ObservedSet;
 use super::machine::{self, FleetMachine};
-use super::options::digest;
+use super::options::options_digest;
 use super::replacement::{is_freeing_quota, wait_for_deletion};
 use super::user_data::{UserData, line_for};
 use super::{
@@ -260,7 +260,7 @@ impl FlexibleSet<'_> {
         if !set_options.fleet.extensions.is_empty() {
             machine_spec
                 .tags
-                .insert(REQUIRED_TAG.to_owned(), digest(&set_options.fleet));
+                .insert(REQUIRED_TAG.to_owned(), options_digest(&set_options.fleet));
         }
         let mut vm = definition::instance_options(&traits, &set_options.fleet.vm);
         if set_options.fleet.logs.is_some() {
@@ -277,10 +277,10 @@ impl FlexibleSet<'_> {
             machine_spec.user_data = Some(Secret::new(String::from_utf8_lossy(&all).into_owned()));
         }
         let call = machine_spec.put(scope, &name).map(|call| {
-            let call = options::machine(call, &vm, traits.plan.as_ref());
+            let call = options::with_vm_options(call, &vm, traits.plan.as_ref());
             let group = set.security_group(set_options.fleet.network_security_group.as_deref());
-            let call = options::secured(call, group);
-            options::instance(call, &pools, &disks).if_absent()
+            let call = options::with_security_group(call, group);
+            options::with_pools_and_disks(call, &pools, &disks).if_absent()
         });
         match self
             .0
@@ -314,14 +314,14 @@ fn is_fast_copy(image: &ImageRef) -> bool {
 }
 
 /// Creates a set, or updates it to the desired state.
-pub(super) async fn put(
+pub(super) async fn put_scale_set(
     inner: &ProviderInner,
     observed_set: Option<&ObservedSet>,
     desired_set: &DesiredSet,
 ) -> ProviderResult<()> {
     let ended_instances = observed_set.map(|set| set.record.ended.clone());
     let tags = desired_set.tags(observed_set, &ended_instances.unwrap_or_default());
-    let call = sets::flexible(
+    let call = sets::put_flexible(
         &inner.scope,
         &desired_set.name,
         &desired_set.region,

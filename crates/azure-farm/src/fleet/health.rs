@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_worker::probe::{self, InstanceProbe};
 use oast_worker::provider::ProviderHealth;
 use tokio::net::TcpStream;
@@ -92,7 +92,8 @@ impl HealthProbes {
                 return Err("it has no address yet".to_owned());
             };
             if check.path.is_empty() {
-                return match timeout(&*self.clock, check.timeout, TcpStream::connect(address)).await
+                return match with_timeout(&*self.clock, check.timeout, TcpStream::connect(address))
+                    .await
                 {
                     Ok(connected) => connected
                         .map(drop)

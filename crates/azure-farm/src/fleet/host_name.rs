@@ -2,7 +2,7 @@
 
 use oast_model::pipeline::OsFamily;
 
-use super::machine::mark;
+use super::machine::operation_mark;
 
 /// Azure appends six characters to a prefix. A DNS label has at most 63, a Windows name 15.
 const LINUX_PREFIX_MAX: usize = 57;
@@ -32,7 +32,7 @@ pub(super) fn prefix_of_set(set: &str, os: OsFamily) -> String {
         prefix.insert(0, 'o');
     }
     prefix.truncate(most - HASH);
-    prefix + &mark(set)[..HASH]
+    prefix + &operation_mark(set)[..HASH]
 }
 
 #[cfg(test)]

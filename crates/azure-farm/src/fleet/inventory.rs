@@ -184,7 +184,7 @@ pub(super) struct InventoryCache {
     nudge: Notify,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Nothing under these locks panics.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -213,13 +213,15 @@ impl InventoryCache {
     /// Notifies watchers that this worker changed a scale set.
     pub(super) fn notify_changed(&self, set: &str) {
         let now = self.clock.monotonic();
-        locked(&self.marks).changed.insert(set.to_owned(), now);
+        lock_ignoring_poison(&self.marks)
+            .changed
+            .insert(set.to_owned(), now);
         self.nudge.notify_waiters();
     }
 
     /// Records that this worker created, changed or deleted a set.
     pub(super) fn notify_set_changed(&self, set: &str) {
-        locked(&self.marks).sets_changed = true;
+        lock_ignoring_poison(&self.marks).sets_changed = true;
         self.notify_changed(set);
     }
 
@@ -227,7 +229,9 @@ impl InventoryCache {
     /// stays within the limit on listings.
     pub(super) fn expect_machine(&self, set: &str) {
         let now = self.clock.monotonic();
-        locked(&self.marks).canaries.insert(set.to_owned(), now);
+        lock_ignoring_poison(&self.marks)
+            .canaries
+            .insert(set.to_owned(), now);
     }
 
     /// The shorter polling interval that applies while a VM of these sets is expected to start.
@@ -236,7 +240,7 @@ impl InventoryCache {
         sets: impl Iterator<Item = &'a str>,
     ) -> Option<Duration> {
         let now = self.clock.monotonic();
-        let marks = locked(&self.marks);
+        let marks = lock_ignoring_poison(&self.marks);
         let mut requests = sets.filter_map(|set| marks.canaries.get(set));
         let is_due = requests.any(|at| EXPECTED_START.contains(&now.saturating_sub(*at).as_secs()));
         is_due.then(|| self.every / EXPECTED_SPEEDUP)
@@ -246,7 +250,7 @@ impl InventoryCache {
     pub(super) fn due<'a>(&self, sets: impl Iterator<Item = &'a str> + Clone) -> Duration {
         let now = self.clock.monotonic();
         let every = self.expected_interval(sets.clone()).unwrap_or(self.every);
-        let marks = locked(&self.marks);
+        let marks = lock_ignoring_poison(&self.marks);
         let changed = sets.filter_map(|set| marks.changed.get(set).copied()).max();
         changed.unwrap_or_default().max(now.saturating_sub(every))
     }
@@ -288,7 +292,7 @@ impl InventoryCache {
     pub(super) async fn sets(&self) -> Result<Arc<Vec<ObservedSet>>, AzureError> {
         let mut newest = self.sets.lock().await;
         let now = self.clock.monotonic();
-        let changed = std::mem::take(&mut locked(&self.marks).sets_changed);
+        let changed = std::mem::take(&mut lock_ignoring_poison(&self.marks).sets_changed);
         if let Some(listing) = newest.as_ref()
             && !changed
             && listing.began + self.every * SETS_EVERY > now
@@ -308,10 +312,12 @@ impl InventoryCache {
             found: observed_sets.clone(),
         });
         let is_there = |name: &String| observed_sets.iter().any(|set| set.name.as_str() == name);
-        locked(&self.machines).retain(|name, _| is_there(name));
-        locked(&self.members).retain(|name, _| is_there(name));
-        locked(&self.marks).changed.retain(|name, _| is_there(name));
-        locked(&self.marks)
+        lock_ignoring_poison(&self.machines).retain(|name, _| is_there(name));
+        lock_ignoring_poison(&self.members).retain(|name, _| is_there(name));
+        lock_ignoring_poison(&self.marks)
+            .changed
+            .retain(|name, _| is_there(name));
+        lock_ignoring_poison(&self.marks)
             .canaries
             .retain(|name, _| is_there(name));
         Ok(observed_sets)
@@ -328,7 +334,7 @@ impl InventoryCache {
     pub(super) async fn cached_set(&self, name: &str) -> Option<ObservedSet> {
         let sets = self.sets().await.ok()?;
         let mut set = sets.iter().find(|set| set.name.as_str() == name)?.clone();
-        let newest = locked(&self.machines).get(name)?.clone();
+        let newest = lock_ignoring_poison(&self.machines).get(name)?.clone();
         set.machines = newest.lock().await.as_ref()?.found.clone();
         Some(set)
     }
@@ -348,7 +354,7 @@ impl InventoryCache {
         if let Some(listing) = self.interfaces.lock().await.as_mut() {
             Arc::make_mut(&mut listing.found).insert(id, interface.clone());
         }
-        let machines = locked(&self.machines).get(set).cloned();
+        let machines = lock_ignoring_poison(&self.machines).get(set).cloned();
         let Some(machines) = machines else { return };
         if let Some(listing) = machines.lock().await.as_mut() {
             let all = Arc::make_mut(&mut listing.found);
@@ -360,7 +366,7 @@ impl InventoryCache {
 
     /// Marks the cached network interfaces as stale, so that the next poll reloads them.
     pub(super) fn invalidate_interfaces(&self) {
-        locked(&self.marks).doubted = self.clock.monotonic();
+        lock_ignoring_poison(&self.marks).doubted = self.clock.monotonic();
     }
 
     /// The members of a Uniform set, observed at `since` or later.
@@ -369,7 +375,7 @@ impl InventoryCache {
         set: &ArmName,
         since: Duration,
     ) -> Result<Arc<SetMembers>, AzureError> {
-        let newest = locked(&self.members)
+        let newest = lock_ignoring_poison(&self.members)
             .entry(set.to_string())
             .or_default()
             .clone();
@@ -404,7 +410,7 @@ impl InventoryCache {
         set: &ArmName,
         since: Duration,
     ) -> Result<Arc<Vec<FleetMachine>>, AzureError> {
-        let newest = locked(&self.machines)
+        let newest = lock_ignoring_poison(&self.machines)
             .entry(set.to_string())
             .or_default()
             .clone();
@@ -417,7 +423,7 @@ impl InventoryCache {
         let call = machines::in_set(&self.scope, set)?;
         let listing = self.azure.list(&call, LIST).await?;
         // Updates are conditional on the version read, so a stale list at worst causes a rejection.
-        let doubted = locked(&self.marks).doubted;
+        let doubted = lock_ignoring_poison(&self.marks).doubted;
         let usable = doubted.max(began.saturating_sub(self.every));
         let read = |interfaces: &MachineInterfaces| -> Vec<FleetMachine> {
             let read = |body| FleetMachine::of(body, interfaces);

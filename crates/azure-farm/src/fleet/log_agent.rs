@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use oast_azure::compute::traits;
 use oast_azure::{ErrorClass, monitor};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::azure::VmOptions;
 use oast_model::azure::rules::LOG_AGENT_DISK_MIN;
 use oast_model::fleet::{InstanceLogs, LogAgentState};
@@ -24,7 +24,7 @@ use oast_worker::provider::{ErrorKind, ProviderError};
 use tracing::warn;
 
 use super::inventory::ObservedSet;
-use super::options::locked;
+use super::options::lock_ignoring_poison;
 use super::record::LOGS;
 use super::{CALL, DesiredSet, ProviderInner, ProviderResult};
 use crate::refusal::provider_error;
@@ -60,7 +60,7 @@ struct Progress {
 
 impl LogAgentWork {
     fn get(&self, resource: &str, rule: &str) -> Option<Progress> {
-        locked(&self.0)
+        lock_ignoring_poison(&self.0)
             .get(resource)
             .filter(|known| known.rule == rule)
             .cloned()
@@ -68,7 +68,7 @@ impl LogAgentWork {
 
     /// Takes the next step if it is due, so that concurrent observers do not repeat it.
     fn take_step(&self, resource: &str, rule: &str, now: Duration) -> Option<Progress> {
-        let mut all = locked(&self.0);
+        let mut all = lock_ignoring_poison(&self.0);
         let mut progress = match all.get(resource).filter(|known| known.rule == rule) {
             Some(known) if known.next > now => return None,
             Some(known) => known.clone(),
@@ -87,7 +87,7 @@ impl LogAgentWork {
     }
 
     fn record(&self, resource: &str, progress: Progress) {
-        locked(&self.0).insert(resource.to_owned(), progress);
+        lock_ignoring_poison(&self.0).insert(resource.to_owned(), progress);
     }
 }
 
@@ -126,7 +126,7 @@ impl ProviderInner {
         else {
             return Ok(());
         };
-        let read = match monitor::rule(rule) {
+        let read = match monitor::get_rule(rule) {
             Ok(call) => self.azure.read(&call, CALL).await,
             Err(problem) => Err(problem),
         };
@@ -184,8 +184,8 @@ impl ProviderInner {
             return;
         };
         let call = match rule.as_str() {
-            "" => monitor::dissociate(&id),
-            rule => monitor::associate(&id, rule),
+            "" => monitor::dissociate_rule(&id),
+            rule => monitor::associate_rule(&id, rule),
         };
         match self.azure.send(&call, CALL).await {
             Ok(_) => {
@@ -194,7 +194,7 @@ impl ProviderInner {
             }
             Err(problem) => {
                 let error = provider_error("associate the rule", &problem);
-                warn!(set = %set.name, error = %chain(&error), "The rule association of `azure.logs` cannot be written; will retry.");
+                warn!(set = %set.name, error = %error_chain(&error), "The rule association of `azure.logs` cannot be written; will retry.");
                 if is_lasting(&error) {
                     progress.problem = Some(association_problem(&error));
                     progress.next = now + RETRY;

@@ -26,7 +26,7 @@ use serde_json::Value;
 use super::extensions::{INSTALLED, REJECTED, REQUIRED_TAG, RESULT_TAG};
 use super::health::ProbeTarget;
 use super::inventory::ObservedSet;
-use super::record::{SetTags, join_words, split};
+use super::record::{SetTags, join_words, split_tag_words};
 use super::rejections::is_image_fault;
 use super::{host_name, proof};
 
@@ -57,7 +57,7 @@ const MARK: usize = 12;
 const BEFORE_MAX: usize = 8;
 
 /// An operation's mark: a hash of its id that is short enough for resource names.
-pub(super) fn mark(operation: &str) -> String {
+pub(super) fn operation_mark(operation: &str) -> String {
     blake3::hash(operation.as_bytes()).to_hex()[..MARK].to_owned()
 }
 
@@ -65,7 +65,7 @@ pub(super) fn mark(operation: &str) -> String {
 pub(super) fn adopted_tags(slot: usize, id: &str) -> BTreeMap<String, String> {
     let base_tags = [
         (SLOT, slot.to_string()),
-        (OPERATION, mark(id)),
+        (OPERATION, operation_mark(id)),
         (REPLACED, "0".to_owned()),
     ];
     let empty = [BEFORE, IMAGE, VERSION, COPY].map(|name| (name, String::new()));
@@ -123,7 +123,7 @@ impl FleetMachine {
             vm_id: text("/properties/vmId").map(str::to_owned),
             slot: tag(SLOT)?.to_owned(),
             operation: tag(OPERATION)?.to_owned(),
-            before: split(tag(BEFORE)?).map(str::to_owned).collect(),
+            before: split_tag_words(tag(BEFORE)?).map(str::to_owned).collect(),
             replaced: tag(REPLACED)?.parse().ok()?,
             image: ImageRef {
                 name: tag(IMAGE)?.to_owned(),
@@ -216,7 +216,7 @@ impl FleetMachine {
     }
 
     pub(super) fn is_claimed_by(&self, operation: &str) -> bool {
-        self.interface_tag(CLAIM) == Some(&*mark(operation))
+        self.interface_tag(CLAIM) == Some(&*operation_mark(operation))
     }
 
     /// Whether the last operation on this VM created `new`, or `new` has replaced its replacement.
@@ -281,7 +281,7 @@ impl FleetMachine {
     ) -> Option<ArmCall> {
         let revision = self.revision() + 1;
         let interface = self.interface.as_mut()?;
-        interface.set_tag(CLAIM, &mark(operation));
+        interface.set_tag(CLAIM, &operation_mark(operation));
         interface.set_tag(REVISION, &revision.to_string());
         change(self);
         self.interface.as_ref().map(NetworkInterface::put)
@@ -358,7 +358,8 @@ impl FleetMachine {
         let drained = |since: Timestamp| now.since(since) >= record.drain;
         let address = self.interface.as_ref().and_then(NetworkInterface::address);
         InstanceObservation {
-            daemon: proof::endpoint(address, self.vm_id.as_deref()).filter(|_| self.is_running()),
+            daemon: proof::daemon_endpoint(address, self.vm_id.as_deref())
+                .filter(|_| self.is_running()),
             set: set.to_string(),
             id: self.slot.clone(),
             etag: self.etag(),
@@ -419,11 +420,14 @@ pub(super) fn as_rejection(failure: &str) -> Option<String> {
 
 /// The login for holders of the farm's SSH key. There is no usable login without a key or on
 /// Windows, which accepts none.
-pub(super) fn login(os: OsFamily, ssh_key: Option<&str>) -> AdminLogin {
+pub(super) fn admin_login(os: OsFamily, ssh_key: Option<&str>) -> AdminLogin {
     match ssh_key.filter(|_| os == OsFamily::Linux) {
         Some(key) => AdminLogin::Key(key.to_owned()),
         // Azure requires three character classes.
-        None => AdminLogin::Password(Secret::new(format!("{}-aA1", random::token().expose()))),
+        None => AdminLogin::Password(Secret::new(format!(
+            "{}-aA1",
+            random::access_token().expose()
+        ))),
     }
 }
 
@@ -439,7 +443,7 @@ pub(super) struct MachineRequest<'a> {
 
 impl MachineRequest<'_> {
     pub(super) fn mark(&self) -> String {
-        mark(&self.target.operation_id)
+        operation_mark(&self.target.operation_id)
     }
 
     /// The name is deterministic for an operation, so a retry finds the VM that it created.
@@ -485,7 +489,7 @@ impl MachineRequest<'_> {
                 OsFamily::Windows => format!("o-{}", self.mark()),
             },
             user: USER.to_owned(),
-            login: login(os, ssh_key),
+            login: admin_login(os, ssh_key),
             identity: machines.identity.clone(),
             user_data: self.target.given.clone(),
             tags: tags.map(|(name, value)| (name.to_owned(), value)).into(),

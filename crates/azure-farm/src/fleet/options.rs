@@ -16,7 +16,7 @@ use oast_worker::provider::{ErrorKind, ProviderError, SetSpec};
 use oast_worker::publish::lint::NO_VM_AGENT_TAG;
 
 use super::inventory::ObservedSet;
-use super::machine::mark;
+use super::machine::operation_mark;
 use super::{CALL, DesiredSet, ProviderInner, ProviderResult, vm_model};
 use crate::owner::FARM;
 use crate::preflight::PlannedResources;
@@ -40,14 +40,14 @@ pub(super) struct OptionsCache {
 const IMAGES_MAX: usize = 1024;
 
 /// Identifies options in a tag; empty for the defaults.
-pub(super) fn digest(options: &AzureFleetOptions) -> String {
+pub(super) fn options_digest(options: &AzureFleetOptions) -> String {
     match is_unset(options) {
         true => String::new(),
-        false => mark(&serde_json::to_string(options).expect("options are JSON")),
+        false => operation_mark(&serde_json::to_string(options).expect("options are JSON")),
     }
 }
 
-pub(super) fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_ignoring_poison<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -113,7 +113,7 @@ impl ProviderInner {
             fleet: desired_set.options.clone(),
             team: spec.tags.get("team").cloned().unwrap_or_default(),
         };
-        locked(&self.options.sets).insert(spec.name, Arc::new(options));
+        lock_ignoring_poison(&self.options.sets).insert(spec.name, Arc::new(options));
         Ok(desired_set)
     }
 
@@ -185,7 +185,9 @@ impl ProviderInner {
 
     /// The options for new instances of a set.
     pub(super) fn options_of(&self, set: &ObservedSet) -> ProviderResult<Arc<SetOptions>> {
-        let set_options = locked(&self.options.sets).get(set.name.as_str()).cloned();
+        let set_options = lock_ignoring_poison(&self.options.sets)
+            .get(set.name.as_str())
+            .cloned();
         let set_options =
             set_options.or_else(|| set.record.options_digest.is_empty().then(Arc::default));
         set_options.ok_or_else(|| ProviderError {
@@ -201,10 +203,10 @@ impl ProviderInner {
         version: &str,
         doing: &str,
     ) -> ProviderResult<ImageTraits> {
-        if let Some(cached_traits) = locked(&self.options.images).get(version) {
+        if let Some(cached_traits) = lock_ignoring_poison(&self.options.images).get(version) {
             return Ok(cached_traits.clone());
         }
-        let call = traits::get(traits::holder(version))
+        let call = traits::get(traits::trait_holder_id(version))
             .map_err(|problem| provider_error(doing, &problem))?;
         let traits = match self.azure.read(&call, CALL).await {
             Ok(definition) => ImageTraits::of(&definition),
@@ -214,7 +216,7 @@ impl ProviderInner {
             }
             Err(problem) => return Err(provider_error(doing, &problem)),
         };
-        let mut images = locked(&self.options.images);
+        let mut images = lock_ignoring_poison(&self.options.images);
         if images.len() >= IMAGES_MAX {
             images.clear();
         }

@@ -12,7 +12,10 @@ use oast_worker::provider::{DaemonEndpoint, ErrorKind, InstanceObservation, Prov
 use super::ProviderResult;
 
 /// The daemon's endpoint on a running VM, once its address and `vmId` are known.
-pub(super) fn endpoint(address: Option<IpAddr>, vm_id: Option<&str>) -> Option<DaemonEndpoint> {
+pub(super) fn daemon_endpoint(
+    address: Option<IpAddr>,
+    vm_id: Option<&str>,
+) -> Option<DaemonEndpoint> {
     Some(DaemonEndpoint {
         address: SocketAddr::new(address?, DAEMON_PORT),
         machine: vm_id?.to_owned(),

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use oast_azure::compute::capacity::{QuotaUsage, VmSize, sizes, usages};
+use oast_azure::compute::capacity::{QuotaUsage, VmSize, list_quota_usage, list_skus};
 use oast_azure::compute::galleries::normalize_region;
 use oast_azure::{ArmName, AzureClient, AzureError};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_worker::provider::QuotaHeadroom;
 use tracing::warn;
 
@@ -75,7 +75,7 @@ impl QuotaCache {
                 match rooms.fetch_quota(&region, region_quota).await {
                     Ok(region_quota) => drop(rooms.regions().insert(normalize_region(&region), region_quota)),
                     Err(problem) => {
-                        warn!(region, error = %chain(&problem), "Azure quotas are unavailable; creating surge instances may fail.");
+                        warn!(region, error = %error_chain(&problem), "Azure quotas are unavailable; creating surge instances may fail.");
                     }
                 }
             });
@@ -105,14 +105,14 @@ impl QuotaCache {
     ) -> Result<RegionQuota, AzureError> {
         let name = ArmName::new(normalize_region(region))?;
         if region_quota.sizes.is_empty() {
-            let address = sizes(&self.subscription, &name)?;
+            let address = list_skus(&self.subscription, &name)?;
             let listing = self.azure.list(&address, LIST).await?;
             region_quota.sizes = listing
                 .iter()
                 .filter_map(|one| VmSize::of(one, region))
                 .collect();
         }
-        let address = usages(&self.subscription, &name)?;
+        let address = list_quota_usage(&self.subscription, &name)?;
         let listing = self.azure.list(&address, LIST).await?;
         region_quota.limits = listing.iter().filter_map(QuotaUsage::of).collect();
         Ok(region_quota)

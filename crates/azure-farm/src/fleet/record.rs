@@ -88,12 +88,12 @@ impl SetTags {
             ));
         }
         let options = std::mem::take(&mut machines.options);
-        machines.options = routing(
+        machines.options = routing_options(
             options.pools().cloned(),
             options.drain_by_admin_state == Some(true),
         );
         Ok(SetTags {
-            options_digest: super::options::digest(&options),
+            options_digest: super::options::options_digest(&options),
             logs_rule: options.logs.as_ref().map(|logs| logs.rule.clone()),
             fleet: spec.fleet.clone(),
             listen: spec.listen,
@@ -208,7 +208,7 @@ impl SetTags {
     /// Parses the settings. None if the set does not belong to the farm.
     pub(super) fn read(tags: &BTreeMap<String, String>) -> Option<SetTags> {
         let text = |name: &str| tags.get(name).map(String::as_str);
-        let health: Vec<u64> = split(text(HEALTH)?)
+        let health: Vec<u64> = split_tag_words(text(HEALTH)?)
             .map_while(|one| one.parse().ok())
             .collect();
         let [status, interval, timeout, healthy, unhealthy, ref port @ ..] = health[..] else {
@@ -238,11 +238,11 @@ impl SetTags {
             drain: Duration::from_millis(text(DRAIN)?.parse().ok()?),
             machines: AzureInstances {
                 adopt: text(super::adoption::ADOPTED_AS).is_some(),
-                options: routing(pools, options.ends_with(ADMIN_STATE)),
+                options: routing_options(pools, options.ends_with(ADMIN_STATE)),
                 size: text(SIZE)?.to_owned(),
                 subnet: text(SUBNET)?.to_owned(),
                 pool: id(POOL),
-                zones: split(text(ZONES)?)
+                zones: split_tag_words(text(ZONES)?)
                     .map_while(|one| one.parse().ok())
                     .collect(),
                 spot: text(SPOT) == Some("true"),
@@ -252,7 +252,7 @@ impl SetTags {
                     _ => OrchestrationMode::Flexible,
                 },
             },
-            ended: split(text(ENDED).unwrap_or_default())
+            ended: split_tag_words(text(ENDED).unwrap_or_default())
                 .map(str::to_owned)
                 .collect(),
         })
@@ -267,7 +267,10 @@ fn probe_tag(options: &ProbeOptions) -> String {
 }
 
 /// The options that decide how traffic reaches an instance.
-fn routing(pools: impl Iterator<Item = String>, drain_by_admin_state: bool) -> AzureFleetOptions {
+fn routing_options(
+    pools: impl Iterator<Item = String>,
+    drain_by_admin_state: bool,
+) -> AzureFleetOptions {
     let (gateways, balancers) = pools.partition(|id| is_gateway(id));
     AzureFleetOptions {
         load_balancer_backend_address_pools: balancers,
@@ -278,7 +281,7 @@ fn routing(pools: impl Iterator<Item = String>, drain_by_admin_state: bool) -> A
 }
 
 /// Splits a tag value into words.
-pub(super) fn split(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn split_tag_words(text: &str) -> impl Iterator<Item = &str> {
     text.split(' ').filter(|word| !word.is_empty())
 }
 
@@ -316,7 +319,7 @@ pub(super) mod tests {
             drain: Duration::from_secs(30),
             machines: AzureInstances {
                 adopt: false,
-                options: routing(
+                options: routing_options(
                     ["/loadBalancers/a", "/applicationGateways/b"]
                         .map(str::to_owned)
                         .into_iter(),
@@ -339,7 +342,7 @@ pub(super) mod tests {
         let current = ["/loadBalancers/a", "/applicationGateways/by-hand"].map(str::to_owned);
         let mut record = record();
         assert!(record.with_unmanaged(&[], current.to_vec()).is_empty());
-        record.machines.options = routing(current[..1].iter().cloned(), false);
+        record.machines.options = routing_options(current[..1].iter().cloned(), false);
         assert_eq!(record.with_unmanaged(&[], current.to_vec()), current[1..]);
         assert_eq!(
             record.with_unmanaged(&record.pools(), current.to_vec()),

@@ -16,11 +16,11 @@ use oast_azure::operation::PollProgress;
 use oast_azure::{
     ArmCall, ArmName, AzureError, ErrorClass, LongRunningOperation, OperationError, OperationStart,
 };
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_worker::provider::ErrorKind;
 use tracing::warn;
 
-use super::options::locked;
+use super::options::lock_ignoring_poison;
 use super::{CALL, ProviderInner, ProviderResult};
 
 /// How long a rejected background change is not repeated.
@@ -81,7 +81,9 @@ impl ProviderInner {
     /// Azure rejects the call, or has failed the operation that the same call started before.
     pub(super) async fn begin(&self, call: &ArmCall) -> Result<OperationStart, AzureError> {
         let (key, body) = (call_key(call), blake3::hash(&call.body));
-        let earlier = locked(&self.rejections.started).get(&key).cloned();
+        let earlier = lock_ignoring_poison(&self.rejections.started)
+            .get(&key)
+            .cloned();
         let mut repeats = 0;
         if let Some(earlier) = earlier.filter(|earlier| earlier.body == body)
             && let Some(problem) = self.failure_of(call).await
@@ -89,13 +91,13 @@ impl ProviderInner {
             if problem.class != ErrorClass::Transient || earlier.repeats >= REPEATS_MAX {
                 return Err(into_final(problem));
             }
-            warn!(resource = call.target, error = %chain(&problem), "An Azure operation failed; retrying.");
+            warn!(resource = call.target, error = %error_chain(&problem), "An Azure operation failed; retrying.");
             repeats = earlier.repeats + 1;
         }
         let begin_result = self.azure.begin(call, CALL).await?;
         if let OperationStart::Running(operation) = &begin_result {
             let at = self.clock.monotonic();
-            let mut started = locked(&self.rejections.started);
+            let mut started = lock_ignoring_poison(&self.rejections.started);
             started.retain(|_, call| at.saturating_sub(call.at) < REMEMBERED);
             let call = StartedCall {
                 at,
@@ -112,13 +114,15 @@ impl ProviderInner {
     /// Each failure is returned once. Being superseded by another operation is no failure.
     pub(super) async fn failure_of(&self, call: &ArmCall) -> Option<AzureError> {
         let key = call_key(call);
-        let earlier = locked(&self.rejections.started).get(&key).cloned();
+        let earlier = lock_ignoring_poison(&self.rejections.started)
+            .get(&key)
+            .cloned();
         let mut operation = earlier?.operation;
         let poll = ArmCall::new(Method::GET, operation.next_url());
         let reply = self.azure.send(&poll, CALL).await.ok()?;
         let progress = operation.apply_response(Ok(&reply), self.azure.cloud());
         if !matches!(progress, Ok(PollProgress::Wait(_))) {
-            locked(&self.rejections.started).remove(&key);
+            lock_ignoring_poison(&self.rejections.started).remove(&key);
         }
         match progress {
             Err(OperationError::Failed { problem }) if problem.class != ErrorClass::Conflict => {
@@ -130,7 +134,10 @@ impl ProviderInner {
 
     /// Why the background change of the instance with this etag was rejected.
     pub(super) fn rejection(&self, set: &ArmName, etag: &str) -> Option<String> {
-        let (now, failed) = (self.clock.monotonic(), locked(&self.rejections.failed));
+        let (now, failed) = (
+            self.clock.monotonic(),
+            lock_ignoring_poison(&self.rejections.failed),
+        );
         let change = failed.get(&(set.to_string(), etag.to_owned()))?;
         let stands = change.is_rejection && now.saturating_sub(change.last) < PAUSE;
         stands.then(|| change.reason.clone())
@@ -139,7 +146,7 @@ impl ProviderInner {
     /// Records the outcome of a background change of the instance with this etag.
     pub(super) fn record_outcome(&self, set: &ArmName, etag: &str, outcome: &ProviderResult<()>) {
         let (now, key) = (self.clock.monotonic(), (set.to_string(), etag.to_owned()));
-        let mut failed = locked(&self.rejections.failed);
+        let mut failed = lock_ignoring_poison(&self.rejections.failed);
         let earlier = failed.remove(&key);
         let Err(error) = outcome else {
             return;
@@ -148,7 +155,7 @@ impl ProviderInner {
         if matches!(error.kind, ErrorKind::Conflict { .. }) {
             return;
         }
-        warn!(%set, instance = etag, error = %chain(error), "Updating an instance failed; will retry.");
+        warn!(%set, instance = etag, error = %error_chain(error), "Updating an instance failed; will retry.");
         let is_recent = |change: &FailedChange| now.saturating_sub(change.last) < PAUSE;
         failed.retain(|_, change| is_recent(change));
         let first = earlier.filter(is_recent).map_or(now, |change| change.first);

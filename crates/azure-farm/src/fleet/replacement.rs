@@ -18,7 +18,7 @@ use oast_worker::provider::{
 use super::ProviderResult;
 use super::flexible::FlexibleSet;
 use super::inventory::ObservedSet;
-use super::machine::{FleetMachine, MachineRequest, mark};
+use super::machine::{FleetMachine, MachineRequest, operation_mark};
 
 /// The retry delay while a deletion frees quota.
 const DELETION: Duration = Duration::from_secs(15);
@@ -31,15 +31,15 @@ impl FlexibleSet<'_> {
         image: &ImageRef,
     ) -> ProviderResult<InstanceObservation> {
         let (mut set, mut old) = self.find(target, "replace").await?;
-        if predecessor(&set, &old).is_some() {
+        if find_predecessor(&set, &old).is_some() {
             // Azure may have provisioned the VM since the last listing.
             (set, old) = self.find_now(target, "replace").await?;
         }
-        if old.operation == mark(&target.operation_id) {
+        if old.operation == operation_mark(&target.operation_id) {
             return Ok(self.instance(&set, &old));
         }
         let replaced = old.replaced + 1;
-        if let Some(kept_machine) = predecessor(&set, &old).cloned() {
+        if let Some(kept_machine) = find_predecessor(&set, &old).cloned() {
             old = self.discard(&set, target, &old, kept_machine).await?;
             if old.is_running() && self.instance(&set, &old).image.is_same_version(image) {
                 return Ok(self.instance(&set, &old));
@@ -126,7 +126,7 @@ impl FlexibleSet<'_> {
 }
 
 /// The VM that `new` was to replace, if Azure has not provisioned `new`.
-fn predecessor<'s>(set: &'s ObservedSet, new: &'s FleetMachine) -> Option<&'s FleetMachine> {
+fn find_predecessor<'s>(set: &'s ObservedSet, new: &'s FleetMachine) -> Option<&'s FleetMachine> {
     let mut older = set.machines_of(&new.slot).skip(1);
     older
         .find(|old| !old.is_leaving())

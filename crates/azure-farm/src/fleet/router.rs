@@ -131,14 +131,17 @@ impl FleetRouter {
     }
 }
 
-fn rename(set: &mut SetObservation, name: &str) {
+fn rename_set(set: &mut SetObservation, name: &str) {
     name.clone_into(&mut set.name);
     for instance in &mut set.instances {
         name.clone_into(&mut instance.set);
     }
 }
 
-fn renamed(instance: InstanceObservation, target: &OperationTarget) -> InstanceObservation {
+fn with_target_set_name(
+    instance: InstanceObservation,
+    target: &OperationTarget,
+) -> InstanceObservation {
     InstanceObservation {
         set: target.set.clone(),
         ..instance
@@ -146,7 +149,7 @@ fn renamed(instance: InstanceObservation, target: &OperationTarget) -> InstanceO
 }
 
 /// Gives adopted sets the farm's names. Outside the farm's own group, only adopted sets count.
-async fn translate(
+async fn translate_set_names(
     group: &AzureProvider,
     is_home: bool,
     observation: ProviderResult<FleetObservation>,
@@ -168,7 +171,7 @@ async fn translate(
             .find(|observed_sets| observed_sets.name.as_str() == set.name);
         let alias = observed_set.and_then(ObservedSet::adopted_as);
         match alias {
-            Some(alias) => rename(set, alias),
+            Some(alias) => rename_set(set, alias),
             // The temporary sets of commands are in the farm's group even if the fleet is not.
             None => {
                 complete |= is_home && observed_set.is_some() && !set.name.starts_with(COMMAND_SET)
@@ -180,7 +183,9 @@ async fn translate(
 }
 
 /// Merges the views of all groups; `None` until each relevant group has responded.
-fn merge(views: &[Option<ProviderResult<GroupView>>]) -> Option<ProviderResult<FleetObservation>> {
+fn merge_group_views(
+    views: &[Option<ProviderResult<GroupView>>],
+) -> Option<ProviderResult<FleetObservation>> {
     let mut all = FleetObservation::default();
     for view in views {
         let view = match view.clone()? {
@@ -196,7 +201,7 @@ fn merge(views: &[Option<ProviderResult<GroupView>>]) -> Option<ProviderResult<F
     Some(Ok(all))
 }
 
-fn permanent(set: &str, reason: &str) -> ProviderError {
+fn permanent_error(set: &str, reason: &str) -> ProviderError {
     ProviderError {
         kind: ErrorKind::Permanent,
         doing: format!("change scale set {set}"),
@@ -223,14 +228,14 @@ impl FleetProvider for FleetRouter {
             .map(|(index, group)| {
                 let watch = group.watch(fleet).then(move |seen| {
                     let group = group.clone();
-                    async move { (index, translate(&group, index == 0, seen).await) }
+                    async move { (index, translate_set_names(&group, index == 0, seen).await) }
                 });
                 watch.boxed()
             });
         let mut views = vec![None; self.groups.len()];
         let merged = stream::select_all(watches).filter_map(move |(index, view)| {
             views[index] = Some(view);
-            std::future::ready(merge(&views))
+            std::future::ready(merge_group_views(&views))
         });
         merged.boxed()
     }
@@ -251,7 +256,7 @@ impl FleetProvider for FleetRouter {
             if same_name.is_some_and(|set| set.adopted_as().is_some())
                 || self.adopted(&spec.name).await?.is_some()
             {
-                return Err(permanent(
+                return Err(permanent_error(
                     &spec.name,
                     "it is adopted: set `azure.adopt: true` in the fleet, or run `oast fleet disown`",
                 ));
@@ -263,7 +268,7 @@ impl FleetProvider for FleetRouter {
             group.inner.looks.notify_set_changed(&spec.name);
         }
         let Some((group, set)) = self.adopted(&spec.name).await? else {
-            return Err(permanent(
+            return Err(permanent_error(
                 &spec.name,
                 "no scale set is adopted for it: run `oast fleet adopt`, and check the worker's `azure.adopt_groups`",
             ));
@@ -271,7 +276,7 @@ impl FleetProvider for FleetRouter {
         if set.tags.get(TEAM) != spec.tags.get("team") {
             let owner = spec.tags.get("team");
             let flag = owner.map_or_else(String::new, |owner| format!(" with `--owner {owner}`"));
-            return Err(permanent(
+            return Err(permanent_error(
                 &spec.name,
                 &format!("it was adopted for another team: release it and adopt it again{flag}"),
             ));
@@ -281,13 +286,13 @@ impl FleetProvider for FleetRouter {
             ..spec.clone()
         };
         let mut observation = group.ensure_set(operation_id, &actual).await?;
-        rename(&mut observation, &spec.name);
+        rename_set(&mut observation, &spec.name);
         Ok(observation)
     }
 
     async fn delete_set(&self, operation_id: &str, set: &str) -> ProviderResult<()> {
         match self.adopted(set).await? {
-            Some(_) => Err(permanent(
+            Some(_) => Err(permanent_error(
                 set,
                 "the farm does not delete adopted sets: run `oast fleet disown`",
             )),
@@ -301,7 +306,10 @@ impl FleetProvider for FleetRouter {
         image: &ImageRef,
     ) -> ProviderResult<InstanceObservation> {
         let (group, actual) = self.route(target).await?;
-        Ok(renamed(group.create(&actual, image).await?, target))
+        Ok(with_target_set_name(
+            group.create(&actual, image).await?,
+            target,
+        ))
     }
 
     async fn reimage(
@@ -310,22 +318,25 @@ impl FleetProvider for FleetRouter {
         image: &ImageRef,
     ) -> ProviderResult<InstanceObservation> {
         let (group, actual) = self.route(target).await?;
-        Ok(renamed(group.reimage(&actual, image).await?, target))
+        Ok(with_target_set_name(
+            group.reimage(&actual, image).await?,
+            target,
+        ))
     }
 
     async fn restart(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {
         let (group, actual) = self.route(target).await?;
-        Ok(renamed(group.restart(&actual).await?, target))
+        Ok(with_target_set_name(group.restart(&actual).await?, target))
     }
 
     async fn drain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {
         let (group, actual) = self.route(target).await?;
-        Ok(renamed(group.drain(&actual).await?, target))
+        Ok(with_target_set_name(group.drain(&actual).await?, target))
     }
 
     async fn undrain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {
         let (group, actual) = self.route(target).await?;
-        Ok(renamed(group.undrain(&actual).await?, target))
+        Ok(with_target_set_name(group.undrain(&actual).await?, target))
     }
 
     async fn delete(&self, target: &OperationTarget) -> ProviderResult<()> {

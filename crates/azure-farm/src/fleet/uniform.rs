@@ -27,7 +27,7 @@ use oast_worker::provider::{
 use serde_json::json;
 
 use super::inventory::ObservedSet;
-use super::machine::{USER, as_rejection, login};
+use super::machine::{USER, admin_login, as_rejection};
 use super::rejections::{into_final, is_image_fault};
 use super::user_data::{UserData, line_for};
 use super::vm_model::STANDARD;
@@ -37,13 +37,13 @@ use super::{
 };
 use crate::refusal::{BUSY, provider_error};
 use crate::{definition, owner};
-pub(super) use adopt::adopt;
+pub(super) use adopt::assign_adopted_slots;
 use instance_table::{
     InstanceRow, InstanceTable, InstanceTransition, RowOperation, RowRejection, RowRequest,
     TableDraft,
 };
 pub(super) use members::SetMembers;
-use members::{SetMember, has_pools, phase};
+use members::{SetMember, has_pools, provisioning_phase};
 use write_batcher::WriteBatcher;
 
 mod adopt;
@@ -99,7 +99,7 @@ impl SetWriters {
 }
 
 /// Creates a set, or updates it to the desired state.
-pub(super) async fn put(
+pub(super) async fn put_scale_set(
     inner: &ProviderInner,
     observed_set: Option<&ObservedSet>,
     desired_set: &DesiredSet,
@@ -152,7 +152,7 @@ pub(super) async fn put(
         subnet_id: machines.subnet.clone(),
         prefix: prefix.unwrap_or_else(|| host_name::prefix_of_set(desired_set.name.as_str(), os)),
         user: USER.to_owned(),
-        login: login(os, inner.ssh_key.as_deref()),
+        login: admin_login(os, inner.ssh_key.as_deref()),
         identity: machines.identity.clone(),
     };
     let call = model.put(&inner.scope, &desired_set.name, capacity, &json!(tags));
@@ -245,7 +245,7 @@ impl UniformSet<'_> {
         let phase = match member {
             None => ProvisioningPhase::Creating,
             Some(_) if cell.way != InstanceTransition::There => ProvisioningPhase::Creating,
-            Some(member) => phase(member),
+            Some(member) => provisioning_phase(member),
         };
         let name = member.map(|member| members.name(&member.seen.id));
         let name = name.unwrap_or_default();
@@ -264,11 +264,12 @@ impl UniformSet<'_> {
         // The drain is recorded before the interface is changed.
         let is_drained =
             |time| time >= record.drain && (record.drains_by_admin_state() || in_pools(&[]));
-        let etag = instance_table::etag(slot, cell);
+        let etag = instance_table::instance_etag(slot, cell);
         let rejection = self.inner.rejection(&members.set.name, &etag);
         let running = member.filter(|_| phase == ProvisioningPhase::Running);
         Some(InstanceObservation {
-            daemon: running.and_then(|one| proof::endpoint(one.address, one.seen.vm_id.as_deref())),
+            daemon: running
+                .and_then(|one| proof::daemon_endpoint(one.address, one.seen.vm_id.as_deref())),
             set: members.set.name.to_string(),
             id: slot.to_string(),
             etag,
@@ -339,7 +340,7 @@ impl UniformSet<'_> {
         let mut settled = Vec::new();
         let mut upgrading = Vec::new();
         for (slot, cell) in &members.table.cells {
-            let etag = instance_table::etag(*slot, cell);
+            let etag = instance_table::instance_etag(*slot, cell);
             if untouched(cell) || self.inner.rejection(set, &etag).is_some() {
                 continue;
             }
@@ -391,8 +392,9 @@ impl UniformSet<'_> {
         let outcome = self.outcome("change the model or capacity", Err(into_final(problem)));
         for (slot, cell) in &members.table.cells {
             let member = members.member(cell);
-            if member.is_none_or(|member| phase(member) != ProvisioningPhase::Running) {
-                inner.record_outcome(set, &instance_table::etag(*slot, cell), &outcome);
+            if member.is_none_or(|member| provisioning_phase(member) != ProvisioningPhase::Running)
+            {
+                inner.record_outcome(set, &instance_table::instance_etag(*slot, cell), &outcome);
             }
         }
     }
@@ -515,7 +517,7 @@ impl UniformSet<'_> {
         let pending = TableOperation {
             order: RowRequest {
                 slot,
-                mark: instance_table::mark(&target.operation_id),
+                mark: instance_table::operation_mark(&target.operation_id),
                 if_match: target.if_match.clone(),
                 row_operation,
             },

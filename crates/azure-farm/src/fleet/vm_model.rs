@@ -34,7 +34,7 @@ pub(super) struct VmModel {
     data_disk_types: BTreeMap<u64, String>,
 }
 
-fn text(value: &Value, path: &str) -> Option<String> {
+fn string_at(value: &Value, path: &str) -> Option<String> {
     value.pointer(path)?.as_str().map(str::to_owned)
 }
 
@@ -53,18 +53,19 @@ impl VmModel {
         let profile = properties.get("virtualMachineProfile");
         let profile = profile.unwrap_or(properties);
         let (security, storage) = (&profile["securityProfile"], &profile["storageProfile"]);
-        let disk_type = |disk| text(disk, "/managedDisk/storageAccountType");
+        let disk_type = |disk| string_at(disk, "/managedDisk/storageAccountType");
         let data_disks = storage["dataDisks"].as_array().into_iter().flatten();
         VmModel {
-            security_type: text(security, "/securityType").unwrap_or_else(|| STANDARD.to_owned()),
+            security_type: string_at(security, "/securityType")
+                .unwrap_or_else(|| STANDARD.to_owned()),
             secure_boot: security["uefiSettings"]["secureBootEnabled"] == true,
             encryption_at_host: security["encryptionAtHost"] == true,
-            encryption_set: text(storage, "/osDisk/managedDisk/diskEncryptionSet/id"),
+            encryption_set: string_at(storage, "/osDisk/managedDisk/diskEncryptionSet/id"),
             plan: serde_json::from_value(body["plan"].clone()).ok(),
             interface: profile["networkProfile"]["networkInterfaceConfigurations"][0].clone(),
-            host_name_prefix: text(profile, "/osProfile/computerNamePrefix"),
+            host_name_prefix: string_at(profile, "/osProfile/computerNamePrefix"),
             os_disk_type: disk_type(&storage["osDisk"]),
-            placement: text(storage, "/osDisk/diffDiskSettings/placement"),
+            placement: string_at(storage, "/osDisk/diffDiskSettings/placement"),
             data_disk_types: data_disks
                 .filter_map(|disk| Some((disk["lun"].as_u64()?, disk_type(disk)?)))
                 .collect(),

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oast_azure::compute::galleries::{self, RegionReplica};
 use oast_azure::compute::traits::ImageTraits;
-use oast_azure::compute::{disks, images, options, read};
+use oast_azure::compute::{disks, images, options, parse_model};
 use oast_azure::{ArmCall, ArmName, AzureError};
 use oast_model::azure::route::{CopyRoute, FastCopies, RouteObstacle, RouteObstacles};
 use oast_model::cleanup::FAST;
@@ -238,7 +238,9 @@ impl PublishJob<'_> {
             let call = self.shallow_name();
             let call = call.and_then(|name| self.definition.get_version(&name));
             let shallow_version = ask.get_optional("read the shallow version", call).await?;
-            match galleries::copies(&shallow_version.unwrap_or_default()).remove(&self.region) {
+            match galleries::replicas_by_region(&shallow_version.unwrap_or_default())
+                .remove(&self.region)
+            {
                 Some(RegionReplica::Replicating(_)) => clock.sleep(self.copies.pause).await,
                 Some(RegionReplica::Failed(why)) => return Err(AttemptError::errored(why)),
                 _ => return Ok(()),
@@ -261,7 +263,7 @@ impl PublishJob<'_> {
         if let Some(id) = self.encryption_set(&self.region) {
             disk["diskEncryptionSet"] = json!({"id": id});
         }
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.region,
             "tags": self.tags(),
             "properties": {
@@ -270,11 +272,11 @@ impl PublishJob<'_> {
             },
         }))?;
         let call = images::put(&self.copies.scope, name, model)?;
-        Ok(options::tagged(call, &self.bakes.options.vm))
+        Ok(options::with_tags(call, &self.bakes.options.vm))
     }
 
     fn new_disk_copy(&self, name: &ArmName) -> Result<ArmCall, AzureError> {
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.region,
             "sku": {"name": "Standard_LRS"},
             "tags": self.tags(),
@@ -283,14 +285,14 @@ impl PublishJob<'_> {
             },
         }))?;
         let call = disks::put(&self.copies.scope, name, model)?;
-        Ok(options::disk(call, &self.disk_options()))
+        Ok(options::with_disk_options(call, &self.disk_options()))
     }
 
     fn new_shallow_version(&self, source: &str) -> Result<ArmCall, AzureError> {
         let regions = std::slice::from_ref(&self.region);
         let model = galleries::version_of(source, regions, 1, &self.tags())?;
         let call = self.definition.put_version(&self.shallow_name()?, model)?;
-        let call = options::tagged(call, &self.bakes.options.vm);
+        let call = options::with_tags(call, &self.bakes.options.vm);
         Ok(call.edit_json(|body: &mut Value| {
             body["properties"]["publishingProfile"]["replicationMode"] = json!("Shallow");
         }))

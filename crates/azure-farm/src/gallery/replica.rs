@@ -67,7 +67,8 @@ impl PublishJob<'_> {
             match state_of(&version) {
                 "Succeeded" => return Ok(true),
                 state @ ("Failed" | "Canceled" | "Deleting") => {
-                    let details = match galleries::copies(&version).remove(&self.region) {
+                    let details = match galleries::replicas_by_region(&version).remove(&self.region)
+                    {
                         Some(galleries::RegionReplica::Failed(why)) => format!(" ({why})"),
                         _ => String::new(),
                     };
@@ -105,7 +106,7 @@ impl PublishJob<'_> {
         regions.dedup();
         let model = galleries::version_of(source, &regions, 1, &self.tags())?;
         let call = self.definition.put_version(&self.version, model)?;
-        let call = options::tagged(call, &self.bakes.options.vm);
+        let call = options::with_tags(call, &self.bakes.options.vm);
         Ok(call.edit_json(|body| self.configure_replicas(body, &regions)))
     }
 
@@ -138,7 +139,7 @@ impl PublishJob<'_> {
                 .ask
                 .get_optional("read the replication status", call)
                 .await?;
-            let copies = galleries::copies(&version.unwrap_or_default());
+            let copies = galleries::replicas_by_region(&version.unwrap_or_default());
             let state = match copies.get(&self.region) {
                 Some(galleries::RegionReplica::Completed) => return Ok(()),
                 Some(galleries::RegionReplica::Failed(why)) => {

@@ -2,9 +2,9 @@
 //! are not sent again.
 
 use oast_azure::blob::{SasUrl, UploadOptions, upload};
-use oast_azure::compute::{disks, options, read};
+use oast_azure::compute::{disks, options, parse_model};
 use oast_azure::{ArmCall, AzureError};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_worker::runner::AttemptError;
 use serde_json::{Value, json};
 
@@ -34,13 +34,14 @@ impl PublishJob<'_> {
                 self.grant().await?
             }
         };
-        let link = disks::link(granted.as_ref());
+        let link = disks::granted_sas_url(granted.as_ref());
         let link = link.map_err(|problem| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         let options = UploadOptions::default();
         let sent = upload(&self.copies.storage, &link, &source, options).await;
-        let sent =
-            sent.map_err(|err| AttemptError::errored(format!("upload the disk: {}", chain(&err))))?;
+        let sent = sent.map_err(|err| {
+            AttemptError::errored(format!("upload the disk: {}", error_chain(&err)))
+        })?;
         let mib = |bytes: u64| bytes >> 20;
         self.log_line(format!(
             "{} MiB uploaded in {} parts, {} MiB already present",
@@ -48,7 +49,7 @@ impl PublishJob<'_> {
             sent.parts,
             mib(sent.kept)
         ));
-        let call = disks::revoke(&self.copies.scope, &self.disk);
+        let call = disks::revoke_access(&self.copies.scope, &self.disk);
         self.copies
             .ask
             .run_expecting("finish the upload", call, DISK_TIME, SHORT)
@@ -57,7 +58,7 @@ impl PublishJob<'_> {
     }
 
     async fn grant(&self) -> Result<Option<Value>, AttemptError> {
-        let call = disks::grant(
+        let call = disks::grant_access(
             &self.copies.scope,
             &self.disk,
             disks::DiskAccess::Write,
@@ -91,7 +92,7 @@ impl PublishJob<'_> {
             }
         }
         // A disk cannot be deleted while it has an active SAS.
-        let call = disks::revoke(scope, &self.disk);
+        let call = disks::revoke_access(scope, &self.disk);
         self.copies
             .ask
             .run_to_completion("finish the upload of an earlier attempt", call, SHORT)
@@ -105,7 +106,7 @@ impl PublishJob<'_> {
     }
 
     fn new_disk(&self, size: u64) -> Result<ArmCall, AzureError> {
-        let model = read(json!({
+        let model = parse_model(json!({
             "location": self.region,
             "sku": {"name": "Standard_LRS"},
             "tags": self.tags(),
@@ -120,6 +121,6 @@ impl PublishJob<'_> {
             },
         }))?;
         let call = disks::put(&self.copies.scope, &self.disk, model)?;
-        Ok(options::disk(call, &self.disk_options()))
+        Ok(options::with_disk_options(call, &self.disk_options()))
     }
 }

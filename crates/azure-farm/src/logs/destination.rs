@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use oast_azure::ingest::IngestionRule;
 use oast_azure::{ArmName, ErrorClass};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::time::Timestamp;
 use oast_outbox::export::{
     ActivityEncoder, ExportBody, ExportDestination, FarmActivity, SendOutcome,
@@ -55,7 +55,7 @@ impl LogTables {
             debug!(stream, size, "Log Analytics accepted records.");
             return SendOutcome::Accepted;
         };
-        let reason = chain(&problem).to_string();
+        let reason = error_chain(&problem).to_string();
         match problem.status {
             // The other streams must go on, and what runs now is recorded again later.
             Some(400 | 404) if stream == INSTANCES => {

@@ -321,11 +321,11 @@ impl ChangeRecorder {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct LogLineRow<'a> {
-    #[serde(serialize_with = "shown")]
+    #[serde(serialize_with = "serialize_display")]
     time_generated: Timestamp,
-    #[serde(serialize_with = "shown")]
+    #[serde(serialize_with = "serialize_display")]
     happened_at: Timestamp,
-    #[serde(serialize_with = "shown")]
+    #[serde(serialize_with = "serialize_display")]
     event_id: LineId<'a>,
     farm: &'a str,
     run: &'a str,
@@ -349,7 +349,10 @@ impl fmt::Display for LineId<'_> {
     }
 }
 
-fn shown<S: Serializer>(value: &impl fmt::Display, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_display<S: Serializer>(
+    value: &impl fmt::Display,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_str(value)
 }
 

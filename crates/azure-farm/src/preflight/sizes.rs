@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::PlannedResources;
 
 /// Reduces the list of SKUs to the capabilities of each VM size, by its name in lower case.
-pub(super) fn catalog(skus: &[Value]) -> Value {
+pub(super) fn size_catalog(skus: &[Value]) -> Value {
     let size = |sku: &Value| {
         let capabilities = sku["capabilities"].as_array()?.iter();
         let pairs =
@@ -44,7 +44,7 @@ pub(super) fn image_problem(planned: &PlannedResources<'_>) -> Option<String> {
 }
 
 /// The planned sizes that fit; all of them if the catalog could not be read.
-pub(super) fn usable(
+pub(super) fn usable_sizes(
     catalog: &Value,
     planned: &PlannedResources<'_>,
 ) -> Result<Vec<String>, String> {

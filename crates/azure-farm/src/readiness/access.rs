@@ -6,7 +6,7 @@ use oast_azure::compute::groups;
 use oast_azure::{AzureError, ErrorClass};
 use oast_model::fleet::FleetFinding;
 
-use super::{MAX_AGE, ReadinessChecks, elements, unchecked};
+use super::{MAX_AGE, ReadinessChecks, array_or_empty, unchecked_warning};
 
 /// The actions that Azure requires on a resource that a VM or its interface refers to.
 const LINKED: [&str; 11] = [
@@ -102,9 +102,11 @@ impl ReadinessChecks {
                 }
                 // The check of the resource itself reports that.
                 Err(problem) if problem.class == ErrorClass::NotFound => {}
-                Err(problem) => {
-                    findings.push(unchecked(&format!("the role on {scope}"), &problem, &fix))
-                }
+                Err(problem) => findings.push(unchecked_warning(
+                    &format!("the role on {scope}"),
+                    &problem,
+                    &fix,
+                )),
             }
         }
         findings
@@ -131,7 +133,8 @@ impl ReadinessChecks {
         let permissions = self
             .list(&groups::permissions_on(scope), MAX_AGE, Some)
             .await?;
-        let is_denied = |action: &&str| !groups::allows(elements(&permissions), action);
+        let is_denied =
+            |action: &&str| !groups::allows_action(array_or_empty(&permissions), action);
         Ok(actions.iter().copied().filter(is_denied).collect())
     }
 }

@@ -15,7 +15,7 @@ use oast_model::resource::AzureInstances;
 use serde_json::Value;
 
 use super::security_rules::{Traffic, TrafficSource, denying_rule};
-use super::{ReadinessChecks, elements, missing};
+use super::{ReadinessChecks, array_or_empty, missing_resource_blocker};
 
 /// The key of the instances' own security group.
 pub(crate) const GROUP_KEY: &str = "`azure.networkSecurityGroup`";
@@ -71,15 +71,15 @@ pub(crate) fn pools_by_key(azure: &AzureInstances) -> Vec<(&'static str, &str)> 
     pools.collect()
 }
 
-fn text(value: &Value) -> &str {
+fn str_or_empty(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
 /// The part of a load balancer that a rule refers to.
-fn part<'b>(balancer: &'b Value, list: &str, reference: &Value) -> Option<&'b Value> {
+fn referenced_part<'b>(balancer: &'b Value, list: &str, reference: &Value) -> Option<&'b Value> {
     let id = reference["id"].as_str()?;
-    let mut parts = elements(&balancer["properties"][list]).iter();
-    let matching_part = parts.find(|part| text(&part["id"]).eq_ignore_ascii_case(id))?;
+    let mut parts = array_or_empty(&balancer["properties"][list]).iter();
+    let matching_part = parts.find(|part| str_or_empty(&part["id"]).eq_ignore_ascii_case(id))?;
     Some(&matching_part["properties"])
 }
 
@@ -103,7 +103,7 @@ impl SecurityGroups {
                 protocol,
                 port,
             } = traffic;
-            let (id, source) = (text(&group["id"]), source.tag());
+            let (id, source) = (str_or_empty(&group["id"]), source.tag());
             Some((
                 format!("the rule {rule} of {id} denies {protocol} port {port} from {source}"),
                 format!("allow it in that group, or change {GROUP_KEY} or `azure.subnet`"),
@@ -113,7 +113,7 @@ impl SecurityGroups {
 
     /// Why a load-balancing rule delivers nothing, and the fix.
     fn obstacle(&self, balancer: &Value, rule: &Value) -> Option<(String, String)> {
-        let frontend = part(
+        let frontend = referenced_part(
             balancer,
             "frontendIPConfigurations",
             &rule["frontendIPConfiguration"],
@@ -137,22 +137,22 @@ impl SecurityGroups {
             } else {
                 TrafficSource::Network
             },
-            protocol: text(&rule["protocol"]),
+            protocol: str_or_empty(&rule["protocol"]),
             port,
         };
         self.denial(requests).or_else(|| {
             self.denial(Traffic {
                 source: TrafficSource::Probe,
                 protocol: "Tcp",
-                port: part(balancer, "probes", &rule["probe"])?["port"].as_u64()?,
+                port: referenced_part(balancer, "probes", &rule["probe"])?["port"].as_u64()?,
             })
         })
     }
 
     /// Adds a blocker for each closed rule of a pool. Returns whether another rule delivers.
     fn judge_pool(&self, balancer: &Value, pool: &str, closed: &mut Vec<FleetFinding>) -> bool {
-        let (name, mut delivers) = (text(&balancer["name"]), false);
-        for rule in pools::rules(balancer, "loadBalancingRules", pool) {
+        let (name, mut delivers) = (str_or_empty(&balancer["name"]), false);
+        for rule in pools::rules_using_pool(balancer, "loadBalancingRules", pool) {
             let Some((problem, fix)) = self.obstacle(balancer, rule) else {
                 delivers = true;
                 continue;
@@ -168,9 +168,9 @@ impl SecurityGroups {
 }
 
 /// The warning for a pool that no rule of its load balancer uses.
-fn unused(balancer: &Value, pool: &str, key: &str) -> Option<FleetFinding> {
+fn unused_pool_warning(balancer: &Value, pool: &str, key: &str) -> Option<FleetFinding> {
     let kinds = ["loadBalancingRules", "outboundRules", "inboundNatRules"].into_iter();
-    let mut rules = kinds.flat_map(|kind| pools::rules(balancer, kind, pool));
+    let mut rules = kinds.flat_map(|kind| pools::rules_using_pool(balancer, kind, pool));
     rules.next().is_none().then(|| {
         let problem = format!("no load-balancing rule sends traffic to {pool}");
         FleetFinding::warning(problem, format!("add a rule, or change {key}"))
@@ -179,12 +179,12 @@ fn unused(balancer: &Value, pool: &str, key: &str) -> Option<FleetFinding> {
 
 /// The warning for a pool whose rules all send traffic to other ports than the fleet serves.
 fn other_port(balancer: &Value, pool: &str, served: u16) -> Option<FleetFinding> {
-    let rules = pools::rules(balancer, "loadBalancingRules", pool);
+    let rules = pools::rules_using_pool(balancer, "loadBalancingRules", pool);
     // A rule for all ports includes the served one.
     let ports: Option<BTreeSet<u64>> = rules.map(instance_port).collect();
     let ports = ports.filter(|ports| !ports.is_empty() && !ports.contains(&served.into()))?;
     let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
-    let (name, ports) = (text(&balancer["name"]), ports.join(" and "));
+    let (name, ports) = (str_or_empty(&balancer["name"]), ports.join(" and "));
     Some(FleetFinding::warning(
         format!(
             "load balancer {name} sends traffic to port {ports}, but the fleet serves port {served}"
@@ -205,13 +205,16 @@ impl ReadinessChecks {
         }
         let (mut closed, mut may_deliver) = (Vec::new(), false);
         for (key, pool) in pools {
-            match self.resource(pools::owner(pool), key, &mut findings).await {
+            match self
+                .resource(pools::owner_id(pool), key, &mut findings)
+                .await
+            {
                 Some(owner) if !pools::is_defined(&owner, pool) => {
-                    findings.push(missing(pool, key))
+                    findings.push(missing_resource_blocker(pool, key))
                 }
                 Some(owner) if !pools::is_gateway(pool) => {
-                    findings.extend(misplaced(&owner, set.region, key));
-                    findings.extend(unused(&owner, pool, key));
+                    findings.extend(wrong_region_finding(&owner, set.region, key));
+                    findings.extend(unused_pool_warning(&owner, pool, key));
                     findings.extend(set.port.and_then(|port| other_port(&owner, pool, port)));
                     may_deliver |= groups.judge_pool(&owner, pool, &mut closed);
                 }
@@ -267,7 +270,7 @@ impl ReadinessChecks {
             let Some(id) = id else { continue };
             match self.resource(id, key, findings).await {
                 Some(group) => {
-                    findings.extend(misplaced(&group, set.region, key));
+                    findings.extend(wrong_region_finding(&group, set.region, key));
                     groups.bodies.push(group);
                 }
                 None => groups.complete = false,
@@ -287,9 +290,9 @@ impl ReadinessChecks {
     }
 }
 
-fn misplaced(resource: &Value, region: &str, key: &str) -> Option<FleetFinding> {
+fn wrong_region_finding(resource: &Value, region: &str, key: &str) -> Option<FleetFinding> {
     let (id, location) = (
-        text(&resource["id"]),
+        str_or_empty(&resource["id"]),
         normalize_region(resource["location"].as_str()?),
     );
     (location != normalize_region(region)).then(|| {

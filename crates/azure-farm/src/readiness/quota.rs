@@ -9,7 +9,7 @@ use oast_model::fleet::FleetFinding;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
 use serde_json::Value;
 
-use super::{MAX_AGE, ReadinessChecks, elements, unchecked};
+use super::{MAX_AGE, ReadinessChecks, array_or_empty, unchecked_warning};
 
 /// How long the list of VM sizes is kept. It is large and rarely changes.
 const SIZES_MAX_AGE: Duration = Duration::from_secs(10 * 60);
@@ -153,17 +153,17 @@ impl ReadinessChecks {
     ) -> Result<RegionQuotas, AzureError> {
         let region = normalize_region(region);
         let name = ArmName::new(&*region)?;
-        let usages = capacity::usages(subscription, &name)?;
+        let usages = capacity::list_quota_usage(subscription, &name)?;
         let usages = self.list(&usages, MAX_AGE, Some).await?;
         let only_machines = |sku: Value| (sku["resourceType"] == "virtualMachines").then_some(sku);
-        let sizes = capacity::sizes(subscription, &name)?;
+        let sizes = capacity::list_skus(subscription, &name)?;
         let sizes = self.list(&sizes, SIZES_MAX_AGE, only_machines).await?;
         Ok(RegionQuotas {
-            sizes: elements(&sizes)
+            sizes: array_or_empty(&sizes)
                 .iter()
                 .filter_map(|sku| VmSize::of(sku, &region))
                 .collect(),
-            usages: elements(&usages)
+            usages: array_or_empty(&usages)
                 .iter()
                 .filter_map(QuotaUsage::of)
                 .collect(),
@@ -184,7 +184,7 @@ impl ReadinessChecks {
         }
         match self.quotas(subscription, region).await {
             Ok(quotas) => quotas.judge(azure, demand),
-            Err(problem) => Some(unchecked(
+            Err(problem) => Some(unchecked_warning(
                 &format!("the quota in {region}"),
                 &problem,
                 GRANT,

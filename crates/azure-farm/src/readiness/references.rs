@@ -18,7 +18,7 @@ impl ReadinessChecks {
         }
         if let Some(logs) = &azure.options.logs {
             let (id, key) = (&logs.rule, "`azure.logs.rule`");
-            match monitor::rule(id) {
+            match monitor::get_rule(id) {
                 Ok(call) => {
                     let rule = self.existing(&call, id, key, &mut findings).await;
                     if rule.is_some_and(|rule| rule["kind"] == "Direct") {

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use super::elements;
+use super::array_or_empty;
 
 /// The source address of a load balancer's probes.
 const PROBE_ADDRESS: Ipv4Addr = Ipv4Addr::new(168, 63, 129, 16);
@@ -74,21 +74,21 @@ fn is_everything(prefix: &str) -> bool {
     matches!(prefix, "*" | "0.0.0.0/0")
 }
 
-fn has(rule: &Value, name: &str, expected: &str) -> bool {
+fn has_property(rule: &Value, name: &str, expected: &str) -> bool {
     rule[name]
         .as_str()
         .is_some_and(|own| own.eq_ignore_ascii_case(expected))
 }
 
 /// The values of a property that has a singular and a plural form.
-fn values<'r>(rule: &'r Value, one: &str, several: &str) -> Vec<&'r str> {
-    let all = elements(&rule[several]).iter().chain([&rule[one]]);
+fn property_values<'r>(rule: &'r Value, one: &str, several: &str) -> Vec<&'r str> {
+    let all = array_or_empty(&rule[several]).iter().chain([&rule[one]]);
     all.filter_map(Value::as_str)
         .filter(|value| !value.is_empty())
         .collect()
 }
 
-fn includes(range: &str, port: u64) -> bool {
+fn range_includes_port(range: &str, port: u64) -> bool {
     let (low, high) = range.split_once('-').unwrap_or((range, range));
     let bounds = low
         .trim()
@@ -100,21 +100,24 @@ fn includes(range: &str, port: u64) -> bool {
 
 /// The name of the rule that denies all of this traffic; `None` if some of it may pass.
 pub(super) fn denying_rule<'g>(group: &'g Value, traffic: Traffic<'_>) -> Option<&'g str> {
-    let mut rules: Vec<&Value> = elements(&group["properties"]["securityRules"])
+    let mut rules: Vec<&Value> = array_or_empty(&group["properties"]["securityRules"])
         .iter()
         .collect();
     rules.sort_by_key(|rule| rule["properties"]["priority"].as_u64());
     for named in rules {
         let rule = &named["properties"];
-        let ports = values(rule, "destinationPortRange", "destinationPortRanges");
-        let applies = has(rule, "direction", "Inbound")
-            && (has(rule, "protocol", "*") || has(rule, "protocol", traffic.protocol))
-            && ports.iter().any(|range| includes(range, traffic.port));
+        let ports = property_values(rule, "destinationPortRange", "destinationPortRanges");
+        let applies = has_property(rule, "direction", "Inbound")
+            && (has_property(rule, "protocol", "*")
+                || has_property(rule, "protocol", traffic.protocol))
+            && ports
+                .iter()
+                .any(|range| range_includes_port(range, traffic.port));
         if !applies {
             continue;
         }
-        let sources = values(rule, "sourceAddressPrefix", "sourceAddressPrefixes");
-        if has(rule, "access", "Allow") {
+        let sources = property_values(rule, "sourceAddressPrefix", "sourceAddressPrefixes");
+        if has_property(rule, "access", "Allow") {
             // A rule without prefixes names application security groups, which are in the network.
             let from_groups = sources.is_empty() && traffic.source == TrafficSource::Network;
             if from_groups || sources.iter().any(|prefix| traffic.source.overlaps(prefix)) {
@@ -122,12 +125,12 @@ pub(super) fn denying_rule<'g>(group: &'g Value, traffic: Traffic<'_>) -> Option
             }
             continue;
         }
-        let destinations = values(
+        let destinations = property_values(
             rule,
             "destinationAddressPrefix",
             "destinationAddressPrefixes",
         );
-        let source_ports = values(rule, "sourcePortRange", "sourcePortRanges");
+        let source_ports = property_values(rule, "sourcePortRange", "sourcePortRanges");
         if sources
             .iter()
             .any(|prefix| traffic.source.is_covered_by(prefix))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use camino::Utf8Path;
 use oast_artifacts::{ArtifactStore, Digest, SegmentKey};
-use oast_azure::compute::{disks, galleries, read};
+use oast_azure::compute::{disks, galleries, parse_model};
 use oast_azure::{
     ArmName, AzureClient, AzureCredential, ClientOptions, CloudSettings, HttpReply, HttpRequest,
     HttpTransport, OpenGate, PollingPolicy, TransportError,
@@ -166,7 +166,7 @@ impl<'s> Farm<'s> {
             ..world::Settings::default()
         })
         .await;
-        let gallery = read(json!({"location": REGION, "properties": {}})).expect("a model");
+        let gallery = parse_model(json!({"location": REGION, "properties": {}})).expect("a model");
         let gallery = galleries::put(
             &bench.scope,
             &ArmName::new("oast").expect("a name"),
@@ -294,7 +294,7 @@ impl<'s> Farm<'s> {
 
     /// A disk that looks as if it was the farm's, and is not in any record.
     pub async fn foreign(&self) {
-        let disk = read(
+        let disk = parse_model(
             json!({"location": REGION, "tags": {"oast-run": "r-9", "oast-image": "web"},
             "properties": {"creationData": {"createOption": "Empty"}, "diskSizeGB": 4}}),
         );

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use oast_artifacts::NoteAct;
-use oast_azure::compute::{disks, galleries, read};
+use oast_azure::compute::{disks, galleries, parse_model};
 use oast_azure::{ArmCall, ArmName};
 use oast_daemon::clock::Clock as _;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
@@ -337,7 +337,7 @@ async fn network(farm: &Farm<'_>) -> String {
             gallery: ArmName::new("oast").expect("a name"),
             image: ArmName::new("web.westeurope").expect("a name"),
         };
-        let disk = read(
+        let disk = parse_model(
             json!({"location": REGION, "properties": {"creationData": {"createOption": "Empty"}, "diskSizeGB": 4}}),
         );
         let name = ArmName::new("source").expect("a name");
@@ -347,7 +347,7 @@ async fn network(farm: &Farm<'_>) -> String {
             .run(&call.expect("a call"), LONG)
             .await
             .expect("a disk");
-        let model = read(
+        let model = parse_model(
             json!({"location": REGION, "properties": {"osType": "Linux", "osState": "Generalized",
             "hyperVGeneration": "V2", "identifier": {"publisher": "p", "offer": "o", "sku": "s"}}}),
         );

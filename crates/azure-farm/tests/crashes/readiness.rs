@@ -104,7 +104,7 @@ async fn examine_with(site: &TestSite<'_>, set: &SetSpec, keys: &str) -> Vec<Fle
           {keys} channel: {{ image: web, channel: stable }} }} }}",
         site.subnet
     );
-    let parsed = resource::parse("fleet.yaml", &text).into_result();
+    let parsed = resource::parse_resources("fleet.yaml", &text).into_result();
     let Resource::Fleet(fleet) = parsed.expect("valid").remove(0) else {
         panic!("not a fleet")
     };

@@ -76,7 +76,7 @@ fn request(site: &TestSite<'_>, base: &str, steps: &str) -> BakeRequest {
     let text = format!(
         "apiVersion: oast/v1\nname: web\nteam: shop\ntriggers: [{{ git: {{}} }}]\nbake:\n  from: {base}\n  steps:{steps}publish: {{ image: web, channel: candidate }}\n"
     );
-    let parsed = pipeline::parse("oast.yaml", &text);
+    let parsed = pipeline::parse_pipeline("oast.yaml", &text);
     let pipeline = parsed
         .value
         .unwrap_or_else(|| panic!("{:?}", parsed.problems));

@@ -32,7 +32,7 @@ fn copying(stage: &Stage, folder: &Utf8Path, key: &str, content: &str) -> BakeRe
         key: record.key,
         parent: None,
         below: None,
-        manifest: manifest::put(&stage.store, &record).expect("stored"),
+        manifest: manifest::store_record(&stage.store, &record).expect("stored"),
         size: record.size,
         title: key.to_owned(),
         worker: "w-1".parse().expect("a name"),

@@ -93,7 +93,7 @@ fn asked(
         only: Vec::new(),
         except: Vec::new(),
     }));
-    let expanded = oast_packer::bake::expand(&asked.bake, files, Timestamp(0), true);
+    let expanded = oast_packer::bake::expand_template(&asked.bake, files, Timestamp(0), true);
     let expanded = expanded.expect("a template that is done here");
     asked.bake = expanded.expect("a template").bake;
     let source = |(path, bytes): (&String, &Vec<u8>)| SourceFile {

@@ -3,7 +3,7 @@
 use futures_util::StreamExt as _;
 use oast_azure::compute::{instances, machines, sets};
 use oast_azure_farm::{AdoptionPlan, SetAdopter};
-use oast_daemon::clock::{Clock as _, timeout};
+use oast_daemon::clock::{Clock as _, with_timeout};
 use oast_worker::provider::{InstanceObservation, ProviderError};
 
 use crate::*;
@@ -183,7 +183,7 @@ impl LegacySet {
     async fn until(&self, wanted: impl Fn(&[InstanceObservation]) -> bool) {
         let mut watch = self.bench.worker.provider.watch("web");
         let mut last = None;
-        while let Ok(Some(seen)) = timeout(&SystemClock, WITHIN, watch.next()).await {
+        while let Ok(Some(seen)) = with_timeout(&SystemClock, WITHIN, watch.next()).await {
             let mut sets = seen.iter().flat_map(|fleet| &fleet.sets);
             if sets.any(|set| set.name == self.spec.name && wanted(&set.instances)) {
                 return;

@@ -64,7 +64,7 @@ impl Bench {
 #[tokio::test]
 async fn the_workers_role_allows_every_call_of_the_doctor() {
     let bench = Bench::new().await;
-    doctor::examine(&bench.table, SystemClock::shared()).await;
+    doctor::check_azure_settings(&bench.table, SystemClock::shared()).await;
     let actions = bench.sim.world().actions.borrow().clone();
     assert!(actions.contains("Microsoft.Authorization/permissions/read"));
     assert!(
@@ -84,7 +84,7 @@ async fn the_doctor_names_the_family_of_each_size_without_quota() {
     ] {
         let quota = (REGION.to_owned(), families[count - 1].to_owned());
         bench.sim.world().capacity.limits.insert(quota, 0);
-        let findings = doctor::examine(&bench.table, SystemClock::shared()).await;
+        let findings = doctor::check_azure_settings(&bench.table, SystemClock::shared()).await;
         let found = findings
             .iter()
             .find(|one| one.name == "quota")
@@ -108,8 +108,11 @@ async fn the_doctor_warns_of_actions_for_features_and_checks_other_groups() {
         bench.sim.world().identity.assign(role);
     };
     assign(bench.scope.path(), doctor::ACTIONS);
-    let findings = doctor::examine(&bench.table, SystemClock::shared()).await;
-    assert!(oast_sandbox::preflight::allows(&findings), "{findings:?}");
+    let findings = doctor::check_azure_settings(&bench.table, SystemClock::shared()).await;
+    assert!(
+        oast_sandbox::preflight::can_run_farm(&findings),
+        "{findings:?}"
+    );
     for (action, _) in doctor::FEATURE_ACTIONS {
         assert!(
             findings.iter().any(|one| one.call.contains(action)),
@@ -122,7 +125,7 @@ async fn the_doctor_warns_of_actions_for_features_and_checks_other_groups() {
     assign(network.to_owned(), &["*/read"]);
     let mut table = bench.table.clone();
     table["subnet"] = json!(format!("{network}/subnets/bakes"));
-    let findings = doctor::examine(&table, SystemClock::shared()).await;
+    let findings = doctor::check_azure_settings(&table, SystemClock::shared()).await;
     let failed = findings
         .iter()
         .find(|one| one.outcome == PreflightOutcome::Failed);
@@ -213,7 +216,7 @@ fn fleet(bench: &Bench, name: &str, options: &str) -> FleetSpec {
           channel: {{ image: web, channel: stable }} }} }}",
         bench.network()
     );
-    let parsed = resource::parse("fleet.yaml", &text).into_result();
+    let parsed = resource::parse_resources("fleet.yaml", &text).into_result();
     match parsed.expect("valid").remove(0) {
         Resource::Fleet(fleet) => fleet,
         other => panic!("{other:?}"),
@@ -275,7 +278,7 @@ async fn the_check_downloads_the_azure_base_of_a_disk_bake() {
     let text = "{ apiVersion: oast/v1, name: web, team: shop, bake: { engine: disk,
         from: { azure: { publisher: p, offer: o, sku: gen2, version: 1.0.0 } } },
         publish: { image: web, channel: stable } }";
-    let pipeline = oast_model::pipeline::parse("oast.yaml", text).into_result();
+    let pipeline = oast_model::pipeline::parse_pipeline("oast.yaml", text).into_result();
     let pipeline = pipeline.expect("valid");
     let check = CreateCheck::plan(&bench.table, Some(&pipeline), &[]).expect("a plan");
     assert!(check.summary().contains("downloaded"));
@@ -408,7 +411,7 @@ async fn the_doctor_checks_the_attested_documents_of_its_own_vm() {
         ] {
             let mut table = bench.table.clone();
             (table["cloud"]["metadata"], table["attestation"]) = (json!(base), keys);
-            let findings = doctor::examine(&table, SystemClock::shared()).await;
+            let findings = doctor::check_azure_settings(&table, SystemClock::shared()).await;
             let found = findings.iter().find(|one| one.name == "attestation");
             assert_eq!(found.map(|one| one.outcome), Some(outcome), "{findings:?}");
         }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
-use super::blocking;
-use super::pages::{list, read_range};
+use super::pages::{page_ranges_and_size, read_range};
 use super::plan::ByteSpan;
 use super::request::BlobAccess;
+use super::run_blocking;
 use super::sas::SasUrl;
-use super::upload::pieces;
+use super::upload::split_for_requests;
 use crate::problem::AzureError;
 
 /// Number of parts in flight, each using up to 4 MiB of memory.
@@ -42,21 +42,21 @@ pub async fn download(
     to: &Path,
     within: Duration,
 ) -> Result<u64, BlobDownloadError> {
-    let (there, size) = list(storage, link, within).await?;
+    let (there, size) = page_ranges_and_size(storage, link, within).await?;
     let path = to.to_owned();
     let making = move || {
         let file = std::fs::File::create_new(path)?;
         file.set_len(size)?;
         io::Result::Ok(Arc::new(file))
     };
-    let file = blocking(making).await?;
-    let parts = parts(&there);
+    let file = run_blocking(making).await?;
+    let parts = download_ranges(&there);
     let read = parts.iter().map(|part| part.len()).sum();
     futures_util::stream::iter(parts)
         .map(async |part| {
             let bytes = read_range(storage, link, part, within).await?;
             let file = file.clone();
-            blocking(move || file.write_all_at(&bytes, part.from)).await?;
+            run_blocking(move || file.write_all_at(&bytes, part.from)).await?;
             Ok::<(), BlobDownloadError>(())
         })
         .buffer_unordered(PARALLEL)
@@ -66,7 +66,7 @@ pub async fn download(
 }
 
 /// Groups sorted spans into the ranges to read with one request each.
-fn parts(there: &[ByteSpan]) -> Vec<ByteSpan> {
+fn download_ranges(there: &[ByteSpan]) -> Vec<ByteSpan> {
     let mut runs: Vec<ByteSpan> = Vec::new();
     for span in there {
         match runs.last_mut() {
@@ -74,7 +74,7 @@ fn parts(there: &[ByteSpan]) -> Vec<ByteSpan> {
             _ => runs.push(*span),
         }
     }
-    runs.into_iter().flat_map(pieces).collect()
+    runs.into_iter().flat_map(split_for_requests).collect()
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
         let span = |from: u64, until: u64| ByteSpan { from, until };
         let there = [span(0, 512), span(4096, 8192), span(1 << 20, 10 << 20)];
         assert_eq!(
-            parts(&there),
+            download_ranges(&there),
             [
                 span(0, 8192),
                 span(1 << 20, 5 << 20),
@@ -94,6 +94,6 @@ mod tests {
                 span(9 << 20, 10 << 20)
             ]
         );
-        assert_eq!(parts(&[]), []);
+        assert_eq!(download_ranges(&[]), []);
     }
 }

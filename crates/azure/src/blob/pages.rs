@@ -37,7 +37,7 @@ fn to_sas_request(
 ///
 /// # Errors
 /// The request was rejected.
-pub async fn create(
+pub async fn create_page_blob(
     storage: &BlobAccess,
     link: &SasUrl,
     size: u64,
@@ -100,13 +100,13 @@ pub async fn page_ranges(
     link: &SasUrl,
     within: Duration,
 ) -> Result<Vec<ByteSpan>, AzureError> {
-    list(storage, link, within)
+    page_ranges_and_size(storage, link, within)
         .await
         .map(|(written, _)| written)
 }
 
 /// Like [`page_ranges`], but also returns the blob's size.
-pub(super) async fn list(
+pub(super) async fn page_ranges_and_size(
     storage: &BlobAccess,
     link: &SasUrl,
     within: Duration,
@@ -127,17 +127,18 @@ pub(super) async fn list(
         if marker.is_none() {
             let size = reply.headers.get("x-ms-blob-content-length");
             let size = size.and_then(|size| size.to_str().ok()?.parse().ok());
-            let size = size.ok_or_else(|| unreadable("a page list without the blob's size"))?;
+            let size =
+                size.ok_or_else(|| unreadable_error("a page list without the blob's size"))?;
             return Ok((normalize_spans(spans), size));
         }
     }
-    Err(unreadable("an endless page list"))
+    Err(unreadable_error("an endless page list"))
 }
 
 /// Parses one part of a page list and returns the continuation marker.
 fn read_list(body: &str, spans: &mut Vec<ByteSpan>) -> Result<Option<String>, AzureError> {
     if !body.contains("<PageList") {
-        return Err(unreadable("an invalid page list"));
+        return Err(unreadable_error("an invalid page list"));
     }
     let between = |text: &str, name: &str| {
         let inside = text.split_once(&format!("<{name}>"))?.1;
@@ -150,7 +151,7 @@ fn read_list(body: &str, spans: &mut Vec<ByteSpan>) -> Result<Option<String>, Az
                 let until = last + 1;
                 spans.push(ByteSpan { from, until });
             }
-            _ => return Err(unreadable("a page range without an end")),
+            _ => return Err(unreadable_error("a page range without an end")),
         }
     }
     Ok(between(body, "NextMarker").filter(|marker| !marker.is_empty()))
@@ -169,18 +170,20 @@ pub async fn read_range(
 ) -> Result<Bytes, AzureError> {
     let mut request = HttpRequest::new(Method::GET, link.signed_url(""));
     let range = format!("bytes={}-{}", span.from, span.until.saturating_sub(1));
-    let range = HeaderValue::from_str(&range).map_err(|_| unreadable("no range"))?;
+    let range = HeaderValue::from_str(&range).map_err(|_| unreadable_error("no range"))?;
     request.headers.insert("x-ms-range", range);
     let version = HeaderValue::from_static(BLOB_VERSION);
     request.headers.insert("x-ms-version", version);
     let reply = storage.send(&request, within).await?;
     match reply.body.len() as u64 == span.len() {
         true => Ok(reply.body),
-        false => Err(unreadable("a range whose length differs from the request")),
+        false => Err(unreadable_error(
+            "a range whose length differs from the request",
+        )),
     }
 }
 
-fn unreadable(why: &str) -> AzureError {
+fn unreadable_error(why: &str) -> AzureError {
     AzureError::ours(ErrorClass::Transient, ours::UNREADABLE, why)
 }
 

@@ -38,7 +38,7 @@ impl ByteSpan {
 
 /// The runs of data in a window that starts at `at`. The window must consist of whole pages.
 #[must_use]
-pub fn runs(at: u64, window: &[u8]) -> Vec<ByteSpan> {
+pub fn data_runs(at: u64, window: &[u8]) -> Vec<ByteSpan> {
     const ZEROS: [u8; 512] = [0; 512];
     let mut spans: Vec<ByteSpan> = Vec::new();
     let mut from = at;
@@ -52,11 +52,11 @@ pub fn runs(at: u64, window: &[u8]) -> Vec<ByteSpan> {
         }
         from = until;
     }
-    join(spans)
+    merge_close_runs(spans)
 }
 
 /// Merges runs across the smallest gaps, as long as that is worthwhile.
-fn join(runs: Vec<ByteSpan>) -> Vec<ByteSpan> {
+fn merge_close_runs(runs: Vec<ByteSpan>) -> Vec<ByteSpan> {
     let data: u64 = runs.iter().map(|run| run.len()).sum();
     let mut gaps: Vec<(u64, usize)> = runs
         .windows(2)
@@ -101,7 +101,7 @@ pub(super) fn normalize_spans(mut spans: Vec<ByteSpan>) -> Vec<ByteSpan> {
 }
 
 /// Whether `span` is contained in one of `spans`, which must be normalized.
-pub(super) fn covers(spans: &[ByteSpan], span: ByteSpan) -> bool {
+pub(super) fn contains_span(spans: &[ByteSpan], span: ByteSpan) -> bool {
     let after = spans.partition_point(|one| one.from <= span.from);
     let before = after.checked_sub(1).map(|nth| spans[nth]);
     before.is_some_and(|one| span.until <= one.until)
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn only_what_is_not_zero_is_sent_and_near_runs_are_one() {
         let at = 1 << 30;
-        let sent = |bytes: &[u8]| pages(at, &runs(at, bytes));
+        let sent = |bytes: &[u8]| pages(at, &data_runs(at, bytes));
         assert_eq!(sent(&window(64, &[])), []);
         assert_eq!(sent(&window(64, &[0..20, 20..64])), [(0, 64)]);
         // A gap within a block goes along; one of a block does not, beside little data.
@@ -149,14 +149,14 @@ mod tests {
     fn a_window_never_needs_more_than_its_requests() {
         let every = (0..8192).step_by(16).map(|page| page..page + 1);
         let ragged = window(8192, &every.collect::<Vec<_>>());
-        let spans = runs(0, &ragged);
+        let spans = data_runs(0, &ragged);
         assert_eq!(spans.len(), MOST_RUNS);
         for page in (0..8192u64).step_by(16) {
             let span = ByteSpan {
                 from: page * 512,
                 until: page * 512 + 512,
             };
-            assert!(covers(&spans, span), "{page}");
+            assert!(contains_span(&spans, span), "{page}");
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
                     bytes[at..at + 4096].fill(1);
                 }
             }
-            let spans = runs(0, &bytes);
+            let spans = data_runs(0, &bytes);
             let sent: u64 = spans.iter().map(|span| span.len()).sum();
             assert!(
                 sent >= data && sent <= data + data / WASTE_SHARE,
@@ -193,7 +193,7 @@ mod tests {
                     from,
                     until: from + 512,
                 };
-                assert!(page.iter().all(|byte| *byte == 0) || covers(&spans, span));
+                assert!(page.iter().all(|byte| *byte == 0) || contains_span(&spans, span));
             }
         }
     }
@@ -209,7 +209,7 @@ mod tests {
             span(12, 15),
         ]);
         assert_eq!(spans, [span(0, 5), span(10, 30)]);
-        assert!(covers(&spans, span(10, 30)) && covers(&spans, span(0, 1)));
-        assert!(!covers(&spans, span(4, 11)) && !covers(&spans, span(30, 31)));
+        assert!(contains_span(&spans, span(10, 30)) && contains_span(&spans, span(0, 1)));
+        assert!(!contains_span(&spans, span(4, 11)) && !contains_span(&spans, span(30, 31)));
     }
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use http::header::USER_AGENT;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::retry::SharedJitter;
 
 use crate::call::RetrySafety;
-use crate::client::{AGENT, REQUEST_ID, guid};
+use crate::client::{AGENT, REQUEST_ID, random_guid};
 use crate::problem::AzureError;
 use crate::retry::RetryState;
 use crate::transport::{HttpReply, HttpRequest, SharedWire, TransportError};
@@ -38,13 +38,13 @@ impl BlobAccess {
         let mut patience = RetryState::begin(&self.clock, &self.jitter, within);
         loop {
             let mut request = request.clone();
-            if let Ok(id) = HeaderValue::from_str(&guid()) {
+            if let Ok(id) = HeaderValue::from_str(&random_guid()) {
                 request.headers.insert(REQUEST_ID, id);
             }
             let agent = HeaderValue::from_static(AGENT);
             request.headers.insert(USER_AGENT, agent);
             let response = self.wire.ask(&request);
-            let problem = match timeout(&*self.clock, patience.attempt(), response).await {
+            let problem = match with_timeout(&*self.clock, patience.attempt(), response).await {
                 Ok(Ok(reply)) if reply.succeeded() => return Ok(reply),
                 Ok(Ok(reply)) => AzureError::from_response(&reply),
                 Ok(Err(broken)) => AzureError::from_transport_error(&broken),

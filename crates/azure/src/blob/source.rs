@@ -10,8 +10,8 @@ use bytes::Bytes;
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
-use super::blocking;
 use super::plan::ByteSpan;
+use super::run_blocking;
 
 /// A disk image that supports repeated random reads.
 #[async_trait]
@@ -91,7 +91,7 @@ impl UploadSource for SparseFileSource {
         let path = self.path.clone();
         // Tokio's file type would copy the bytes twice, and on this thread instead of a blocking
         // one.
-        let reading = blocking(move || {
+        let reading = run_blocking(move || {
             let mut bytes = vec![0; length];
             std::fs::File::open(path)?.read_exact_at(&mut bytes, span.from)?;
             Ok(Bytes::from(bytes))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use super::pages::{LARGEST_WRITE, PAGE, page_ranges, put_page, read_range};
-use super::plan::{ByteSpan, covers, normalize_spans, runs};
+use super::plan::{ByteSpan, contains_span, data_runs, normalize_spans};
 use super::request::BlobAccess;
 use super::sas::SasUrl;
 use super::source::UploadSource;
@@ -117,7 +117,7 @@ pub enum UploadError {
     },
 }
 
-fn refused(what: &'static str) -> impl Fn(AzureError) -> UploadError {
+fn refused_error(what: &'static str) -> impl Fn(AzureError) -> UploadError {
     move |problem| UploadError::Refused { what, problem }
 }
 
@@ -137,7 +137,7 @@ pub async fn upload(
         return Err(UploadError::Size { size });
     }
     let ranges_result = page_ranges(storage, link, options.within).await;
-    let there = ranges_result.map_err(refused("cannot list the blob's pages"))?;
+    let there = ranges_result.map_err(refused_error("cannot list the blob's pages"))?;
     let shared = UploadState {
         storage,
         link,
@@ -151,7 +151,7 @@ pub async fn upload(
         from: size - FOOTER,
         until: size,
     };
-    futures_util::stream::iter(windows(source, footer.from).map(Ok))
+    futures_util::stream::iter(read_windows(source, footer.from).map(Ok))
         .try_for_each_concurrent(options.parallel.max(1), |window| {
             shared.upload_window(window)
         })
@@ -160,10 +160,13 @@ pub async fn upload(
     let (mut sent, planned) = shared.done.into_inner().unwrap_or_default();
     let planned = normalize_spans(planned);
     let ranges_result = page_ranges(storage, link, options.within).await;
-    let there = ranges_result.map_err(refused("cannot list the blob's pages"))?;
-    compare(&planned, &there)?;
+    let there = ranges_result.map_err(refused_error("cannot list the blob's pages"))?;
+    verify_page_ranges(&planned, &there)?;
     if options.verify == VerifyMode::Bytes {
-        let parts: Vec<ByteSpan> = planned.iter().flat_map(|span| pieces(*span)).collect();
+        let parts: Vec<ByteSpan> = planned
+            .iter()
+            .flat_map(|span| split_for_requests(*span))
+            .collect();
         let compared: Vec<u64> = futures_util::stream::iter(parts)
             .map(|part| compare_part(storage, link, source, part, options.within))
             .buffer_unordered(options.parallel.max(1))
@@ -175,7 +178,7 @@ pub async fn upload(
 }
 
 /// The windows to read before `end`. Each fits into one write and skips large holes.
-fn windows(source: &dyn UploadSource, end: u64) -> impl Iterator<Item = ByteSpan> {
+fn read_windows(source: &dyn UploadSource, end: u64) -> impl Iterator<Item = ByteSpan> {
     let next = move |from: u64, step: u64| ByteSpan {
         from,
         until: (from + step).min(end),
@@ -213,14 +216,14 @@ impl UploadState<'_> {
         let at = window.from;
         let bytes = self.source.read(window).await;
         let bytes = bytes.map_err(|error| UploadError::Source { at, error })?;
-        for run in runs(at, &bytes) {
-            let is_present = covers(self.there, run);
+        for run in data_runs(at, &bytes) {
+            let is_present = contains_span(self.there, run);
             if !is_present {
                 let index = |byte: u64| usize::try_from(byte - at).unwrap_or(usize::MAX);
                 let part = bytes.slice(index(run.from)..index(run.until));
                 put_page(self.storage, self.link, run, part, self.options.within)
                     .await
-                    .map_err(refused("cannot write pages"))?;
+                    .map_err(refused_error("cannot write pages"))?;
             }
             let mut totals = self
                 .done
@@ -242,12 +245,12 @@ impl UploadState<'_> {
 
 /// Checks that the blob has exactly the planned pages. Zero pages that were sent between data may
 /// or may not be listed.
-fn compare(planned: &[ByteSpan], there: &[ByteSpan]) -> Result<(), UploadError> {
-    if let Some(span) = planned.iter().find(|span| !covers(there, **span)) {
+fn verify_page_ranges(planned: &[ByteSpan], there: &[ByteSpan]) -> Result<(), UploadError> {
+    if let Some(span) = planned.iter().find(|span| !contains_span(there, **span)) {
         let ByteSpan { from, until } = *span;
         return Err(UploadError::Missing { from, until });
     }
-    if let Some(span) = there.iter().find(|span| !covers(planned, **span)) {
+    if let Some(span) = there.iter().find(|span| !contains_span(planned, **span)) {
         let ByteSpan { from, until } = *span;
         return Err(UploadError::Foreign { from, until });
     }
@@ -255,7 +258,7 @@ fn compare(planned: &[ByteSpan], there: &[ByteSpan]) -> Result<(), UploadError> 
 }
 
 /// Splits a span into parts that each fit into one request.
-pub(super) fn pieces(span: ByteSpan) -> impl Iterator<Item = ByteSpan> {
+pub(super) fn split_for_requests(span: ByteSpan) -> impl Iterator<Item = ByteSpan> {
     let step = usize::try_from(LARGEST_WRITE).unwrap_or(usize::MAX);
     (span.from..span.until)
         .step_by(step)
@@ -273,7 +276,7 @@ async fn compare_part(
     within: Duration,
 ) -> Result<u64, UploadError> {
     let theirs = read_range(storage, link, part, within).await;
-    let theirs = theirs.map_err(refused("cannot read the blob"))?;
+    let theirs = theirs.map_err(refused_error("cannot read the blob"))?;
     let at = part.from;
     let ours = source.read(part).await;
     let ours = ours.map_err(|error| UploadError::Source { at, error })?;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::galleries::normalize_region;
-use super::text;
+use super::str_at;
 use crate::call::{ArmCall, ArmName};
 use crate::problem::AzureError;
 use crate::sdk::capture_call;
 
 /// Lists a region's quotas and their usage.
-pub fn usages(subscription: &ArmName, region: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn list_quota_usage(subscription: &ArmName, region: &ArmName) -> Result<ArmCall, AzureError> {
     capture_call(|client| {
         let mut pages = client
             .usage_client()
@@ -23,7 +23,7 @@ pub fn usages(subscription: &ArmName, region: &ArmName) -> Result<ArmCall, Azure
 
 /// Lists a region's VM sizes and other SKUs (see [`VmSize::of`]). Cache the result: it has
 /// thousands of entries.
-pub fn sizes(subscription: &ArmName, region: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn list_skus(subscription: &ArmName, region: &ArmName) -> Result<ArmCall, AzureError> {
     capture_call(|client| {
         let skus = client.resource_skus_client().list(subscription);
         let mut pages = skus.filter(format!("location eq '{region}'")).into_stream();
@@ -48,10 +48,10 @@ impl QuotaUsage {
     /// Reads an element of the list.
     #[must_use]
     pub fn of(element: &Value) -> Option<QuotaUsage> {
-        let name = text(element, "/name/value")?;
+        let name = str_at(element, "/name/value")?;
         Some(QuotaUsage {
             name: name.to_owned(),
-            label: text(element, "/name/localizedValue")
+            label: str_at(element, "/name/localizedValue")
                 .unwrap_or(name)
                 .to_owned(),
             used: element.get("currentValue")?.as_u64()?,
@@ -96,7 +96,7 @@ impl VmSize {
     /// Parses an element of the list. None if it is not a VM size or belongs to another region.
     #[must_use]
     pub fn of(element: &Value, region: &str) -> Option<VmSize> {
-        if text(element, "/resourceType")? != "virtualMachines" {
+        if str_at(element, "/resourceType")? != "virtualMachines" {
             return None;
         }
         let list = |path: &str| {
@@ -106,26 +106,26 @@ impl VmSize {
         let here = |at: &str| normalize_region(at) == normalize_region(region);
         let capability = |capability_name: &str| {
             let mut capabilities = list("/capabilities");
-            let field = capabilities.find(|one| text(one, "/name") == Some(capability_name))?;
-            text(field, "/value")
+            let field = capabilities.find(|one| str_at(one, "/name") == Some(capability_name))?;
+            str_at(field, "/value")
         };
-        let place = list("/locationInfo").find(|one| text(one, "/location").is_some_and(here))?;
+        let place = list("/locationInfo").find(|one| str_at(one, "/location").is_some_and(here))?;
         let zones = place.get("zones").and_then(Value::as_array);
         let mut size = VmSize {
-            name: text(element, "/name")?.to_owned(),
-            family: text(element, "/family").unwrap_or_default().to_owned(),
+            name: str_at(element, "/name")?.to_owned(),
+            family: str_at(element, "/family").unwrap_or_default().to_owned(),
             cores: capability("vCPUs")?.parse().ok()?,
-            zones: texts(zones),
+            zones: string_set(zones),
             refused: None,
             spot: capability("LowPriorityCapable") == Some("True"),
         };
         for restriction in list("/restrictions") {
-            let why = text(restriction, "/reasonCode").unwrap_or("restricted");
+            let why = str_at(restriction, "/reasonCode").unwrap_or("restricted");
             let closed = restriction.pointer("/restrictionInfo/zones");
-            match text(restriction, "/type") {
+            match str_at(restriction, "/type") {
                 Some("Location") => size.refused = Some(why.to_owned()),
                 Some("Zone") => {
-                    for zone in texts(closed.and_then(Value::as_array)) {
+                    for zone in string_set(closed.and_then(Value::as_array)) {
                         size.zones.remove(&zone);
                     }
                 }
@@ -136,7 +136,7 @@ impl VmSize {
     }
 }
 
-fn texts(list: Option<&Vec<Value>>) -> BTreeSet<String> {
+fn string_set(list: Option<&Vec<Value>>) -> BTreeSet<String> {
     let strings = list.into_iter().flatten().filter_map(Value::as_str);
     strings.map(str::to_owned).collect()
 }

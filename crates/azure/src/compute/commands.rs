@@ -4,7 +4,7 @@
 use oast_daemon::secret::Secret;
 use serde_json::{Value, json};
 
-use super::text;
+use super::str_at;
 use crate::call::{ArmCall, ArmName, GroupScope};
 use crate::problem::AzureError;
 use crate::sdk::capture_call;
@@ -35,7 +35,7 @@ pub fn run(
 ) -> Result<ArmCall, AzureError> {
     let secret =
         |(name, value): &(String, Secret<String>)| json!({"name": name, "value": value.expose()});
-    let command = super::read::<super::models::VirtualMachineRunCommand>(json!({
+    let command = super::parse_model::<super::models::VirtualMachineRunCommand>(json!({
         "location": script.location,
         "properties": {
             "source": {"script": script.text},
@@ -129,8 +129,8 @@ impl ScriptExecution {
         let Some(view) = command.pointer("/properties/instanceView") else {
             return ScriptExecution::Unknown("no instance view".to_owned());
         };
-        let word = |name: &str| text(view, name).unwrap_or_default().to_owned();
-        match text(view, "/executionState").unwrap_or_default() {
+        let word = |name: &str| str_at(view, name).unwrap_or_default().to_owned();
+        match str_at(view, "/executionState").unwrap_or_default() {
             "Pending" => ScriptExecution::Pending,
             "Running" => ScriptExecution::Running {
                 output: word("/output"),

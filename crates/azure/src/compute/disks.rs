@@ -74,7 +74,7 @@ pub enum DiskAccess {
 }
 
 /// Requests a SAS URL for a disk. A repeated request returns the same URL.
-pub fn grant(
+pub fn grant_access(
     scope: &GroupScope,
     name: &ArmName,
     access: DiskAccess,
@@ -95,7 +95,7 @@ pub fn grant(
 }
 
 /// Revokes a disk's SAS URLs, which also completes its upload.
-pub fn revoke(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn revoke_access(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
     let call = capture_call(|client| {
         let disks = client.disks_client();
         disks
@@ -105,11 +105,11 @@ pub fn revoke(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError>
     Ok(call.idempotent())
 }
 
-/// Extracts the SAS URL from the result of [`grant`].
+/// Extracts the SAS URL from the result of [`grant_access`].
 ///
 /// # Errors
 /// The result contains no URL.
-pub fn link(granted: Option<&Value>) -> Result<Secret<String>, AzureError> {
+pub fn granted_sas_url(granted: Option<&Value>) -> Result<Secret<String>, AzureError> {
     let link = granted.and_then(|body| {
         // Recordings of old API versions capitalize this field differently.
         let link = body.get("accessSAS").or_else(|| body.get("accessSas"))?;

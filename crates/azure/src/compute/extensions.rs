@@ -30,7 +30,7 @@ pub fn put(
         Method::PUT,
         format!("{machine}/extensions/{name}?{VERSION}"),
     );
-    Ok(call.with_json(&json!({"location": region, "properties": properties(extension)})))
+    Ok(call.with_json(&json!({"location": region, "properties": extension_properties(extension)})))
 }
 
 /// Azure Monitor Agent, signing in with a user-assigned identity.
@@ -50,7 +50,7 @@ pub fn log_agent(os: OsFamily, identity: &str) -> VmExtension {
     }
 }
 
-pub(super) fn properties(extension: &VmExtension) -> Value {
+pub(super) fn extension_properties(extension: &VmExtension) -> Value {
     let mut properties = json!({
         "publisher": extension.publisher,
         "type": extension.kind,

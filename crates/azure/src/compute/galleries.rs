@@ -185,7 +185,7 @@ pub fn version_of(
         Some("images") => json!({"source": {"id": source_id}}),
         _ => json!({"osDiskImage": {"source": {"id": source_id}}}),
     };
-    super::read(json!({
+    super::parse_model(json!({
         "location": home,
         "tags": tags,
         "properties": {
@@ -214,12 +214,12 @@ pub enum RegionReplica {
 
 /// The replication status by normalized region name, such as `westeurope`.
 #[must_use]
-pub fn copies(version: &Value) -> BTreeMap<String, RegionReplica> {
+pub fn replicas_by_region(version: &Value) -> BTreeMap<String, RegionReplica> {
     let summary = version.pointer("/properties/replicationStatus/summary");
     let summary = summary.and_then(Value::as_array);
     let mut copies = BTreeMap::new();
     for one in summary.into_iter().flatten() {
-        let state = super::text(one, "/state").unwrap_or_default();
+        let state = super::str_at(one, "/state").unwrap_or_default();
         let copy = match state {
             "Completed" => RegionReplica::Completed,
             "Replicating" => {
@@ -227,12 +227,12 @@ pub fn copies(version: &Value) -> BTreeMap<String, RegionReplica> {
                 RegionReplica::Replicating(u8::try_from(progress.unwrap_or(0)).unwrap_or(100))
             }
             "Failed" => {
-                let details = super::text(one, "/details").unwrap_or("no details");
+                let details = super::str_at(one, "/details").unwrap_or("no details");
                 RegionReplica::Failed(details.to_owned())
             }
             other => RegionReplica::Unknown(other.to_owned()),
         };
-        let region = super::text(one, "/region").unwrap_or_default();
+        let region = super::str_at(one, "/region").unwrap_or_default();
         copies.insert(normalize_region(region), copy);
     }
     copies

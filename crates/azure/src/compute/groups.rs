@@ -33,13 +33,13 @@ pub fn delete(scope: &GroupScope) -> ArmCall {
 
 /// Lists all resources in a group, of any type, so that a reaper can compare them with the ledger.
 #[must_use]
-pub fn resources(scope: &GroupScope) -> ArmCall {
+pub fn list_resources(scope: &GroupScope) -> ArmCall {
     ArmCall::new(Method::GET, format!("{}/resources?{VERSION}", scope.path()))
 }
 
-/// Lists what the caller may do in a group: see [`allows`].
+/// Lists what the caller may do in a group: see [`allows_action`].
 #[must_use]
-pub fn permissions(scope: &GroupScope) -> ArmCall {
+pub fn list_permissions(scope: &GroupScope) -> ArmCall {
     permissions_on(&scope.path())
 }
 
@@ -52,7 +52,7 @@ pub fn permissions_on(id: &str) -> ArmCall {
 
 /// Whether one of the permissions allows an action, such as `Microsoft.Compute/disks/write`.
 #[must_use]
-pub fn allows(permissions: &[Value], action: &str) -> bool {
+pub fn allows_action(permissions: &[Value], action: &str) -> bool {
     let names = |permission: &Value, list: &str| {
         let patterns = permission.get(list).and_then(Value::as_array);
         let patterns = patterns.into_iter().flatten().filter_map(Value::as_str);
@@ -103,8 +103,11 @@ mod tests {
             ("Microsoft.Network/networkInterfaces/writes", false),
             ("Microsoft.Compute/virtualMachines/write", false),
         ] {
-            assert_eq!(allows(&roles, action), allowed, "{action}");
+            assert_eq!(allows_action(&roles, action), allowed, "{action}");
         }
-        assert!(allows(&[json!({"actions": ["*"]})], "anything/at/all"));
+        assert!(allows_action(
+            &[json!({"actions": ["*"]})],
+            "anything/at/all"
+        ));
     }
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::machines::VERSION;
-use super::{PowerState, models, pools, text};
+use super::{PowerState, models, pools, str_at};
 use crate::call::{ArmCall, ArmName, GroupScope};
 use crate::problem::AzureError;
 use crate::sdk::capture_call;
@@ -44,7 +44,11 @@ pub fn get_with_user_data(
 }
 
 /// Reads an instance's runtime state: power, agent and health.
-pub fn view(scope: &GroupScope, set: &ArmName, id: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn get_instance_view(
+    scope: &GroupScope,
+    set: &ArmName,
+    id: &ArmName,
+) -> Result<ArmCall, AzureError> {
     capture_call(|client| {
         let instances = client.virtual_machine_scale_set_v_ms_client();
         instances
@@ -57,8 +61,13 @@ pub fn view(scope: &GroupScope, set: &ArmName, id: &ArmName) -> Result<ArmCall, 
 pub fn upgrade(scope: &GroupScope, set: &ArmName, ids: &[ArmName]) -> Result<ArmCall, AzureError> {
     let call = capture_call(|client| {
         let sets = client.virtual_machine_scale_sets_client();
-        sets.update_instances(&scope.group, set, required(ids), &scope.subscription)
-            .send()
+        sets.update_instances(
+            &scope.group,
+            set,
+            required_instance_ids(ids),
+            &scope.subscription,
+        )
+        .send()
     })?;
     Ok(call.idempotent())
 }
@@ -103,8 +112,13 @@ pub fn delete_several(
 ) -> Result<ArmCall, AzureError> {
     capture_call(|client| {
         let sets = client.virtual_machine_scale_sets_client();
-        sets.delete_instances(&scope.group, set, required(ids), &scope.subscription)
-            .send()
+        sets.delete_instances(
+            &scope.group,
+            set,
+            required_instance_ids(ids),
+            &scope.subscription,
+        )
+        .send()
     })
 }
 
@@ -118,7 +132,7 @@ pub fn delete(scope: &GroupScope, set: &ArmName, id: &ArmName) -> Result<ArmCall
     })
 }
 
-fn required(ids: &[ArmName]) -> models::VirtualMachineScaleSetVmInstanceRequiredIDs {
+fn required_instance_ids(ids: &[ArmName]) -> models::VirtualMachineScaleSetVmInstanceRequiredIDs {
     let ids = ids.iter().map(String::from).collect();
     models::VirtualMachineScaleSetVmInstanceRequiredIDs::new(ids)
 }
@@ -134,7 +148,7 @@ pub struct InstanceProtection {
 
 /// Sets an instance's protection policy, without writing any other property.
 #[must_use]
-pub fn protect(
+pub fn set_protection(
     scope: &GroupScope,
     set: &ArmName,
     id: &ArmName,
@@ -173,14 +187,14 @@ impl InstanceNetwork {
         if let Some(hardware) = properties.get("hardwareProfile") {
             body["properties"]["hardwareProfile"] = hardware.clone();
         }
-        let etag = text(element, "/etag").map(str::to_owned);
+        let etag = str_at(element, "/etag").map(str::to_owned);
         Some(InstanceNetwork { body, etag })
     }
 
     /// The IDs of its backend pools.
     #[must_use]
     pub fn pools(&self) -> Vec<String> {
-        pools::read(self.body.pointer(FIRST_ADDRESS))
+        pools::read_pool_ids(self.body.pointer(FIRST_ADDRESS))
     }
 
     /// Replaces an instance's user data, without changing any other property.
@@ -207,7 +221,7 @@ impl InstanceNetwork {
     ) -> ArmCall {
         let mut body = self.body.clone();
         if let Some(address) = body.pointer_mut(FIRST_ADDRESS) {
-            pools::write(address, pool_ids);
+            pools::write_pool_ids(address, pool_ids);
         }
         let set = scope.compute("virtualMachineScaleSets", set);
         let target = format!("{set}/virtualMachines/{id}?{VERSION}");
@@ -266,17 +280,17 @@ impl ListedInstance {
     pub fn of(element: &Value) -> Option<ListedInstance> {
         let flag = |path: &str| element.pointer(path) == Some(&Value::Bool(true));
         let view = element.pointer("/properties/instanceView");
-        let image = text(element, "/properties/storageProfile/imageReference/id");
-        let state = text(element, "/properties/provisioningState");
+        let image = str_at(element, "/properties/storageProfile/imageReference/id");
+        let state = str_at(element, "/properties/provisioningState");
         Some(ListedInstance {
-            id: text(element, "/instanceId")?.to_owned(),
-            vm_id: text(element, "/properties/vmId").map(str::to_owned),
+            id: str_at(element, "/instanceId")?.to_owned(),
+            vm_id: str_at(element, "/properties/vmId").map(str::to_owned),
             image: image.map(str::to_owned),
             latest_model: flag("/properties/latestModelApplied"),
             provisioning: state.unwrap_or_default().to_owned(),
             power: view.map_or(PowerState::Unknown, PowerState::of_view),
             health: view.map_or(ReportedHealth::Silent, ReportedHealth::of_view),
-            zone: text(element, "/zones/0").map(str::to_owned),
+            zone: str_at(element, "/zones/0").map(str::to_owned),
             protection: InstanceProtection {
                 from_scale_in: flag("/properties/protectionPolicy/protectFromScaleIn"),
                 from_set_actions: flag("/properties/protectionPolicy/protectFromScaleSetActions"),
@@ -296,7 +310,7 @@ impl ReportedHealth {
     /// Reads an instance view.
     #[must_use]
     pub fn of_view(view: &Value) -> ReportedHealth {
-        let Some(code) = text(view, "/vmHealth/status/code") else {
+        let Some(code) = str_at(view, "/vmHealth/status/code") else {
             return ReportedHealth::Silent;
         };
         let state = code.rsplit('/').next().unwrap_or_default();

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{pools, text};
+use super::{pools, str_at};
 use crate::call::{ArmCall, ArmName, GroupScope};
 
 const VERSION: &str = "api-version=2023-09-01";
@@ -52,7 +52,7 @@ impl NetworkInterface {
     /// Wraps an element of the list. None if it has no id.
     #[must_use]
     pub fn of(body: Value) -> Option<NetworkInterface> {
-        text(&body, "/id")?;
+        str_at(&body, "/id")?;
         Some(NetworkInterface { body })
     }
 
@@ -65,14 +65,14 @@ impl NetworkInterface {
     /// The id of the VM that it is attached to.
     #[must_use]
     pub fn machine(&self) -> Option<&str> {
-        text(&self.body, "/properties/virtualMachine/id")
+        str_at(&self.body, "/properties/virtualMachine/id")
     }
 
     /// The VM's private address.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         let path = "/properties/ipConfigurations/0/properties/privateIPAddress";
-        text(&self.body, path)?.parse().ok()
+        str_at(&self.body, path)?.parse().ok()
     }
 
     /// A tag.
@@ -92,19 +92,19 @@ impl NetworkInterface {
     /// Its resource ID.
     #[must_use]
     pub fn id(&self) -> &str {
-        text(&self.body, "/id").unwrap_or_default()
+        str_at(&self.body, "/id").unwrap_or_default()
     }
 
     /// The IDs of its backend pools.
     #[must_use]
     pub fn pools(&self) -> Vec<String> {
-        pools::read(self.body.pointer(FIRST_ADDRESS))
+        pools::read_pool_ids(self.body.pointer(FIRST_ADDRESS))
     }
 
     /// Replaces its backend pools.
     pub fn set_pools(&mut self, ids: &[String]) {
         if let Some(address) = self.body.pointer_mut(FIRST_ADDRESS) {
-            pools::write(address, ids);
+            pools::write_pool_ids(address, ids);
         }
     }
 
@@ -113,7 +113,7 @@ impl NetworkInterface {
     pub fn put(&self) -> ArmCall {
         let id = self.id();
         let call = ArmCall::new(Method::PUT, format!("{id}?{VERSION}")).with_json(&self.body);
-        match text(&self.body, "/etag") {
+        match str_at(&self.body, "/etag") {
             Some(etag) => call.if_match(etag),
             None => call,
         }

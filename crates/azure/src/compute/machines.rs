@@ -52,7 +52,7 @@ pub enum AdminLogin {
 }
 
 /// Writes the login settings into an OS profile.
-pub(super) fn login(person: &mut Value, user: &str, how: &AdminLogin) {
+pub(super) fn write_admin_login(person: &mut Value, user: &str, how: &AdminLogin) {
     match how {
         AdminLogin::Key(key) => {
             let path = format!("/home/{user}/.ssh/authorized_keys");
@@ -90,7 +90,7 @@ pub struct VmSpec {
     /// The name of its interface.
     pub interface: String,
     /// The scale set that it joins, which must use Flexible orchestration
-    /// ([`super::sets::flexible`]).
+    /// ([`super::sets::put_flexible`]).
     pub set_id: Option<String>,
     /// At most 15 characters, for Windows.
     pub computer_name: String,
@@ -129,7 +129,7 @@ impl VmSpec {
             "adminUsername": self.user,
             "allowExtensionOperations": true,
         });
-        login(&mut person, &self.user, &self.login);
+        write_admin_login(&mut person, &self.user, &self.login);
         let mut properties = json!({
             "hardwareProfile": {"vmSize": self.size},
             "storageProfile": {
@@ -190,7 +190,7 @@ impl VmSpec {
             properties["userData"] = json!(STANDARD.encode(data.expose()));
         }
         let zones: Vec<&String> = self.zone.iter().collect();
-        super::read(json!({
+        super::parse_model(json!({
             "location": self.location,
             "tags": self.tags,
             "zones": zones,
@@ -237,7 +237,7 @@ pub fn get(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
 }
 
 /// Reads a VM's runtime state: power, agent and extensions.
-pub fn view(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn get_instance_view(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
     capture_call(|client| {
         let machines = client.virtual_machines_client();
         machines
@@ -349,5 +349,6 @@ pub(super) const VERSION: &str = "api-version=2024-07-01";
 #[must_use]
 pub fn agent_is_ready(view: &Value) -> bool {
     let agent = view.get("vmAgent");
-    agent.and_then(|agent| super::status(agent, "ProvisioningState")) == Some("succeeded")
+    agent.and_then(|agent| super::status_code_suffix(agent, "ProvisioningState"))
+        == Some("succeeded")
 }

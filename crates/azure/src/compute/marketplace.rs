@@ -9,7 +9,7 @@ use crate::problem::AzureError;
 
 /// Reads a version of an image, given as publisher, offer and SKU. Without a version it lists
 /// them all, as a bare array.
-pub fn image(
+pub fn get_image_versions(
     subscription: &ArmName,
     region: &str,
     image: [&str; 3],
@@ -32,7 +32,7 @@ pub fn image(
 }
 
 /// Reads whether the subscription has accepted the terms of a plan: `properties.accepted`.
-pub fn agreement(subscription: &ArmName, plan: &PurchasePlan) -> Result<ArmCall, AzureError> {
+pub fn get_agreement(subscription: &ArmName, plan: &PurchasePlan) -> Result<ArmCall, AzureError> {
     let [publisher, offer, name] = [&plan.publisher, &plan.product, &plan.name].map(ArmName::new);
     let target = format!(
         "/subscriptions/{subscription}/providers/Microsoft.MarketplaceOrdering/offerTypes\

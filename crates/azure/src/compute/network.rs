@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::Value;
 
-use super::text;
+use super::str_at;
 use crate::call::ArmCall;
 
 /// Reads a subnet, network security group or load balancer.
@@ -15,16 +15,16 @@ pub fn get(id: &str) -> ArmCall {
 /// The network security group of a subnet, an interface or the model of an interface.
 #[must_use]
 pub fn security_group(body: &Value) -> Option<&str> {
-    text(body, "/properties/networkSecurityGroup/id")
+    str_at(body, "/properties/networkSecurityGroup/id")
 }
 
 /// Every resource ID in a body.
 #[must_use]
-pub fn references(body: &Value) -> Vec<&str> {
+pub fn referenced_ids(body: &Value) -> Vec<&str> {
     match body {
-        Value::Array(items) => items.iter().flat_map(references).collect(),
+        Value::Array(items) => items.iter().flat_map(referenced_ids).collect(),
         Value::Object(members) => {
-            let nested = members.values().flat_map(references);
+            let nested = members.values().flat_map(referenced_ids);
             body["id"].as_str().into_iter().chain(nested).collect()
         }
         _ => Vec::new(),

@@ -30,7 +30,7 @@ pub fn merge_tags(tags: &mut BTreeMap<String, String>, added: &BTreeMap<String, 
 
 /// Tags any resource.
 #[must_use]
-pub fn tagged(call: ArmCall, vm: &VmOptions) -> ArmCall {
+pub fn with_tags(call: ArmCall, vm: &VmOptions) -> ArmCall {
     call.edit_json(|body| {
         for (name, value) in &vm.tags {
             body["tags"][name] = json!(value);
@@ -40,8 +40,8 @@ pub fn tagged(call: ArmCall, vm: &VmOptions) -> ArmCall {
 
 /// Tags and encrypts a disk or snapshot.
 #[must_use]
-pub fn disk(call: ArmCall, vm: &VmOptions) -> ArmCall {
-    tagged(call, vm).edit_json(|body| {
+pub fn with_disk_options(call: ArmCall, vm: &VmOptions) -> ArmCall {
+    with_tags(call, vm).edit_json(|body| {
         if let Some(id) = &vm.disk_encryption_set {
             body["properties"]["encryption"] =
                 json!({"type": "EncryptionAtRestWithCustomerKey", "diskEncryptionSetId": id});
@@ -51,7 +51,7 @@ pub fn disk(call: ArmCall, vm: &VmOptions) -> ArmCall {
 
 /// Configures a VM.
 #[must_use]
-pub fn machine(mut call: ArmCall, vm: &VmOptions, plan: Option<&PurchasePlan>) -> ArmCall {
+pub fn with_vm_options(mut call: ArmCall, vm: &VmOptions, plan: Option<&PurchasePlan>) -> ArmCall {
     // A subscription can default to Trusted Launch for marketplace images. Scale sets boot only
     // gallery images with a fixed security type, so their model needs no such override.
     if vm.trusted_launch() == Some(false) {
@@ -62,22 +62,23 @@ pub fn machine(mut call: ArmCall, vm: &VmOptions, plan: Option<&PurchasePlan>) -
     }
     if !vm.tags.is_empty() {
         call.target = call.target.replace(VERSION, INTERFACE_TAGS_VERSION);
-        call = tagged(call, vm).edit_json(|body| interface(body)["tags"] = json!(vm.tags));
+        call = with_tags(call, vm)
+            .edit_json(|body| first_interface_mut(body)["tags"] = json!(vm.tags));
     }
     call.edit_json(|body| {
         if let Some(plan) = plan {
             body["plan"] = json!(plan);
         }
-        configure(&mut body["properties"], vm);
+        write_common_properties(&mut body["properties"], vm);
     })
 }
 
 /// Gives a VM of a Flexible set its pools and its data disks, as listed in a VM's body.
 #[must_use]
-pub fn instance(call: ArmCall, pool_ids: &[String], data_disks: &[Value]) -> ArmCall {
+pub fn with_pools_and_disks(call: ArmCall, pool_ids: &[String], data_disks: &[Value]) -> ArmCall {
     call.edit_json(|body| {
-        let address = &mut interface(body)["properties"]["ipConfigurations"][0];
-        pools::write(&mut address["properties"], pool_ids);
+        let address = &mut first_interface_mut(body)["properties"]["ipConfigurations"][0];
+        pools::write_pool_ids(&mut address["properties"], pool_ids);
         if !data_disks.is_empty() {
             body["properties"]["storageProfile"]["dataDisks"] = json!(data_disks);
         }
@@ -86,11 +87,11 @@ pub fn instance(call: ArmCall, pool_ids: &[String], data_disks: &[Value]) -> Arm
 
 /// Gives the interface of a VM a network security group.
 #[must_use]
-pub fn secured(call: ArmCall, group: Option<&str>) -> ArmCall {
-    call.edit_json(|body| secure(&mut body["properties"], group))
+pub fn with_security_group(call: ArmCall, group: Option<&str>) -> ArmCall {
+    call.edit_json(|body| set_security_group(&mut body["properties"], group))
 }
 
-fn secure(profile: &mut Value, group: Option<&str>) {
+fn set_security_group(profile: &mut Value, group: Option<&str>) {
     if let Some(id) = group {
         let interface = &mut profile["networkProfile"]["networkInterfaceConfigurations"][0];
         interface["properties"]["networkSecurityGroup"] = json!({"id": id});
@@ -109,8 +110,8 @@ pub fn uniform_set(
             body["plan"] = json!(plan);
         }
         let profile = &mut body["properties"]["virtualMachineProfile"];
-        configure(profile, &options.vm);
-        secure(profile, options.network_security_group.as_deref());
+        write_common_properties(profile, &options.vm);
+        set_security_group(profile, options.network_security_group.as_deref());
         if !options.data_disks.is_empty() {
             let disks = options.data_disks.iter();
             profile["storageProfile"]["dataDisks"] =
@@ -120,7 +121,7 @@ pub fn uniform_set(
         if !options.extensions.is_empty() {
             let all = options.extensions.iter();
             let all =
-                all.map(|one| json!({"name": one.name, "properties": extensions::properties(one)}));
+                all.map(|one| json!({"name": one.name, "properties": extensions::extension_properties(one)}));
             profile["extensionProfile"]["extensions"] = all.collect();
         }
     })
@@ -160,7 +161,7 @@ pub fn os_disk_type(vm: &VmOptions) -> &str {
     }
 }
 
-fn interface(machine: &mut Value) -> &mut Value {
+fn first_interface_mut(machine: &mut Value) -> &mut Value {
     &mut machine["properties"]["networkProfile"]["networkInterfaceConfigurations"][0]
 }
 
@@ -173,7 +174,7 @@ fn managed_disk(kind: Option<&str>, vm: &VmOptions) -> Value {
 }
 
 /// Writes the properties that a VM and the model of a scale set have in common.
-fn configure(profile: &mut Value, vm: &VmOptions) {
+fn write_common_properties(profile: &mut Value, vm: &VmOptions) {
     if vm.trusted_launch() == Some(true) {
         let secure_boot = vm.secure_boot_enabled.unwrap_or(true);
         profile["securityProfile"] = json!({

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::text;
+use super::str_at;
 use crate::call::{ArmCall, GroupScope};
 
 /// Requests the restrictions on the tags of a Compute type, such as `disks`. The call changes
@@ -28,13 +28,16 @@ pub fn tag_restrictions(scope: &GroupScope, kind: &str, region: &str) -> ArmCall
 
 /// The required tags that are missing or have a value that is not allowed.
 #[must_use]
-pub fn unmet(restrictions: &Value, tags: &BTreeMap<String, String>) -> Vec<String> {
+pub fn unmet_tag_requirements(
+    restrictions: &Value,
+    tags: &BTreeMap<String, String>,
+) -> Vec<String> {
     fn items(list: &Value) -> impl Iterator<Item = &Value> {
         list.as_array().into_iter().flatten()
     }
     let mut unmet = Vec::new();
     for field in items(&restrictions["fieldRestrictions"]) {
-        let Some(name) = text(field, "/field").and_then(|name| name.strip_prefix("tags.")) else {
+        let Some(name) = str_at(field, "/field").and_then(|name| name.strip_prefix("tags.")) else {
             continue;
         };
         let tag_entry = tags.iter().find(|(tag, _)| tag.eq_ignore_ascii_case(name));
@@ -66,7 +69,9 @@ mod tests {
             {"field": "tags.stage", "restrictions": [{"result": "Required", "values": ["a", "b"]}]},
             {"field": "location", "restrictions": [{"result": "Required", "values": ["eastus"]}]},
         ]});
-        let with = |name: &str, value: &str| unmet(&answer, &[(name.into(), value.into())].into());
+        let with = |name: &str, value: &str| {
+            unmet_tag_requirements(&answer, &[(name.into(), value.into())].into())
+        };
         assert_eq!(with("Stage", "B"), ["`owner`"]);
         assert_eq!(with("stage", "c"), ["`owner`", "`stage` (a or b)"]);
         assert_eq!(with("owner", ""), ["`stage` (a or b)"]);

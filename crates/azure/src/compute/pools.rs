@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::text;
+use super::str_at;
 use crate::call::{ArmCall, GroupScope};
 
 const ADDRESSES: &str = "/properties/loadBalancerBackendAddresses";
@@ -17,16 +17,16 @@ pub fn is_gateway(id: &str) -> bool {
 }
 
 /// The pools in the properties of an IP configuration.
-pub(super) fn read(address: Option<&Value>) -> Vec<String> {
+pub(super) fn read_pool_ids(address: Option<&Value>) -> Vec<String> {
     let lists = [BALANCERS, GATEWAYS].map(|key| address?.get(key)?.as_array());
     let pools = lists.into_iter().flatten().flatten();
     pools
-        .filter_map(|pool| text(pool, "/id").map(str::to_owned))
+        .filter_map(|pool| str_at(pool, "/id").map(str::to_owned))
         .collect()
 }
 
 /// Replaces the pools in the properties of an IP configuration.
-pub(super) fn write(address: &mut Value, ids: &[String]) {
+pub(super) fn write_pool_ids(address: &mut Value, ids: &[String]) {
     for (key, gateway) in [(BALANCERS, false), (GATEWAYS, true)] {
         let ids = ids.iter().filter(|id| is_gateway(id) == gateway);
         address[key] = ids.map(|id| json!({"id": id})).collect();
@@ -42,18 +42,18 @@ pub fn get(id: &str) -> ArmCall {
 /// Reads the load balancer or Application Gateway of a pool.
 #[must_use]
 pub fn get_owner(id: &str) -> ArmCall {
-    get(owner(id))
+    get(owner_id(id))
 }
 
 /// The ID of a pool's load balancer or Application Gateway.
 #[must_use]
-pub fn owner(id: &str) -> &str {
+pub fn owner_id(id: &str) -> &str {
     id.rsplitn(3, '/').last().unwrap_or(id)
 }
 
 /// The resource group of a pool.
 #[must_use]
-pub fn scope(id: &str) -> Option<GroupScope> {
+pub fn resource_group_scope(id: &str) -> Option<GroupScope> {
     let mut parts = id.split('/');
     GroupScope::new(parts.nth(2)?, parts.nth(1)?).ok()
 }
@@ -68,7 +68,7 @@ pub fn is_defined(owner: &Value, id: &str) -> bool {
 /// no inbound NAT rule uses it (azure-docs, admin-state-overview.md).
 #[must_use]
 pub fn honors_admin_state(balancer: &Value, id: &str) -> bool {
-    let rules = |kind: &'static str| rules(balancer, kind, id);
+    let rules = |kind: &'static str| rules_using_pool(balancer, kind, id);
     balancer["sku"]["name"] == "Standard"
         && rules("loadBalancingRules").count() > 0
         && rules("loadBalancingRules").all(|rule| rule["probe"].is_object())
@@ -76,7 +76,7 @@ pub fn honors_admin_state(balancer: &Value, id: &str) -> bool {
 }
 
 /// The properties of a load balancer's rules that use a pool. `kind` names their list.
-pub fn rules<'b>(
+pub fn rules_using_pool<'b>(
     balancer: &'b Value,
     kind: &'static str,
     id: &'b str,
@@ -90,7 +90,7 @@ pub fn rules<'b>(
 fn refers_to(properties: &Value, id: &str) -> bool {
     let several = properties["backendAddressPools"].as_array().into_iter();
     let mut all = several.flatten().chain([&properties["backendAddressPool"]]);
-    all.any(|pool| text(pool, "/id").is_some_and(|own| own.eq_ignore_ascii_case(id)))
+    all.any(|pool| str_at(pool, "/id").is_some_and(|own| own.eq_ignore_ascii_case(id)))
 }
 
 /// Sets members of a pool to `Down` (true) or back to `None` (false), if the pool is still as it
@@ -110,7 +110,7 @@ pub fn set_admin_states(id: &str, mut pool: Value, members: &[(String, bool)]) -
             changed = true;
         }
     }
-    let etag = text(&pool, "/etag").unwrap_or("*");
+    let etag = str_at(&pool, "/etag").unwrap_or("*");
     changed.then(|| {
         ArmCall::new(Method::PUT, get(id).target)
             .with_json(&pool)
@@ -120,13 +120,13 @@ pub fn set_admin_states(id: &str, mut pool: Value, members: &[(String, bool)]) -
 
 /// Whether a pool lists a member.
 #[must_use]
-pub fn lists(pool: &Value, member: &str) -> bool {
+pub fn has_member(pool: &Value, member: &str) -> bool {
     let addresses = pool.pointer(ADDRESSES).and_then(Value::as_array);
     addresses.is_some_and(|all| all.iter().any(|address| belongs_to(address, member)))
 }
 
 fn belongs_to(address: &Value, member: &str) -> bool {
-    let own = text(address, "/properties/networkInterfaceIPConfiguration/id");
+    let own = str_at(address, "/properties/networkInterfaceIPConfiguration/id");
     let prefix = format!("{}/", member.to_ascii_lowercase());
     own.is_some_and(|own| own.to_ascii_lowercase().starts_with(&prefix))
 }

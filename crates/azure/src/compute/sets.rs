@@ -1,11 +1,11 @@
 //! Scale sets. A Uniform set ([`UniformModel`]) has a model, an image and a capacity. A Flexible
-//! set ([`flexible`]) has no model; its VMs are created individually and refer to the set.
+//! set ([`put_flexible`]) has no model; its VMs are created individually and refer to the set.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::machines::{AdminLogin, VERSION, login};
+use super::machines::{AdminLogin, VERSION, write_admin_login};
 use super::models;
 use crate::call::{ArmCall, ArmName, GroupScope};
 use crate::problem::AzureError;
@@ -28,7 +28,7 @@ pub fn put(
 /// Creates a Flexible set, or updates its tags. The set has no profile, so Azure never creates VMs
 /// in it on its own.
 #[must_use]
-pub fn flexible(
+pub fn put_flexible(
     scope: &GroupScope,
     name: &ArmName,
     location: &str,
@@ -89,7 +89,7 @@ impl UniformModel {
     #[must_use]
     pub fn put(&self, scope: &GroupScope, name: &ArmName, capacity: u32, tags: &Value) -> ArmCall {
         let mut person = json!({"computerNamePrefix": self.prefix, "adminUsername": self.user});
-        login(&mut person, &self.user, &self.login);
+        write_admin_login(&mut person, &self.user, &self.login);
         let mut profile = json!({
             "osProfile": person,
             "storageProfile": {
@@ -200,7 +200,7 @@ pub fn get_with_user_data(scope: &GroupScope, name: &ArmName) -> Result<ArmCall,
 }
 
 /// Reads how many instances are in which state.
-pub fn view(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn get_instance_view(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
     capture_call(|client| {
         let sets = client.virtual_machine_scale_sets_client();
         sets.get_instance_view(&scope.group, name, &scope.subscription)
@@ -228,7 +228,7 @@ pub fn delete(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError>
 /// The image of the model, if it has one by id.
 #[must_use]
 pub fn image_of(set: &Value) -> Option<&str> {
-    super::text(
+    super::str_at(
         set,
         "/properties/virtualMachineProfile/storageProfile/imageReference/id",
     )

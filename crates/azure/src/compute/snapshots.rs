@@ -33,7 +33,7 @@ pub fn of_disk(
             "incremental": kind == SnapshotKind::Incremental,
         },
     });
-    put(scope, name, super::read(body)?)
+    put(scope, name, super::parse_model(body)?)
 }
 
 /// Creates or updates a snapshot.
@@ -60,8 +60,12 @@ pub fn get(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
     })
 }
 
-/// Requests a read-only SAS URL for a snapshot. [`super::disks::link`] extracts it from the result.
-pub fn grant(scope: &GroupScope, name: &ArmName, seconds: i32) -> Result<ArmCall, AzureError> {
+/// Requests a read-only SAS URL for a snapshot. [`super::disks::granted_sas_url`] extracts it from the result.
+pub fn grant_access(
+    scope: &GroupScope,
+    name: &ArmName,
+    seconds: i32,
+) -> Result<ArmCall, AzureError> {
     let grant_request =
         models::GrantAccessData::new(models::grant_access_data::Access::Read, seconds);
     let call = capture_call(|client| {
@@ -74,7 +78,7 @@ pub fn grant(scope: &GroupScope, name: &ArmName, seconds: i32) -> Result<ArmCall
 }
 
 /// Revokes a snapshot's SAS URLs.
-pub fn revoke(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
+pub fn revoke_access(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
     let call = capture_call(|client| {
         let snapshots = client.snapshots_client();
         snapshots

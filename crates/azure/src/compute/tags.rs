@@ -8,7 +8,7 @@ use crate::call::ArmCall;
 
 /// The tags in a resource's body.
 #[must_use]
-pub fn of(resource: &Value) -> BTreeMap<String, String> {
+pub fn from_resource(resource: &Value) -> BTreeMap<String, String> {
     let tags = resource["tags"].as_object().into_iter().flatten();
     tags.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect()

@@ -5,7 +5,7 @@ use oast_model::azure::{PurchasePlan, VmOptions};
 use oast_model::pipeline::OsFamily;
 use serde_json::Value;
 
-use super::text;
+use super::str_at;
 use crate::call::{ArmCall, ArmName};
 use crate::problem::AzureError;
 
@@ -36,11 +36,11 @@ impl ImageTraits {
         let Some(properties) = body.get("properties") else {
             return ImageTraits::default();
         };
-        let first = |paths: &[&str]| paths.iter().find_map(|path| text(properties, path));
+        let first = |paths: &[&str]| paths.iter().find_map(|path| str_at(properties, path));
         let feature = |name: &str, of_disk: &str, default: &str| {
             let mut features = properties["features"].as_array().into_iter().flatten();
             let feature_entry = features.find(|one| one["name"] == name);
-            let value = feature_entry.and_then(|one| text(one, "/value"));
+            let value = feature_entry.and_then(|one| str_at(one, "/value"));
             Some(
                 value
                     .or_else(|| first(&[of_disk]))
@@ -118,7 +118,7 @@ pub fn get(id: &str) -> Result<ArmCall, AzureError> {
 
 /// The ID of the resource that has the traits: for a gallery version, its definition.
 #[must_use]
-pub fn holder(id: &str) -> &str {
+pub fn trait_holder_id(id: &str) -> &str {
     id.to_ascii_lowercase()
         .rfind("/versions/")
         .map_or(id, |at| &id[..at])

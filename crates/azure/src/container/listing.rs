@@ -1,6 +1,6 @@
 //! Reads one page of a container's listing.
 
-use super::{BlobFacts, TRASHED, facts, unreadable};
+use super::{BlobFacts, TRASHED, parse_blob_facts, unreadable_error};
 use crate::problem::AzureError;
 
 /// A part of a listing.
@@ -17,44 +17,44 @@ pub struct BlobPage {
 pub(super) fn read_page(body: &str) -> Result<BlobPage, AzureError> {
     // Garbage collection must never take a part of a listing for the whole.
     if !body.trim_end().ends_with("</EnumerationResults>") {
-        return Err(unreadable("an incomplete listing"));
+        return Err(unreadable_error("an incomplete listing"));
     }
     let mut page = BlobPage::default();
     // A name that XML cannot hold has an attribute. The store writes no such name.
-    for blob in elements(body, "Blob") {
-        if let Some(name) = element(blob, "Name") {
-            let etag = element(blob, "Etag").map(unescape);
-            page.blobs.push(facts(
-                unescape(name),
-                element(blob, "Content-Length"),
-                element(blob, "Last-Modified"),
+    for blob in xml_elements(body, "Blob") {
+        if let Some(name) = first_xml_element(blob, "Name") {
+            let etag = first_xml_element(blob, "Etag").map(unescape_xml);
+            page.blobs.push(parse_blob_facts(
+                unescape_xml(name),
+                first_xml_element(blob, "Content-Length"),
+                first_xml_element(blob, "Last-Modified"),
                 etag.as_deref(),
-                element(blob, TRASHED),
+                first_xml_element(blob, TRASHED),
             )?);
         }
     }
-    let folders = elements(body, "BlobPrefix").into_iter();
+    let folders = xml_elements(body, "BlobPrefix").into_iter();
     page.folders = folders
-        .filter_map(|folder| element(folder, "Name").map(unescape))
+        .filter_map(|folder| first_xml_element(folder, "Name").map(unescape_xml))
         .collect();
-    let next = element(body, "NextMarker").filter(|marker| !marker.is_empty());
-    page.next = next.map(unescape);
+    let next = first_xml_element(body, "NextMarker").filter(|marker| !marker.is_empty());
+    page.next = next.map(unescape_xml);
     Ok(page)
 }
 
-fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
+fn xml_elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
     let (open, close) = (format!("<{name}>"), format!("</{name}>"));
     let starts = text.split(open.as_str()).skip(1);
     let inside = starts.filter_map(|rest| Some(rest.split_once(close.as_str())?.0));
     inside.collect()
 }
 
-fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+fn first_xml_element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let rest = text.split_once(&format!("<{name}>"))?.1;
     Some(rest.split_once(&format!("</{name}>"))?.0)
 }
 
-fn unescape(text: &str) -> String {
+fn unescape_xml(text: &str) -> String {
     let entities = [
         ("&lt;", "<"),
         ("&gt;", ">"),

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use http::header::USER_AGENT;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_daemon::retry::RetryPolicy;
 use oast_daemon::secret::Secret;
 use tracing::debug;
 use zeroize::Zeroizing;
 
 use crate::blob::BlobAccess;
-use crate::client::{AGENT, AzureClient, REQUEST_ID, guid, token_error};
+use crate::client::{AGENT, AzureClient, REQUEST_ID, random_guid, token_error};
 use crate::problem::{AzureError, ErrorClass, ours};
 use crate::transport::{HttpReply, HttpRequest, TransportError};
 
@@ -188,19 +188,19 @@ impl ContainerSender {
     ) -> Result<HttpReply, AzureError> {
         let clock = &*self.access.clock;
         let end = clock.monotonic() + limit;
-        let credential = timeout(clock, limit, self.authorize(&mut request)).await;
+        let credential = with_timeout(clock, limit, self.authorize(&mut request)).await;
         let credential = credential.map_err(|_| {
             let why =
                 format!("no token was issued within {limit:?}; check `store_azure.credential`");
             AzureError::ours(ErrorClass::Transient, ours::NO_TOKEN, why)
         })??;
-        if let Ok(id) = HeaderValue::from_str(&guid()) {
+        if let Ok(id) = HeaderValue::from_str(&random_guid()) {
             request.headers.insert(REQUEST_ID, id);
         }
         let agent = HeaderValue::from_static(AGENT);
         request.headers.insert(USER_AGENT, agent);
         let left = end.saturating_sub(clock.monotonic());
-        let problem = match timeout(clock, left, self.access.wire.ask(&request)).await {
+        let problem = match with_timeout(clock, left, self.access.wire.ask(&request)).await {
             Ok(Ok(reply)) if reply.succeeded() => return Ok(reply),
             Ok(Ok(reply)) => AzureError::from_response(&reply),
             Ok(Err(broken)) => AzureError::from_transport_error(&broken),

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::fetch::{FetchContext, TokenFetchError, fetch};
+use super::fetch::{FetchContext, TokenFetchError, fetch_token};
 use super::{AzureCredential, EntraToken};
 use crate::cloud::CloudEndpoints;
 use oast_daemon::secret::Secret;
@@ -119,7 +119,7 @@ impl TokenCache {
             return Ok(bearer);
         }
         let began = clock.monotonic();
-        let fetched = fetch(
+        let fetched = fetch_token(
             &self.credential,
             &self.cloud,
             audience,

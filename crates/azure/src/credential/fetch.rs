@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method};
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::retry::{RetryPolicy, SharedJitter};
 use oast_daemon::secret::Secret;
 use serde::Deserialize;
@@ -110,7 +110,7 @@ const DIRECTORY: TokenService = TokenService {
 ///
 /// # Errors
 /// No token was issued. The error suggests a fix.
-pub async fn fetch(
+pub async fn fetch_token(
     credential: &AzureCredential,
     cloud: &CloudEndpoints,
     audience: &str,
@@ -127,7 +127,7 @@ pub async fn fetch(
             client_id,
             token_file,
         } => {
-            let assertion = secret("the federated token", token_file).await?;
+            let assertion = read_secret_file("the federated token", token_file).await?;
             let proof = [
                 (
                     "client_assertion_type",
@@ -145,7 +145,7 @@ pub async fn fetch(
             client_id,
             secret_file,
         } => {
-            let client_secret = secret("the client secret", secret_file).await?;
+            let client_secret = read_secret_file("the client secret", secret_file).await?;
             let proof = [("client_secret", client_secret.as_str())];
             (
                 DIRECTORY,
@@ -154,7 +154,7 @@ pub async fn fetch(
         }
     };
     let reply = request_token(&service, &request, audience, means, patience).await?;
-    read(&reply, means).ok_or_else(|| TokenFetchError::Unreachable {
+    parse_token_response(&reply, means).ok_or_else(|| TokenFetchError::Unreachable {
         service: service.name,
         problem: AzureError::ours(
             ErrorClass::Permanent,
@@ -178,7 +178,7 @@ async fn request_token(
     let mut tries = TRIES.begin(now);
     tries.not_after(now + patience);
     loop {
-        let response = timeout(&*means.clock, ONE_ASK, means.wire.ask(request)).await;
+        let response = with_timeout(&*means.clock, ONE_ASK, means.wire.ask(request)).await;
         let broken = match response {
             Ok(Ok(reply)) if reply.succeeded() => return Ok(reply),
             Ok(Ok(reply)) => Err(reply),
@@ -269,7 +269,10 @@ fn client_credentials_request(
 }
 
 /// Reads a secret from a file, trimming whitespace.
-async fn secret(what: &'static str, path: &Path) -> Result<Zeroizing<String>, TokenFetchError> {
+async fn read_secret_file(
+    what: &'static str,
+    path: &Path,
+) -> Result<Zeroizing<String>, TokenFetchError> {
     let failed = |why: String| TokenFetchError::File {
         what,
         path: path.display().to_string(),
@@ -295,15 +298,15 @@ struct TokenResponse {
     expires_on: Value,
 }
 
-fn read(reply: &HttpReply, means: &FetchContext) -> Option<EntraToken> {
+fn parse_token_response(reply: &HttpReply, means: &FetchContext) -> Option<EntraToken> {
     let response: TokenResponse = serde_json::from_slice(&reply.body).ok()?;
     if response.access_token.expose().is_empty() {
         return None;
     }
-    let stated = number(&response.expires_in).map(Duration::from_secs);
+    let stated = lenient_u64(&response.expires_in).map(Duration::from_secs);
     // `expires_in` counts from when the token was issued, and the metadata service returns cached
     // tokens. The expiry date is therefore authoritative, as far as the local clock is accurate.
-    let dated = number(&response.expires_on).map(|at| {
+    let dated = lenient_u64(&response.expires_on).map(|at| {
         let now = means.clock.wall().0 / 1000;
         Duration::from_secs(at.saturating_sub(now)).max(SHORTEST_LIFE)
     });
@@ -318,7 +321,7 @@ fn read(reply: &HttpReply, means: &FetchContext) -> Option<EntraToken> {
     })
 }
 
-fn number(value: &Value) -> Option<u64> {
+fn lenient_u64(value: &Value) -> Option<u64> {
     match value {
         Value::String(text) => text.parse().ok(),
         value => value.as_u64(),

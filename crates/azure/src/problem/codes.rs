@@ -110,13 +110,17 @@ const WRONG_ADDRESS: &[&str] = &[
 ];
 
 /// Classifies an error. The first of `words` is the outermost error.
-pub(super) fn class(
+pub(super) fn classify_error(
     status: Option<u16>,
     retry_after: Option<Duration>,
     words: &[ErrorText<'_>],
 ) -> ErrorClass {
-    let any = |table: &[&str]| words.iter().any(|word| has(table, word.code));
-    let outer = |table: &[&str]| words.first().is_some_and(|word| has(table, word.code));
+    let any = |table: &[&str]| words.iter().any(|word| contains_code(table, word.code));
+    let outer = |table: &[&str]| {
+        words
+            .first()
+            .is_some_and(|word| contains_code(table, word.code))
+    };
     // Check capacity and quota first, because they are nested inside conflicts and failed
     // operations.
     if any(CAPACITY) {
@@ -154,13 +158,14 @@ pub(super) fn class(
     }
 }
 
-fn has(table: &[&str], code: &str) -> bool {
+fn contains_code(table: &[&str], code: &str) -> bool {
     table.iter().any(|known| known.eq_ignore_ascii_case(code))
 }
 
 fn is_busy(error: &ErrorText<'_>) -> bool {
     let message = error.message.to_ascii_lowercase();
-    has(AMBIGUOUS, error.code) && BUSY_PHRASES.iter().any(|phrase| message.contains(phrase))
+    contains_code(AMBIGUOUS, error.code)
+        && BUSY_PHRASES.iter().any(|phrase| message.contains(phrase))
 }
 
 /// "… exceeding approved standardDSv5 Family Cores quota …", "… exceeds quota limit …".

@@ -10,7 +10,7 @@ use oast_azure::blob::{
     BlobAccess, ByteSpan, SasUrl, UploadError, UploadOptions, UploadSource, VerifyMode,
     page_ranges, put_page, upload,
 };
-use oast_azure::compute::{disks, galleries, read};
+use oast_azure::compute::{disks, galleries, parse_model};
 use oast_azure_sim::world::Settings;
 use oast_daemon::retry::SeededJitter;
 use serde_json::json;
@@ -99,7 +99,7 @@ impl UploadSource for Memory {
 
 /// A disk that waits for its bytes.
 async fn ready(bench: &Bench) -> (BlobAccess, SasUrl) {
-    let disk = read(json!({"location": REGION, "properties": {
+    let disk = parse_model(json!({"location": REGION, "properties": {
         "osType": "Linux", "hyperVGeneration": "V2",
         "creationData": {"createOption": "Upload", "uploadSizeBytes": DISK + 512}}}));
     done(
@@ -107,9 +107,9 @@ async fn ready(bench: &Bench) -> (BlobAccess, SasUrl) {
         disks::put(&bench.scope, &name("d"), disk.expect("a model")),
     )
     .await;
-    let grant = disks::grant(&bench.scope, &name("d"), disks::DiskAccess::Write, 7200);
+    let grant = disks::grant_access(&bench.scope, &name("d"), disks::DiskAccess::Write, 7200);
     let granted = done(bench, grant).await;
-    let link = disks::link(granted.as_ref()).expect("a link");
+    let link = disks::granted_sas_url(granted.as_ref()).expect("a link");
     let storage = BlobAccess {
         wire: bench.wire.clone(),
         clock: Arc::new(bench.clock.clone()),
@@ -142,7 +142,7 @@ async fn a_disk_is_uploaded_without_its_zeros_and_becomes_a_version() {
     );
     assert_eq!(taken(&bench), source.data());
     assert!(sent.parts < 12, "{sent:?}");
-    done(&bench, disks::revoke(&bench.scope, &name("d"))).await;
+    done(&bench, disks::revoke_access(&bench.scope, &name("d"))).await;
     let body = seen(&bench, disks::get(&bench.scope, &name("d"))).await;
     assert_eq!(body["properties"]["diskState"], "Unattached");
     // The simulator reads the footer when a version is made of it.

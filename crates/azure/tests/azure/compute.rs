@@ -6,10 +6,10 @@ use std::time::Duration;
 use http::Method;
 use oast_azure::compute::capacity::{QuotaUsage, VmSize};
 use oast_azure::compute::commands::{RunCommandScript, ScriptExecution};
-use oast_azure::compute::galleries::{ImageDefinition, RegionReplica, copies};
+use oast_azure::compute::galleries::{ImageDefinition, RegionReplica, replicas_by_region};
 use oast_azure::compute::machines::{AdminLogin, VmImage, VmSpec, agent_is_ready};
 use oast_azure::compute::{
-    PowerState, capacity, commands, disks, galleries, images, machines, read, snapshots,
+    PowerState, capacity, commands, disks, galleries, images, machines, parse_model, snapshots,
 };
 use oast_azure::{ArmCall, ArmName, AzureError, OperationError, OperationStart};
 use oast_azure_sim::world::Settings;
@@ -120,7 +120,7 @@ async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
         .await
         .expect("a body");
     assert_eq!(made["tags"]["oast-attempt"], "7");
-    let view = seen(&bench, machines::view(scope, &builder)).await;
+    let view = seen(&bench, machines::get_instance_view(scope, &builder)).await;
     assert_eq!(
         (PowerState::of_view(&view), agent_is_ready(&view)),
         (PowerState::Running, true)
@@ -176,7 +176,7 @@ async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
 
     // A layer, and the image.
     done(&bench, machines::deallocate(scope, &builder)).await;
-    let view = seen(&bench, machines::view(scope, &builder)).await;
+    let view = seen(&bench, machines::get_instance_view(scope, &builder)).await;
     assert_eq!(PowerState::of_view(&view), PowerState::Deallocated);
     let body = seen(&bench, machines::get(scope, &builder)).await;
     let disk = body.pointer("/properties/storageProfile/osDisk/managedDisk/id");
@@ -198,7 +198,7 @@ async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
         .await
         .expect_err("never again");
     assert_eq!(class(refused.problem()), "permanent");
-    let image = read(
+    let image = parse_model(
         json!({"location": REGION, "properties": {"sourceVirtualMachine": {"id": body["id"]}}}),
     );
     done(
@@ -226,7 +226,7 @@ async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
         .expect("a version");
     // Succeeded, and yet not everywhere.
     let after = seen(&bench, web.get_version(&name("1.0.0"))).await;
-    let after = copies(&after);
+    let after = replicas_by_region(&after);
     assert_eq!(after.get("westeurope"), Some(&RegionReplica::Completed));
     assert!(
         matches!(after.get("eastus2"), Some(RegionReplica::Replicating(_))),
@@ -249,7 +249,7 @@ async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
         ("not-found", true)
     );
     oast_daemon::clock::Clock::sleep(&bench.clock, Duration::from_secs(7200)).await;
-    let later = copies(&seen(&bench, web.get_version(&name("1.0.0"))).await);
+    let later = replicas_by_region(&seen(&bench, web.get_version(&name("1.0.0"))).await);
     assert_eq!(later.get("eastus2"), Some(&RegionReplica::Completed));
     let versions = web.list_versions().expect("a call");
     assert_eq!(
@@ -272,14 +272,14 @@ async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
 }
 
 pub async fn gallery(bench: &Bench) -> ImageDefinition {
-    let farm = read(json!({"location": REGION})).expect("a model");
+    let farm = parse_model(json!({"location": REGION})).expect("a model");
     done(bench, galleries::put(&bench.scope, &name("farm"), farm)).await;
     let web = ImageDefinition {
         scope: bench.scope.clone(),
         gallery: name("farm"),
         image: name("web"),
     };
-    let image = read(json!({"location": REGION, "properties": {
+    let image = parse_model(json!({"location": REGION, "properties": {
         "osType": "Linux", "osState": "Generalized", "hyperVGeneration": "V2",
         "identifier": {"publisher": "oast", "offer": "web", "sku": "web"},
     }}));
@@ -291,7 +291,7 @@ pub async fn gallery(bench: &Bench) -> ImageDefinition {
 async fn a_region_that_fails_is_named_and_the_others_serve() {
     let bench = Bench::new(Settings::default()).await;
     let web = gallery(&bench).await;
-    let disk = read(json!({"location": REGION, "properties": {
+    let disk = parse_model(json!({"location": REGION, "properties": {
         "creationData": {"createOption": "Empty"}, "diskSizeGB": 4}}));
     let disk = done(
         &bench,
@@ -322,7 +322,7 @@ async fn a_region_that_fails_is_named_and_the_others_serve() {
     }
     // The operation does not wait for the region that will fail.
     oast_daemon::clock::Clock::sleep(&bench.clock, Duration::from_secs(3600)).await;
-    let copies = copies(&seen(&bench, web.get_version(&name("1.0.0"))).await);
+    let copies = replicas_by_region(&seen(&bench, web.get_version(&name("1.0.0"))).await);
     assert_eq!(copies.get("westeurope"), Some(&RegionReplica::Completed));
     assert!(
         matches!(copies.get("eastus2"), Some(RegionReplica::Failed(_))),
@@ -343,7 +343,7 @@ async fn quota_and_sizes_are_known_before_and_refused_with_their_limit() {
         "quota",
         &json!({"region": REGION, "short": "Standard_E2s_v5"}),
     );
-    let call = capacity::usages(&subscription, &region).expect("a call");
+    let call = capacity::list_quota_usage(&subscription, &region).expect("a call");
     let all = bench.azure.list(&call, LONG).await.expect("usages");
     let all: Vec<QuotaUsage> = all.iter().filter_map(QuotaUsage::of).collect();
     let family = all
@@ -351,7 +351,7 @@ async fn quota_and_sizes_are_known_before_and_refused_with_their_limit() {
         .find(|one| one.name == "standardDSv5Family")
         .expect("the family");
     assert_eq!((family.limit, family.free()), (1, 1));
-    let call = capacity::sizes(&subscription, &region).expect("a call");
+    let call = capacity::list_skus(&subscription, &region).expect("a call");
     let all = bench.azure.list(&call, LONG).await.expect("sizes");
     let all: Vec<VmSize> = all
         .iter()
@@ -401,7 +401,7 @@ async fn quota_and_sizes_are_known_before_and_refused_with_their_limit() {
 #[tokio::test]
 async fn a_link_to_a_disks_bytes_is_given_and_taken_back() {
     let bench = Bench::new(Settings::default()).await;
-    let disk = read(json!({"location": REGION, "properties": {
+    let disk = parse_model(json!({"location": REGION, "properties": {
         "osType": "Linux", "hyperVGeneration": "V2",
         "creationData": {"createOption": "Upload", "uploadSizeBytes": 20_972_032}}}));
     done(
@@ -409,13 +409,13 @@ async fn a_link_to_a_disks_bytes_is_given_and_taken_back() {
         disks::put(&bench.scope, &name("d"), disk.expect("a model")),
     )
     .await;
-    let call = disks::grant(&bench.scope, &name("d"), disks::DiskAccess::Write, 3600);
-    let link = disks::link(done(&bench, call).await.as_ref()).expect("a link");
+    let call = disks::grant_access(&bench.scope, &name("d"), disks::DiskAccess::Write, 3600);
+    let link = disks::granted_sas_url(done(&bench, call).await.as_ref()).expect("a link");
     assert!(link.expose().contains("sig="));
     let state = seen(&bench, disks::get(&bench.scope, &name("d"))).await;
     assert_eq!(state["properties"]["diskState"], "ActiveUpload");
-    done(&bench, disks::revoke(&bench.scope, &name("d"))).await;
-    assert!(disks::link(None).is_err());
+    done(&bench, disks::revoke_access(&bench.scope, &name("d"))).await;
+    assert!(disks::granted_sas_url(None).is_err());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_azure::compute::{ListResult, disks, groups, models, read};
+use oast_azure::compute::{ListResult, disks, groups, models, parse_model};
 use oast_azure::problem::ours;
 use oast_azure::{ArmCall, ArmName, LongRunningOperation, OperationError, OperationStart};
 use oast_azure_sim::world::Settings;
@@ -42,7 +42,7 @@ fn running(begun: OperationStart) -> LongRunningOperation {
 async fn a_disk_is_made_read_listed_and_deleted() {
     let bench = Bench::new(Settings::default()).await;
     let body = made(&bench, "d").await.expect("made").expect("a body");
-    let disk: models::Disk = read(body).expect("a disk");
+    let disk: models::Disk = parse_model(body).expect("a disk");
     assert_eq!(disk.properties.expect("properties").disk_size_gb, Some(4));
     let get = disks::get(&bench.scope, &name("D")).expect("a call");
     let body = bench
@@ -147,7 +147,7 @@ async fn an_answer_that_was_lost_costs_a_write_nothing_and_leaves_a_post_open() 
     bench.fault("GET", "/operations/", json!({"connection": "cut"}));
     made(&bench, "d").await.expect("polls are repeated");
     // An action of which nobody knows whether twice is as once.
-    let target = disks::revoke(&bench.scope, &name("d"))
+    let target = disks::revoke_access(&bench.scope, &name("d"))
         .expect("a call")
         .target;
     let act = ArmCall::new(http::Method::POST, target);
@@ -309,7 +309,7 @@ async fn a_list_is_read_over_its_pages_and_not_beyond_our_host() {
         .collect();
     names.sort();
     assert_eq!(names, ["a", "b", "c", "d", "e"]);
-    let resources = groups::resources(&bench.scope);
+    let resources = groups::list_resources(&bench.scope);
     assert_eq!(
         bench
             .azure

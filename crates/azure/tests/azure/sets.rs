@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use oast_azure::compute::instances::{InstanceProtection, ListedInstance, ReportedHealth};
 use oast_azure::compute::sets::UniformPatch;
-use oast_azure::compute::{PowerState, disks, images, instances, read, sets};
+use oast_azure::compute::{PowerState, disks, images, instances, parse_model, sets};
 use oast_azure::{ArmCall, ArmName, GroupScope};
 use oast_azure_sim::world::Settings;
 use oast_daemon::clock::Clock;
@@ -15,14 +15,14 @@ use super::compute::{done, name, seen};
 
 /// An image to run.
 async fn image(bench: &Bench, called: &str) -> String {
-    let disk = read(json!({"location": REGION, "properties": {
+    let disk = parse_model(json!({"location": REGION, "properties": {
         "creationData": {"createOption": "Empty"}, "diskSizeGB": 4}}));
     let disk = done(
         bench,
         disks::put(&bench.scope, &name(called), disk.expect("a model")),
     )
     .await;
-    let image = read(
+    let image = parse_model(
         json!({"location": REGION, "properties": {"storageProfile": {"osDisk": {
         "osType": "Linux", "osState": "Generalized", "managedDisk": {"id": disk.expect("a disk")["id"]}}}}}),
     );
@@ -66,7 +66,7 @@ fn to_image(scope: &GroupScope, set: &ArmName, image: &str) -> ArmCall {
 }
 
 fn put(bench: &Bench, set: &ArmName, body: Value) -> ArmCall {
-    sets::put(&bench.scope, set, read(body).expect("a model")).expect("a call")
+    sets::put(&bench.scope, set, parse_model(body).expect("a model")).expect("a call")
 }
 
 async fn look(bench: &Bench, set: &ArmName) -> Vec<ListedInstance> {
@@ -162,7 +162,11 @@ async fn a_new_image_reaches_instances_one_after_another_and_goes_back() {
     );
     assert_eq!(there(&all[1].id).health, ReportedHealth::Initializing);
     bench.clock.sleep(Duration::from_secs(60)).await;
-    let view = seen(&bench, instances::view(scope, &web, &name(&all[1].id))).await;
+    let view = seen(
+        &bench,
+        instances::get_instance_view(scope, &web, &name(&all[1].id)),
+    )
+    .await;
     assert_eq!(ReportedHealth::of_view(&view), ReportedHealth::Unhealthy);
     // Back.
     done(&bench, Ok(to_image(scope, &web, &one))).await;
@@ -191,7 +195,7 @@ async fn single_instances_are_protected_reimaged_and_deleted() {
     };
     done(
         &bench,
-        Ok(instances::protect(scope, &web, &last, REGION, keep)),
+        Ok(instances::set_protection(scope, &web, &last, REGION, keep)),
     )
     .await;
     let smaller = UniformPatch {
@@ -229,7 +233,7 @@ async fn single_instances_are_protected_reimaged_and_deleted() {
     done(&bench, instances::delete(scope, &web, &last)).await;
     done(&bench, instances::delete(scope, &web, &last)).await;
     assert_eq!(look(&bench, &web).await, []);
-    let view = seen(&bench, sets::view(scope, &web)).await;
+    let view = seen(&bench, sets::get_instance_view(scope, &web)).await;
     assert!(view["statuses"].is_array());
     let listed = sets::list(scope).expect("a call");
     assert_eq!(

@@ -125,7 +125,7 @@ async fn calls_go_through_a_company_proxy_and_metadata_requests_bypass_it() {
         .await
         .expect_err("a refusal");
     assert!(!error.may_be_done());
-    let message = oast_daemon::telemetry::chain(&error).to_string();
+    let message = oast_daemon::telemetry::error_chain(&error).to_string();
     assert!(message.contains("requires valid credentials"), "{message}");
     assert!(!message.contains("not-the-password"), "{message}");
 }

@@ -61,9 +61,9 @@ async fn setting_the_calendar_leaves_monotonic_time_alone() {
 async fn timeout_names_its_limit_and_keeps_finished_work() {
     let clock = ManualClock::default();
     let limit = Duration::from_secs(3);
-    assert_eq!(timeout(&clock, limit, async { 7 }).await, Ok(7));
+    assert_eq!(with_timeout(&clock, limit, async { 7 }).await, Ok(7));
 
-    let waiting = timeout(&clock, limit, std::future::pending::<()>());
+    let waiting = with_timeout(&clock, limit, std::future::pending::<()>());
     let driver = async {
         clock.wait_for_sleepers(1).await;
         clock.advance(limit);

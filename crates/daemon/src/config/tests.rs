@@ -60,7 +60,7 @@ fn read(text: &str, env: &[(&str, &str)]) -> Result<Demo, String> {
             .find(|(var, _)| *var == name)
             .map(|(_, value)| (*value).to_owned())
     };
-    parse(text, "worker.toml", &KEYS, &lookup).map_err(|e| e.to_string())
+    parse_config(text, "worker.toml", &KEYS, &lookup).map_err(|e| e.to_string())
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Dropping a future does not end a thread that it started, and does not end a task immediately. A
 //! lock, directory or permit in a local variable of that future would be released while the thread
-//! still uses it. [`holding`] gives such a resource to the work instead:
+//! still uses it. [`run_holding`] gives such a resource to the work instead:
 //!
 //! ```text
 //! holding(lock, async { tasks.blocking("unpack", ..).await })
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use super::{ErasedTask, start};
+use super::{ErasedTask, spawn_detached};
 
 tokio::task_local! {
     static HELD: HeldResources;
@@ -37,13 +37,13 @@ struct HeldNode {
 }
 
 /// Runs the work and keeps `thing` alive until every thread and job that the work started has
-/// ended, even if this future is dropped earlier. In that case they see [`stop`] cancelled.
-pub async fn holding<T, W>(thing: T, work: W) -> W::Output
+/// ended, even if this future is dropped earlier. In that case they see [`current_stop_token`] cancelled.
+pub async fn run_holding<T, W>(thing: T, work: W) -> W::Output
 where
     T: Send + Sync + 'static,
     W: Future,
 {
-    let below = current();
+    let below = current_resources();
     let stop = match &below {
         Some(HeldResources(below)) => below.stop.child_token(),
         None => CancellationToken::new(),
@@ -60,8 +60,8 @@ where
 /// Cancelled when this thread's or task's result is no longer needed. Long blocking work checks it
 /// periodically.
 #[must_use]
-pub fn stop() -> CancellationToken {
-    current().map_or_else(CancellationToken::new, |HeldResources(link)| {
+pub fn current_stop_token() -> CancellationToken {
+    current_resources().map_or_else(CancellationToken::new, |HeldResources(link)| {
         link.stop.clone()
     })
 }
@@ -70,10 +70,10 @@ pub fn stop() -> CancellationToken {
 /// process that uses a directory.
 ///
 /// For destructors, which cannot wait. Without a runtime it is dropped.
-pub fn linger(ending: impl Future<Output = ()> + Send + 'static) {
+pub fn hold_until(ending: impl Future<Output = ()> + Send + 'static) {
     if tokio::runtime::Handle::try_current().is_ok() {
-        let held_resources = current();
-        start(async move {
+        let held_resources = current_resources();
+        spawn_detached(async move {
             ending.await;
             drop(held_resources);
         });
@@ -83,7 +83,7 @@ pub fn linger(ending: impl Future<Output = ()> + Send + 'static) {
 /// Passes the caller's held resources to blocking work that is not started through
 /// [`super::TaskRegistry`].
 pub fn with_held_resources<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
-    let held_resources = current();
+    let held_resources = current_resources();
     move || match held_resources {
         Some(held_resources) => HELD.sync_scope(held_resources, work),
         None => work(),
@@ -92,12 +92,12 @@ pub fn with_held_resources<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
 
 /// Like [`with_held_resources`], for a task.
 pub(super) fn task_with_held_resources(future: ErasedTask) -> ErasedTask {
-    match current() {
+    match current_resources() {
         Some(held) => Box::pin(HELD.scope(held, future)),
         None => future,
     }
 }
 
-fn current() -> Option<HeldResources> {
+fn current_resources() -> Option<HeldResources> {
     HELD.try_with(HeldResources::clone).ok()
 }

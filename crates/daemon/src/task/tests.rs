@@ -184,12 +184,12 @@ async fn a_lock_is_free_only_after_the_thread_that_works_behind_it() {
     let turn = lock.clone().lock_owned().await;
     let asked = Arc::new(AtomicBool::new(false));
     let was_asked = asked.clone();
-    let working = holding(
+    let working = run_holding(
         turn,
         tasks.blocking("write", move || {
             let _ = begun.send(());
             let _ = may_end.recv();
-            was_asked.store(stop().is_cancelled(), Ordering::SeqCst);
+            was_asked.store(current_stop_token().is_cancelled(), Ordering::SeqCst);
         }),
     );
     let caller = async {
@@ -213,7 +213,7 @@ async fn what_a_dropped_job_holds_goes_after_its_own_thread() {
     let (begun, has_begun) = oneshot::channel();
     let (end, may_end) = std::sync::mpsc::channel::<()>();
     let inner = tasks.clone();
-    let outer = holding(Tell(Some(tell)), async {
+    let outer = run_holding(Tell(Some(tell)), async {
         let job = tasks.job("outer", async move {
             let work = inner.blocking("inner", move || {
                 let _ = begun.send(());
@@ -235,7 +235,7 @@ async fn what_a_dropped_job_holds_goes_after_its_own_thread() {
 async fn a_background_task_holds_nothing() {
     let (tasks, _clock) = tasks();
     let (tell, dropped) = oneshot::channel();
-    holding(Tell(Some(tell)), async {
+    run_holding(Tell(Some(tell)), async {
         tasks.spawn("idle", TaskPolicy::BACKGROUND, std::future::pending::<()>());
     })
     .await;

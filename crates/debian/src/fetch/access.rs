@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_http::{BlockingHttpClient, HttpOptions, ProxyServer, ProxySettings};
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +32,7 @@ impl std::fmt::Debug for ArchiveAccess {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -60,7 +60,7 @@ impl ArchiveAccess {
         let Some((path, mut mirrors)) = list else {
             return fetch(url);
         };
-        let down = locked(&self.down).clone();
+        let down = lock_ignoring_poison(&self.down).clone();
         mirrors.sort_by_key(|mirror| down.contains(mirror));
         let mut failure: Option<FetchError> = None;
         for mirror in mirrors {
@@ -75,8 +75,8 @@ impl ArchiveAccess {
                 }
                 Err(error) => error,
             };
-            if error.is_transient() && locked(&self.down).insert(mirror.clone()) {
-                tracing::warn!(mirror = %redact(&mirror), %error, "A mirror is down; trying the others first.");
+            if error.is_transient() && lock_ignoring_poison(&self.down).insert(mirror.clone()) {
+                tracing::warn!(mirror = %redact_urls(&mirror), %error, "A mirror is down; trying the others first.");
             }
             // The caller can react to a missing or replaced file, so report that if any mirror does.
             if !failure.as_ref().is_some_and(FetchError::is_replaced) {
@@ -112,7 +112,7 @@ impl ArchiveAccess {
             };
             Some(BlockingHttpClient::new(options, cancel.clone()))
         };
-        let mut clients = locked(&self.clients);
+        let mut clients = lock_ignoring_poison(&self.clients);
         clients
             .entry(setting.to_owned())
             .or_insert_with(create)
@@ -184,7 +184,7 @@ mod tests {
         );
         std::fs::write(folder.path().join("apt.conf"), setting).unwrap();
         let access = ArchiveAccess {
-            proxies: crate::apt_conf::proxies(Utf8Path::from_path(folder.path()).unwrap()),
+            proxies: crate::apt_conf::read_proxies(Utf8Path::from_path(folder.path()).unwrap()),
             ..ArchiveAccess::default()
         };
         let url = archive.url("/InRelease");

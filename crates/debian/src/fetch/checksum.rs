@@ -5,7 +5,7 @@ use oast_types::hash_function::HashFunction;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
 
-use super::hex;
+use super::to_hex;
 
 /// A hasher for the checksum algorithm that a pipeline uses.
 pub(super) enum ChecksumHasher {
@@ -38,10 +38,10 @@ impl ChecksumHasher {
 
     pub(super) fn digits(self) -> String {
         match self {
-            ChecksumHasher::Md5(hasher) => hex(&hasher.finalize()),
-            ChecksumHasher::Sha1(hasher) => hex(&hasher.finalize()),
-            ChecksumHasher::Sha256(hasher) => hex(&hasher.finalize()),
-            ChecksumHasher::Sha512(hasher) => hex(&hasher.finalize()),
+            ChecksumHasher::Md5(hasher) => to_hex(&hasher.finalize()),
+            ChecksumHasher::Sha1(hasher) => to_hex(&hasher.finalize()),
+            ChecksumHasher::Sha256(hasher) => to_hex(&hasher.finalize()),
+            ChecksumHasher::Sha512(hasher) => to_hex(&hasher.finalize()),
         }
     }
 }

@@ -1,37 +1,37 @@
 //! Why a download failed, and whether a retry can help.
 
 use camino::Utf8PathBuf;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_http::InvalidProxy;
 
 /// A file that cannot be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("fetch {}: {reason} (tried {attempts} times)", redact(.url))]
+    #[error("fetch {}: {reason} (tried {attempts} times)", redact_urls(.url))]
     Unreachable {
         url: String,
         reason: String,
         attempts: u32,
     },
-    #[error("fetch {}: the server responded with {status}{}", redact(.url), suffix(.explanation.as_deref()))]
+    #[error("fetch {}: the server responded with {status}{}", redact_urls(.url), explanation_suffix(.explanation.as_deref()))]
     Status {
         url: String,
         status: u16,
         /// The server's own words.
         explanation: Option<String>,
     },
-    #[error("fetch {}: it exceeds the limit of {limit} bytes", redact(.url))]
+    #[error("fetch {}: it exceeds the limit of {limit} bytes", redact_urls(.url))]
     TooLong { url: String, limit: u64 },
     #[error(
         "fetch {}: its SHA-256 is {found}, but the signed index lists {expected}; the mirror is \
-         being updated or serves a damaged file", redact(.url)
+         being updated or serves a damaged file", redact_urls(.url)
     )]
     Mismatch {
         url: String,
         expected: String,
         found: String,
     },
-    #[error("fetch {}: its checksum {said}; if the file was meant to change, update the checksum", redact(.url))]
+    #[error("fetch {}: its checksum {said}; if the file was meant to change, update the checksum", redact_urls(.url))]
     OtherContent {
         url: String,
         /// The actual and expected values.
@@ -45,11 +45,11 @@ pub enum FetchError {
     },
     #[error("the proxy in `bake.http_proxy` or apt's configuration is invalid: {0}")]
     Proxy(InvalidProxy),
-    #[error("fetch {}: cancelled", redact(.url))]
+    #[error("fetch {}: cancelled", redact_urls(.url))]
     Cancelled { url: String },
 }
 
-fn suffix(explanation: Option<&str>) -> String {
+fn explanation_suffix(explanation: Option<&str>) -> String {
     explanation.map_or_else(String::new, |text| format!(": {text}"))
 }
 

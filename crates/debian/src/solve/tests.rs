@@ -37,7 +37,7 @@ fn answer(lines: &[&str], wanted: &[&str]) -> Result<Vec<String>, SolveError> {
         preferred: &["small"],
         system: true,
     };
-    solve(&packages, &request).map(|chosen| {
+    solve_dependencies(&packages, &request).map(|chosen| {
         chosen
             .iter()
             .map(|package| package.name.to_owned())

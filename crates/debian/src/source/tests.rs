@@ -56,7 +56,7 @@ Signed-By: /keys/arm.gpg
 #[test]
 fn deb822_sources_are_read_with_their_keyring_and_architecture() {
     let (_folder, root) = apt_root(&[("sources.list.d/debian.sources", DEB822)]);
-    let found = find(&wanted(), &places(&root)).unwrap();
+    let found = find_suite_sources(&wanted(), &places(&root)).unwrap();
     let names: Vec<_> = found
         .iter()
         .map(|s| (s.url.as_str(), s.suite.as_str()))
@@ -87,7 +87,7 @@ deb https://m.example/d bookworm contrib # more
 deb https://m.example/flat ./
 ";
     let (_folder, root) = apt_root(&[("sources.list", list)]);
-    let found = find(&wanted(), &places(&root)).unwrap();
+    let found = find_suite_sources(&wanted(), &places(&root)).unwrap();
     assert_eq!(found.len(), 1, "{found:#?}");
     assert_eq!(found[0].components, ["main", "contrib"]);
     assert_eq!(
@@ -117,7 +117,7 @@ Components: main
         ("sources.list.d/debian.sources", sources),
         ("mirrors/debian.list", list),
     ]);
-    let found = find(&wanted(), &places(&root)).unwrap();
+    let found = find_suite_sources(&wanted(), &places(&root)).unwrap();
     let places: Vec<_> = found
         .iter()
         .map(|source| (source.url.as_str(), source.suite.as_str()))
@@ -142,7 +142,7 @@ Signed-By:
  -----END PGP PUBLIC KEY BLOCK-----
 ";
     let (_folder, root) = apt_root(&[("sources.list.d/a.sources", inline)]);
-    let found = find(&wanted(), &places(&root)).unwrap();
+    let found = find_suite_sources(&wanted(), &places(&root)).unwrap();
     let ArchiveKeyring::Inline(text) = &found[0].keyring else {
         panic!("{found:?}")
     };
@@ -153,7 +153,7 @@ Signed-By:
 
     let list = "deb [signed-by=0123456789abcdef0123456789ABCDEF01234567!] http://m.example/d bookworm main";
     let (_folder, root) = apt_root(&[("sources.list", list), ("trusted.gpg.d/a.asc", "x")]);
-    let found = find(&wanted(), &places(&root)).unwrap();
+    let found = find_suite_sources(&wanted(), &places(&root)).unwrap();
     let ArchiveKeyring::Fingerprints {
         files,
         fingerprints,
@@ -177,7 +177,7 @@ fn the_pipelines_mirror_comes_first_and_alone() {
     };
     let configured = [mirror("http://worker.example/d", &["bookworm"])];
     let own = mirror("http://pipeline.example/d/", &[]);
-    let found = find(
+    let found = find_suite_sources(
         &wanted(),
         &SourceLocations {
             mirror: Some(&own),
@@ -193,7 +193,7 @@ fn the_pipelines_mirror_comes_first_and_alone() {
     );
     assert_eq!(found.iter().filter(|source| source.optional).count(), 2);
 
-    let found = find(
+    let found = find_suite_sources(
         &wanted(),
         &SourceLocations {
             mirror: None,
@@ -210,7 +210,7 @@ fn the_pipelines_mirror_comes_first_and_alone() {
 #[test]
 fn a_suite_that_nothing_carries_says_what_to_write() {
     let (_folder, root) = apt_root(&[("sources.list.d/debian.sources", DEB822)]);
-    let error = find(
+    let error = find_suite_sources(
         &SuiteQuery {
             suite: "noble",
             ..wanted()
@@ -230,7 +230,7 @@ fn a_source_without_any_key_is_refused() {
         "sources.list",
         "deb [trusted=yes] http://m.example/d bookworm main",
     )]);
-    let error = find(&wanted(), &places(&root)).unwrap_err();
+    let error = find_suite_sources(&wanted(), &places(&root)).unwrap_err();
     assert!(matches!(error, SourceError::NoKeyring { .. }), "{error}");
 }
 
@@ -249,14 +249,14 @@ fn a_mirror_without_a_keyring_takes_the_one_that_is_known_for_the_suite() {
         configured: &[],
         apt_root: &root,
     };
-    let found = find(&wanted(), &places).unwrap();
+    let found = find_suite_sources(&wanted(), &places).unwrap();
     assert!(
         found
             .iter()
             .all(|s| s.keyring == ArchiveKeyring::Files(vec!["/keys/debian.gpg".into()])),
         "{found:#?}"
     );
-    let error = find(
+    let error = find_suite_sources(
         &SuiteQuery {
             suite: "noble",
             overlays: &[],
@@ -283,7 +283,7 @@ fn an_archive_of_a_moment_is_frozen_and_has_its_security_updates_beside_it() {
             mirror: Some(&mirror),
             ..places(&root)
         };
-        let found = find(&wanted(), &places).unwrap().into_iter();
+        let found = find_suite_sources(&wanted(), &places).unwrap().into_iter();
         let found = found.map(|source| (source.url, source.check_valid_until));
         found.collect::<Vec<_>>()
     };

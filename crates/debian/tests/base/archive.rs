@@ -11,7 +11,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use oast_debian::distribution::native_architecture;
-use oast_debian::fetch::hex;
+use oast_debian::fetch::to_hex;
 use sha2::{Digest, Sha256};
 
 /// One file of a package.
@@ -310,7 +310,7 @@ impl Publish<'_> {
                 "{}Filename: {file}\nSize: {}\nSHA256: {}\n",
                 package.control(),
                 bytes.len(),
-                hex(&Sha256::digest(&bytes))
+                to_hex(&Sha256::digest(&bytes))
             );
         }
         let folder = root.join("dists").join(self.suite);
@@ -331,7 +331,7 @@ impl Publish<'_> {
             (".gz", compress(index.as_bytes(), "gz")?),
             (".xz", compress(index.as_bytes(), "xz")?),
         ] {
-            let digest = hex(&Sha256::digest(&bytes));
+            let digest = to_hex(&Sha256::digest(&bytes));
             let _ = writeln!(release, " {digest} {} {path}{suffix}", bytes.len());
             if !suffix.is_empty() {
                 write(&folder.join(format!("{path}{suffix}")), &bytes)?;

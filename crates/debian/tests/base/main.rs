@@ -72,7 +72,7 @@ const ROOT_TESTS: &[(&str, Test)] = tests![
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if args.first().is_some_and(|arg| arg == "internal") {
-        oast_sandbox::entry();
+        oast_sandbox::monitor_main();
     }
     let runtime = tokio::runtime::Runtime::new()?;
     let bench = Bench::new()?;
@@ -91,7 +91,7 @@ fn main() -> Result<()> {
 
 async fn a_base_is_resolved_and_then_known_without_asking_again(bench: &Bench) -> Result<()> {
     let (request, context) = (bench.request("ubuntu"), bench.context("resolve"));
-    let resolved = oast_debian::resolve(&request, &context).await?;
+    let resolved = oast_debian::resolve_base(&request, &context).await?;
     let find = |name: &str| {
         resolved
             .packages
@@ -115,7 +115,7 @@ async fn a_base_is_resolved_and_then_known_without_asking_again(bench: &Bench) -
         "fetched packages"
     );
     bench.server.clear();
-    let again = oast_debian::resolve(&request, &context).await?;
+    let again = oast_debian::resolve_base(&request, &context).await?;
     ensure!(again == resolved, "another answer");
     // That the archive has no `noble-security` is remembered, too.
     let asked = bench.server.asked();
@@ -128,7 +128,8 @@ async fn a_changed_release_file_is_refused(bench: &Bench) -> Result<()> {
     let path = bench.web("changed/dists/noble/InRelease");
     let text = std::fs::read_to_string(&path)?;
     std::fs::write(&path, text.replace("Origin: Test", "Origin: Evil"))?;
-    let error = oast_debian::resolve(&bench.request("changed"), &bench.context("changed")).await;
+    let error =
+        oast_debian::resolve_base(&bench.request("changed"), &bench.context("changed")).await;
     let Err(BaseError::Archive(AptArchiveError::Release(ReleaseError::Signature {
         source: SignatureError::Bad { what, .. },
     }))) = &error
@@ -138,7 +139,8 @@ async fn a_changed_release_file_is_refused(bench: &Bench) -> Result<()> {
     ensure!(what.ends_with("/changed/dists/noble/InRelease"), "{what}");
     // Text around the signed part must not be believed either.
     std::fs::write(&path, format!("Origin: Evil\n\n{text}"))?;
-    let error = oast_debian::resolve(&bench.request("changed"), &bench.context("changed")).await;
+    let error =
+        oast_debian::resolve_base(&bench.request("changed"), &bench.context("changed")).await;
     ensure!(error.is_err(), "believed unsigned text");
     Ok(())
 }
@@ -151,7 +153,7 @@ async fn a_release_file_of_an_unknown_key_is_refused(bench: &Bench) -> Result<()
     if let Some(mirror) = &mut request.mirror {
         mirror.keyring = ArchiveKeyring::Files(vec![path.clone()]);
     }
-    let error = oast_debian::resolve(&request, &bench.context("stranger"))
+    let error = oast_debian::resolve_base(&request, &bench.context("stranger"))
         .await
         .unwrap_err();
     let BaseError::Archive(AptArchiveError::Release(ReleaseError::Signature {
@@ -176,7 +178,7 @@ async fn an_expired_release_file_is_refused(bench: &Bench) -> Result<()> {
     }
     .write(&bench.web("expired"))?;
     let mut request = bench.request("expired");
-    let error = oast_debian::resolve(&request, &bench.context("expired"))
+    let error = oast_debian::resolve_base(&request, &bench.context("expired"))
         .await
         .unwrap_err();
     ensure!(
@@ -190,7 +192,7 @@ async fn an_expired_release_file_is_refused(bench: &Bench) -> Result<()> {
     if let Some(mirror) = &mut request.mirror {
         mirror.check_valid_until = false;
     }
-    oast_debian::resolve(&request, &bench.context("expired")).await?;
+    oast_debian::resolve_base(&request, &bench.context("expired")).await?;
     Ok(())
 }
 
@@ -209,11 +211,11 @@ async fn armoured_keys_and_detached_signatures_serve(bench: &Bench) -> Result<()
     if let Some(mirror) = &mut request.mirror {
         mirror.keyring = ArchiveKeyring::Files(vec![bench.path("key.asc")]);
     }
-    oast_debian::resolve(&request, &bench.context("detached")).await?;
+    oast_debian::resolve_base(&request, &bench.context("detached")).await?;
     if let Some(mirror) = &mut request.mirror {
         mirror.keyring = ArchiveKeyring::Inline(std::fs::read_to_string(bench.path("key.asc"))?);
     }
-    oast_debian::resolve(&request, &bench.context("detached-inline")).await?;
+    oast_debian::resolve_base(&request, &bench.context("detached-inline")).await?;
     Ok(())
 }
 
@@ -228,7 +230,7 @@ async fn a_damaged_index_is_refused(bench: &Bench) -> Result<()> {
         let served = format!("/{}", path.strip_prefix(bench.web(""))?.display());
         bench.server.fault(&served, Fault::Damage);
     }
-    let error = oast_debian::resolve(&bench.request("index"), &bench.context("index"))
+    let error = oast_debian::resolve_base(&bench.request("index"), &bench.context("index"))
         .await
         .unwrap_err();
     let BaseError::Archive(AptArchiveError::Fetch(FetchError::Mismatch { url, .. })) = &error
@@ -249,7 +251,7 @@ async fn an_interrupted_fetch_is_continued(bench: &Bench) -> Result<()> {
         .fault(kernel_path(), Fault::TruncateOnce(100_000));
     let context = bench.context("resume");
     let request = bench.request("ubuntu");
-    oast_debian::tools(&request, &context, &["libc6"]).await?;
+    oast_debian::unpack_tools(&request, &context, &["libc6"]).await?;
     let state = bench.server.state.lock().unwrap();
     let ranges: Vec<_> = state
         .requests
@@ -267,7 +269,7 @@ async fn an_interrupted_fetch_is_continued(bench: &Bench) -> Result<()> {
 async fn a_damaged_package_is_refused_and_not_kept(bench: &Bench) -> Result<()> {
     bench.server.fault(kernel_path(), Fault::Damage);
     let (request, context) = (bench.request("ubuntu"), bench.context("damage"));
-    let error = oast_debian::tools(&request, &context, &["libc6"])
+    let error = oast_debian::unpack_tools(&request, &context, &["libc6"])
         .await
         .unwrap_err();
     let BaseError::Fetch(FetchError::Mismatch { url, .. }) = &error else {
@@ -275,14 +277,14 @@ async fn a_damaged_package_is_refused_and_not_kept(bench: &Bench) -> Result<()> 
     };
     ensure!(url.ends_with(kernel_path()), "{url}");
     bench.server.clear();
-    oast_debian::tools(&request, &context, &["libc6"]).await?;
+    oast_debian::unpack_tools(&request, &context, &["libc6"]).await?;
     // What is stored is hashed again: a damaged store heals.
     let bytes: Vec<_> = walk(context.cache_dir.join("files").as_std_path())?;
     for path in &bytes {
         std::fs::write(path, "damaged")?;
     }
     std::fs::remove_dir_all(context.cache_dir.join("tools"))?;
-    oast_debian::tools(&request, &context, &["libc6"]).await?;
+    oast_debian::unpack_tools(&request, &context, &["libc6"]).await?;
     Ok(())
 }
 
@@ -293,7 +295,7 @@ async fn an_unreachable_mirror_is_named(bench: &Bench) -> Result<()> {
         let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         mirror.url = format!("http://{free}/ubuntu");
     }
-    let error = oast_debian::resolve(&request, &bench.context("nobody"))
+    let error = oast_debian::resolve_base(&request, &bench.context("nobody"))
         .await
         .unwrap_err();
     let BaseError::Archive(AptArchiveError::Release(ReleaseError::Fetch {
@@ -317,7 +319,7 @@ async fn an_unreachable_mirror_is_named(bench: &Bench) -> Result<()> {
     bench
         .server
         .fault("/ubuntu/dists/noble/InRelease", Fault::Status(503));
-    let error = oast_debian::resolve(&bench.request("ubuntu"), &bench.context("trouble"))
+    let error = oast_debian::resolve_base(&bench.request("ubuntu"), &bench.context("trouble"))
         .await
         .unwrap_err();
     let asked = bench.server.state.lock().unwrap().requests.len();
@@ -331,7 +333,7 @@ async fn an_unreachable_mirror_is_named(bench: &Bench) -> Result<()> {
 async fn a_dependency_that_nothing_satisfies_is_named(bench: &Bench) -> Result<()> {
     let mut request = bench.request("ubuntu");
     request.packages = vec!["nginx".to_owned()];
-    let error = oast_debian::resolve(&request, &bench.context("unknown"))
+    let error = oast_debian::resolve_base(&request, &bench.context("unknown"))
         .await
         .unwrap_err()
         .to_string();
@@ -340,7 +342,7 @@ async fn a_dependency_that_nothing_satisfies_is_named(bench: &Bench) -> Result<(
     bench.publish("unsatisfiable", vec![broken])?;
     let mut request = bench.request("unsatisfiable");
     request.packages = vec!["nginx".to_owned()];
-    let error = oast_debian::resolve(&request, &bench.context("unsatisfiable"))
+    let error = oast_debian::resolve_base(&request, &bench.context("unsatisfiable"))
         .await
         .unwrap_err()
         .to_string();
@@ -356,7 +358,7 @@ async fn a_package_that_leaves_its_root_is_refused(bench: &Bench) -> Result<()> 
         let evil = Package::new("evil", "1").entry(path, Entry::Raw(b"x".to_vec()));
         bench.publish(name, vec![evil])?;
         let request = bench.request(name);
-        let error = oast_debian::tools(&request, &bench.context(name), &["evil"])
+        let error = oast_debian::unpack_tools(&request, &bench.context(name), &["evil"])
             .await
             .unwrap_err();
         ensure!(
@@ -443,7 +445,7 @@ async fn vendor_archives_in_apt_sources_are_used_only_for_missing_packages(
         let mut request = bench.request("none");
         request.mirror = None;
         request.packages = packages.iter().map(|name| (*name).to_owned()).collect();
-        let resolved = oast_debian::resolve(&request, &context).await?;
+        let resolved = oast_debian::resolve_base(&request, &context).await?;
         for name in packages {
             let mut planned = resolved.packages.iter();
             ensure!(planned.any(|package| package.name == *name), "no {name}");
@@ -499,10 +501,10 @@ async fn a_package_that_the_mirror_has_replaced_is_taken_in_its_new_version(
     // Its name has a sign that servers take for a blank.
     let tool = |version: &str| dummy("tool", version);
     bench.publish("moving", vec![tool("1.0+b1")])?;
-    oast_debian::resolve(&request, &context).await?;
+    oast_debian::resolve_base(&request, &context).await?;
     std::fs::remove_file(bench.web("moving/pool/tool_1.0+b1.deb"))?;
     bench.publish("moving", vec![tool("1.0+b2")])?;
-    oast_debian::tools(&request, &context, &["tool"]).await?;
+    oast_debian::unpack_tools(&request, &context, &["tool"]).await?;
     let asked = bench.server.asked();
     ensure!(
         asked.contains("/moving/pool/tool_1.0%2bb1.deb"),
@@ -528,7 +530,7 @@ async fn packages_that_ship_the_same_file_are_refused(bench: &Bench) -> Result<(
         ],
     )?;
     let (request, context) = (bench.request("both"), bench.context("both"));
-    let error = oast_debian::tools(&request, &context, &["one", "two"])
+    let error = oast_debian::unpack_tools(&request, &context, &["one", "two"])
         .await
         .unwrap_err();
     ensure!(
@@ -536,7 +538,7 @@ async fn packages_that_ship_the_same_file_are_refused(bench: &Bench) -> Result<(
         "{error:?}"
     );
     for names in [["one", "three"], ["three", "one"]] {
-        let folder = oast_debian::tools(&request, &context, &names).await?;
+        let folder = oast_debian::unpack_tools(&request, &context, &names).await?;
         ensure!(
             std::fs::read_to_string(folder.join(file))? == "three",
             "the wrong one won"

@@ -79,7 +79,10 @@ pub(super) struct BootParts<'a> {
 pub(super) type BootFiles = Vec<(&'static str, Vec<u8>)>;
 
 /// The files that start `parts`.
-pub(super) fn files(loader: &BootLoader, parts: BootParts<'_>) -> Result<BootFiles, DiskError> {
+pub(super) fn boot_files(
+    loader: &BootLoader,
+    parts: BootParts<'_>,
+) -> Result<BootFiles, DiskError> {
     let read = |path: &Utf8Path| fs::read(path).map_err(io_at("read", path));
     match loader {
         BootLoader::Unified(stub) => {
@@ -102,7 +105,7 @@ pub(super) fn files(loader: &BootLoader, parts: BootParts<'_>) -> Result<BootFil
             let grub = read(grub)?;
             Ok(vec![
                 (LOADER, read(shim)?),
-                (menu_place(&grub), menu(&parts).into_bytes()),
+                (menu_place(&grub), grub_menu(&parts).into_bytes()),
                 (GRUB, grub),
                 (KERNEL, parts.kernel),
                 (RAM_DISK, parts.ram_disk),
@@ -118,7 +121,7 @@ fn menu_place(grub: &[u8]) -> &'static str {
 }
 
 /// Generates the GRUB menu. GRUB's root is the partition that it was started from.
-fn menu(parts: &BootParts<'_>) -> String {
+fn grub_menu(parts: &BootParts<'_>) -> String {
     format!(
         "# Made by oast: the kernel is that of /boot.\nset timeout=0\nset release={}\nlinux /{KERNEL} {}\ninitrd /{RAM_DISK}\nboot\n",
         parts.release,
@@ -126,7 +129,7 @@ fn menu(parts: &BootParts<'_>) -> String {
     )
 }
 
-/// Parses the release and command line from a menu that [`menu`] generated. Returns `None` for
+/// Parses the release and command line from a menu that [`grub_menu`] generated. Returns `None` for
 /// other menus.
 pub(crate) fn read_menu(text: &str) -> Option<(String, String)> {
     let line = |start: &str| text.lines().find_map(|line| line.strip_prefix(start));
@@ -138,7 +141,7 @@ pub(crate) fn read_menu(text: &str) -> Option<(String, String)> {
 }
 
 /// The missing part of a shim-based signed boot chain, if any.
-pub(super) fn missing(has: &dyn Fn(&str) -> bool) -> Option<&'static str> {
+pub(super) fn missing_boot_chain_part(has: &dyn Fn(&str) -> bool) -> Option<&'static str> {
     if !MENUS.iter().any(|menu| has(menu)) {
         return Some("menu of grub");
     }

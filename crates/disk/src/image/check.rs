@@ -43,7 +43,7 @@ pub enum CheckError {
 }
 
 /// Checks partition tables, boot loader, root file system and, if there is one, the VHD footer.
-pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
+pub fn check_disk(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
     let io = |err| CheckError::Io {
         path: path.to_owned(),
         err,
@@ -66,8 +66,8 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
         len
     };
 
-    let partitions = gpt::read(&file, disk, false).map_err(bad)?;
-    if gpt::read(&file, disk, true).map_err(bad)? != partitions {
+    let partitions = gpt::read_table(&file, disk, false).map_err(bad)?;
+    if gpt::read_table(&file, disk, true).map_err(bad)? != partitions {
         return Err(bad("its two partition tables differ".to_owned()));
     }
     let find = |kind, name| {
@@ -81,12 +81,15 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
     };
     let boot = find(gpt::TYPE_ESP, "EFI system")?;
     let (loader, missing) =
-        esp::read(&file, boot.start, boot.len, boot::missing).map_err(|err| {
-            bad(format!(
-                "its EFI system partition has no readable boot loader ({err})"
-            ))
-        })?;
-    let sections = uki::check(&loader).map_err(|err| bad(format!("its boot loader: {err}")))?;
+        esp::read_boot_loader(&file, boot.start, boot.len, boot::missing_boot_chain_part).map_err(
+            |err| {
+                bad(format!(
+                    "its EFI system partition has no readable boot loader ({err})"
+                ))
+            },
+        )?;
+    let sections =
+        uki::check_sections(&loader).map_err(|err| bad(format!("its boot loader: {err}")))?;
     let has = |name: &str| {
         let mut with_content = sections.iter().filter(|section| section.virtual_size > 0);
         with_content.any(|section| section.name == name)
@@ -109,7 +112,7 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
         offset: root.start,
         len: root.len,
     };
-    if let Some(complaint) = ext4::check(place)? {
+    if let Some(complaint) = ext4::check_file_system(place)? {
         return Err(bad(format!("its root file system has errors: {complaint}")));
     }
     Ok(CheckedDisk {

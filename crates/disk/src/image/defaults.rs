@@ -8,7 +8,7 @@ use camino::Utf8Path;
 use oast_artifacts::Digest;
 
 use super::gpt::Guid;
-use crate::layer::stack::{covers, visible};
+use crate::layer::stack::{covers_path, visible_entry};
 use crate::layer::{GeneratedEntry, GeneratedNode, LayerIndex, LayerNode, UnpackedLayer};
 
 pub(super) const FSTAB: &str = "etc/fstab";
@@ -52,7 +52,7 @@ pub(super) fn root_uuid(lowest: Digest) -> String {
     Guid::derived(lowest, "root file system").to_string()
 }
 
-fn entries(root_uuid: &str, hostname: &str) -> Vec<GeneratedEntry> {
+fn default_entries(root_uuid: &str, hostname: &str) -> Vec<GeneratedEntry> {
     let fstab =
         format!("UUID={root_uuid} / ext4 defaults,errors=remount-ro,x-systemd.growfs 0 1\n");
     let mut entries = FOLDERS.map(GeneratedEntry::folder).to_vec();
@@ -82,14 +82,14 @@ pub fn default_files(layers: &[UnpackedLayer], hostname: &str) -> io::Result<Vec
         return Ok(Vec::new());
     };
     let ignores_fstab = has_empty_fstab(lowest)?;
-    let mut entries = entries(&root_uuid(lowest.key), hostname);
+    let mut entries = default_entries(&root_uuid(lowest.key), hostname);
     entries.retain(|entry| {
         let ignored = usize::from(ignores_fstab && entry.path == FSTAB);
         // Without its directory here, the whiteout of a default would show in listings.
-        (entry.node == GeneratedNode::Folder && visible(layers, &entry.path).is_some())
+        (entry.node == GeneratedNode::Folder && visible_entry(layers, &entry.path).is_some())
             || !layers[ignored..]
                 .iter()
-                .any(|layer| covers(layer, &entry.path))
+                .any(|layer| covers_path(layer, &entry.path))
     });
     Ok(entries)
 }
@@ -106,8 +106,12 @@ pub(super) fn has_empty_fstab(lowest: &UnpackedLayer) -> io::Result<bool> {
 }
 
 /// Writes the defaults below `root`, an empty folder.
-pub(super) fn layer(root: &Utf8Path, root_uuid: &str, hostname: &str) -> io::Result<UnpackedLayer> {
-    let mut entries = entries(root_uuid, hostname);
+pub(super) fn write_defaults_layer(
+    root: &Utf8Path,
+    root_uuid: &str,
+    hostname: &str,
+) -> io::Result<UnpackedLayer> {
+    let mut entries = default_entries(root_uuid, hostname);
     entries.iter().try_for_each(|entry| entry.create(root))?;
     entries.extend(FRAME.map(|(path, mode)| GeneratedEntry {
         mode,

@@ -1,4 +1,4 @@
-//! Builds and patches disks. Start at [`build`] and [`patch`].
+//! Builds and patches disks. Start at [`build_disk`] and [`patch_disk`].
 
 use std::fs::{self, File};
 use std::io;
@@ -9,7 +9,7 @@ use oast_artifacts::Digest;
 use oast_daemon::staging::StagedPath;
 
 use super::boot::{self, BootParts, BootTools};
-use super::check::{CheckError, check};
+use super::check::{CheckError, check_disk};
 use super::defaults::FSTAB;
 use super::ext4::{self, Ext4Error, PartitionLocation};
 use super::gpt::{self, GptPartition, Guid};
@@ -176,7 +176,7 @@ pub(super) fn io_at<'a>(
 }
 
 /// Builds the disk of a chain of layers at `out`, replacing any existing file.
-pub fn build(
+pub fn build_disk(
     layers: &[UnpackedLayer],
     tools: &BootTools,
     options: &DiskOptions,
@@ -190,7 +190,7 @@ pub fn build(
         });
     }
     let checking = |partial: &Utf8Path| match purpose {
-        DiskPurpose::Image => check(partial).map(drop),
+        DiskPurpose::Image => check_disk(partial).map(drop),
         DiskPurpose::Parent => Ok(()),
     };
     let making = |partial: &Utf8Path| {
@@ -225,7 +225,7 @@ pub fn build(
                 .into_iter()
                 .filter(|change| !made_by_mke2fs(at, change))
                 .collect();
-            ext4::change(place, &changes, &layer.index, &layer.root)?;
+            ext4::apply_changes(place, &changes, &layer.index, &layer.root)?;
         }
         let Some(layout) = layout else {
             return Err(DiskError::NoLayers);
@@ -248,7 +248,7 @@ pub fn build(
 /// exist.
 ///
 /// `options` and `tools` must be those of the parent.
-pub fn patch(
+pub fn patch_disk(
     parent: ParentDisk<'_>,
     layers: &[UnpackedLayer],
     tools: &BootTools,
@@ -256,7 +256,7 @@ pub fn patch(
     out: &Utf8Path,
 ) -> Result<PatchedDisk, DiskError> {
     let chain = LayerChain::new(layers, options)?;
-    finish(out, |partial| {
+    write_then_rename(out, |partial| {
         (parent.copy)(parent.path, partial).map_err(io_at("copy the disk to", partial))?;
         let disk = File::options()
             .read(true)
@@ -270,7 +270,7 @@ pub fn patch(
             path: parent.path.to_owned(),
             what,
         };
-        let partitions = gpt::read(&disk, len, false).map_err(bad)?;
+        let partitions = gpt::read_table(&disk, len, false).map_err(bad)?;
         let [boot, root] = partitions.as_slice() else {
             return Err(
                 bad("it does not have the two partitions of a baked disk".to_owned()).into(),
@@ -349,14 +349,14 @@ fn made_by_mke2fs(layer: usize, change: &super::merged::TreeChange<'_>) -> bool 
 }
 
 /// Runs `work` on a partial file, and renames the file once it is complete and checked.
-fn finish<T>(
+fn write_then_rename<T>(
     out: &Utf8Path,
     work: impl FnOnce(&Utf8Path) -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
-    finish_with(out, work, |partial| check(partial).map(drop))
+    finish_with(out, work, |partial| check_disk(partial).map(drop))
 }
 
-/// Like [`finish`], with a custom check.
+/// Like [`write_then_rename`], with a custom check.
 pub(super) fn finish_with<T>(
     out: &Utf8Path,
     work: impl FnOnce(&Utf8Path) -> Result<T, DiskError>,
@@ -378,7 +378,7 @@ struct DiskLayout {
     disk: u64,
 }
 
-fn bytes(files: &boot::BootFiles) -> u64 {
+fn total_file_bytes(files: &boot::BootFiles) -> u64 {
     files.iter().map(|(_, file)| file.len() as u64).sum()
 }
 
@@ -398,8 +398,8 @@ impl LayerChain {
         let folder = tempfile::tempdir().map_err(io_at("make", place))?;
         let root = Utf8Path::from_path(folder.path())
             .ok_or_else(|| io_at("use", place)(io::Error::other("its name is not UTF-8")))?;
-        let defaults =
-            defaults::layer(root, &root_uuid, &options.hostname).map_err(io_at("write", root))?;
+        let defaults = defaults::write_defaults_layer(root, &root_uuid, &options.hostname)
+            .map_err(io_at("write", root))?;
         let mut layers: Vec<_> = std::iter::once(defaults)
             .chain(layers.iter().cloned())
             .collect();
@@ -432,7 +432,7 @@ impl LayerChain {
         // An initrd is about half as large as its kernel. Without a kernel, the minimum partition
         // size applies.
         let files = match &boot {
-            Some(files) => bytes(files),
+            Some(files) => total_file_bytes(files),
             None => kernel_bytes(&first) * 3 / 2,
         };
         // Room for a larger kernel in a later layer.
@@ -460,7 +460,7 @@ impl LayerChain {
                 len,
             },
         ];
-        gpt::write(&file, disk, id("disk"), &partitions).map_err(io_at("write", path))?;
+        gpt::write_tables(&file, disk, id("disk"), &partitions).map_err(io_at("write", path))?;
         let layout = DiskLayout {
             esp: (ESP_START, esp_len),
             root,
@@ -477,7 +477,7 @@ impl LayerChain {
         (start, len): (u64, u64),
     ) -> Result<(), DiskError> {
         // FAT tables and the clusters' rounding take a few percent.
-        let need = bytes(&files) + bytes(&files) / 16 + (4 << 20);
+        let need = total_file_bytes(&files) + total_file_bytes(&files) / 16 + (4 << 20);
         if need > len {
             return Err(DiskError::BootPartition { need, have: len });
         }
@@ -489,7 +489,7 @@ impl LayerChain {
         let volume: [u8; 4] = self.key.as_bytes()[..4]
             .try_into()
             .expect("a digest has 32 bytes");
-        esp::write(&file, start, len, u32::from_le_bytes(volume), files)
+        esp::write_file_system(&file, start, len, u32::from_le_bytes(volume), files)
             .map_err(io_at("write", disk))
     }
 
@@ -549,7 +549,7 @@ impl LayerChain {
             command_line: &arguments,
             os_release: os_release.as_deref().unwrap_or(b"ID=linux\n"),
         };
-        boot::files(&tools.loader, parts)
+        boot::boot_files(&tools.loader, parts)
     }
 
     fn module_settings(&self, merged: &MergedTree<'_>) -> Result<ModuleSettings, DiskError> {

@@ -103,7 +103,13 @@ impl Seek for SparseBuffer<'_> {
 
 /// Writes a fresh file system with `files` to `disk` at `offset`. Equal arguments give equal bytes.
 /// File names must have the 8.3 format.
-pub fn write(disk: &File, offset: u64, len: u64, volume: u32, files: BootFiles) -> io::Result<()> {
+pub fn write_file_system(
+    disk: &File,
+    offset: u64,
+    len: u64,
+    volume: u32,
+    files: BootFiles,
+) -> io::Result<()> {
     let mut image = SparseBuffer::new(len, None)?;
     let options = FormatVolumeOptions::new()
         .fat_type(FatType::Fat32)
@@ -130,7 +136,7 @@ pub fn write(disk: &File, offset: u64, len: u64, volume: u32, files: BootFiles) 
         len,
     )
     .map_err(io::Error::from)
-    .or_else(|_| zero(disk, offset, len))?;
+    .or_else(|_| write_zeros(disk, offset, len))?;
     for (at, piece) in image.pieces.iter().enumerate() {
         if let Some(piece) = piece {
             disk.write_all_at(&piece[..], offset + (at * PIECE) as u64)?;
@@ -139,7 +145,7 @@ pub fn write(disk: &File, offset: u64, len: u64, volume: u32, files: BootFiles) 
     Ok(())
 }
 
-fn zero(disk: &File, offset: u64, len: u64) -> io::Result<()> {
+fn write_zeros(disk: &File, offset: u64, len: u64) -> io::Result<()> {
     let zeros = vec![0; 1 << 20];
     let mut at = 0;
     while at < len {
@@ -152,7 +158,7 @@ fn zero(disk: &File, offset: u64, len: u64) -> io::Result<()> {
 
 /// Reads the boot loader back. `missing` gets a file existence check and reports absent companion
 /// files.
-pub fn read<T>(
+pub fn read_boot_loader<T>(
     disk: &File,
     offset: u64,
     len: u64,

@@ -107,7 +107,7 @@ pub fn format(place: PartitionLocation<'_>, uuid: &str, label: &str) -> Result<(
 
 /// Applies `changes`, which come from `index`. File contents are read from the unpacked layer at
 /// `root`.
-pub fn change(
+pub fn apply_changes(
     place: PartitionLocation<'_>,
     changes: &[TreeChange<'_>],
     index: &LayerIndex,
@@ -116,7 +116,7 @@ pub fn change(
     run_script(place, changes, index, root, None).map(drop)
 }
 
-/// Like [`change`], but also returns what it has overwritten, if that can be recorded.
+/// Like [`apply_changes`], but also returns what it has overwritten, if that can be recorded.
 pub fn change_recorded(
     place: PartitionLocation<'_>,
     changes: &[TreeChange<'_>],
@@ -203,7 +203,7 @@ fn run_script(
 
 /// Frees the attribute blocks of removed files. Returns whether that changed the file system.
 fn free_leaked_blocks(place: PartitionLocation<'_>) -> Result<bool, ToolError> {
-    if check(place)?.is_none() {
+    if check_file_system(place)?.is_none() {
         return Ok(false);
     }
     let args = ["-f", "-y", "-E", "fixes_only,nodiscard", &place.device()];
@@ -220,7 +220,7 @@ fn free_leaked_blocks(place: PartitionLocation<'_>) -> Result<bool, ToolError> {
 
 /// Checks the file system without changing it. Returns `Ok(None)` if it is clean, and otherwise
 /// e2fsck's output.
-pub fn check(place: PartitionLocation<'_>) -> Result<Option<String>, ToolError> {
+pub fn check_file_system(place: PartitionLocation<'_>) -> Result<Option<String>, ToolError> {
     let output = tool::run("e2fsck", &["-f", "-n", &place.device()], None)?;
     Ok((output.code != 0).then(|| output.combined_output()))
 }
@@ -262,10 +262,10 @@ impl<'a> DebugfsScript<'a> {
         for change in changes {
             match change {
                 TreeChange::Remove(path) => {
-                    self.at_parent(path, |name| format!("rm {}", quote(name)))?
+                    self.at_parent(path, |name| format!("rm {}", quote_for_debugfs(name)))?
                 }
                 TreeChange::RemoveFolder(path) => {
-                    self.at_parent(path, |name| format!("rmdir {}", quote(name)))?
+                    self.at_parent(path, |name| format!("rmdir {}", quote_for_debugfs(name)))?
                 }
                 TreeChange::Create(entry) => {
                     self.create(entry, &names)?;
@@ -293,8 +293,11 @@ impl<'a> DebugfsScript<'a> {
                 }
                 TreeChange::Update { entry, old_xattrs } => {
                     for name in old_xattrs {
-                        let line =
-                            format!("ea_rm {} {}", quote(&absolute(&entry.path)), quote(name));
+                        let line = format!(
+                            "ea_rm {} {}",
+                            quote_for_debugfs(&absolute_path(&entry.path)),
+                            quote_for_debugfs(name)
+                        );
                         self.line(&entry.path, &line)?;
                     }
                     self.metadata(entry, true)?;
@@ -309,7 +312,7 @@ impl<'a> DebugfsScript<'a> {
         let path = entry.path.as_str();
         match &entry.node {
             LayerNode::Folder { .. } => {
-                return self.at_parent(path, |name| format!("mkdir {}", quote(name)));
+                return self.at_parent(path, |name| format!("mkdir {}", quote_for_debugfs(name)));
             }
             LayerNode::File { .. } => {
                 let source = if path == MACHINE_ID {
@@ -318,25 +321,35 @@ impl<'a> DebugfsScript<'a> {
                     self.root.join(path)
                 };
                 self.at_parent(path, |name| {
-                    format!("write {} {}", quote(source.as_str()), quote(name))
+                    format!(
+                        "write {} {}",
+                        quote_for_debugfs(source.as_str()),
+                        quote_for_debugfs(name)
+                    )
                 })?;
             }
             LayerNode::Symlink { target } => {
                 self.at_parent(path, |name| {
-                    format!("symlink {} {}", quote(name), quote(target))
+                    format!(
+                        "symlink {} {}",
+                        quote_for_debugfs(name),
+                        quote_for_debugfs(target)
+                    )
                 })?;
             }
             LayerNode::CharDevice { major, minor } => {
                 self.at_parent(path, |name| {
-                    format!("mknod {} c {major} {minor}", quote(name))
+                    format!("mknod {} c {major} {minor}", quote_for_debugfs(name))
                 })?;
             }
             LayerNode::BlockDevice { major, minor } => {
                 self.at_parent(path, |name| {
-                    format!("mknod {} b {major} {minor}", quote(name))
+                    format!("mknod {} b {major} {minor}", quote_for_debugfs(name))
                 })?;
             }
-            LayerNode::Fifo => self.at_parent(path, |name| format!("mknod {} p", quote(name)))?,
+            LayerNode::Fifo => {
+                self.at_parent(path, |name| format!("mknod {} p", quote_for_debugfs(name)))?
+            }
             LayerNode::HardLink { .. } | LayerNode::Whiteout => return Ok(()),
         }
         self.metadata(entry, false)?;
@@ -348,17 +361,23 @@ impl<'a> DebugfsScript<'a> {
 
     fn link(&mut self, path: &str, target: &str) -> Result<(), Ext4Error> {
         // `ln` does not enlarge a full directory, so another entry makes room first.
-        self.at_parent(path, |name| format!("mknod {} p", quote(name)))?;
-        self.at_parent(path, |name| format!("rm {}", quote(&format!("./{name}"))))?;
-        let target = quote(&absolute(target));
+        self.at_parent(path, |name| format!("mknod {} p", quote_for_debugfs(name)))?;
         self.at_parent(path, |name| {
-            format!("ln {target} {}", quote(&format!("./{name}")))
+            format!("rm {}", quote_for_debugfs(&format!("./{name}")))
+        })?;
+        let target = quote_for_debugfs(&absolute_path(target));
+        self.at_parent(path, |name| {
+            format!("ln {target} {}", quote_for_debugfs(&format!("./{name}")))
         })
     }
 
     /// Allocates blocks of zeros, which `write` has left out.
     fn allocate(&mut self, path: &str, run: &Range<u64>) -> Result<(), Ext4Error> {
-        let (file, first, last) = (quote(&absolute(path)), run.start, run.end - 1);
+        let (file, first, last) = (
+            quote_for_debugfs(&absolute_path(path)),
+            run.start,
+            run.end - 1,
+        );
         // Next to written blocks, `fallocate` extends them without clearing the new ones, which would
         // expose deleted files. So it keeps a distance, and `bmap` clears the two blocks between.
         if last - first > 1 {
@@ -402,9 +421,9 @@ impl<'a> DebugfsScript<'a> {
             std::fs::write(&value, &xattr.value).map_err(Ext4Error::Write)?;
             let line = format!(
                 "ea_set -f {} {} {}",
-                quote(value.as_str()),
-                quote(&absolute(path)),
-                quote(&xattr.name)
+                quote_for_debugfs(value.as_str()),
+                quote_for_debugfs(&absolute_path(path)),
+                quote_for_debugfs(&xattr.name)
             );
             self.line(path, &line)?;
         }
@@ -417,7 +436,10 @@ impl<'a> DebugfsScript<'a> {
         }
         // A name like <12> would be parsed as an inode number.
         self.at_parent(path, |name| {
-            format!("sif {} {field} {value}", quote(&format!("./{name}")))
+            format!(
+                "sif {} {field} {value}",
+                quote_for_debugfs(&format!("./{name}"))
+            )
         })
     }
 
@@ -426,7 +448,10 @@ impl<'a> DebugfsScript<'a> {
     fn at_parent(&mut self, path: &str, command: impl Fn(&str) -> String) -> Result<(), Ext4Error> {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         if self.at.as_deref() != Some(parent) {
-            self.line(path, &format!("cd {}", quote(&absolute(parent))))?;
+            self.line(
+                path,
+                &format!("cd {}", quote_for_debugfs(&absolute_path(parent))),
+            )?;
             self.at = Some(parent.to_owned());
         }
         self.line(path, &command(name))
@@ -444,11 +469,11 @@ impl<'a> DebugfsScript<'a> {
     }
 }
 
-fn absolute(path: &str) -> String {
+fn absolute_path(path: &str) -> String {
     format!("/{path}")
 }
 
 /// debugfs splits lines at blanks; inside quotes only a doubled quote is special.
-fn quote(text: &str) -> String {
+fn quote_for_debugfs(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }

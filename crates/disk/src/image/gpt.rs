@@ -87,7 +87,12 @@ pub struct GptEntry {
 pub const TAIL_BYTES: u64 = (ARRAY_SECTORS + 1) * SECTOR;
 
 /// Writes the tables of a disk of `len` bytes.
-pub fn write(disk: &File, len: u64, id: Guid, partitions: &[GptPartition]) -> io::Result<()> {
+pub fn write_tables(
+    disk: &File,
+    len: u64,
+    id: Guid,
+    partitions: &[GptPartition],
+) -> io::Result<()> {
     let sectors = len / SECTOR;
     let mut array = vec![0; (ENTRIES * ENTRY_BYTES) as usize];
     for (entry, partition) in array.chunks_exact_mut(ENTRY_BYTES as usize).zip(partitions) {
@@ -102,11 +107,14 @@ pub fn write(disk: &File, len: u64, id: Guid, partitions: &[GptPartition]) -> io
     }
     disk.write_all_at(&protective_mbr(sectors), 0)?;
     let backup_array = sectors - 1 - ARRAY_SECTORS;
-    disk.write_all_at(&header(1, sectors - 1, 2, sectors, id, &array), SECTOR)?;
+    disk.write_all_at(
+        &encode_header(1, sectors - 1, 2, sectors, id, &array),
+        SECTOR,
+    )?;
     disk.write_all_at(&array, 2 * SECTOR)?;
     disk.write_all_at(&array, backup_array * SECTOR)?;
     disk.write_all_at(
-        &header(sectors - 1, 1, backup_array, sectors, id, &array),
+        &encode_header(sectors - 1, 1, backup_array, sectors, id, &array),
         (sectors - 1) * SECTOR,
     )
 }
@@ -123,7 +131,14 @@ fn protective_mbr(sectors: u64) -> [u8; 512] {
     mbr
 }
 
-fn header(own: u64, other: u64, array_at: u64, sectors: u64, id: Guid, array: &[u8]) -> [u8; 512] {
+fn encode_header(
+    own: u64,
+    other: u64,
+    array_at: u64,
+    sectors: u64,
+    id: Guid,
+    array: &[u8],
+) -> [u8; 512] {
     let mut header = [0; 512];
     header[..8].copy_from_slice(SIGNATURE);
     header[8..12].copy_from_slice(&0x0001_0000_u32.to_le_bytes());
@@ -136,13 +151,13 @@ fn header(own: u64, other: u64, array_at: u64, sectors: u64, id: Guid, array: &[
     header[72..80].copy_from_slice(&array_at.to_le_bytes());
     header[80..84].copy_from_slice(&ENTRIES.to_le_bytes());
     header[84..88].copy_from_slice(&ENTRY_BYTES.to_le_bytes());
-    header[88..92].copy_from_slice(&crc32(array).to_le_bytes());
-    let sum = crc32(&header[..HEADER_BYTES as usize]);
+    header[88..92].copy_from_slice(&compute_crc32(array).to_le_bytes());
+    let sum = compute_crc32(&header[..HEADER_BYTES as usize]);
     header[16..20].copy_from_slice(&sum.to_le_bytes());
     header
 }
 
-fn crc32(bytes: &[u8]) -> u32 {
+fn compute_crc32(bytes: &[u8]) -> u32 {
     let mut crc = flate2::Crc::new();
     crc.update(bytes);
     crc.sum()
@@ -170,7 +185,7 @@ pub fn grow_disk(disk: &File, new_len: u64) -> io::Result<()> {
     put(32, sectors - 1);
     let signed = |header: &mut [u8; 512]| {
         header[16..20].fill(0);
-        let sum = crc32(&header[..HEADER_BYTES as usize]);
+        let sum = compute_crc32(&header[..HEADER_BYTES as usize]);
         header[16..20].copy_from_slice(&sum.to_le_bytes());
     };
     signed(&mut header);
@@ -194,7 +209,7 @@ pub fn grow_disk(disk: &File, new_len: u64) -> io::Result<()> {
 
 /// Reads and verifies the primary table, or the table at the end of the disk if `backup` is set.
 /// `Err` describes the problem.
-pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntry>, String> {
+pub fn read_table(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntry>, String> {
     let io = |err: io::Error| err.to_string();
     let sectors = len / SECTOR;
     let own = if backup { sectors - 1 } else { 1 };
@@ -209,7 +224,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
     }
     let mut summed = header;
     summed[16..20].fill(0);
-    if u32_at(12) != HEADER_BYTES || crc32(&summed[..HEADER_BYTES as usize]) != u32_at(16) {
+    if u32_at(12) != HEADER_BYTES || compute_crc32(&summed[..HEADER_BYTES as usize]) != u32_at(16) {
         return Err("the GPT header's checksum is wrong".to_owned());
     }
     if u64_at(&header, 24) != own {
@@ -218,7 +233,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
     let mut array = vec![0; (ENTRIES * ENTRY_BYTES) as usize];
     disk.fill(&mut array, u64_at(&header, 72) * SECTOR)
         .map_err(io)?;
-    if u32_at(80) != ENTRIES || u32_at(84) != ENTRY_BYTES || crc32(&array) != u32_at(88) {
+    if u32_at(80) != ENTRIES || u32_at(84) != ENTRY_BYTES || compute_crc32(&array) != u32_at(88) {
         return Err("the GPT entries' checksum is wrong".to_owned());
     }
     let (first, last) = (u64_at(&header, 40), u64_at(&header, 48));
@@ -280,22 +295,26 @@ mod tests {
             start,
             len: 2 << 20,
         };
-        write(
+        write_tables(
             &disk,
             len,
             Guid::derived(key, "disk"),
             &[part(1 << 20, "a"), part(3 << 20, "b")],
         )
         .unwrap();
-        let found = read(&disk, len, false).unwrap();
-        assert_eq!(found, read(&disk, len, true).unwrap());
+        let found = read_table(&disk, len, false).unwrap();
+        assert_eq!(found, read_table(&disk, len, true).unwrap());
         assert_eq!(
             (found[1].start, found[1].len, found[1].is(TYPE_ESP)),
             (3 << 20, 2 << 20, true)
         );
         disk.write_all_at(b"x", 2 * SECTOR + 40).unwrap();
-        assert!(read(&disk, len, false).unwrap_err().contains("checksum"));
-        assert!(read(&disk, len, true).is_ok());
+        assert!(
+            read_table(&disk, len, false)
+                .unwrap_err()
+                .contains("checksum")
+        );
+        assert!(read_table(&disk, len, true).is_ok());
     }
 
     #[test]

@@ -110,12 +110,12 @@ pub fn check_imported(
         return Err(bad(format!("it has {len} bytes, not a multiple of 1 MiB")));
     }
     // A legacy partition table has no checksums.
-    if let Ok(partitions) = gpt::read(&file, len, false)
-        && gpt::read(&file, len, true).map_err(bad)? != partitions
+    if let Ok(partitions) = gpt::read_table(&file, len, false)
+        && gpt::read_table(&file, len, true).map_err(bad)? != partitions
     {
         return Err(bad("its two partition tables differ".to_owned()));
     }
-    if let Some(complaint) = ext4::check(imported_layout.place(path))? {
+    if let Some(complaint) = ext4::check_file_system(imported_layout.place(path))? {
         return Err(bad(format!("its root file system has errors: {complaint}")));
     }
     Ok(CheckedDisk {
@@ -130,7 +130,7 @@ pub fn check_imported(
 pub fn grow_disk(disk: &Utf8Path, len: u64) -> std::io::Result<()> {
     let file = File::options().read(true).write(true).open(disk)?;
     let old = file.metadata()?.len();
-    match gpt::read(&file, old, false) {
+    match gpt::read_table(&file, old, false) {
         Ok(_) => gpt::grow_disk(&file, len),
         Err(_) => file.set_len(len),
     }
@@ -140,7 +140,11 @@ pub fn grow_disk(disk: &Utf8Path, len: u64) -> std::io::Result<()> {
 ///
 /// After a journal replay, e2fsck reopens the file system and loses its offset in the disk. It
 /// therefore works on a copy, whose changes are written back.
-pub fn repair(disk: &Utf8Path, start: u64, len: u64) -> Result<Option<String>, DiskError> {
+pub fn repair_file_system(
+    disk: &Utf8Path,
+    start: u64,
+    len: u64,
+) -> Result<Option<String>, DiskError> {
     let copy = disk.with_extension("repaired");
     let repaired = (|| {
         let whole = File::options()
@@ -155,12 +159,12 @@ pub fn repair(disk: &Utf8Path, start: u64, len: u64) -> Result<Option<String>, D
             .open(&copy)
             .map_err(io_at("make", &copy))?;
         part.set_len(len).map_err(io_at("make", &copy))?;
-        update(&whole, start, &part, 0, len).map_err(io_at("write", &copy))?;
+        copy_differing_pieces(&whole, start, &part, 0, len).map_err(io_at("write", &copy))?;
         let output = tool::run("e2fsck", &["-p", copy.as_str()], None).map_err(Ext4Error::from)?;
         if output.code > REPAIRED || output.code < 0 {
             return Ok(Some(output.combined_output()));
         }
-        update(&part, 0, &whole, start, len).map_err(io_at("write", disk))?;
+        copy_differing_pieces(&part, 0, &whole, start, len).map_err(io_at("write", disk))?;
         Ok(None)
     })();
     let _ = std::fs::remove_file(&copy);
@@ -168,7 +172,13 @@ pub fn repair(disk: &Utf8Path, start: u64, len: u64) -> Result<Option<String>, D
 }
 
 /// Writes the pieces of `from` that differ to `to`.
-fn update(from: &File, from_at: u64, to: &File, to_at: u64, len: u64) -> std::io::Result<()> {
+fn copy_differing_pieces(
+    from: &File,
+    from_at: u64,
+    to: &File,
+    to_at: u64,
+    len: u64,
+) -> std::io::Result<()> {
     let mut pieces = [vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]];
     let mut at = 0;
     while at < len {

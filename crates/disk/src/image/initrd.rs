@@ -77,8 +77,8 @@ pub fn build(
     };
     let order = load_order(&text("modules.dep")?, settings);
     let builtin = text("modules.builtin")?;
-    if !order.iter().any(|path| stem(path) == ESSENTIAL)
-        && !builtin.lines().any(|path| stem(path) == ESSENTIAL)
+    if !order.iter().any(|path| module_name(path) == ESSENTIAL)
+        && !builtin.lines().any(|path| module_name(path) == ESSENTIAL)
     {
         return Err(InitrdError::NoRootDriver(modules.release.to_owned()));
     }
@@ -96,14 +96,14 @@ pub fn build(
         let file = (modules.read)(path)
             .and_then(|file| file.ok_or_else(missing))
             .map_err(bad)?;
-        let name = format!("{}.ko", stem(path));
+        let name = format!("{}.ko", module_name(path));
         archive.entry(
             &format!("modules/{name}"),
             0o100_644,
-            &unpacked(path, file).map_err(bad)?,
+            &decompress_module(path, file).map_err(bad)?,
         );
         list.push_str(&name);
-        list.extend(settings.options.get(&stem(path)).map(String::as_str));
+        list.extend(settings.options.get(&module_name(path)).map(String::as_str));
         list.push('\n');
     }
     archive.entry("modules/order", 0o100_644, list.as_bytes());
@@ -111,7 +111,7 @@ pub fn build(
 }
 
 /// `kernel/drivers/x/virtio-blk.ko.xz` -> `virtio_blk`.
-fn stem(path: &str) -> String {
+fn module_name(path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or(path);
     name.split_once(".ko")
         .map_or(name, |(stem, _)| stem)
@@ -124,7 +124,7 @@ fn load_order(dep: &str, settings: &ModuleSettings) -> Vec<String> {
     let mut lines = BTreeMap::new();
     for line in dep.lines() {
         if let Some((path, needs)) = line.split_once(':') {
-            lines.insert(stem(path), (path, needs));
+            lines.insert(module_name(path), (path, needs));
         }
     }
     let mut order = Vec::new();
@@ -137,7 +137,7 @@ fn load_order(dep: &str, settings: &ModuleSettings) -> Vec<String> {
         };
         // A line names all dependencies, the nearest first.
         for path in needs.split_whitespace().rev().chain([*path]) {
-            if visited.insert(stem(path)) {
+            if visited.insert(module_name(path)) {
                 order.push(path.to_owned());
             }
         }
@@ -145,7 +145,7 @@ fn load_order(dep: &str, settings: &ModuleSettings) -> Vec<String> {
     order
 }
 
-fn unpacked(path: &str, file: Vec<u8>) -> io::Result<Vec<u8>> {
+fn decompress_module(path: &str, file: Vec<u8>) -> io::Result<Vec<u8>> {
     let mut plain = Vec::new();
     if path.ends_with(".xz") {
         liblzma::read::XzDecoder::new(file.as_slice()).read_to_end(&mut plain)?;
@@ -282,11 +282,14 @@ mod tests {
     #[test]
     fn compressed_modules_are_stored_plain() {
         let packed = zstd::bulk::compress(b"module", 1).unwrap();
-        assert_eq!(unpacked("kernel/x.ko.zst", packed).unwrap(), b"module");
         assert_eq!(
-            unpacked("kernel/x.ko", b"module".to_vec()).unwrap(),
+            decompress_module("kernel/x.ko.zst", packed).unwrap(),
             b"module"
         );
-        assert!(unpacked("kernel/x.ko.xz", b"module".to_vec()).is_err());
+        assert_eq!(
+            decompress_module("kernel/x.ko", b"module".to_vec()).unwrap(),
+            b"module"
+        );
+        assert!(decompress_module("kernel/x.ko.xz", b"module".to_vec()).is_err());
     }
 }

@@ -67,5 +67,5 @@ pub fn inject_files(
         offset: checked.root_start,
         len: checked.root_len,
     };
-    Ok(ext4::change(place, &changes, &index, root)?)
+    Ok(ext4::apply_changes(place, &changes, &index, root)?)
 }

@@ -38,55 +38,55 @@ pub fn write_qcow2(raw: &File, len: u64, out: &File) -> io::Result<()> {
         ));
     }
     let mut next = LEVEL_2 + tables;
-    let mut map = vec![0_u64; index(tables * ENTRIES)];
-    let mut piece = vec![0; index(CLUSTER)];
+    let mut map = vec![0_u64; to_usize(tables * ENTRIES)];
+    let mut piece = vec![0; to_usize(CLUSTER)];
     for extent in data_extents(raw)? {
         for cluster in extent.start / CLUSTER..extent.end.div_ceil(CLUSTER) {
             let start = cluster * CLUSTER;
-            let size = index(CLUSTER.min(len - start));
+            let size = to_usize(CLUSTER.min(len - start));
             piece.fill(0);
             raw.read_exact_at(&mut piece[..size], start)?;
             // The last cluster of one extent may be the first of the next.
-            if map[index(cluster)] != 0 || piece.iter().all(|byte| *byte == 0) {
+            if map[to_usize(cluster)] != 0 || piece.iter().all(|byte| *byte == 0) {
                 continue;
             }
             out.write_all_at(&piece, next * CLUSTER)?;
-            map[index(cluster)] = (next * CLUSTER) | COPIED;
+            map[to_usize(cluster)] = (next * CLUSTER) | COPIED;
             next += 1;
         }
     }
     let level_1 = (0..tables).map(|table| ((LEVEL_2 + table) * CLUSTER) | COPIED);
-    table(out, LEVEL_1, level_1)?;
-    table(out, LEVEL_2, map.into_iter())?;
+    write_table(out, LEVEL_1, level_1)?;
+    write_table(out, LEVEL_2, map.into_iter())?;
 
     // The blocks count themselves, too.
     let blocks = next.div_ceil(COUNTS - 1);
     let all = next + blocks;
-    table(
+    write_table(
         out,
         REFCOUNT_TABLE,
         (next..all).map(|block| block * CLUSTER),
     )?;
-    let mut counts = vec![0; index(blocks * CLUSTER)];
-    for count in counts.chunks_exact_mut(2).take(index(all)) {
+    let mut counts = vec![0; to_usize(blocks * CLUSTER)];
+    for count in counts.chunks_exact_mut(2).take(to_usize(all)) {
         count[1] = 1;
     }
     out.write_all_at(&counts, next * CLUSTER)?;
-    out.write_all_at(&header(len, tables), 0)
+    out.write_all_at(&encode_header(len, tables), 0)
 }
 
 /// Numbers of clusters and entries come from a disk of at most 4 TiB.
-fn index(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).expect("64-bit host")
 }
 
-fn table(out: &File, cluster: u64, entries: impl Iterator<Item = u64>) -> io::Result<()> {
+fn write_table(out: &File, cluster: u64, entries: impl Iterator<Item = u64>) -> io::Result<()> {
     let bytes: Vec<u8> = entries.flat_map(u64::to_be_bytes).collect();
     out.write_all_at(&bytes, cluster * CLUSTER)
 }
 
-fn header(len: u64, tables: u64) -> Vec<u8> {
-    let mut header = Vec::with_capacity(index(CLUSTER));
+fn encode_header(len: u64, tables: u64) -> Vec<u8> {
+    let mut header = Vec::with_capacity(to_usize(CLUSTER));
     let tables = u32::try_from(tables).expect("at most 8192");
     header.extend(b"QFI\xfb");
     header.extend(3_u32.to_be_bytes());
@@ -105,7 +105,7 @@ fn header(len: u64, tables: u64) -> Vec<u8> {
     // Counts have 2^4 bits.
     header.extend(4_u32.to_be_bytes());
     header.extend(HEADER_BYTES.to_be_bytes());
-    header.resize(index(CLUSTER), 0);
+    header.resize(to_usize(CLUSTER), 0);
     header
 }
 

@@ -117,7 +117,7 @@ pub(crate) fn options() -> DiskOptions {
 
 /// What debugfs says about a disk's root file system.
 fn ask(disk: &Utf8Path, request: &str) -> String {
-    let checked = check(disk).unwrap();
+    let checked = check_disk(disk).unwrap();
     let device = format!("{disk}?offset={}", checked.root_start);
     let output = Command::new("/usr/sbin/debugfs")
         .args(["-R", request, &device])
@@ -133,7 +133,7 @@ fn a_disk_has_every_file_of_its_layer_and_the_engine_s_defaults() {
     }
     let f = Fixture::new();
     let disk = f.root.join("disk.raw");
-    let info = build(
+    let info = build_disk(
         &[f.base()],
         &f.tools(),
         &options(),
@@ -142,7 +142,7 @@ fn a_disk_has_every_file_of_its_layer_and_the_engine_s_defaults() {
     )
     .unwrap();
     assert_eq!((info.kernel.as_str(), info.packages.len()), ("6.1.0-10", 1));
-    let checked = check(&disk).unwrap();
+    let checked = check_disk(&disk).unwrap();
     assert_eq!((checked.disk_bytes, checked.vhd), (info.disk_bytes, false));
 
     assert_eq!(ask(&disk, "cat /srv/www/index.html"), "one\n");
@@ -204,7 +204,7 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
     }
     let app = f.layer("app");
     let parent = f.root.join("parent.raw");
-    build(
+    build_disk(
         std::slice::from_ref(&base),
         &tools,
         &options(),
@@ -215,7 +215,7 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
     let before = fs::read(&parent).unwrap();
     let chain = [base, app];
     let patched = f.root.join("patched.raw");
-    let info = patch(copied(&parent, 1), &chain, &tools, &options(), &patched).unwrap();
+    let info = patch_disk(copied(&parent, 1), &chain, &tools, &options(), &patched).unwrap();
     let PatchedDisk { info, changes } = info;
     let written = changes.written.expect("debugfs says what it writes");
     let after = fs::read(&patched).unwrap();
@@ -253,7 +253,7 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
 
     let whole = f.root.join("whole.raw");
     assert_eq!(
-        build(&chain, &tools, &options(), DiskPurpose::Image, &whole).unwrap(),
+        build_disk(&chain, &tools, &options(), DiskPurpose::Image, &whole).unwrap(),
         info
     );
     assert!(
@@ -263,7 +263,7 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
     // And it can be patched again.
     f.write("more/boot/vmlinuz-6.1.0-11", "a kernel without modules");
     let chain = [chain[0].clone(), chain[1].clone(), f.layer("more")];
-    let err = patch(
+    let err = patch_disk(
         copied(&patched, 2),
         &chain,
         &tools,
@@ -282,7 +282,7 @@ fn a_vhd_is_what_other_tools_take_for_one() {
     }
     let f = Fixture::new();
     let disk = f.root.join("disk.vhd");
-    let info = build(
+    let info = build_disk(
         &[f.base()],
         &f.tools(),
         &options(),
@@ -291,7 +291,7 @@ fn a_vhd_is_what_other_tools_take_for_one() {
     )
     .unwrap();
     make_fixed_vhd(&disk, Digest::of(b"image")).unwrap();
-    assert!(check(&disk).unwrap().vhd);
+    assert!(check_disk(&disk).unwrap().vhd);
     let output = Command::new("qemu-img")
         .args(["info", "-f", "vpc", "--output=json", disk.as_str()])
         .output()
@@ -325,7 +325,7 @@ fn damage_is_found_by_the_check() {
     }
     let f = Fixture::new();
     let disk = f.root.join("disk.raw");
-    build(
+    build_disk(
         &[f.base()],
         &f.tools(),
         &options(),
@@ -333,7 +333,7 @@ fn damage_is_found_by_the_check() {
         &disk,
     )
     .unwrap();
-    let root = check(&disk).unwrap().root_start;
+    let root = check_disk(&disk).unwrap().root_start;
     let len = fs::metadata(&disk).unwrap().len();
     // Primary table, its backup, the boot loader's file system, the root's superblock.
     for (at, word) in [
@@ -350,7 +350,7 @@ fn damage_is_found_by_the_check() {
             .unwrap()
             .write_all_at(&[0xff; 64], at)
             .unwrap();
-        let err = check(&copy).unwrap_err();
+        let err = check_disk(&copy).unwrap_err();
         assert!(err.to_string().contains(word), "{at}: {err}");
     }
 }
@@ -375,7 +375,7 @@ fn a_disk_that_is_too_small_says_so_and_leaves_nothing() {
         ..options.clone()
     };
     let base = [f.base()];
-    let err = build(
+    let err = build_disk(
         &base,
         &f.tools(),
         &odd,
@@ -384,7 +384,7 @@ fn a_disk_that_is_too_small_says_so_and_leaves_nothing() {
     )
     .unwrap_err();
     assert!(matches!(err, DiskError::RootSize { .. }), "{err}");
-    let err = build(
+    let err = build_disk(
         &base,
         &f.tools(),
         &options,
@@ -410,7 +410,7 @@ fn getrandom_like(bytes: &mut [u8]) {
 fn an_image_without_a_kernel_is_no_disk() {
     let f = Fixture::new();
     f.write("base/etc/hostname", "x\n");
-    let err = build(
+    let err = build_disk(
         &[f.layer("base")],
         &f.tools(),
         &options(),
@@ -448,9 +448,9 @@ fn a_disk_has_the_acls_of_its_layers_and_stays_clean_when_their_files_are_replac
     f.write("top/srv/replaced", "plain");
     let (chain, tools) = ([f.base(), f.layer("acl"), f.layer("top")], f.tools());
     let [parent, patched, whole] = ["parent", "patched", "whole"].map(|name| f.root.join(name));
-    build(&chain[..2], &tools, &options(), DiskPurpose::Image, &parent).unwrap();
-    patch(copied(&parent, 2), &chain, &tools, &options(), &patched).unwrap();
-    build(&chain, &tools, &options(), DiskPurpose::Image, &whole).unwrap();
+    build_disk(&chain[..2], &tools, &options(), DiskPurpose::Image, &parent).unwrap();
+    patch_disk(copied(&parent, 2), &chain, &tools, &options(), &patched).unwrap();
+    build_disk(&chain, &tools, &options(), DiskPurpose::Image, &whole).unwrap();
     assert!(fs::read(&whole).unwrap() == fs::read(&patched).unwrap());
     let stored = ask(&whole, &format!("ea_get -r -x /srv/key {ACCESS}"));
     assert!(
@@ -479,7 +479,7 @@ fn allocated_blocks_read_as_zeros_where_a_deleted_file_was() {
     f.write("swap/srv/swap", &content);
     let layers = [base, f.layer("secret"), f.layer("emptied"), f.layer("swap")];
     let disk = f.root.join("disk.raw");
-    build(&layers, &f.tools(), &options(), DiskPurpose::Image, &disk).unwrap();
+    build_disk(&layers, &f.tools(), &options(), DiskPurpose::Image, &disk).unwrap();
     assert!(ask(&disk, "cat /srv/swap").as_bytes() == content);
     let blocks = ask(&disk, "blocks /srv/swap").split_whitespace().count();
     assert!(blocks >= content.len().div_ceil(4096), "{blocks}");
@@ -499,7 +499,7 @@ fn hard_links_in_any_order_and_number_reach_the_disk() {
     }
     let disk = f.root.join("disk.raw");
     let layers = [f.base(), f.layer("links")];
-    build(&layers, &f.tools(), &options(), DiskPurpose::Image, &disk).unwrap();
+    build_disk(&layers, &f.tools(), &options(), DiskPurpose::Image, &disk).unwrap();
     assert!(ask(&disk, "stat /a-link").contains("Links: 302"));
     assert_eq!(ask(&disk, "cat /a/one-of-many-long-names-299"), "shared");
 }

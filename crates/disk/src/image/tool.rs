@@ -61,7 +61,7 @@ impl ToolOutput {
 }
 
 /// Finds a tool.
-fn find(tool: &'static str) -> Result<Utf8PathBuf, ToolError> {
+fn find_tool(tool: &'static str) -> Result<Utf8PathBuf, ToolError> {
     #[expect(
         clippy::disallowed_methods,
         reason = "a child's program is looked up where the shell would"
@@ -82,7 +82,7 @@ pub fn run(
     args: &[&str],
     input: Option<File>,
 ) -> Result<ToolOutput, ToolError> {
-    let mut command = Command::new(find(tool)?);
+    let mut command = Command::new(find_tool(tool)?);
     command
         .args(args)
         .env_clear()
@@ -97,7 +97,7 @@ pub fn run(
     // the closure.
     unsafe {
         let filter = suppress_sync();
-        command.pre_exec(move || install(&filter));
+        command.pre_exec(move || install_seccomp_filter(&filter));
     }
     let output = command
         .output()
@@ -126,7 +126,7 @@ impl FileSystemMaker {
     /// The tools are not installed, or fail to run.
     pub fn version(&self) -> Result<String, ToolError> {
         const TOOL: &str = "mke2fs";
-        let file = find(TOOL)?
+        let file = find_tool(TOOL)?
             .metadata()
             .map_err(|err| ToolError::Run { tool: TOOL, err })?;
         let file = (file.ino(), file.ctime());
@@ -179,7 +179,7 @@ fn suppress_sync() -> Vec<libc::sock_filter> {
     program
 }
 
-fn install(filter: &[libc::sock_filter]) -> io::Result<()> {
+fn install_seccomp_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
     let program = libc::sock_fprog {
         len: filter.len() as u16,
         filter: filter.as_ptr().cast_mut(),

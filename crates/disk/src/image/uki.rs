@@ -44,27 +44,27 @@ pub struct SectionRow {
     pub file_offset: u32,
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u32> {
+fn read_u32_le(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
-fn half(bytes: &[u8], at: usize) -> Option<usize> {
+fn read_u16_le(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u16::from_le_bytes(bytes.get(at..at + 2)?.try_into().ok()?).into())
 }
 
-fn header(pe: &[u8]) -> Result<PeHeader, UkiError> {
+fn parse_pe_header(pe: &[u8]) -> Result<PeHeader, UkiError> {
     if pe.get(..2) != Some(b"MZ") {
         return Err(UkiError::NotPe("no MZ signature"));
     }
-    let at = word(pe, 0x3c).ok_or(UkiError::NotPe("cut off"))? as usize;
+    let at = read_u32_le(pe, 0x3c).ok_or(UkiError::NotPe("cut off"))? as usize;
     if pe.get(at..at + 4) != Some(b"PE\0\0") {
         return Err(UkiError::NotPe("no PE signature"));
     }
     let coff = at + 4;
-    let count = half(pe, coff + 2).ok_or(UkiError::NotPe("cut off"))?;
-    let size = half(pe, coff + 16).ok_or(UkiError::NotPe("cut off"))?;
+    let count = read_u16_le(pe, coff + 2).ok_or(UkiError::NotPe("cut off"))?;
+    let size = read_u16_le(pe, coff + 16).ok_or(UkiError::NotPe("cut off"))?;
     let optional = coff + 20;
-    if half(pe, optional) != Some(0x20b) || size < 68 {
+    if read_u16_le(pe, optional) != Some(0x20b) || size < 68 {
         return Err(UkiError::NotPe("not PE32+"));
     }
     Ok(PeHeader {
@@ -76,13 +76,13 @@ fn header(pe: &[u8]) -> Result<PeHeader, UkiError> {
 }
 
 /// The section table.
-pub fn sections(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
-    let header = header(pe)?;
+pub fn section_table(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
+    let header = parse_pe_header(pe)?;
     let mut rows = Vec::new();
     for at in 0..header.count {
         let row = header.table + at * SECTION_BYTES;
         let name = pe.get(row..row + 8).ok_or(UkiError::NotPe("cut off"))?;
-        let get = |offset| word(pe, row + offset).ok_or(UkiError::NotPe("cut off"));
+        let get = |offset| read_u32_le(pe, row + offset).ok_or(UkiError::NotPe("cut off"));
         rows.push(SectionRow {
             name: String::from_utf8_lossy(name)
                 .trim_end_matches('\0')
@@ -97,29 +97,32 @@ pub fn sections(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
 }
 
 /// The PE machine type of a program: 0x8664 is x86-64, 0xaa64 is arm64.
-pub fn machine(pe: &[u8]) -> Option<u16> {
-    let header = header(pe).ok()?;
-    u16::try_from(half(pe, header.coff)?).ok()
+pub fn machine_type(pe: &[u8]) -> Option<u16> {
+    let header = parse_pe_header(pe).ok()?;
+    u16::try_from(read_u16_le(pe, header.coff)?).ok()
 }
 
 /// The contents of a program's certificate table. `None` if the program is unsigned.
-pub fn signature(pe: &[u8]) -> Option<&[u8]> {
+pub fn certificate_table(pe: &[u8]) -> Option<&[u8]> {
     /// The fifth data directory. The directories have eight bytes each and follow the fields of a
     /// 64-bit optional header.
     const CERTIFICATES: usize = 112 + 4 * 8;
-    let header = header(pe).ok()?;
+    let header = parse_pe_header(pe).ok()?;
     let row = header.optional + CERTIFICATES;
     if row + 8 > header.table {
         return None;
     }
-    let (start, length) = (word(pe, row)? as usize, word(pe, row + 4)? as usize);
+    let (start, length) = (
+        read_u32_le(pe, row)? as usize,
+        read_u32_le(pe, row + 4)? as usize,
+    );
     let table = pe.get(start..start.checked_add(length)?)?;
     (!table.is_empty()).then_some(table)
 }
 
 /// Checks that the sections are inside the file and do not overlap, in memory or in the file.
-pub fn check(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
-    let rows = sections(pe)?;
+pub fn check_sections(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
+    let rows = section_table(pe)?;
     let overlap = |row: &SectionRow| Err(UkiError::Overlap(row.name.clone()));
     for (at, row) in rows.iter().enumerate() {
         if u64::from(row.file_offset) + u64::from(row.file_size) > pe.len() as u64 {
@@ -151,9 +154,10 @@ pub fn check(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
 /// Appends the sections `added` to `stub`. Each starts at an aligned offset after all previous
 /// sections, both in memory and in the file.
 pub fn build(stub: &[u8], added: &[UkiSection<'_>]) -> Result<Vec<u8>, UkiError> {
-    let header = header(stub)?;
-    let rows = check(stub)?;
-    let get = |offset| word(stub, header.optional + offset).ok_or(UkiError::NotPe("cut off"));
+    let header = parse_pe_header(stub)?;
+    let rows = check_sections(stub)?;
+    let get =
+        |offset| read_u32_le(stub, header.optional + offset).ok_or(UkiError::NotPe("cut off"));
     let memory_step = get(32)?.max(1);
     let file_step = get(36)?.max(1);
     let end_of_table = header.table + (header.count + added.len()) * SECTION_BYTES;
@@ -207,6 +211,6 @@ pub fn build(stub: &[u8], added: &[UkiSection<'_>]) -> Result<Vec<u8>, UkiError>
     pe[header.optional + 56..header.optional + 60].copy_from_slice(&image.to_le_bytes());
     // The checksum is optional for EFI programs, a stale one is worse than none.
     pe[header.optional + 64..header.optional + 68].fill(0);
-    check(&pe)?;
+    check_sections(&pe)?;
     Ok(pe)
 }

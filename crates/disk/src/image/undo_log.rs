@@ -24,27 +24,30 @@ const BLOCK_BYTES_MAX: u32 = 64 << 10;
 
 /// Adds the old contents in an undo file to `layer_undo`. Returns `None` if its format is not supported.
 pub(super) fn read_undo_log(undo: &File, mut layer_undo: LayerUndo) -> Option<LayerUndo> {
-    let header = part(undo, 0, HEADER_BYTES)?;
+    let header = read_bytes_at(undo, 0, HEADER_BYTES)?;
     if !header.starts_with(MAGIC) {
         return None;
     }
-    let mut left = usize::try_from(long(&header, 8)?).ok()?;
-    let (size, device_block) = (int(&header, 32)?, u64::from(int(&header, 36)?));
-    let (mut place, start) = (long(&header, 24)?, long(&header, 64)?);
+    let mut left = usize::try_from(read_u64_le(&header, 8)?).ok()?;
+    let (size, device_block) = (
+        read_u32_le(&header, 32)?,
+        u64::from(read_u32_le(&header, 36)?),
+    );
+    let (mut place, start) = (read_u64_le(&header, 24)?, read_u64_le(&header, 64)?);
     if !(1..=BLOCK_BYTES_MAX).contains(&size) {
         return None;
     }
     while left > 0 {
-        let block = part(undo, place.checked_mul(size.into())?, size as usize)?;
-        if int(&block, 0)? != KEYS_MAGIC {
+        let block = read_bytes_at(undo, place.checked_mul(size.into())?, size as usize)?;
+        if read_u32_le(&block, 0)? != KEYS_MAGIC {
             return None;
         }
         place += 1;
         let keys = block.chunks_exact(KEY_BYTES).skip(1);
         for key in keys.take(left) {
-            let (first, length) = (long(key, 0)?, int(key, 12)?);
+            let (first, length) = (read_u64_le(key, 0)?, read_u32_le(key, 12)?);
             let first = first.checked_mul(device_block)?.checked_add(start)?;
-            let content = part(undo, place.checked_mul(size.into())?, length as usize)?;
+            let content = read_bytes_at(undo, place.checked_mul(size.into())?, length as usize)?;
             layer_undo.record(first, &content);
             left -= 1;
             place += u64::from(length.div_ceil(size));
@@ -53,18 +56,18 @@ pub(super) fn read_undo_log(undo: &File, mut layer_undo: LayerUndo) -> Option<La
     Some(layer_undo)
 }
 
-fn part(file: &File, at: u64, len: usize) -> Option<Vec<u8>> {
+fn read_bytes_at(file: &File, at: u64, len: usize) -> Option<Vec<u8>> {
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, at).ok()?;
     Some(bytes)
 }
 
-fn int(bytes: &[u8], at: usize) -> Option<u32> {
+fn read_u32_le(bytes: &[u8], at: usize) -> Option<u32> {
     let bytes = bytes.get(at..at + 4)?;
     Some(u32::from_le_bytes(bytes.try_into().ok()?))
 }
 
-fn long(bytes: &[u8], at: usize) -> Option<u64> {
+fn read_u64_le(bytes: &[u8], at: usize) -> Option<u64> {
     let bytes = bytes.get(at..at + 8)?;
     Some(u64::from_le_bytes(bytes.try_into().ok()?))
 }

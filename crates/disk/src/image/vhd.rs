@@ -46,7 +46,8 @@ pub fn make_fixed_vhd(path: &Utf8Path, id: Digest) -> Result<(), VhdError> {
             len,
         });
     }
-    file.write_all_at(&vhd::footer(len, id), len).map_err(io)
+    file.write_all_at(&vhd::fixed_disk_footer(len, id), len)
+        .map_err(io)
 }
 
 /// Checks that the last 512 bytes are a valid fixed-VHD footer for the preceding disk. `Err`
@@ -57,7 +58,7 @@ pub(super) fn check_footer(file: &File, file_len: u64) -> Result<(), String> {
     file.read_exact_at(&mut footer, len)
         .map_err(|err| err.to_string())?;
     let sum = u32::from_be_bytes(footer[64..68].try_into().expect("four bytes"));
-    if &footer[..8] != COOKIE || vhd::checksum(&footer) != sum {
+    if &footer[..8] != COOKIE || vhd::footer_checksum(&footer) != sum {
         return Err("the VHD footer is damaged".to_owned());
     }
     if u64::from_be_bytes(footer[48..56].try_into().expect("eight bytes")) != len

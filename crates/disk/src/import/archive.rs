@@ -10,7 +10,7 @@ use oast_sandbox::root_tree::RootTree;
 
 use super::unpack::{TarUnpacker, WhiteoutMode};
 use super::{ImportError, TarLimits, decompressing_reader};
-use crate::layer::{LayerIndex, PackOptions, scan};
+use crate::layer::{LayerIndex, PackOptions, scan_directory};
 
 /// The content of an unpacked archive.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub fn unpack_if_archive(
     }
     std::fs::create_dir(root).map_err(io("make", root))?;
     let tree = RootTree::open(root, host_base).map_err(io("open", root))?;
-    let stop = oast_daemon::task::stop();
+    let stop = oast_daemon::task::current_stop_token();
     let mut unpacker = TarUnpacker::new(&tree, TarLimits::default(), &stop);
     unpacker.layer(open()?, WhiteoutMode::Files)?;
     let listed_folders = unpacker.listed_folders();
@@ -55,7 +55,8 @@ pub fn unpack_if_archive(
         host_base,
         since: None,
     };
-    let index = scan(root, &options).map_err(|err| io("list", root)(std::io::Error::other(err)))?;
+    let index = scan_directory(root, &options)
+        .map_err(|err| io("list", root)(std::io::Error::other(err)))?;
     Ok(Some(UnpackedArchive {
         index,
         listed_folders,

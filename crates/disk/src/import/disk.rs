@@ -85,7 +85,7 @@ impl DiskImportError {
     }
 }
 
-fn refused(why: impl Into<String>) -> DiskImportError {
+fn refused_error(why: impl Into<String>) -> DiskImportError {
     DiskImportError::Refused { why: why.into() }
 }
 
@@ -98,28 +98,28 @@ fn io_at(doing: &'static str) -> impl FnOnce(io::Error) -> DiskImportError {
 ///
 /// # Errors
 /// See [`DiskImportError`].
-pub fn prepare(
+pub fn convert_to_raw_disk(
     file: &Utf8Path,
     raw: &Utf8Path,
     limits: TarLimits,
     cancel: &CancellationToken,
 ) -> Result<ImportedLayout, DiskImportError> {
     let len = media::convert_to_raw(file, raw, limits.bytes, cancel)?;
-    let disk = open(raw)?;
+    let disk = open_raw_disk(raw)?;
     if !len.is_multiple_of(MIB) {
         image::grow_disk(raw, len.next_multiple_of(MIB)).map_err(io_at("write the raw disk"))?;
     }
-    let root = find(&disk)?;
+    let root = find_root_file_system(&disk)?;
     if !root.is_clean() {
         let (start, len) = root.place();
         // Replay the journal.
-        if let Some(complaint) = image::repair(raw, start, len)? {
-            return Err(refused(format!(
+        if let Some(complaint) = image::repair_file_system(raw, start, len)? {
+            return Err(refused_error(format!(
                 "has a root file system with errors that e2fsck cannot repair: {complaint}"
             )));
         }
     }
-    let root = find(&open(raw)?)?;
+    let root = find_root_file_system(&open_raw_disk(raw)?)?;
     let (root_start, root_len) = root.place();
     Ok(ImportedLayout {
         root_start,
@@ -128,24 +128,28 @@ pub fn prepare(
     })
 }
 
-fn open(raw: &Utf8Path) -> Result<DiskReader, DiskImportError> {
+fn open_raw_disk(raw: &Utf8Path) -> Result<DiskReader, DiskImportError> {
     DiskReader::open(raw).map_err(|err| match err {
         DiskOpenError::Io { err, .. } => DiskImportError::Io {
             doing: "read the raw disk",
             err,
         },
-        DiskOpenError::Short { len, .. } => refused(format!("has {len} bytes, too few for a disk")),
-        DiskOpenError::Form { form, .. } => refused(format!("is a {form} inside another image")),
+        DiskOpenError::Short { len, .. } => {
+            refused_error(format!("has {len} bytes, too few for a disk"))
+        }
+        DiskOpenError::Form { form, .. } => {
+            refused_error(format!("is a {form} inside another image"))
+        }
     })
 }
 
 /// The root file system.
-fn find(disk: &DiskReader) -> Result<Ext4Reader, DiskImportError> {
+fn find_root_file_system(disk: &DiskReader) -> Result<Ext4Reader, DiskImportError> {
     if let PartitionTable::None { why } = &disk.table {
         let why = format!(
             "has no partition table ({why}); provide a bare file system as a tar archive in `rootfs`"
         );
-        return Err(refused(why));
+        return Err(refused_error(why));
     }
     let mut roots = Vec::new();
     let mut others = Vec::new();
@@ -175,11 +179,11 @@ fn find(disk: &DiskReader) -> Result<Ext4Reader, DiskImportError> {
         return Ok(roots.swap_remove(place).1);
     }
     if roots.len() > 1 {
-        return Err(refused(
+        return Err(refused_error(
             "has several systems, and no partition type, /etc/fstab or label identifies the root; give one partition the root type (sgdisk --typecode N:8304)",
         ));
     }
-    Err(refused(match others.first() {
+    Err(refused_error(match others.first() {
         Some(what) if what.contains("NTFS") => {
             "contains Windows (NTFS), but steps can change only Linux file systems".to_owned()
         }
@@ -192,7 +196,7 @@ fn find(disk: &DiskReader) -> Result<Ext4Reader, DiskImportError> {
 }
 
 fn chain_of(err: &Ext4ReadError) -> String {
-    oast_daemon::telemetry::chain(err).to_string()
+    oast_daemon::telemetry::error_chain(err).to_string()
 }
 
 fn unique_position<T>(all: &[T], is: impl Fn(&T) -> bool) -> Option<usize> {
@@ -202,7 +206,7 @@ fn unique_position<T>(all: &[T], is: impl Fn(&T) -> bool) -> Option<usize> {
 }
 
 /// The lines of `/etc/fstab`: device, mount point and type.
-fn fstab(system: &Ext4Reader) -> Result<Vec<[String; 3]>, Ext4ReadError> {
+fn read_fstab(system: &Ext4Reader) -> Result<Vec<[String; 3]>, Ext4ReadError> {
     let Some(inode) = system.find("etc/fstab")? else {
         return Ok(Vec::new());
     };
@@ -227,7 +231,7 @@ fn mounts_itself_as_root(system: &Ext4Reader) -> bool {
         format!("uuid={}", system.uuid()),
         format!("label={}", system.label().to_ascii_lowercase()),
     ];
-    fstab(system).is_ok_and(|lines| {
+    read_fstab(system).is_ok_and(|lines| {
         lines.iter().any(|[what, place, _]| {
             let what = what.replace('"', "").to_ascii_lowercase();
             place == "/" && own.contains(&what)
@@ -237,7 +241,7 @@ fn mounts_itself_as_root(system: &Ext4Reader) -> bool {
 
 /// Where other partitions are mounted.
 fn other_mount_points(root: &Ext4Reader) -> Result<Vec<String>, DiskImportError> {
-    let lines = fstab(root).map_err(DiskImportError::Root)?;
+    let lines = read_fstab(root).map_err(DiskImportError::Root)?;
     let mut mount_points: Vec<String> = lines
         .into_iter()
         .filter(|[_, place, kind]| {
@@ -254,7 +258,7 @@ fn other_mount_points(root: &Ext4Reader) -> Result<Vec<String>, DiskImportError>
 ///
 /// # Errors
 /// See [`DiskImportError`].
-pub fn files(
+pub fn unpack_root_files(
     raw: &Utf8Path,
     imported_layout: &ImportedLayout,
     unpacker: &mut TarUnpacker<'_>,

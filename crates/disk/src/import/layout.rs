@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_attest::hash::hex;
+use oast_attest::hash::to_hex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -136,7 +136,7 @@ struct OciParts {
 }
 
 /// Finds the image's layers for the requested architecture, lowest first.
-pub(super) fn layers(import: &BaseImport<'_>) -> Result<Vec<OciLayer>, ImportError> {
+pub(super) fn find_layers(import: &BaseImport<'_>) -> Result<Vec<OciLayer>, ImportError> {
     let parts = OciParts::extract(import)?;
     let architecture = import.architecture;
     let layers = if parts.files.contains_key("index.json") {
@@ -153,7 +153,10 @@ pub(super) fn layers(import: &BaseImport<'_>) -> Result<Vec<OciLayer>, ImportErr
 }
 
 /// Unpacks a layer over the existing tree and verifies its content digest.
-pub(super) fn unpack(layer: &OciLayer, unpacker: &mut TarUnpacker<'_>) -> Result<(), ImportError> {
+pub(super) fn unpack_layer(
+    layer: &OciLayer,
+    unpacker: &mut TarUnpacker<'_>,
+) -> Result<(), ImportError> {
     let store = |err| LayoutError::Store {
         path: layer.file.clone(),
         err,
@@ -162,7 +165,7 @@ pub(super) fn unpack(layer: &OciLayer, unpacker: &mut TarUnpacker<'_>) -> Result
     unpack_blob(file, &layer.content, unpacker)
 }
 
-/// Like [`unpack`], for an open blob whose content has these SHA-256 digits.
+/// Like [`unpack_layer`], for an open blob whose content has these SHA-256 digits.
 pub(super) fn unpack_blob(
     blob: File,
     content: &str,
@@ -176,7 +179,7 @@ pub(super) fn unpack_blob(
     unpacker.layer(&mut hashed, WhiteoutMode::Signs)?;
     // Data after the archive's end marker is also hashed.
     io::copy(&mut hashed, &mut io::sink()).map_err(LayoutError::Read)?;
-    let actual_digest = hex(&hashed.hasher.finalize());
+    let actual_digest = to_hex(&hashed.hasher.finalize());
     if actual_digest != content {
         let why = format!("has the content digest sha256:{actual_digest}");
         let name = format!("layer sha256:{content}");
@@ -282,9 +285,9 @@ impl OciParts {
 
     /// A document that is named by its digest.
     fn json_by_digest<T: DeserializeOwned>(&self, digest: &str) -> Result<T, LayoutError> {
-        let name = blob(digest)?;
+        let name = blob_path(digest)?;
         let bytes = self.bytes(&name)?;
-        let actual_digest = hex(&Sha256::digest(&bytes));
+        let actual_digest = to_hex(&Sha256::digest(&bytes));
         if !digest.ends_with(&actual_digest) {
             return Err(invalid_part(
                 &name,
@@ -303,7 +306,7 @@ impl OciParts {
     ) -> Result<Vec<OciLayer>, LayoutError> {
         if let Some(config) = &index.config {
             let config: OciConfig = self.json_by_digest(&config.digest)?;
-            let files = index.layers.iter().map(|layer| blob(&layer.digest));
+            let files = index.layers.iter().map(|layer| blob_path(&layer.digest));
             return self.of_image(config, files, architecture);
         }
         if depth >= DEPTH_MAX {
@@ -364,7 +367,7 @@ impl OciParts {
         let layer = |(name, content): (Result<String, LayoutError>, &String)| {
             Ok(OciLayer {
                 file: self.part(&name?)?.to_owned(),
-                content: digits(content)?.to_owned(),
+                content: digest_hex(content)?.to_owned(),
             })
         };
         files.zip(contents).map(layer).collect()
@@ -379,7 +382,7 @@ fn invalid_part(name: &str, why: String) -> LayoutError {
 }
 
 /// The digits of `sha256:...`.
-fn digits(digest: &str) -> Result<&str, LayoutError> {
+fn digest_hex(digest: &str) -> Result<&str, LayoutError> {
     let digits = digest.strip_prefix("sha256:").filter(|digits| {
         digits.len() == 64
             && digits
@@ -394,6 +397,6 @@ fn digits(digest: &str) -> Result<&str, LayoutError> {
     })
 }
 
-fn blob(digest: &str) -> Result<String, LayoutError> {
-    Ok(format!("blobs/sha256/{}", digits(digest)?))
+fn blob_path(digest: &str) -> Result<String, LayoutError> {
+    Ok(format!("blobs/sha256/{}", digest_hex(digest)?))
 }

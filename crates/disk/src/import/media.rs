@@ -105,22 +105,22 @@ pub fn convert_to_raw(
 ) -> Result<u64, MediaError> {
     let source = File::open(file).map_err(MediaError::Read)?;
     let mut target = RawTarget {
-        file: create(out)?,
+        file: create_new_file(out)?,
         written: 0,
         limit: content_max,
         cancel,
     };
-    match head(&source)? {
+    match read_magic_bytes(&source)? {
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] | [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
             let beside = out.with_extension("unpacked");
             let inner = RawTarget {
-                file: create(&beside)?,
+                file: create_new_file(&beside)?,
                 written: 0,
                 limit: content_max,
                 cancel,
             };
-            let result =
-                unpacked(source, inner).and_then(|source| read_by_format(&source, &mut target));
+            let result = decompress_to_file(source, inner)
+                .and_then(|source| read_by_format(&source, &mut target));
             // The open file is freed when its last handle closes.
             let _ = std::fs::remove_file(&beside);
             result
@@ -129,7 +129,7 @@ pub fn convert_to_raw(
     }
 }
 
-fn create(path: &Utf8Path) -> Result<File, MediaError> {
+fn create_new_file(path: &Utf8Path) -> Result<File, MediaError> {
     File::options()
         .read(true)
         .write(true)
@@ -139,18 +139,18 @@ fn create(path: &Utf8Path) -> Result<File, MediaError> {
 }
 
 /// The first bytes of the file, padded with zeros if it is shorter.
-fn head(source: &File) -> Result<[u8; 8], MediaError> {
+fn read_magic_bytes(source: &File) -> Result<[u8; 8], MediaError> {
     let mut head = [0; 8];
     source.read_at(&mut head, 0).map_err(MediaError::Read)?;
     Ok(head)
 }
 
 fn read_by_format(source: &File, target: &mut RawTarget<'_>) -> Result<u64, MediaError> {
-    match &head(source)? {
-        [b'Q', b'F', b'I', 0xfb, ..] => qcow2::read(source, target),
+    match &read_magic_bytes(source)? {
+        [b'Q', b'F', b'I', 0xfb, ..] => qcow2::read_disk(source, target),
         b"vhdxfile" => Err(MediaError::Form { form: "VHDX" }),
         [b'K', b'D', b'M', b'V', ..] => Err(MediaError::Form { form: "VMDK" }),
-        _ => match vhd::read(source, target)? {
+        _ => match vhd::read_disk(source, target)? {
             Some(len) => Ok(len),
             None => {
                 let len = source.metadata().map_err(MediaError::Read)?.len();
@@ -162,12 +162,12 @@ fn read_by_format(source: &File, target: &mut RawTarget<'_>) -> Result<u64, Medi
 }
 
 /// Decompresses a file into another file.
-fn unpacked(source: File, mut inner: RawTarget<'_>) -> Result<File, MediaError> {
+fn decompress_to_file(source: File, mut inner: RawTarget<'_>) -> Result<File, MediaError> {
     let mut stream = super::decompressing_reader(source).map_err(MediaError::Read)?;
     let mut buffer = vec![0; PIECE];
     let mut at = 0;
     loop {
-        let bytes_read = fill(&mut stream, &mut buffer)?;
+        let bytes_read = fill_buffer(&mut stream, &mut buffer)?;
         inner.put(at, &buffer[..bytes_read])?;
         at += bytes_read as u64;
         if bytes_read < buffer.len() {
@@ -177,7 +177,7 @@ fn unpacked(source: File, mut inner: RawTarget<'_>) -> Result<File, MediaError> 
     }
 }
 
-fn fill(stream: &mut dyn Read, buffer: &mut [u8]) -> Result<usize, MediaError> {
+fn fill_buffer(stream: &mut dyn Read, buffer: &mut [u8]) -> Result<usize, MediaError> {
     let mut filled = 0;
     while filled < buffer.len() {
         match stream.read(&mut buffer[filled..]) {

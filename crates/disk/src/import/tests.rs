@@ -116,7 +116,7 @@ impl Place {
 
     fn refused(&self, entries: &[Raw], why: &str) {
         let err = self.rootfs(entries).unwrap_err();
-        let text = oast_daemon::telemetry::chain(&err).to_string();
+        let text = oast_daemon::telemetry::error_chain(&err).to_string();
         assert!(text.contains(why), "{why:?} is not in {text:?}");
         assert!(err.is_user_error(), "{text}");
     }
@@ -295,7 +295,7 @@ fn what_is_no_archive_is_said_to_be_none() {
     for bytes in [text.as_bytes(), &gzip(text.as_bytes()), b"BZh91AY&SY...."] {
         for format in [FileFormat::Rootfs, FileFormat::Oci] {
             let err = place.import(format, bytes).unwrap_err();
-            let text = oast_daemon::telemetry::chain(&err).to_string();
+            let text = oast_daemon::telemetry::error_chain(&err).to_string();
             assert!(
                 text.contains("tar archive") || text.contains("bzip2"),
                 "{text}"
@@ -306,7 +306,7 @@ fn what_is_no_archive_is_said_to_be_none() {
 
 fn sha256(bytes: &[u8]) -> String {
     use sha2::Digest;
-    oast_attest::hash::hex(&sha2::Sha256::digest(bytes))
+    oast_attest::hash::to_hex(&sha2::Sha256::digest(bytes))
 }
 
 /// An image layout of layers, some parts spoiled.
@@ -422,7 +422,7 @@ fn every_part_of_an_image_is_what_its_digest_says() {
         );
         let err = place.import(FileFormat::Oci, &bytes).unwrap_err();
         assert!(err.is_user_error());
-        oast_daemon::telemetry::chain(&err).to_string()
+        oast_daemon::telemetry::error_chain(&err).to_string()
     };
     let space = |mut bytes: Vec<u8>| {
         bytes.push(b' ');

@@ -14,7 +14,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use oast_sandbox::isolate::{highest_id, host_id};
-use oast_sandbox::root_tree::{EntryAttributes, RootTree, split};
+use oast_sandbox::root_tree::{EntryAttributes, RootTree, split_last_component};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags};
 use tar::EntryType;
 use tokio_util::sync::CancellationToken;
@@ -121,8 +121,10 @@ impl WhiteoutMode {
     /// and some image builders write them.
     fn relative(self, raw: &[u8]) -> Result<String, TarUnpackError> {
         match self {
-            Self::Signs => clean(&raw[raw.iter().take_while(|b| **b == b'/').count()..]),
-            Self::Files => clean(raw),
+            Self::Signs => {
+                normalize_entry_path(&raw[raw.iter().take_while(|b| **b == b'/').count()..])
+            }
+            Self::Files => normalize_entry_path(raw),
         }
     }
 }
@@ -222,7 +224,7 @@ impl<'a> TarUnpacker<'a> {
     /// Whether no later entry has replaced a directory. Setting the mode of a link would follow it,
     /// even out of the root.
     fn is_still_folder(&self, path: &[u8]) -> bool {
-        let (folder, name) = split(path);
+        let (folder, name) = split_last_component(path);
         let is_folder =
             |stat: rustix::fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         path.is_empty()
@@ -273,7 +275,7 @@ impl<'a> TarUnpacker<'a> {
         path: &str,
         mine: &BTreeSet<Vec<u8>>,
     ) -> Result<bool, TarUnpackError> {
-        let (folder, name) = split(path.as_bytes());
+        let (folder, name) = split_last_component(path.as_bytes());
         let name = std::str::from_utf8(name).unwrap_or_default();
         if name == OPAQUE {
             self.empty(folder, mine)?;
@@ -284,10 +286,10 @@ impl<'a> TarUnpacker<'a> {
         };
         if deleted_name.is_empty() || deleted_name == "." || deleted_name == ".." {
             let why = "is a whiteout without a target".to_owned();
-            return Err(refused(path, why));
+            return Err(refused_entry_error(path, why));
         }
         if let Ok(parent) = self.tree.folder(folder) {
-            remove(parent.as_fd(), deleted_name.as_bytes())
+            remove_recursively(parent.as_fd(), deleted_name.as_bytes())
                 .map_err(|err| write_error(path.as_bytes(), err))?;
             let parents = &path[..path.len() - name.len()];
             self.forget_folders(format!("{parents}{deleted_name}").as_bytes());
@@ -312,7 +314,7 @@ impl<'a> TarUnpacker<'a> {
                 self.empty(&inner, mine)?;
             } else if !ours {
                 let parent = self.tree.folder(folder).map_err(failed)?;
-                remove(parent.as_fd(), name.as_bytes()).map_err(failed)?;
+                remove_recursively(parent.as_fd(), name.as_bytes()).map_err(failed)?;
                 self.forget_folders(&inner);
             }
         }
@@ -331,22 +333,23 @@ impl<'a> TarUnpacker<'a> {
         if path.is_empty() {
             if kind.is_dir() {
                 let pax = PaxRecords::of(entry)?;
-                let attributes = attributes(entry, &pax, path, highest_id(self.tree.host_base()))?;
+                let attributes =
+                    entry_attributes(entry, &pax, path, highest_id(self.tree.host_base()))?;
                 self.folders.insert(Vec::new(), attributes);
                 self.folder_acls.insert(Vec::new(), pax.acls);
                 return Ok(());
             }
-            return Err(refused(path, "has no name".to_owned()));
+            return Err(refused_entry_error(path, "has no name".to_owned()));
         }
         if matches!(kind, EntryType::Char | EntryType::Block) {
             return self.device(path);
         }
         let pax = PaxRecords::of(entry)?;
-        let attributes = attributes(entry, &pax, path, highest_id(self.tree.host_base()))?;
-        let (folder, name) = split(at);
+        let attributes = entry_attributes(entry, &pax, path, highest_id(self.tree.host_base()))?;
+        let (folder, name) = split_last_component(at);
         let parent = self.tree.make_folders(folder).map_err(|err| {
             // A parent is a file instead of a directory, or symbolic links form a loop.
-            refused(
+            refused_entry_error(
                 path,
                 format!("has a parent directory that cannot be created: {err}"),
             )
@@ -356,7 +359,7 @@ impl<'a> TarUnpacker<'a> {
             there.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
         if kind.is_dir() {
             if !is_folder {
-                remove(parent.as_fd(), name).map_err(failed)?;
+                remove_recursively(parent.as_fd(), name).map_err(failed)?;
                 self.tree
                     .make_folder_at(parent.as_fd(), name)
                     .map_err(failed)?;
@@ -366,7 +369,7 @@ impl<'a> TarUnpacker<'a> {
             return Ok(());
         }
         if there.is_ok() {
-            remove(parent.as_fd(), name).map_err(failed)?;
+            remove_recursively(parent.as_fd(), name).map_err(failed)?;
             self.forget_folders(at);
         }
         match kind {
@@ -397,14 +400,17 @@ impl<'a> TarUnpacker<'a> {
                     .set_folder_attributes(at, attributes)
                     .map_err(failed)
             }
-            other => Err(refused(path, format!("has the unsupported type {other:?}"))),
+            other => Err(refused_entry_error(
+                path,
+                format!("has the unsupported type {other:?}"),
+            )),
         }
     }
 
     fn device(&mut self, path: &str) -> Result<(), TarUnpackError> {
         if !path.starts_with("dev/") {
             let why = "is a device outside /dev, which an image cannot contain";
-            return Err(refused(path, why.to_owned()));
+            return Err(refused_entry_error(path, why.to_owned()));
         }
         match self.left_out.len() {
             ..TOLD_MAX => self.left_out.push(format!("skipped the device /{path}")),
@@ -458,12 +464,14 @@ impl<'a> TarUnpacker<'a> {
         target: &str,
         path: &str,
     ) -> Result<(), TarUnpackError> {
-        let (folder, last) = split(target.as_bytes());
+        let (folder, last) = split_last_component(target.as_bytes());
         let linked = self.tree.folder(folder).and_then(|folder| {
             rustix::fs::linkat(&folder, last, parent, name, AtFlags::empty())?;
             Ok(())
         });
-        linked.map_err(|err| refused(path, format!("is a hard link to {target:?}: {err}")))
+        linked.map_err(|err| {
+            refused_entry_error(path, format!("is a hard link to {target:?}: {err}"))
+        })
     }
 
     fn capability(
@@ -533,32 +541,37 @@ impl PaxRecords {
 }
 
 /// Normalizes a path to a relative one that cannot escape the root.
-fn clean(raw: &[u8]) -> Result<String, TarUnpackError> {
+fn normalize_entry_path(raw: &[u8]) -> Result<String, TarUnpackError> {
     let path_display = String::from_utf8_lossy(raw).into_owned();
     let Ok(text) = std::str::from_utf8(raw) else {
-        return Err(refused(
+        return Err(refused_entry_error(
             &path_display,
             "has a name that is not UTF-8".to_owned(),
         ));
     };
     if text.len() > PATH_BYTES_MAX {
         let why = format!("has a path of more than {PATH_BYTES_MAX} bytes");
-        return Err(refused(
+        return Err(refused_entry_error(
             &path_display[..path_display.floor_char_boundary(200)],
             why,
         ));
     }
     if text.starts_with('/') {
-        return Err(refused(text, "has an absolute path".to_owned()));
+        return Err(refused_entry_error(text, "has an absolute path".to_owned()));
     }
     let mut parts = Vec::new();
     for part in text.split('/') {
         match part {
             "" | "." => {}
-            ".." => return Err(refused(text, "escapes the archive with `..`".to_owned())),
+            ".." => {
+                return Err(refused_entry_error(
+                    text,
+                    "escapes the archive with `..`".to_owned(),
+                ));
+            }
             part if part.contains(['\0', '\n']) => {
                 let why = "has a control character in its name";
-                return Err(refused(text, why.to_owned()));
+                return Err(refused_entry_error(text, why.to_owned()));
             }
             part => parts.push(part),
         }
@@ -568,17 +581,19 @@ fn clean(raw: &[u8]) -> Result<String, TarUnpackError> {
 
 fn link_target<R: Read>(entry: &tar::Entry<'_, R>, path: &str) -> Result<String, TarUnpackError> {
     let target = entry.link_name_bytes();
-    let target = target.ok_or_else(|| refused(path, "is a link without a target".to_owned()))?;
+    let target =
+        target.ok_or_else(|| refused_entry_error(path, "is a link without a target".to_owned()))?;
     let text = String::from_utf8(target.into_owned());
-    let text = text.map_err(|_| refused(path, "has a link target that is not UTF-8".to_owned()))?;
+    let text = text
+        .map_err(|_| refused_entry_error(path, "has a link target that is not UTF-8".to_owned()))?;
     if text.is_empty() || text.len() > PATH_BYTES_MAX || text.contains('\0') {
         let why = "has a link target that is empty or too long";
-        return Err(refused(path, why.to_owned()));
+        return Err(refused_entry_error(path, why.to_owned()));
     }
     Ok(text)
 }
 
-fn attributes<R: Read>(
+fn entry_attributes<R: Read>(
     entry: &tar::Entry<'_, R>,
     pax: &PaxRecords,
     path: &str,
@@ -593,7 +608,7 @@ fn attributes<R: Read>(
         let valid_id = u32::try_from(id).ok().filter(|id| *id <= highest);
         valid_id.ok_or_else(|| {
             let why = format!("belongs to {what} {id}; this worker supports IDs up to {highest}");
-            refused(path, why)
+            refused_entry_error(path, why)
         })
     };
     Ok(EntryAttributes {
@@ -605,7 +620,7 @@ fn attributes<R: Read>(
 }
 
 /// Removes an entry, recursively if it is a directory. Links are not followed.
-fn remove(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
+fn remove_recursively(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
     match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(rustix::io::Errno::NOENT) => return Ok(()),
         Err(rustix::io::Errno::ISDIR | rustix::io::Errno::PERM) => {}
@@ -617,13 +632,13 @@ fn remove(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
         let entry = entry?;
         let inner = entry.file_name().to_bytes();
         if inner != b"." && inner != b".." {
-            remove(folder.as_fd(), inner)?;
+            remove_recursively(folder.as_fd(), inner)?;
         }
     }
     Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
 }
 
-fn refused(path: &str, why: String) -> TarUnpackError {
+fn refused_entry_error(path: &str, why: String) -> TarUnpackError {
     TarUnpackError::Entry {
         path: path.to_owned(),
         why,

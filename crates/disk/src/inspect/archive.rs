@@ -43,7 +43,7 @@ pub fn write_tar(system: &Ext4Reader, out: impl Write) -> Result<(), TarExportEr
         if path == LOST || inode.kind == InodeKind::Socket {
             continue;
         }
-        let mut header = header(&inode);
+        let mut header = tar_header(&inode);
         if inode.kind != InodeKind::Folder && inode.links > 1 {
             if let Some(target) = first.get(&inode.number) {
                 header.set_entry_type(EntryType::Link);
@@ -79,7 +79,7 @@ pub fn write_tar(system: &Ext4Reader, out: impl Write) -> Result<(), TarExportEr
     Ok(())
 }
 
-fn header(inode: &Inode) -> Header {
+fn tar_header(inode: &Inode) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(match inode.kind {
         InodeKind::File | InodeKind::Socket => EntryType::Regular,

@@ -145,7 +145,7 @@ pub enum DiffError {
 ///
 /// # Errors
 /// [`DiffError`].
-pub fn diff(from: &DiskReader, to: &DiskReader) -> Result<ImageDiff, DiffError> {
+pub fn diff_images(from: &DiskReader, to: &DiskReader) -> Result<ImageDiff, DiffError> {
     let (old, new) = (DiffSide::of(from)?, DiffSide::of(to)?);
     let (before, after) = (old.text(dpkg::STATUS)?, new.text(dpkg::STATUS)?);
     let mut files = Vec::new();
@@ -157,7 +157,7 @@ pub fn diff(from: &DiskReader, to: &DiskReader) -> Result<ImageDiff, DiffError> 
             (Some(was), None) => Some((ChangeKind::Removed, Vec::new(), was.size, 0)),
             (None, Some(is)) => Some((ChangeKind::Added, Vec::new(), 0, is.size)),
             (Some(was), Some(is)) => {
-                let what = compare((&old, was), (&new, is))?;
+                let what = differing_properties((&old, was), (&new, is))?;
                 (!what.is_empty()).then_some((ChangeKind::Changed, what, was.size, is.size))
             }
             (None, None) => None,
@@ -171,16 +171,16 @@ pub fn diff(from: &DiskReader, to: &DiskReader) -> Result<ImageDiff, DiffError> 
         }));
     }
     Ok(ImageDiff {
-        packages: packages(&before, &after),
+        packages: diff_packages(&before, &after),
         files,
-        boot: boot(from, to)?,
+        boot: diff_efi_partitions(from, to)?,
         from: old.sizes(from),
         to: new.sizes(to),
     })
 }
 
 /// Compares two package lists in the format of `/var/lib/dpkg/status`.
-fn packages(before: &str, after: &str) -> Vec<PackageChange> {
+fn diff_packages(before: &str, after: &str) -> Vec<PackageChange> {
     let list = |status: &str| -> Vec<(String, String, String)> {
         let packages = installed_packages(status).into_iter();
         packages
@@ -287,7 +287,7 @@ impl<'d> DiffSide<'d> {
 }
 
 /// The properties that differ at a path that both images have.
-fn compare(
+fn differing_properties(
     (old, was): (&DiffSide<'_>, &Inode),
     (new, is): (&DiffSide<'_>, &Inode),
 ) -> Result<Vec<String>, DiffError> {
@@ -366,7 +366,7 @@ fn esp_files(disk: &DiskReader) -> Result<BTreeMap<String, (u64, blake3::Hash)>,
 }
 
 /// How the EFI system partitions differ.
-fn boot(from: &DiskReader, to: &DiskReader) -> Result<Vec<FileChange>, DiffError> {
+fn diff_efi_partitions(from: &DiskReader, to: &DiskReader) -> Result<Vec<FileChange>, DiffError> {
     let (before, after) = (esp_files(from)?, esp_files(to)?);
     let mut paths: Vec<_> = before.keys().chain(after.keys()).collect();
     paths.sort();

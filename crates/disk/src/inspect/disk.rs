@@ -367,19 +367,19 @@ fn read_footer(file: &DiskSource, len: u64) -> io::Result<Option<VhdFooter>> {
     Ok(Some(VhdFooter {
         kind: number(60),
         size: u64::from(number(48)) << 32 | u64::from(number(52)),
-        sound: footer::checksum(&bytes) == number(64),
+        sound: footer::footer_checksum(&bytes) == number(64),
     }))
 }
 
 fn read_table(file: &DiskSource, len: u64) -> PartitionTable {
-    let why = match gpt::read(file, len, false) {
+    let why = match gpt::read_table(file, len, false) {
         Ok(found) => {
             let partitions = found.iter().map(|found| DiskPartition {
-                purpose: purpose(found),
+                purpose: partition_purpose(found),
                 start: found.start,
                 len: found.len,
             });
-            let backup = match gpt::read(file, len, true) {
+            let backup = match gpt::read_table(file, len, true) {
                 Ok(other) if other == found => None,
                 Ok(_) => Some("it lists different partitions than the primary GPT".to_owned()),
                 Err(why) => Some(why),
@@ -426,7 +426,7 @@ fn read_table(file: &DiskSource, len: u64) -> PartitionTable {
     PartitionTable::Mbr { partitions }
 }
 
-fn purpose(entry: &gpt::GptEntry) -> PartitionPurpose {
+fn partition_purpose(entry: &gpt::GptEntry) -> PartitionPurpose {
     let known_types = [
         (gpt::TYPE_ESP, PartitionPurpose::Esp),
         (gpt::TYPE_ROOT_X86_64, PartitionPurpose::Root),

@@ -164,7 +164,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 /// The modification time in seconds, with two extra bits for times after 2038 if the inode has room
 /// for them.
-fn mtime(raw: &[u8]) -> i64 {
+fn inode_mtime(raw: &[u8]) -> i64 {
     let low = i64::from(u32_at(raw, 16).cast_signed());
     let extra = if raw.len() > 128 && u16_at(raw, 128) >= 12 {
         i64::from(u32_at(raw, 136) & 3) << 32
@@ -247,7 +247,7 @@ impl Ext4Reader {
             wide: wide && group_bytes >= 64,
             clean: incompat & NEEDS_RECOVERY == 0 && u16_at(&sb, 58) & 1 != 0,
             uuid: sb[104..120].try_into().expect("sixteen bytes"),
-            label: text(
+            label: display_name(
                 sb[120..136]
                     .split(|byte| *byte == 0)
                     .next()
@@ -363,7 +363,7 @@ impl Ext4Reader {
             uid: pair(2, 120),
             gid: pair(24, 122),
             size: u64::from(u32_at(&raw, 4)) | u64::from(u32_at(&raw, 108)) << 32,
-            mtime: mtime(&raw),
+            mtime: inode_mtime(&raw),
             links: u16_at(&raw, 26),
             xattrs: self.xattrs(&raw)?,
             allocated: (u64::from(u32_at(&raw, 28)) | u64::from(u16_at(&raw, 116)) << 32) * 512,
@@ -379,7 +379,7 @@ impl Ext4Reader {
         let extra = 128 + usize::from(u16_at(raw, 128));
         if raw.len() > 128 && extra + 4 < raw.len() && u32_at(raw, extra) == XATTR_MAGIC {
             let inside = &raw[extra + 4..];
-            attributes(inside, inside, &mut xattrs)?;
+            parse_xattrs(inside, inside, &mut xattrs)?;
         }
         let own = u64::from(u32_at(raw, 104)) | u64::from(u16_at(raw, 118)) << 32;
         if own != 0 {
@@ -387,7 +387,7 @@ impl Ext4Reader {
             if u32_at(&block, 0) != XATTR_MAGIC {
                 return Err(Ext4ReadError::Damaged("an attribute block is invalid"));
             }
-            attributes(&block[32..], &block, &mut xattrs)?;
+            parse_xattrs(&block[32..], &block, &mut xattrs)?;
         }
         Ok(xattrs)
     }
@@ -517,7 +517,7 @@ impl Ext4Reader {
             }
             _ => self.read(link, TARGET_MAX)?,
         };
-        Ok(text(&bytes))
+        Ok(display_name(&bytes))
     }
 
     /// The inode at a path, following links inside this file system. `None` if the path does not
@@ -601,8 +601,8 @@ impl Ext4Reader {
         for (name, number) in self.entries(folder)? {
             let inode = self.inode(number)?;
             let path = match path {
-                "" => text(&name),
-                path => format!("{path}/{}", text(&name)),
+                "" => display_name(&name),
+                path => format!("{path}/{}", display_name(&name)),
             };
             if files.len() >= ENTRIES_MAX {
                 return Err(Ext4ReadError::Damaged("it has too many entries"));
@@ -658,7 +658,7 @@ impl FileChunks<'_> {
 }
 
 /// Parses extended attribute entries. Value offsets are relative to `values`.
-fn attributes(
+fn parse_xattrs(
     entries: &[u8],
     values: &[u8],
     xattrs: &mut BTreeMap<String, Vec<u8>>,
@@ -690,7 +690,7 @@ fn attributes(
             _ => Some(&[][..]),
         };
         let Some(value) = value else { return Err(bad) };
-        let name = format!("{prefix}{}", text(name));
+        let name = format!("{prefix}{}", display_name(name));
         let acl = PosixAcl::from_ext4(value).filter(|_| is_acl(&name));
         let value = acl.map_or_else(|| value.to_vec(), |acl| acl.to_attribute());
         xattrs.insert(name, value);
@@ -700,7 +700,7 @@ fn attributes(
 }
 
 /// Converts a name for display, escaping it if it is not UTF-8.
-fn text(bytes: &[u8]) -> String {
+fn display_name(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
         Err(_) => bytes.escape_ascii().to_string(),

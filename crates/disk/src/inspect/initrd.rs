@@ -10,28 +10,30 @@ const NESTED_MAX: u32 = 2;
 const HEADER_BYTES: usize = 110;
 
 /// The paths in an initrd. `Err` explains why they cannot be listed.
-pub fn names(bytes: &[u8]) -> Result<BTreeSet<String>, String> {
+pub fn list_paths(bytes: &[u8]) -> Result<BTreeSet<String>, String> {
     let mut names = BTreeSet::new();
-    read(bytes, 0, &mut names)?;
+    collect_paths(bytes, 0, &mut names)?;
     Ok(names)
 }
 
-fn read(mut bytes: &[u8], depth: u32, names: &mut BTreeSet<String>) -> Result<(), String> {
+fn collect_paths(mut bytes: &[u8], depth: u32, names: &mut BTreeSet<String>) -> Result<(), String> {
     loop {
         let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
         bytes = &bytes[zeros..];
         match bytes {
             [] => return Ok(()),
-            [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => bytes = archive(bytes, names)?,
+            [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => {
+                bytes = read_cpio_archive(bytes, names)?
+            }
             _ if depth >= NESTED_MAX => {
                 return Err("it has too many layers of compression".to_owned());
             }
-            _ => return read(&unpacked(bytes)?, depth + 1, names),
+            _ => return collect_paths(&decompress_archive(bytes)?, depth + 1, names),
         }
     }
 }
 
-fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, String> {
+fn decompress_archive(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let mut plain = Vec::new();
     let reader: Box<dyn Read + '_> = match bytes {
         [0x1f, 0x8b, ..] => Box::new(flate2::read::GzDecoder::new(bytes)),
@@ -54,7 +56,10 @@ fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// Reads one archive and returns the remaining bytes.
-fn archive<'b>(bytes: &'b [u8], names: &mut BTreeSet<String>) -> Result<&'b [u8], String> {
+fn read_cpio_archive<'b>(
+    bytes: &'b [u8],
+    names: &mut BTreeSet<String>,
+) -> Result<&'b [u8], String> {
     let cut = || "it is truncated".to_owned();
     let mut at = 0_usize;
     loop {

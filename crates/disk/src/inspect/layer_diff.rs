@@ -126,7 +126,7 @@ pub fn compare_layers(
             (Some(a), Some(b)) if a != b && a.size == b.size && a.size > 0 => {
                 undecided.push((*path, was, is, [a, b]));
             }
-            _ => files.extend(modification(path, was, is, was.size() != is.size())),
+            _ => files.extend(change_if_modified(path, was, is, was.size() != is.size())),
         }
     }
     // The application is usually in the top layers. Within a layer, the order of paths is kept, so
@@ -137,7 +137,7 @@ pub fn compare_layers(
     for (path, was, is, contents) in undecided {
         let differs = reader.differs(contents)?;
         unread += usize::from(differs.is_none());
-        files.extend(modification(path, was, is, differs == Some(true)));
+        files.extend(change_if_modified(path, was, is, differs == Some(true)));
     }
     files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(LayerDiff { files, unread })
@@ -150,7 +150,7 @@ fn read_layers<'a>(
     let mut layers = BTreeMap::new();
     let mut index_bytes = 0;
     for address in addresses.collect::<BTreeSet<_>>() {
-        let record = manifest::get(store, *address)?;
+        let record = manifest::read_record(store, *address)?;
         if record.azure.is_some() {
             return Err(LayerDiffError::Snapshot);
         }
@@ -224,7 +224,7 @@ fn file_change(
 }
 
 /// The change of a path that both images have, if there is one.
-fn modification(
+fn change_if_modified(
     path: &str,
     was: &VisibleEntry<'_>,
     is: &VisibleEntry<'_>,

@@ -164,7 +164,10 @@ impl LintReport {
 
 /// A group of rules about the root file system's contents.
 type LintRule = fn(&DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError>;
-const RULES: [(&str, LintRule); 2] = [("storage", storage::check), ("identity", identity::check)];
+const RULES: [(&str, LintRule); 2] = [
+    ("storage", storage::check_storage),
+    ("identity", identity::check_identities),
+];
 
 /// How the file is uploaded to Azure, which determines its required format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,19 +179,19 @@ pub enum UploadMethod {
 }
 
 /// Applies only the rules about agents and the network. Finds nothing in an unreadable root.
-pub fn provisioning(disk: &DiskReader, own_agent: Option<&str>) -> Vec<LintFinding> {
+pub fn lint_provisioning(disk: &DiskReader, own_agent: Option<&str>) -> Vec<LintFinding> {
     let checked = disk
         .root
         .is_ok()
-        .then(|| provision::check(disk, "", own_agent));
+        .then(|| provision::check_provisioning(disk, "", own_agent));
     let checked = checked.and_then(Result::ok);
     checked.map(|found| found.findings).unwrap_or_default()
 }
 
 /// Lints an image for Azure. `own_agent` is the unit that its pipeline declares as its agent.
-pub fn azure(disk: &DiskReader, way: UploadMethod, own_agent: Option<&str>) -> LintReport {
-    let mut findings = media::check(disk, way);
-    let boot = boot::check(disk, &mut findings);
+pub fn lint_for_azure(disk: &DiskReader, way: UploadMethod, own_agent: Option<&str>) -> LintReport {
+    let mut findings = media::check_media(disk, way);
+    let boot = boot::check_boot_chain(disk, &mut findings);
     let (mut provisioned, mut guest_features) = (false, Vec::new());
     match &disk.root {
         Err(why) => findings.push(LintFinding::warning(
@@ -207,14 +210,14 @@ pub fn azure(disk: &DiskReader, way: UploadMethod, own_agent: Option<&str>) -> L
                 ));
             }
             for (name, rule) in RULES {
-                findings.extend(rule(disk).unwrap_or_else(|err| vec![unreadable(name, &err)]));
+                findings.extend(rule(disk).unwrap_or_else(|err| vec![unreadable_finding(name, &err)]));
             }
-            match provision::check(disk, &boot.command_line, own_agent) {
+            match provision::check_provisioning(disk, &boot.command_line, own_agent) {
                 Ok(found) => {
                     findings.extend(found.findings);
                     (provisioned, guest_features) = (found.reports_ready, found.features);
                 }
-                Err(err) => findings.push(unreadable("provisioning", &err)),
+                Err(err) => findings.push(unreadable_finding("provisioning", &err)),
             }
         }
     }
@@ -229,7 +232,7 @@ pub fn azure(disk: &DiskReader, way: UploadMethod, own_agent: Option<&str>) -> L
     }
 }
 
-fn unreadable(what: &str, err: &Ext4ReadError) -> LintFinding {
+fn unreadable_finding(what: &str, err: &Ext4ReadError) -> LintFinding {
     LintFinding::error(
         "root-readable",
         "root file system",

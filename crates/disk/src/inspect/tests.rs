@@ -12,9 +12,9 @@ use oast_daemon::testing::have_program;
 
 use super::disk::{DiskOpenError, DiskReader};
 use super::ext4::{Ext4Reader, InodeKind};
-use super::lint::{LintReport, LintSeverity, UploadMethod, azure};
+use super::lint::{LintReport, LintSeverity, UploadMethod, lint_for_azure};
 use crate::image::tests::{Fixture, options};
-use crate::image::{DiskPurpose, build, make_fixed_vhd};
+use crate::image::{DiskPurpose, build_disk, make_fixed_vhd};
 
 fn folder() -> (tempfile::TempDir, Utf8PathBuf) {
     let folder = tempfile::tempdir().unwrap();
@@ -309,7 +309,7 @@ fn an_image_that_azure_takes_has_no_finding_as_a_vhd_and_one_as_a_raw_disk() {
     f.base();
     good(&f);
     let disk = f.root.join("disk.raw");
-    build(
+    build_disk(
         &[f.layer("base")],
         &f.tools(),
         &options(),
@@ -317,20 +317,20 @@ fn an_image_that_azure_takes_has_no_finding_as_a_vhd_and_one_as_a_raw_disk() {
         &disk,
     )
     .unwrap();
-    let report = azure(&DiskReader::open(&disk).unwrap(), UploadMethod::AsIs, None);
+    let report = lint_for_azure(&DiskReader::open(&disk).unwrap(), UploadMethod::AsIs, None);
     assert_eq!(
         rules(&report, LintSeverity::Error),
         [("vhd-fixed", disk.to_string())]
     );
     assert_eq!(rules(&report, LintSeverity::Warning), []);
-    let exported = azure(
+    let exported = lint_for_azure(
         &DiskReader::open(&disk).unwrap(),
         UploadMethod::Exported,
         None,
     );
     assert_eq!(exported.findings, []);
     make_fixed_vhd(&disk, Digest::of(b"id")).unwrap();
-    let report = azure(&DiskReader::open(&disk).unwrap(), UploadMethod::AsIs, None);
+    let report = lint_for_azure(&DiskReader::open(&disk).unwrap(), UploadMethod::AsIs, None);
     assert_eq!(report.findings, []);
     let fits = |fits: &[super::lint::FeatureFit]| -> Vec<_> {
         fits.iter()
@@ -476,7 +476,7 @@ fn each_fault_of_an_image_is_found_with_its_place() {
             fs::remove_file(f.root.join("base/usr/bin/cloud-init")).unwrap();
         }
         let disk = f.root.join("disk.raw");
-        build(
+        build_disk(
             &[f.layer("base")],
             &f.tools(),
             &options(),
@@ -484,7 +484,7 @@ fn each_fault_of_an_image_is_found_with_its_place() {
             &disk,
         )
         .unwrap();
-        let report = azure(
+        let report = lint_for_azure(
             &DiskReader::open(&disk).unwrap(),
             UploadMethod::Exported,
             None,
@@ -510,7 +510,7 @@ fn what_is_wrong_outside_the_file_systems_is_found_too() {
     f.base();
     good(&f);
     let disk = f.root.join("disk.vhd");
-    let info = build(
+    let info = build_disk(
         &[f.layer("base")],
         &f.tools(),
         &options(),
@@ -541,7 +541,7 @@ fn what_is_wrong_outside_the_file_systems_is_found_too() {
             .unwrap()
             .write_all_at(&bytes, at)
             .unwrap();
-        let report = azure(
+        let report = lint_for_azure(
             &DiskReader::open(&broken).unwrap(),
             UploadMethod::AsIs,
             None,
@@ -561,7 +561,7 @@ fn what_is_wrong_outside_the_file_systems_is_found_too() {
         .unwrap()
         .set_len(len + 1024)
         .unwrap();
-    let report = azure(
+    let report = lint_for_azure(
         &DiskReader::open(&odd).unwrap(),
         UploadMethod::Exported,
         None,
@@ -627,7 +627,7 @@ fn a_signed_loader_fits_more_than_an_unsigned_one() {
         let tools = f.tools();
         f.write("stub", signed_stub(name));
         let disk = f.root.join("disk.raw");
-        build(
+        build_disk(
             &[f.layer("base")],
             &tools,
             &options(),
@@ -635,7 +635,7 @@ fn a_signed_loader_fits_more_than_an_unsigned_one() {
             &disk,
         )
         .unwrap();
-        let report = azure(
+        let report = lint_for_azure(
             &DiskReader::open(&disk).unwrap(),
             UploadMethod::Exported,
             None,

@@ -66,7 +66,7 @@ pub(super) fn allocated_zeros(path: &Utf8Path) -> io::Result<BlockRanges> {
     let (mut runs, mut unwritten) = (BlockRanges::new(), BlockRanges::new());
     let mut buffer = vec![0; PIECE_BYTES];
     let mut next = 0;
-    for extent in extents(&file)? {
+    for extent in file_extents(&file)? {
         let start = (extent.bytes.start / BLOCK_BYTES * BLOCK_BYTES).max(next);
         next = extent.bytes.end.next_multiple_of(BLOCK_BYTES).min(size);
         for offset in (start..next).step_by(PIECE_BYTES) {
@@ -129,7 +129,7 @@ struct FileExtent {
     is_unwritten: bool,
 }
 
-fn extents(file: &File) -> io::Result<Vec<FileExtent>> {
+fn file_extents(file: &File) -> io::Result<Vec<FileExtent>> {
     if let Some(extents) = mapped_extents(file) {
         return Ok(extents);
     }

@@ -16,7 +16,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use rustix::fs::{lgetxattr, llistxattr};
 
 use super::pack::{MAX_XATTR_BYTES, OVERLAY_OPAQUE, belongs_to_image};
-use super::stack::{ancestors, visible};
+use super::stack::{ancestor_directories, visible_entry};
 use super::unpack::{apply_metadata, io_error};
 use super::{LayerEntry, LayerNode, LayerUnpackError, UnpackedLayer};
 use crate::sparse_copy::copy_with_holes;
@@ -93,7 +93,7 @@ impl FolderState {
             }
         }
         Ok(FolderState {
-            inode: stamp(path)?.state,
+            inode: read_inode_stamp(path)?.state,
             xattrs,
         })
     }
@@ -115,17 +115,17 @@ impl InodeStamp {
     }
 }
 
-fn modified(entry: &LayerEntry) -> (i64, i64) {
+fn modification_time(entry: &LayerEntry) -> (i64, i64) {
     (entry.mtime, entry.mtime_nanos.into())
 }
 
-fn parent(path: &str) -> &str {
+fn parent_directory(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
 /// All groups. Those of layers with little to copy come first, so that one large tree of links
 /// does not use up the budget.
-fn groups(below: &[UnpackedLayer]) -> Vec<LinkGroup> {
+fn link_groups(below: &[UnpackedLayer]) -> Vec<LinkGroup> {
     let mut groups = Vec::new();
     let mut layer_costs = vec![0; below.len()];
     for (position, layer) in below.iter().enumerate() {
@@ -137,7 +137,9 @@ fn groups(below: &[UnpackedLayer]) -> Vec<LinkGroup> {
             }
         }
         for (target, mut names) in names {
-            names.retain(|name| visible(&below[position..], name).is_some_and(|(at, _)| at == 0));
+            names.retain(|name| {
+                visible_entry(&below[position..], name).is_some_and(|(at, _)| at == 0)
+            });
             if let Some(file) = layer.index.get(target)
                 && let LayerNode::File { size, .. } = file.node
                 && names.len() > 1
@@ -182,7 +184,7 @@ impl LinkedFiles {
             deferred: Vec::new(),
         };
         let mut created = BTreeSet::new();
-        for group in groups(below) {
+        for group in link_groups(below) {
             let Some(rest) = budget.checked_sub(group.cost) else {
                 files.deferred.push(group);
                 continue;
@@ -199,7 +201,7 @@ impl LinkedFiles {
                 fs::hard_link(&first, &path).map_err(|err| io_error("link", &path, err))?;
             }
             apply_metadata(&group.file, &first, host_base)?;
-            files.copied.push((group, stamp(&first)?));
+            files.copied.push((group, read_inode_stamp(&first)?));
         }
         files.restore_folders(&created)?;
         for folder in created {
@@ -277,8 +279,9 @@ impl LinkedFiles {
                 UpperPath::Lower => lower.push(name.as_str()),
                 UpperPath::Present(now) if now.state.is_file() => {
                     // Replacing a file changes the time of its directory, and copying it up does not.
-                    let before = visible(&self.below, parent(name)).map(|(_, it)| modified(it));
-                    match upper.at(parent(name)) {
+                    let before = visible_entry(&self.below, parent_directory(name))
+                        .map(|(_, it)| modification_time(it));
+                    match upper.at(parent_directory(name)) {
                         UpperPath::Present(folder) if Some(folder.state.modified) == before => {
                             changed.push((name.as_str(), now.state));
                         }
@@ -293,7 +296,7 @@ impl LinkedFiles {
             return;
         };
         let is_equal = |(_, other): &(&str, InodeState)| {
-            other == state && state.modified == modified(&group.file)
+            other == state && state.modified == modification_time(&group.file)
         };
         if others.iter().all(is_equal) {
             let names = others.iter().map(|(name, _)| *name).chain(lower);
@@ -320,7 +323,7 @@ impl LinkedFiles {
                 && has_stayed
                 && has_left
             {
-                split.insert((size, modified(&group.file)));
+                split.insert((size, modification_time(&group.file)));
             }
         }
         let mut moved = Vec::new();
@@ -332,7 +335,7 @@ impl LinkedFiles {
                 .map_err(|err| io_error("list", &folder, err))?
                 .flatten()
             {
-                let (path, state) = (entry.path(), stamp(entry.path())?.state);
+                let (path, state) = (entry.path(), read_inode_stamp(entry.path())?.state);
                 if state.mode & libc::S_IFMT == libc::S_IFDIR {
                     folders.push(path.to_owned());
                 } else if state.is_file() && split.contains(&(state.size, state.modified)) {
@@ -348,7 +351,7 @@ impl LinkedFiles {
         name: &str,
         created: &mut BTreeSet<String>,
     ) -> Result<(), LayerUnpackError> {
-        for folder in ancestors(name) {
+        for folder in ancestor_directories(name) {
             if !created.contains(folder) && !self.upper.join(folder).exists() {
                 self.keeping_time(folder, |path| fs::create_dir(path))?;
                 created.insert(folder.to_owned());
@@ -360,7 +363,7 @@ impl LinkedFiles {
     /// Gives new directories the metadata that they have below.
     fn restore_folders(&self, created: &BTreeSet<String>) -> Result<(), LayerUnpackError> {
         for folder in created.iter().rev() {
-            if let Some((_, entry)) = visible(&self.below, folder) {
+            if let Some((_, entry)) = visible_entry(&self.below, folder) {
                 let path = self.upper.join(folder);
                 crate::acl::remove_inherited(path.as_std_path())
                     .map_err(|err| io_error("remove the ACL of", &path, err))?;
@@ -377,7 +380,7 @@ impl LinkedFiles {
         change: impl FnOnce(&Utf8Path) -> io::Result<()>,
     ) -> Result<(), LayerUnpackError> {
         let path = self.upper.join(name);
-        let changed = File::open(self.upper.join(parent(name))).and_then(|folder| {
+        let changed = File::open(self.upper.join(parent_directory(name))).and_then(|folder| {
             let time = folder.metadata()?.modified()?;
             change(&path)?;
             folder.set_modified(time)
@@ -386,7 +389,7 @@ impl LinkedFiles {
     }
 }
 
-fn stamp(path: &Utf8Path) -> Result<InodeStamp, LayerUnpackError> {
+fn read_inode_stamp(path: &Utf8Path) -> Result<InodeStamp, LayerUnpackError> {
     let metadata = path.symlink_metadata();
     let metadata = metadata.map_err(|err| io_error("read the metadata of", path, err))?;
     Ok(InodeStamp::of(&metadata))
@@ -412,7 +415,7 @@ struct UpperView<'a> {
 impl UpperView<'_> {
     fn at(&mut self, path: &str) -> UpperPath {
         if !path.is_empty() {
-            match self.folder(parent(path)) {
+            match self.folder(parent_directory(path)) {
                 UpperPath::Present(_) => {}
                 other => return other,
             }

@@ -28,13 +28,19 @@ pub enum LayerManifestError {
 }
 
 /// Stores the record durably and returns the layer's address.
-pub fn put(store: &ArtifactStore, record: &LayerRecord) -> Result<Digest, LayerManifestError> {
+pub fn store_record(
+    store: &ArtifactStore,
+    record: &LayerRecord,
+) -> Result<Digest, LayerManifestError> {
     let bytes = serde_json::to_vec(record).expect("a record has text keys only");
     Ok(store.put_bytes(&bytes)?.blob)
 }
 
 /// Reads the record at a layer's address.
-pub fn get(store: &ArtifactStore, manifest: Digest) -> Result<LayerRecord, LayerManifestError> {
+pub fn read_record(
+    store: &ArtifactStore,
+    manifest: Digest,
+) -> Result<LayerRecord, LayerManifestError> {
     let bytes = store.read_blob(manifest, RECORD_BYTES_MAX)?;
     serde_json::from_slice(&bytes).map_err(|err| LayerManifestError::Foreign {
         manifest,
@@ -64,11 +70,11 @@ mod tests {
             disk: None,
             azure: None,
         };
-        let address = put(&store, &record).unwrap();
-        assert_eq!(get(&store, address).unwrap(), record);
+        let address = store_record(&store, &record).unwrap();
+        assert_eq!(read_record(&store, address).unwrap(), record);
         let other = store.put_bytes(b"something else").unwrap().blob;
         assert!(matches!(
-            get(&store, other),
+            read_record(&store, other),
             Err(LayerManifestError::Foreign { .. })
         ));
     }

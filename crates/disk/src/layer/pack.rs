@@ -36,7 +36,7 @@ pub struct PackOptions {
     pub parent: Option<Digest>,
     /// The ID, as this process sees it, that the image's ID 0 maps to.
     pub host_base: u32,
-    /// The step's start time, from [`time::now`]. Files written since then get reproducible
+    /// The step's start time, from [`time::file_system_now`]. Files written since then get reproducible
     /// timestamps, both in the directory and in the layer. `None` keeps all timestamps.
     pub since: Option<SystemTime>,
 }
@@ -105,7 +105,7 @@ pub fn pack(
     folder: &Utf8Path,
     options: &PackOptions,
 ) -> Result<(LayerRecord, LayerIndex), PackError> {
-    let mut index = scan(folder, options)?;
+    let mut index = scan_directory(folder, options)?;
 
     // Offsets follow the order of paths: neighbours on disk are neighbours in the data.
     let mut files = Vec::new();
@@ -127,13 +127,13 @@ pub fn pack(
     }
     index = LayerIndex::new(entries);
 
-    let stop = oast_daemon::task::stop();
+    let stop = oast_daemon::task::current_stop_token();
     let data = store.put_filled(size, &|start, buffer| {
         if stop.is_cancelled() {
             let err = io::Error::other("the layer is no longer needed");
             return Err(StoreError::io("pack", folder, err));
         }
-        fill(folder, &files, start, buffer)
+        read_layer_range(folder, &files, start, buffer)
     })?;
     let mut allocated = BTreeMap::new();
     for file in files {
@@ -166,7 +166,7 @@ pub fn pack(
 }
 
 /// Lists `folder` as [`pack`] does, without storing it. All offsets are 0.
-pub fn scan(folder: &Utf8Path, options: &PackOptions) -> Result<LayerIndex, PackError> {
+pub fn scan_directory(folder: &Utf8Path, options: &PackOptions) -> Result<LayerIndex, PackError> {
     let mut walk = PackWalk {
         folder,
         options,
@@ -179,7 +179,7 @@ pub fn scan(folder: &Utf8Path, options: &PackOptions) -> Result<LayerIndex, Pack
 }
 
 /// Fills `buffer` with the data of the layer from `start`.
-fn fill(
+fn read_layer_range(
     folder: &Utf8Path,
     files: &[PackedFile],
     start: u64,

@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use camino::Utf8Path;
 use oast_artifacts::{Digest, FIXED_TIME};
 
-use super::stack::{ancestors, visible};
+use super::stack::{ancestor_directories, visible_entry};
 use super::unpack::{apply_metadata, io_error};
 use super::{LayerEntry, LayerIndex, LayerNode, LayerUnpackError, UnpackedLayer};
 
@@ -91,17 +91,20 @@ pub fn scaffold(
     root: &Utf8Path,
     host_base: u32,
 ) -> Result<UnpackedLayer, LayerUnpackError> {
-    let existing = |path: &str| visible(below, path).map(|(_, entry)| entry);
+    let existing = |path: &str| visible_entry(below, path).map(|(_, entry)| entry);
     let may_be_folder = |path: &str| {
         existing(path).is_none_or(|entry| matches!(entry.node, LayerNode::Folder { .. }))
     };
     let mut all = BTreeMap::from([("", GeneratedEntry::folder(""))]);
     for generated in generated_entries {
         let is_folder = generated.node == GeneratedNode::Folder;
-        if ancestors(&generated.path).all(may_be_folder)
+        if ancestor_directories(&generated.path).all(may_be_folder)
             && (!is_folder || may_be_folder(&generated.path))
         {
-            all.extend(ancestors(&generated.path).map(|path| (path, GeneratedEntry::folder(path))));
+            all.extend(
+                ancestor_directories(&generated.path)
+                    .map(|path| (path, GeneratedEntry::folder(path))),
+            );
             all.insert(&generated.path, generated.clone());
         }
     }

@@ -5,14 +5,17 @@ use std::collections::BTreeSet;
 use super::{LayerEntry, LayerNode, UnpackedLayer};
 
 /// The entry that is visible at a path, with the position of its layer.
-pub fn visible<'a>(layers: &'a [UnpackedLayer], path: &str) -> Option<(usize, &'a LayerEntry)> {
-    let position = layers.iter().rposition(|layer| covers(layer, path))?;
+pub fn visible_entry<'a>(
+    layers: &'a [UnpackedLayer],
+    path: &str,
+) -> Option<(usize, &'a LayerEntry)> {
+    let position = layers.iter().rposition(|layer| covers_path(layer, path))?;
     let entry = layers[position].index.get(path)?;
     (entry.node != LayerNode::Whiteout).then_some((position, entry))
 }
 
 /// Whether a layer has a path, or hides what lower layers have there.
-pub fn covers(layer: &UnpackedLayer, path: &str) -> bool {
+pub fn covers_path(layer: &UnpackedLayer, path: &str) -> bool {
     let hides = |end: usize| {
         let above = layer.index.get(&path[..end]);
         above.is_some_and(|above| above.node != LayerNode::Folder { opaque: false })
@@ -24,7 +27,7 @@ pub fn covers(layer: &UnpackedLayer, path: &str) -> bool {
 pub fn files_inside<'a>(layers: &'a [UnpackedLayer], folder: &str) -> BTreeSet<&'a str> {
     let entries = layers.iter().flat_map(|layer| layer.index.inside(folder));
     let is_file = |path: &&str| {
-        visible(layers, path)
+        visible_entry(layers, path)
             .is_some_and(|(_, entry)| !matches!(entry.node, LayerNode::Folder { .. }))
     };
     entries
@@ -34,6 +37,6 @@ pub fn files_inside<'a>(layers: &'a [UnpackedLayer], folder: &str) -> BTreeSet<&
 }
 
 /// The directories above a path, the outermost first and without the root.
-pub fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+pub fn ancestor_directories(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(move |(end, _)| &path[..end])
 }

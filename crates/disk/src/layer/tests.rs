@@ -212,7 +212,7 @@ fn a_step_makes_the_same_layer_whenever_it_runs() {
         fs::create_dir(&upper).unwrap();
         fs::write(upper.join("page"), page).unwrap();
         fs::write(upper.join("old"), "from an archive").unwrap();
-        let since = time::now(&f.root).unwrap() + later;
+        let since = time::file_system_now(&f.root).unwrap() + later;
         let long_ago = UNIX_EPOCH + Duration::from_secs(1_600_000_000);
         for (path, time) in [("page", since), ("old", long_ago), ("", since)] {
             let file = fs::File::open(upper.join(path)).unwrap();

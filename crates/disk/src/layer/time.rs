@@ -12,13 +12,13 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT, utimensat};
 
 /// Derives a file's timestamp from three bytes of its content digest. Changed content gets a
 /// different timestamp, which web servers use to distinguish versions of a page.
-pub fn of([a, b, c]: [u8; 3]) -> i64 {
+pub fn mtime_from_digest([a, b, c]: [u8; 3]) -> i64 {
     FIXED_TIME + i64::from(u32::from_be_bytes([0, a, b, c]))
 }
 
 /// The current time by the clock of `folder`'s file system. Files written from now on have this
 /// time or a later one.
-pub fn now(folder: &Utf8Path) -> io::Result<SystemTime> {
+pub fn file_system_now(folder: &Utf8Path) -> io::Result<SystemTime> {
     tempfile::tempfile_in(folder)?.metadata()?.modified()
 }
 
@@ -33,7 +33,7 @@ pub(super) fn normalize_mtime(path: &Utf8Path, since: SystemTime) -> io::Result<
         return Ok((seconds, nanos));
     }
     let time = match metadata.is_file() && metadata.len() > 0 {
-        true => of(content(path)?),
+        true => mtime_from_digest(content_digest_prefix(path)?),
         false => FIXED_TIME,
     };
     let times = Timestamps {
@@ -50,7 +50,7 @@ pub(super) fn normalize_mtime(path: &Utf8Path, since: SystemTime) -> io::Result<
     Ok((time, 0))
 }
 
-fn content(path: &Utf8Path) -> io::Result<[u8; 3]> {
+fn content_digest_prefix(path: &Utf8Path) -> io::Result<[u8; 3]> {
     let mut file = File::options()
         .read(true)
         .custom_flags(libc::O_NOFOLLOW)

@@ -72,7 +72,7 @@ pub fn unpack(
         index: &index,
         root: draft.path(),
         host_base,
-        stop: oast_daemon::task::stop(),
+        stop: oast_daemon::task::current_stop_token(),
         skipped: Mutex::default(),
     };
     job.run(index.entries())?;

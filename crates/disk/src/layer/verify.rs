@@ -58,7 +58,7 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
         };
         match metadata_if_exists(&path)? {
             Some(found) => {
-                let differs = difference(entry, &found, host_base);
+                let differs = describe_difference(entry, &found, host_base);
                 differs.map_or(Ok(()), |what| Err(damaged(what)))?;
                 if let LayerNode::HardLink { target } = &entry.node {
                     let first = metadata_if_exists(&folder.join(target))?;
@@ -73,7 +73,7 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
         }
     }
     // The root is an entry of its own.
-    let found = 1 + count(folder)?;
+    let found = 1 + count_entries(folder)?;
     match found == expected_count {
         true => Ok(()),
         false => Err(LayerDamage::Count {
@@ -85,7 +85,7 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
 }
 
 /// Describes how an entry differs from the index, if it does.
-fn difference(entry: &LayerEntry, metadata: &Metadata, host_base: u32) -> Option<String> {
+fn describe_difference(entry: &LayerEntry, metadata: &Metadata, host_base: u32) -> Option<String> {
     let kind = metadata.file_type();
     let (is_it, expected_kind) = match &entry.node {
         LayerNode::Folder { .. } => (kind.is_dir(), "directory"),
@@ -136,7 +136,7 @@ fn metadata_if_exists(path: &Utf8Path) -> Result<Option<Metadata>, LayerDamage> 
 }
 
 /// Counts the entries below a directory, except sockets, which layers never contain.
-fn count(folder: &Utf8Path) -> Result<u64, LayerDamage> {
+fn count_entries(folder: &Utf8Path) -> Result<u64, LayerDamage> {
     let mut total = 0;
     let mut folders = vec![folder.as_std_path().to_owned()];
     while let Some(folder) = folders.pop() {

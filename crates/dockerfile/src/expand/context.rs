@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use oast_model::document::reader::shorten;
-use oast_model::document::suggest::nearest;
+use oast_model::document::reader::shorten_for_message;
+use oast_model::document::suggest::nearest_match;
 use oast_model::document::text::TextError;
 use oast_model::pipeline::BuildContext;
 
-use crate::encoding::decode;
-use crate::error::{DockerfileError, InstructionError, InstructionResult, refuse};
-use crate::path::{clean, inside};
+use crate::encoding::decode_dockerfile;
+use crate::error::{DockerfileError, InstructionError, InstructionResult, instruction_error};
+use crate::path::{clean, join_inside};
 use crate::pattern::{PathPatterns, has_wildcard, matches_name};
 
 /// The largest Dockerfile or `.dockerignore`.
@@ -45,8 +45,8 @@ pub(super) fn similar_path(files: &dyn RepositoryFiles, path: &str) -> Option<St
     let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
     let names = files.names_in(directory)?;
     let others = names.iter().map(String::as_str);
-    let suggestion = nearest(name, others.filter(|other| *other != name))?;
-    let suggestion = shorten(&inside(directory, suggestion));
+    let suggestion = nearest_match(name, others.filter(|other| *other != name))?;
+    let suggestion = shorten_for_message(&join_inside(directory, suggestion));
     Some(format!("did you mean `{suggestion}`?"))
 }
 
@@ -95,7 +95,7 @@ pub(super) fn read_text(
     path: &str,
 ) -> Result<Option<String>, DockerfileError> {
     let unreadable = |why: String| {
-        let message = format!("{} cannot be read: {why}", shorten(path));
+        let message = format!("{} cannot be read: {why}", shorten_for_message(path));
         InstructionError::new(message, "commit it as a small text file").at(path, 1)
     };
     let Some(bytes) = files.read(path).map_err(unreadable)? else {
@@ -105,16 +105,18 @@ pub(super) fn read_text(
         let why = format!("it has more than {DOCKERFILE_BYTES_MAX} bytes");
         return Err(unreadable(why));
     }
-    decode(&bytes).map(Some).map_err(|why| match why {
-        TextError::Byte { line, column, byte } => {
-            let path_shown = shorten(path);
-            let message =
-                format!("{path_shown} is not UTF-8: column {column} has the byte 0x{byte:02x}");
-            let line = u32::try_from(line).unwrap_or(1);
-            InstructionError::new(message, "save the file as UTF-8").at(path, line)
-        }
-        other => unreadable(other.to_string()),
-    })
+    decode_dockerfile(&bytes)
+        .map(Some)
+        .map_err(|why| match why {
+            TextError::Byte { line, column, byte } => {
+                let path_shown = shorten_for_message(path);
+                let message =
+                    format!("{path_shown} is not UTF-8: column {column} has the byte 0x{byte:02x}");
+                let line = u32::try_from(line).unwrap_or(1);
+                InstructionError::new(message, "save the file as UTF-8").at(path, line)
+            }
+            other => unreadable(other.to_string()),
+        })
 }
 
 /// A directory of the repository with its compiled `.dockerignore`.
@@ -137,7 +139,7 @@ impl LoadedContext {
         context.stored.folder = clean(directory);
         for path in preferred
             .into_iter()
-            .chain([inside(directory, ".dockerignore")])
+            .chain([join_inside(directory, ".dockerignore")])
         {
             let Some(text) = read_text(files, &path)? else {
                 continue;
@@ -156,14 +158,14 @@ impl LoadedContext {
 
     fn add_rule(&mut self, rule: &str) -> InstructionResult<()> {
         if let Err(why) = PathPatterns::new(&[rule.to_owned()]) {
-            return refuse(why, "correct the rule");
+            return instruction_error(why, "correct the rule");
         }
         if !rule.is_empty() {
             self.stored.ignore.push(rule.to_owned());
         }
         if self.stored.ignore.len() > RULES_MAX {
             let message = format!("the file has more than {RULES_MAX} rules");
-            return refuse(message, "exclude directories, or use wildcards");
+            return instruction_error(message, "exclude directories, or use wildcards");
         }
         Ok(())
     }
@@ -182,7 +184,7 @@ impl LoadedContext {
                     return false;
                 };
                 let names = names.iter().filter(|name| matches_name(pattern, name));
-                next.extend(names.map(|name| inside(directory, name)));
+                next.extend(names.map(|name| join_inside(directory, name)));
             }
             if next.len() > MATCHES_MAX {
                 return false;
@@ -204,7 +206,10 @@ impl LoadedContext {
         if has_wildcard(source) || source.contains(['$', '"', '\'', '\\', '`']) {
             return Ok(());
         }
-        let (short_source, path) = (shorten(source), inside(&self.stored.folder, source));
+        let (short_source, path) = (
+            shorten_for_message(source),
+            join_inside(&self.stored.folder, source),
+        );
         if !path.is_empty() && !files.may_have(&path) {
             let hint = match files.may_have(&clean(source)) {
                 true => "it is in the repository root: set `dockerfile.context` to `.`".to_owned(),
@@ -215,13 +220,13 @@ impl LoadedContext {
             };
             let message = format!(
                 "`{short_source}` is not in the context: there is no {}",
-                shorten(&path)
+                shorten_for_message(&path)
             );
-            return refuse(message, hint);
+            return instruction_error(message, hint);
         }
         if self.patterns.matches(&clean(source)) && !self.patterns.has_exceptions() {
             let message = format!("`{short_source}` is excluded by {}", self.ignore_file);
-            return refuse(message, format!("add `!{}` to that file", clean(source)));
+            return instruction_error(message, format!("add `!{}` to that file", clean(source)));
         }
         Ok(())
     }

@@ -2,15 +2,15 @@
 
 use std::rc::Rc;
 
-use oast_model::document::reader::shorten;
-use oast_model::document::suggest::nearest;
+use oast_model::document::reader::shorten_for_message;
+use oast_model::document::suggest::nearest_match;
 use oast_model::pipeline::{
     BakeStep, DockerInstruction, InstructionOrigin, SecretDelivery, SecretUse, StepAction, rules,
 };
 
 use super::context::{ContextRead, LoadedContext};
 use super::stages::StageExpander;
-use crate::error::{DockerfileError, InstructionError, InstructionResult, refuse};
+use crate::error::{DockerfileError, InstructionError, InstructionResult, instruction_error};
 use crate::file::PlacedInstruction;
 use crate::instruction::{Instruction, MountKind, MountOptions, is_remote};
 use crate::path::clean;
@@ -39,7 +39,10 @@ impl StageExpander<'_> {
         for (name, directory, rules) in contexts.chain([("", main, own_rules)]) {
             let directory = clean(directory);
             if !directory.is_empty() && !request.files.may_have(&directory) {
-                let message = format!("the repository has no directory {}", shorten(&directory));
+                let message = format!(
+                    "the repository has no directory {}",
+                    shorten_for_message(&directory)
+                );
                 let hint = "a context is relative to the repository root";
                 return Err(request.key_error(message, hint));
             }
@@ -101,7 +104,7 @@ impl StageExpander<'_> {
             }
         }
         self.check_size()?;
-        crate::lower::check(&placed.parsed, &stored)?;
+        crate::lower::check_instruction(&placed.parsed, &stored)?;
         let has_secrets = !stored.secrets.is_empty();
         Ok(BakeStep {
             // The title must outlast the instruction, which the bake replaces.
@@ -121,7 +124,7 @@ impl StageExpander<'_> {
         if self.is_too_large() {
             let message =
                 format!("the steps and their .dockerignore rules exceed {STEPS_BYTES_MAX} bytes");
-            return refuse(
+            return instruction_error(
                 message,
                 "move long scripts into files, and shorten .dockerignore",
             );
@@ -167,7 +170,7 @@ impl StageExpander<'_> {
     ) -> InstructionResult<()> {
         let (id, is_required) = (mount.secret_id()?, mount.is_required()?);
         let Some(name) = self.request.build.secrets.get(id) else {
-            let id = shorten(id);
+            let id = shorten_for_message(id);
             let missing = InstructionError::new(
                 format!("the secret `{id}` is not provided"),
                 format!("add `secrets: {{ {id}: TEAM_SECRET }}` to the stage's `dockerfile`"),
@@ -181,8 +184,11 @@ impl StageExpander<'_> {
         self.used.insert(("secrets", id.to_owned()));
         let mut deliveries = Vec::new();
         if let Some(variable) = mount.get("env") {
-            if let Err(why) = rules::variable(variable) {
-                return refuse(format!("`{}` {why}", shorten(variable)), "correct `env`");
+            if let Err(why) = rules::check_variable_name(variable) {
+                return instruction_error(
+                    format!("`{}` {why}", shorten_for_message(variable)),
+                    "correct `env`",
+                );
             }
             deliveries.push(SecretDelivery::Env(variable.to_owned()));
         }
@@ -211,11 +217,11 @@ impl StageExpander<'_> {
         }
         for name in request.build.args.keys() {
             if !declared.contains(&name.as_str()) && !is_proxy_argument(name) {
-                let hint = match nearest(name, declared.iter().copied()) {
+                let hint = match nearest_match(name, declared.iter().copied()) {
                     Some(meant) => format!("did you mean `{meant}`?"),
                     None => "declare it there, or remove it from `args`".to_owned(),
                 };
-                let message = format!("{} has no `ARG {}`", file.path, shorten(name));
+                let message = format!("{} has no `ARG {}`", file.path, shorten_for_message(name));
                 self.result.warnings.push(request.key_error(message, hint));
             }
         }
@@ -227,7 +233,7 @@ impl StageExpander<'_> {
                 let message = format!(
                     "no needed stage of {} uses `{}` of `{map}`",
                     file.path,
-                    shorten(key)
+                    shorten_for_message(key)
                 );
                 let hint = "write the name as it appears in the Dockerfile, or remove it";
                 self.result.warnings.push(request.key_error(message, hint));

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::context::{LoadedContext, RepositoryFiles};
 use crate::file::ParsedDockerfile;
 use crate::instruction::{CommandForm, CopyInstruction, Instruction};
-use crate::path::{clean, inside};
+use crate::path::{clean, join_inside};
 
 /// The most words of a file's commands that are taken for scripts.
 const WORDS_MAX: usize = 64;
@@ -64,7 +64,7 @@ pub(super) fn crlf_scripts(
 ) -> BTreeSet<String> {
     let mut candidates = BTreeSet::new();
     for source in &copy.paths {
-        let source = inside(&context.stored.folder, source);
+        let source = join_inside(&context.stored.folder, source);
         for word in words {
             let names = [last_name(&source), last_name(&copy.destination)];
             if names.contains(&last_name(word)) {
@@ -73,7 +73,7 @@ pub(super) fn crlf_scripts(
             // The source may be a directory that holds the script.
             let endings = word.rmatch_indices('/').map(|(at, _)| &word[at + 1..]);
             let endings = endings.chain([word.as_str()]).take(DEPTH_MAX);
-            candidates.extend(endings.map(|ending| inside(&source, ending)));
+            candidates.extend(endings.map(|ending| join_inside(&source, ending)));
         }
     }
     candidates.retain(|path| matches!(files.read(path), Ok(Some(bytes)) if is_crlf_script(&bytes)));

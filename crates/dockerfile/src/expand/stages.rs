@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 use oast_model::pipeline::{BaseImage, BuildStage, RegistryImage, StageName, too_many_layers};
 
 use super::context::LoadedContext;
 use super::scripts::script_words;
 use super::{DockerfileExpansion, ExpansionRequest};
-use crate::error::{InstructionError, InstructionResult, refuse};
+use crate::error::{InstructionError, InstructionResult, instruction_error};
 use crate::file::{ParsedDockerfile, PlacedInstruction};
 use crate::instruction::Instruction;
 use crate::lines::LogicalLine;
@@ -170,9 +170,9 @@ impl<'a> StageExpander<'a> {
         if self.request.build.contexts.contains_key(&name) {
             let message = format!(
                 "`{}` is a directory of `dockerfile.contexts`",
-                shorten(&name)
+                shorten_for_message(&name)
             );
-            return refuse(
+            return instruction_error(
                 message,
                 "write `FROM scratch`, and copy from that directory",
             );
@@ -194,10 +194,10 @@ impl<'a> StageExpander<'a> {
         index: usize,
         line: u32,
     ) -> InstructionResult<StageName> {
-        let short_name = shorten(name);
+        let short_name = shorten_for_message(name);
         if name.contains('$') {
             let hint = "add a stage `FROM $VARIABLE AS NAME`, and use that name";
-            return refuse(
+            return instruction_error(
                 format!("`--from` cannot have a variable, found `{short_name}`"),
                 hint,
             );
@@ -208,7 +208,7 @@ impl<'a> StageExpander<'a> {
             .or_else(|| self.file.stage_named(name));
         if own.is_some_and(|own| own >= index) {
             let message = format!("`{short_name}` is not an earlier stage");
-            return refuse(message, "name a stage that is defined above this one");
+            return instruction_error(message, "name a stage that is defined above this one");
         }
         let base = match self.resolve(name, own, line)? {
             NamedBase::Own(own) => return Ok(self.need(own)),
@@ -254,7 +254,10 @@ impl<'a> StageExpander<'a> {
             (None, None) => {
                 if let Err(why) = image.parse() {
                     let hint = "name an earlier stage, or an image such as `node:22`";
-                    return refuse(format!("the image `{}` {why}", shorten(name)), hint);
+                    return instruction_error(
+                        format!("the image `{}` {why}", shorten_for_message(name)),
+                        hint,
+                    );
                 }
                 BaseImage::Registry(image)
             }
@@ -287,9 +290,9 @@ fn check_platform(platform: &str, arch: &str) -> InstructionResult<()> {
     if platform_arch != arch {
         let message = format!(
             "the platform `{}` is not the bake's, linux/{arch}",
-            shorten(platform)
+            shorten_for_message(platform)
         );
-        return refuse(message, "remove `--platform`, or set `bake.arch`");
+        return instruction_error(message, "remove `--platform`, or set `bake.arch`");
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Warns of instructions that Docker accepts, but that rarely do what their author meant.
 
-use oast_model::document::reader::shorten;
-use oast_model::document::suggest::nearest;
+use oast_model::document::reader::shorten_for_message;
+use oast_model::document::suggest::nearest_match;
 use oast_model::pipeline::BaseImage;
 
 use super::context::LoadedContext;
@@ -32,7 +32,7 @@ impl StageExpander<'_> {
             return;
         };
         for path in crlf_scripts(copy, &context, &self.script_words, self.request.files) {
-            let path = shorten(&path);
+            let path = shorten_for_message(&path);
             let message = format!("the script {path} has CRLF line endings, so it cannot start");
             let hint = format!(
                 "convert it to LF, and enforce that with `{path} text eol=lf` in .gitattributes"
@@ -40,7 +40,7 @@ impl StageExpander<'_> {
             self.warn(message, hint, line);
         }
         if self.copies_nothing(copy, &context) {
-            let sources = shorten(&copy.paths.join(" "));
+            let sources = shorten_for_message(&copy.paths.join(" "));
             let message = format!("`{sources}` matches nothing in the context");
             let hint = "correct the pattern, or check that the files are committed and not ignored";
             self.warn(message, hint, line);
@@ -70,8 +70,8 @@ impl StageExpander<'_> {
         let stages = &self.file.stages;
         let earlier = stages[..index].iter();
         let earlier = earlier.filter_map(|stage| stage.from.name.as_deref());
-        let short_name = shorten(name);
-        let hint = match nearest(name, earlier) {
+        let short_name = shorten_for_message(name);
+        let hint = match nearest_match(name, earlier) {
             Some(meant) => {
                 format!("did you mean `{meant}`? For the image, write `{short_name}:latest`")
             }

@@ -1,9 +1,9 @@
 //! The `--name=value` words at the start of an instruction.
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 
-use crate::error::{InstructionResult, refuse, suggest};
-use crate::words::{unquote, word_length};
+use crate::error::{InstructionResult, instruction_error, suggestion_hint};
+use crate::words::{unquote_word, word_length};
 
 /// The flags that need no value.
 const SWITCHES: [&str; 4] = ["keep-git-dir", "link", "parents", "unpack"];
@@ -30,21 +30,21 @@ impl InstructionFlags {
             if word.is_empty() {
                 break;
             }
-            let word = unquote(word, escape);
+            let word = unquote_word(word, escape);
             let name = word.split('=').next().unwrap_or_default();
             if !known_flags.contains(&name) {
-                let message = format!("{keyword} has no flag `--{}`", shorten(name));
-                return refuse(message, suggest(name, &known_flags));
+                let message = format!("{keyword} has no flag `--{}`", shorten_for_message(name));
+                return instruction_error(message, suggestion_hint(name, &known_flags));
             }
             if !REPEATABLE.contains(&name) && flags.get(name).is_some() {
-                return refuse(format!("`--{name}` is repeated"), "keep one");
+                return instruction_error(format!("`--{name}` is repeated"), "keep one");
             }
             let value = match word.split_once('=') {
                 Some((_, value)) => value,
                 None if SWITCHES.contains(&name) => "true",
                 None => {
                     let hint = format!("write `--{name}=VALUE`");
-                    return refuse(format!("`--{name}` has no value"), hint);
+                    return instruction_error(format!("`--{name}` has no value"), hint);
                 }
             };
             if SWITCHES.contains(&name) {
@@ -77,8 +77,8 @@ pub(crate) fn parse_boolean(name: &str, value: &str) -> InstructionResult<bool> 
     match value.to_ascii_lowercase().as_str() {
         "true" | "t" | "1" => Ok(true),
         "false" | "f" | "0" => Ok(false),
-        _ => refuse(
-            format!("`{name}` cannot be `{}`", shorten(value)),
+        _ => instruction_error(
+            format!("`{name}` cannot be `{}`", shorten_for_message(value)),
             "use `true` or `false`",
         ),
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 
 use super::flags::parse_boolean;
-use crate::error::{InstructionResult, refuse, suggest};
+use crate::error::{InstructionResult, instruction_error, suggestion_hint};
 
 /// Every type of mount, with its options besides `type`, `target`, `ro` and `rw`.
 const KINDS: [(&str, MountKind, &str); 5] = [
@@ -43,7 +43,7 @@ pub(crate) struct MountOptions {
 impl MountOptions {
     pub(super) fn parse(text: &str) -> InstructionResult<MountOptions> {
         let mut options = BTreeMap::new();
-        for field in fields(text) {
+        for field in split_fields(text) {
             let (spelling, value) = match field.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
                 None => (field.as_str(), None),
@@ -58,8 +58,14 @@ impl MountOptions {
             };
             let is_switch = matches!(name, "ro" | "rw" | "required");
             let Some(value) = value.or_else(|| is_switch.then_some("true")) else {
-                let message = format!("the mount option `{}` has no value", shorten(spelling));
-                return refuse(message, "write `NAME=value`, with commas between options");
+                let message = format!(
+                    "the mount option `{}` has no value",
+                    shorten_for_message(spelling)
+                );
+                return instruction_error(
+                    message,
+                    "write `NAME=value`, with commas between options",
+                );
             };
             options.insert(name.to_owned(), value.to_owned());
         }
@@ -68,16 +74,22 @@ impl MountOptions {
         let mut kinds = KINDS.into_iter();
         let Some((_, kind, own)) = kinds.find(|(name, ..)| name.eq_ignore_ascii_case(spelling))
         else {
-            let message = format!("`{}` is not a mount type", shorten(spelling));
-            return refuse(message, suggest(spelling, &KINDS.map(|(name, ..)| name)));
+            let message = format!("`{}` is not a mount type", shorten_for_message(spelling));
+            return instruction_error(
+                message,
+                suggestion_hint(spelling, &KINDS.map(|(name, ..)| name)),
+            );
         };
         let known_options: Vec<&str> = own.split(' ').chain(["target", "ro", "rw"]).collect();
         if let Some(name) = options
             .keys()
             .find(|name| !known_options.contains(&name.as_str()))
         {
-            let message = format!("a {spelling} mount has no option `{}`", shorten(name));
-            return refuse(message, suggest(name, &known_options));
+            let message = format!(
+                "a {spelling} mount has no option `{}`",
+                shorten_for_message(name)
+            );
+            return instruction_error(message, suggestion_hint(name, &known_options));
         }
         Ok(MountOptions { kind, options })
     }
@@ -97,12 +109,15 @@ impl MountOptions {
         let file_name = || self.get("target")?.rsplit('/').next();
         let id = self.get("id").or_else(|| self.get("source"));
         match id.or_else(file_name) {
-            Some(id) if id.contains('$') => refuse(
-                format!("the secret's id `{}` has a variable", shorten(id)),
+            Some(id) if id.contains('$') => instruction_error(
+                format!(
+                    "the secret's id `{}` has a variable",
+                    shorten_for_message(id)
+                ),
                 "write a fixed id, and choose the secret in `dockerfile.secrets`",
             ),
             Some(id) if !id.is_empty() => Ok(id),
-            _ => refuse("the secret mount has no id", "add `id=NAME`"),
+            _ => instruction_error("the secret mount has no id", "add `id=NAME`"),
         }
     }
 
@@ -113,7 +128,7 @@ impl MountOptions {
 }
 
 /// Splits at the commas outside double quotes.
-fn fields(text: &str) -> Vec<String> {
+fn split_fields(text: &str) -> Vec<String> {
     let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
     for next in text.chars() {
         match next {

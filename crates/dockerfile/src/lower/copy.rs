@@ -1,13 +1,13 @@
 //! `COPY`, `ADD` and `WORKDIR`.
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 use oast_model::pipeline::rules::TextRule;
 use oast_model::pipeline::{CopyFiles, CopySource, DockerCopy, DockerInstruction, DockerSource};
 
-use super::{StageState, origin, parse_mode};
-use crate::error::{InstructionResult, refuse};
+use super::{StageState, parse_mode, resolve_copy_source};
+use crate::error::{InstructionResult, instruction_error};
 use crate::instruction::{CopyInstruction, is_remote};
-use crate::path::{absolute, clean};
+use crate::path::{clean, make_absolute};
 use crate::pattern::{PathPatterns, check_pattern};
 use crate::variables::VariableScope;
 
@@ -21,7 +21,7 @@ impl StageState {
         raw_path: &str,
         stored: &DockerInstruction,
     ) -> InstructionResult<CopyFiles> {
-        let path = bounded(absolute(
+        let path = check_path_length(make_absolute(
             self.workdir(),
             &self.scope(stored).word(raw_path)?,
         ))?;
@@ -53,31 +53,34 @@ impl StageState {
             ..DockerCopy::default()
         };
         if let Err(why) = PathPatterns::new(&docker.exclude) {
-            return refuse(format!("--exclude: {why}"), "correct the pattern");
+            return instruction_error(format!("--exclude: {why}"), "correct the pattern");
         }
         let mut files = CopyFiles {
             mode: option("chmod")?.as_deref().map(parse_mode).transpose()?,
             owner: option("chown")?,
             ..CopyFiles::new("", self.destination(&scope.word(&copy.destination)?)?)
         };
-        let paths = copy.paths.iter().map(|path| bounded(scope.word(path)?));
+        let paths = copy
+            .paths
+            .iter()
+            .map(|path| check_path_length(scope.word(path)?));
         let paths = paths.collect::<InstructionResult<Vec<String>>>()?;
         if let Some(url) = paths.iter().find(|path| is_remote(path)) {
             check_remote(copy, url)?;
-            files.source = download(url, &option("checksum")?.unwrap_or_default())?;
+            files.source = download_source(url, &option("checksum")?.unwrap_or_default())?;
             files.from.clone_from(url);
             docker.unpack = flags.switch("unpack").unwrap_or(false);
             docker.sources.push(DockerSource::Path(url.clone()));
         } else if flags.get("checksum").is_some() || flags.get("keep-git-dir").is_some() {
             let message = "`--checksum` and `--keep-git-dir` do not apply to files in the context";
-            return refuse(message, "remove the flag");
+            return instruction_error(message, "remove the flag");
         } else {
             if !paths.is_empty() {
                 (files.source, docker.context) =
-                    origin(stored, flags.get("from").unwrap_or_default())?;
+                    resolve_copy_source(stored, flags.get("from").unwrap_or_default())?;
             }
             files.from = paths.join(" ");
-            docker.sources = sources(copy, &paths, scope)?;
+            docker.sources = lower_sources(copy, &paths, scope)?;
         }
         files.docker = Some(Box::new(docker));
         Ok(files)
@@ -85,24 +88,24 @@ impl StageState {
 
     /// The absolute destination, with a final slash if it must be a directory.
     fn destination(&self, raw_path: &str) -> InstructionResult<String> {
-        let mut path = absolute(self.workdir(), raw_path);
+        let mut path = make_absolute(self.workdir(), raw_path);
         let last = raw_path.rsplit('/').next().unwrap_or_default();
         if matches!(last, "" | "." | "..") && !path.ends_with('/') {
             path.push('/');
         }
-        bounded(path)
+        check_path_length(path)
     }
 }
 
-fn bounded(path: String) -> InstructionResult<String> {
+fn check_path_length(path: String) -> InstructionResult<String> {
     if path.len() > PATH_BYTES_MAX {
-        let message = format!("the path `{}` is too long", shorten(&path));
-        return refuse(message, format!("keep it below {PATH_BYTES_MAX} bytes"));
+        let message = format!("the path `{}` is too long", shorten_for_message(&path));
+        return instruction_error(message, format!("keep it below {PATH_BYTES_MAX} bytes"));
     }
     Ok(path)
 }
 
-fn sources(
+fn lower_sources(
     copy: &CopyInstruction,
     paths: &[String],
     scope: VariableScope<'_>,
@@ -112,7 +115,7 @@ fn sources(
     for path in paths {
         if let Err(why) = check_pattern(path) {
             let hint = "write `[[]` for a literal `[`, and `/` between directories";
-            return refuse(format!("`{}` {why}", shorten(path)), hint);
+            return instruction_error(format!("`{}` {why}", shorten_for_message(path)), hint);
         }
         sources.push(DockerSource::Path(match path.split_once("/./") {
             Some((dropped, kept)) if keeps_parents && !clean(dropped).is_empty() => {
@@ -125,9 +128,9 @@ fn sources(
         if marker.name.contains('/') || matches!(marker.name.as_str(), "." | "..") {
             let message = format!(
                 "the heredoc's name `{}` is not a file name",
-                shorten(&marker.name)
+                shorten_for_message(&marker.name)
             );
-            return refuse(message, "use a name such as EOF");
+            return instruction_error(message, "use a name such as EOF");
         }
         let content = marker.stripped(content);
         sources.push(DockerSource::Inline {
@@ -144,20 +147,20 @@ fn sources(
 /// Accepts only one download with a checksum: a layer's key must be known before the download.
 fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
     let repository = source.split(['#', '?']).next().unwrap_or(source);
-    let short_source = shorten(source);
+    let short_source = shorten_for_message(source);
     if !copy.is_add {
-        return refuse(format!("COPY cannot download {short_source}"), "use ADD");
+        return instruction_error(format!("COPY cannot download {short_source}"), "use ADD");
     }
     if !source.starts_with("http") || repository.ends_with(".git") {
         let message = format!("ADD of the Git repository {short_source} is not supported");
-        return refuse(message, "clone it with `RUN git clone`");
+        return instruction_error(message, "clone it with `RUN git clone`");
     }
     if copy.flags.get("checksum").is_none() {
         let hint = "add `--checksum=sha256:DIGEST`, or download it with `RUN curl`";
-        return refuse(format!("ADD of {short_source} needs a checksum"), hint);
+        return instruction_error(format!("ADD of {short_source} needs a checksum"), hint);
     }
     if copy.paths.len() + copy.heredocs.len() > 1 {
-        return refuse(
+        return instruction_error(
             "`--checksum` applies to only one source",
             "give each URL its own ADD",
         );
@@ -165,9 +168,12 @@ fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
     Ok(())
 }
 
-fn download(url: &str, checksum: &str) -> InstructionResult<CopySource> {
+fn download_source(url: &str, checksum: &str) -> InstructionResult<CopySource> {
     if let Err(why) = TextRule::Web.validate(url) {
-        return refuse(format!("`{}` {why}", shorten(url)), "correct the URL");
+        return instruction_error(
+            format!("`{}` {why}", shorten_for_message(url)),
+            "correct the URL",
+        );
     }
     match checksum.strip_prefix("sha256:") {
         Some(digits) if digits.len() == 64 && digits.bytes().all(|b| b.is_ascii_hexdigit()) => {
@@ -175,8 +181,11 @@ fn download(url: &str, checksum: &str) -> InstructionResult<CopySource> {
                 sha256: digits.to_ascii_lowercase(),
             })
         }
-        _ => refuse(
-            format!("`{}` is not a SHA-256 checksum", shorten(checksum)),
+        _ => instruction_error(
+            format!(
+                "`{}` is not a SHA-256 checksum",
+                shorten_for_message(checksum)
+            ),
             "write `sha256:` and the 64 digits that sha256sum prints",
         ),
     }

@@ -1,16 +1,16 @@
 //! `RUN`, with its heredocs and mounts.
 
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 use oast_model::pipeline::{
     ContainerMount, ContainerMountKind, ContainerProcess, DockerInstruction, MountAccess,
     RUN_TIMEOUT, RunStep, StepNetwork,
 };
 
-use super::{StageState, origin, parse_mode};
-use crate::error::{InstructionResult, refuse, suggest};
+use super::{StageState, parse_mode, resolve_copy_source};
+use crate::error::{InstructionResult, instruction_error, suggestion_hint};
 use crate::instruction::{CommandForm, MountKind, MountOptions, RunInstruction, parse_boolean};
 use crate::lines::heredoc_words;
-use crate::path::{absolute, clean};
+use crate::path::{clean, make_absolute};
 
 /// The most mounts of one instruction.
 const MOUNTS_MAX: usize = 256;
@@ -29,8 +29,11 @@ impl StageState {
             "none" => StepNetwork::None,
             "host" => StepNetwork::Host,
             other => {
-                let message = format!("`{}` is not a network", shorten(other));
-                return refuse(message, suggest(other, &["default", "none", "host"]));
+                let message = format!("`{}` is not a network", shorten_for_message(other));
+                return instruction_error(
+                    message,
+                    suggestion_hint(other, &["default", "none", "host"]),
+                );
             }
         };
         let mut mounts = Vec::new();
@@ -97,17 +100,17 @@ impl StageState {
             })
         };
         let target = match option("target")?.filter(|target| !target.is_empty()) {
-            Some(target) => absolute(self.workdir(), &target),
+            Some(target) => make_absolute(self.workdir(), &target),
             None if mount.kind != MountKind::Secret => self.workdir().to_owned(),
             None if mount.get("env").is_some() => return Ok(None),
             None => {
                 let name = mount.secret_id()?.rsplit('/').next().unwrap_or_default();
-                absolute("/run/secrets", name)
+                make_absolute("/run/secrets", name)
             }
         };
         // Before the bake, a relative target is not yet known to be the root.
         if target == "/" && !self.is_base_unknown {
-            return refuse(
+            return instruction_error(
                 "a mount cannot replace the root",
                 "set a WORKDIR, or another `target`",
             );
@@ -115,7 +118,8 @@ impl StageState {
         let is_writable = switch("rw")?.or(switch("ro")?.map(|is_read_only| !is_read_only));
         let kind = match mount.kind {
             MountKind::Bind => {
-                let (source, context) = origin(stored, mount.get("from").unwrap_or_default())?;
+                let (source, context) =
+                    resolve_copy_source(stored, mount.get("from").unwrap_or_default())?;
                 ContainerMountKind::Bind {
                     source,
                     from: clean(&option("source")?.unwrap_or_default()),
@@ -127,8 +131,9 @@ impl StageState {
                 if let Some(sharing) = option("sharing")?
                     && !SHARING.contains(&sharing.to_ascii_lowercase().as_str())
                 {
-                    let message = format!("`sharing` cannot be `{}`", shorten(&sharing));
-                    return refuse(message, suggest(&sharing, &SHARING));
+                    let message =
+                        format!("`sharing` cannot be `{}`", shorten_for_message(&sharing));
+                    return instruction_error(message, suggestion_hint(&sharing, &SHARING));
                 }
                 let id = option("id")?.filter(|id| !id.is_empty());
                 ContainerMountKind::Cache {
@@ -153,7 +158,8 @@ impl StageState {
 }
 
 fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
-    let unsupported = |what: &str, hint: &str| refuse(format!("{what} is not supported"), hint);
+    let unsupported =
+        |what: &str, hint: &str| instruction_error(format!("{what} is not supported"), hint);
     if run.flags.get("device").is_some() {
         return unsupported(
             "`--device`",
@@ -161,12 +167,12 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
         );
     }
     if let Some(mode) = run.flags.get("security").filter(|mode| *mode != "sandbox") {
-        let what = format!("`--security={}`", shorten(mode));
+        let what = format!("`--security={}`", shorten_for_message(mode));
         return unsupported(&what, "steps always run in a sandbox: remove the flag");
     }
     if run.mounts.len() > MOUNTS_MAX {
         let message = format!("RUN has more than {MOUNTS_MAX} mounts");
-        return refuse(message, "mount a directory instead of its files");
+        return instruction_error(message, "mount a directory instead of its files");
     }
     for mount in &run.mounts {
         let has_seed = mount.get("from").or_else(|| mount.get("source")).is_some();
@@ -189,8 +195,8 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
 fn parse_id(text: Option<&str>) -> InstructionResult<u32> {
     let text = text.unwrap_or("0");
     text.parse().or_else(|_| {
-        let message = format!("`{}` is not a numeric id", shorten(text));
-        refuse(
+        let message = format!("`{}` is not a numeric id", shorten_for_message(text));
+        instruction_error(
             message,
             "a mount's `uid` and `gid` are numbers, such as 1000",
         )
@@ -211,8 +217,8 @@ fn parse_size(text: &str) -> InstructionResult<u64> {
     let parsed = number.parse::<u64>().ok().zip(shift);
     match parsed.and_then(|(number, shift)| number.checked_mul(1 << shift)) {
         Some(size) => Ok(size),
-        None => refuse(
-            format!("`{}` is not a size", shorten(text)),
+        None => instruction_error(
+            format!("`{}` is not a size", shorten_for_message(text)),
             "use a size such as `64m`",
         ),
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use oast_model::container::ContainerHealthCheck;
-use oast_model::document::reader::shorten;
+use oast_model::document::reader::shorten_for_message;
 use oast_model::pipeline::DockerInstruction;
 use oast_model::units::TimeSpan;
 
 use super::StageState;
-use crate::error::{InstructionResult, refuse};
+use crate::error::{InstructionResult, instruction_error};
 use crate::file::check_size;
 use crate::instruction::{CommandForm, Instruction, InstructionFlags};
 use crate::variables::VariableScope;
@@ -44,8 +44,11 @@ impl StageState {
             Instruction::Env(pairs) => {
                 let pairs = expand_pairs(scope, pairs)?;
                 if let Some((name, _)) = pairs.iter().find(|(name, _)| name.contains('=')) {
-                    let message = format!("`{}` is not a valid variable name", shorten(name));
-                    return refuse(message, "remove its `=`");
+                    let message = format!(
+                        "`{}` is not a valid variable name",
+                        shorten_for_message(name)
+                    );
+                    return instruction_error(message, "remove its `=`");
                 }
                 self.set_env(pairs);
                 check_size(&self.variables)?;
@@ -75,13 +78,18 @@ impl StageState {
                     let ports = parse_ports(word)?;
                     count += ports.len();
                     if count > ENTRIES_MAX {
-                        return refuse("too many ports are exposed", "list only those in use");
+                        return instruction_error(
+                            "too many ports are exposed",
+                            "list only those in use",
+                        );
                     }
                     self.config.exposed_ports.extend(ports);
                 }
             }
             Instruction::Volume(paths) => {
-                let paths = paths.iter().map(|path| volume(scope.word(path)?));
+                let paths = paths
+                    .iter()
+                    .map(|path| check_volume_path(scope.word(path)?));
                 let paths = paths.collect::<InstructionResult<Vec<String>>>()?;
                 self.config.volumes.extend(paths);
             }
@@ -89,8 +97,8 @@ impl StageState {
             Instruction::User(user) => {
                 let user = scope.word(user)?;
                 if user.contains(char::is_whitespace) {
-                    let message = format!("`{}` is not a user", shorten(&user));
-                    return refuse(
+                    let message = format!("`{}` is not a user", shorten_for_message(&user));
+                    return instruction_error(
                         message,
                         "write `USER NAME[:GROUP]`, and a comment on its own line",
                     );
@@ -100,8 +108,11 @@ impl StageState {
             Instruction::StopSignal(signal) => {
                 let signal = scope.word(signal)?;
                 if !is_signal(&signal) {
-                    let message = format!("`{}` is not a signal", shorten(&signal));
-                    return refuse(message, "write a name such as SIGTERM, or its number");
+                    let message = format!("`{}` is not a signal", shorten_for_message(&signal));
+                    return instruction_error(
+                        message,
+                        "write a name such as SIGTERM, or its number",
+                    );
                 }
                 self.config.stop_signal = Some(signal);
             }
@@ -151,8 +162,8 @@ fn expand_pairs(
     for (written, value) in pairs {
         let name = scope.word(written)?;
         if name.is_empty() {
-            let message = format!("the name `{}` is empty", shorten(written));
-            return refuse(message, "declare its variable with ARG");
+            let message = format!("the name `{}` is empty", shorten_for_message(written));
+            return instruction_error(message, "declare its variable with ARG");
         }
         expanded.insert(name, scope.word(value)?);
         check_size(&expanded)?;
@@ -160,10 +171,10 @@ fn expand_pairs(
     Ok(expanded.into_iter().collect())
 }
 
-fn volume(path: String) -> InstructionResult<String> {
+fn check_volume_path(path: String) -> InstructionResult<String> {
     match path.len() {
         1..=VOLUME_BYTES_MAX => Ok(path),
-        _ => refuse("a volume's path is empty or too long", "name a directory"),
+        _ => instruction_error("a volume's path is empty or too long", "name a directory"),
     }
 }
 
@@ -177,8 +188,8 @@ fn parse_ports(word: &str) -> InstructionResult<Vec<String>> {
         (Ok(first), Ok(last), "tcp" | "udp" | "sctp") if first <= last => Ok((first..=last)
             .map(|port| format!("{port}/{protocol}"))
             .collect()),
-        _ => refuse(
-            format!("`{}` is not a port", shorten(word)),
+        _ => instruction_error(
+            format!("`{}` is not a port", shorten_for_message(word)),
             "write `80`, `53/udp` or `8000-8010`",
         ),
     }
@@ -210,16 +221,19 @@ fn health_check(
         match parse_duration(text).map(|duration| u64::try_from(duration.as_millis())) {
             Some(Ok(0)) => Ok(None),
             Some(Ok(millis)) => Ok(Some(TimeSpan::from_millis(millis))),
-            _ => refuse(
-                format!("`--{name}={}` is not a duration", shorten(text)),
+            _ => instruction_error(
+                format!("`--{name}={}` is not a duration", shorten_for_message(text)),
                 "use a duration such as `30s` or `1m30s`",
             ),
         }
     };
     let retries = flags.get("retries").unwrap_or("0");
     let Ok(retries) = retries.parse::<u32>() else {
-        let message = format!("`--retries={}` is not a number", shorten(retries));
-        return refuse(message, "use a number such as `3`");
+        let message = format!(
+            "`--retries={}` is not a number",
+            shorten_for_message(retries)
+        );
+        return instruction_error(message, "use a number such as `3`");
     };
     Ok(ContainerHealthCheck {
         test,

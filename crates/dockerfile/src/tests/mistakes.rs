@@ -1,7 +1,7 @@
 //! Every mistake and unsupported feature has a line, a cause and a fix.
 
 use super::{MULTI_STAGE, base_config, expanded};
-use crate::{DockerfileError, check, fuzz, lower};
+use crate::{DockerfileError, check_dockerfile, fuzz_dockerfile, lower};
 
 /// One instruction, and a part of its error.
 const INSTRUCTIONS: [(&str, &str); 47] = [
@@ -236,7 +236,7 @@ fn what_depends_on_the_base_is_refused_when_the_bake_starts() {
 fn a_lone_file_is_checked_without_its_context_and_secrets() {
     let file =
         "FROM node\nCOPY none /\nRUN --mount=type=secret,id=t,required a\nEXPOSE x\nEXPOSE y\n";
-    let errors = check("api/Containerfile", file).errors;
+    let errors = check_dockerfile("api/Containerfile", file).errors;
     let places: Vec<String> = errors
         .iter()
         .map(|one| format!("{}:{}", one.file, one.line))
@@ -252,9 +252,9 @@ fn damaged_files_never_cause_a_panic() {
     for sample in samples.iter().chain([&MULTI_STAGE.to_owned(), &patterns]) {
         for (offset, _) in sample.char_indices() {
             let (before, after) = sample.split_at(offset);
-            fuzz(before.as_bytes());
+            fuzz_dockerfile(before.as_bytes());
             for inserted in ["é", "\\", "\"", "${", "\n", "<<"] {
-                fuzz(format!("{before}{inserted}{after}").as_bytes());
+                fuzz_dockerfile(format!("{before}{inserted}{after}").as_bytes());
             }
         }
     }

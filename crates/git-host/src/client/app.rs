@@ -73,14 +73,14 @@ impl GitHostClient {
         call: &HostCall,
     ) -> Result<HostReply, GitHostError> {
         if let Some(token) = self.cached_token(TokenUse::Api) {
-            let reply = self.exchange(call, Some(&bearer(&token))).await?;
+            let reply = self.exchange(call, Some(&bearer_header(&token))).await?;
             // The token may be revoked, or older than a permission that the App has by now.
             if !matches!(reply.status.as_u16(), 401 | 403) {
                 return Ok(reply);
             }
         }
         let token = self.new_token(TokenUse::Api).await?;
-        self.exchange(call, Some(&bearer(&token))).await
+        self.exchange(call, Some(&bearer_header(&token))).await
     }
 
     /// Sends a request as the App itself.
@@ -93,7 +93,7 @@ impl GitHostClient {
             return Err(GitHostError::permission("the repository has no `host.app`"));
         };
         let jwt = sign_jwt(*id, key.expose(), self.connector.clock.wall().0 / 1000)?;
-        let reply = self.exchange(call, Some(&bearer(&jwt))).await?;
+        let reply = self.exchange(call, Some(&bearer_header(&jwt))).await?;
         if reply.status == StatusCode::UNAUTHORIZED {
             let why = reply.explanation.as_deref().unwrap_or("no reason given");
             return Err(GitHostError::permission(format!(
@@ -150,7 +150,7 @@ impl GitHostClient {
     }
 }
 
-fn bearer(token: &Secret<String>) -> Secret<String> {
+fn bearer_header(token: &Secret<String>) -> Secret<String> {
     Secret::new(format!("Bearer {}", token.expose()))
 }
 

@@ -3,12 +3,12 @@
 use oast_http::Method;
 use serde_json::{Value, json};
 
-use super::{entries, list_pull_requests, text_at};
+use super::{list_pull_requests, page_entries, text_at};
 use crate::client::{GitHostClient, HostCall};
 use crate::error::GitHostError;
 use crate::product::HostPermission::{PullRequests, Repository, Statuses, Webhooks};
 use crate::report::{CommitState, CommitStatus, OpenPullRequest, WebhookTarget};
-use crate::text::{encoded, line};
+use crate::text::{percent_encode, truncate_to_line};
 
 /// Every request names the version of the API.
 pub(crate) const VERSION: &str = "api-version=7.1";
@@ -25,21 +25,21 @@ const EVENTS: [&str; 4] = [
 const BRANCH_PREFIX: &str = "refs/heads/";
 
 /// The project and the repository.
-fn names(client: &GitHostClient) -> (&str, &str) {
+fn project_and_repository(client: &GitHostClient) -> (&str, &str) {
     let path = client.project.path.as_str();
     path.split_once('/').unwrap_or((path, path))
 }
 
 /// The repository's path in the API.
-pub(crate) fn repository(client: &GitHostClient) -> String {
-    let (project, name) = names(client);
+pub(crate) fn repository_path(client: &GitHostClient) -> String {
+    let (project, name) = project_and_repository(client);
     format!("/{project}/_apis/git/repositories/{name}")
 }
 
 pub(crate) async fn pull_requests(
     client: &GitHostClient,
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
-    let repository = repository(client);
+    let repository = repository_path(client);
     let path = format!("{repository}/pullrequests?{VERSION}&searchCriteria.status=active");
     let listing = list_pull_requests(client, &path).await?;
     Ok(listing.iter().map(|it| pull_request(client, it)).collect())
@@ -54,7 +54,7 @@ fn pull_request(client: &GitHostClient, entry: &Value) -> OpenPullRequest {
     };
     let source = text_at(entry, "/sourceRefName");
     let fork = !entry["forkSource"].is_null() || !source.starts_with(BRANCH_PREFIX);
-    let (project, name) = names(client);
+    let (project, name) = project_and_repository(client);
     OpenPullRequest {
         number,
         title: text_at(entry, "/title").to_owned(),
@@ -88,7 +88,7 @@ fn status_body(status: &CommitStatus) -> Value {
         CommitState::Error | CommitState::Cancelled => "error",
     };
     // Branch policies show a context as `GENRE/NAME`, and split it at the last slash.
-    let context = line(&status.context, FIELD_MAX);
+    let context = truncate_to_line(&status.context, FIELD_MAX);
     let (genre, name) = match context.rsplit_once('/') {
         Some((genre, name)) => (Some(genre), name),
         None => (None, context.as_str()),
@@ -96,13 +96,13 @@ fn status_body(status: &CommitStatus) -> Value {
     json!({
         "state": state,
         "context": { "genre": genre, "name": name },
-        "description": line(&status.description, FIELD_MAX),
+        "description": truncate_to_line(&status.description, FIELD_MAX),
         "targetUrl": status.url,
     })
 }
 
 pub(crate) fn status_call(client: &GitHostClient, status: &CommitStatus) -> HostCall {
-    let (repository, commit) = (repository(client), &status.commit);
+    let (repository, commit) = (repository_path(client), &status.commit);
     let path = format!("{repository}/commits/{commit}/statuses?{VERSION}");
     HostCall::post(Statuses, path, status_body(status))
 }
@@ -114,9 +114,9 @@ pub(crate) async fn post_status(
 ) -> Result<u32, GitHostError> {
     let mut writes = 1;
     if let Some(number) = status.pull_request {
-        let pull = format!("{}/pullRequests/{number}", repository(client));
+        let pull = format!("{}/pullRequests/{number}", repository_path(client));
         let call = HostCall::get(PullRequests, format!("{pull}/iterations?{VERSION}"));
-        let iterations = entries(client, client.call(&call).await?)?;
+        let iterations = page_entries(client, client.call(&call).await?)?;
         let of_commit = |it: &&Value| text_at(it, "/sourceRefCommit/commitId") == status.commit;
         let ids = iterations.iter().filter(of_commit);
         // Without the iteration, the result of an old commit would count for the newest one.
@@ -140,12 +140,12 @@ pub(crate) async fn register_webhook(
     client: &GitHostClient,
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
-    let call = HostCall::get(Repository, format!("{}?{VERSION}", repository(client)));
+    let call = HostCall::get(Repository, format!("{}?{VERSION}", repository_path(client)));
     let response = client.call(&call).await?;
     let (project, id) = (text_at(&response, "/project/id"), text_at(&response, "/id"));
     let subscriptions = "/_apis/hooks/subscriptions";
     let path = format!("{subscriptions}?{VERSION}&publisherId=tfs&consumerId=webHooks");
-    let existing_hooks = entries(client, client.call(&HostCall::get(Webhooks, path)).await?)?;
+    let existing_hooks = page_entries(client, client.call(&HostCall::get(Webhooks, path)).await?)?;
     for event in EVENTS {
         let existing = existing_hooks.iter().find(|it| {
             text_at(it, "/eventType") == event
@@ -166,7 +166,7 @@ pub(crate) async fn register_webhook(
                 "basicAuthPassword": target.secret.expose(),
             },
         });
-        let call = match existing.map(|it| encoded(text_at(it, "/id"))) {
+        let call = match existing.map(|it| percent_encode(text_at(it, "/id"))) {
             Some(id) => {
                 let path = format!("{subscriptions}/{id}?{VERSION}");
                 HostCall::write(Webhooks, Method::PUT, path, body)

@@ -5,12 +5,12 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use url::Url;
 
-use super::{is_same, list, list_pull_requests, text_at};
+use super::{fetch_all_pages, is_same, list_pull_requests, text_at};
 use crate::client::{GitHostClient, HostCall};
 use crate::error::{GitHostError, HostFailure};
 use crate::product::HostPermission::{PullRequests, Statuses, Webhooks};
 use crate::report::{CommitState, CommitStatus, OpenPullRequest, WebhookTarget};
-use crate::text::{encoded, hex, is_commit_id, line};
+use crate::text::{is_commit_id, percent_encode, to_hex, truncate_to_line};
 
 /// Characters in a status's key.
 const KEY_MAX: usize = 40;
@@ -26,12 +26,12 @@ const EVENTS: [&str; 5] = [
 ];
 
 /// The repository's path in the API.
-pub(crate) fn repository(client: &GitHostClient) -> String {
+pub(crate) fn repository_path(client: &GitHostClient) -> String {
     format!("/repositories/{}", client.project.path)
 }
 
 /// The address of pages and clone URLs.
-fn site(client: &GitHostClient) -> String {
+fn site_url(client: &GitHostClient) -> String {
     let base = client.project.base.trim_end_matches("/2.0");
     base.replacen("://api.", "://", 1)
 }
@@ -39,7 +39,7 @@ fn site(client: &GitHostClient) -> String {
 pub(crate) async fn pull_requests(
     client: &GitHostClient,
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
-    let path = format!("{}/pullrequests?state=OPEN", repository(client));
+    let path = format!("{}/pullrequests?state=OPEN", repository_path(client));
     let mut all = Vec::new();
     for listed in list_pull_requests(client, &path).await? {
         all.extend(pull_request(client, &listed).await?);
@@ -57,11 +57,11 @@ async fn pull_request(
     let Some((workspace, slug)) = text_at(entry, name).split_once('/') else {
         return Ok(None);
     };
-    let source = format!("{}/{}", encoded(workspace), encoded(slug));
+    let source = format!("{}/{}", percent_encode(workspace), percent_encode(slug));
     // Lists have only the first 12 digits.
     let mut head = text_at(entry, "/source/commit/hash").to_owned();
     if !head.is_empty() && !is_commit_id(&head) {
-        let commit = encoded(&head);
+        let commit = percent_encode(&head);
         let path = format!("/repositories/{source}/commit/{commit}?fields=hash");
         let call = HostCall::get(PullRequests, path);
         head = match client.expand_commit(&call).await {
@@ -82,7 +82,7 @@ async fn pull_request(
         fork,
         draft: entry["draft"] == true,
         fetch_ref: format!("refs/heads/{branch}"),
-        fetch_url: fork.then(|| format!("{}/{source}.git", site(client))),
+        fetch_url: fork.then(|| format!("{}/{source}.git", site_url(client))),
         link: text_at(entry, "/links/html/href").to_owned(),
     }))
 }
@@ -98,7 +98,7 @@ pub(crate) fn status_call(client: &GitHostClient, status: &CommitStatus) -> Host
     // Cutting a long name could give two pipelines the same key.
     let key = match context.len() <= KEY_MAX {
         true => context.clone(),
-        false => hex(&digest(&SHA256, context.as_bytes()).as_ref()[..KEY_MAX / 2]),
+        false => to_hex(&digest(&SHA256, context.as_bytes()).as_ref()[..KEY_MAX / 2]),
     };
     // Bitbucket requires a URL whose host has a dot.
     let has_dot = |url: &String| {
@@ -106,16 +106,16 @@ pub(crate) fn status_call(client: &GitHostClient, status: &CommitStatus) -> Host
     };
     let (name, commit) = (&client.project.path, &status.commit);
     let url = status.url.clone().filter(has_dot);
-    let url = url.unwrap_or_else(|| format!("{}/{name}/commits/{commit}", site(client)));
+    let url = url.unwrap_or_else(|| format!("{}/{name}/commits/{commit}", site_url(client)));
     let body = json!({
         "key": key,
         "state": state,
-        "name": line(context, FIELD_MAX),
-        "description": line(&status.description, FIELD_MAX),
+        "name": truncate_to_line(context, FIELD_MAX),
+        "description": truncate_to_line(&status.description, FIELD_MAX),
         "url": url,
         "refname": status.branch,
     });
-    let path = format!("{}/commit/{commit}/statuses/build", repository(client));
+    let path = format!("{}/commit/{commit}/statuses/build", repository_path(client));
     HostCall::post(Statuses, path, body)
 }
 
@@ -123,8 +123,8 @@ pub(crate) async fn register_webhook(
     client: &GitHostClient,
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
-    let hooks = format!("{}/hooks", repository(client));
-    let mut existing_hooks = list(client, Webhooks, &hooks).await?.into_iter();
+    let hooks = format!("{}/hooks", repository_path(client));
+    let mut existing_hooks = fetch_all_pages(client, Webhooks, &hooks).await?.into_iter();
     let existing = existing_hooks.find(|hook| text_at(hook, "/url") == target.url);
     let body = json!({
         "description": "Oast",
@@ -133,7 +133,7 @@ pub(crate) async fn register_webhook(
         "active": true,
         "events": EVENTS,
     });
-    let call = match existing.map(|hook| encoded(text_at(&hook, "/uuid"))) {
+    let call = match existing.map(|hook| percent_encode(text_at(&hook, "/uuid"))) {
         Some(id) => HostCall::write(Webhooks, Method::PUT, format!("{hooks}/{id}"), body),
         None => HostCall::post(Webhooks, hooks, body),
     };

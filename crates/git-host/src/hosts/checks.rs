@@ -3,13 +3,13 @@
 use oast_http::Method;
 use serde_json::{Value, json};
 
-use super::github::{NAME_MAX, repository};
-use super::{list, text_at};
+use super::github::{NAME_MAX, repository_path};
+use super::{fetch_all_pages, text_at};
 use crate::client::{GitHostClient, HostCall, HostLogin};
 use crate::error::GitHostError;
 use crate::product::HostPermission::Checks;
 use crate::report::{CheckAnnotation, CheckReport, CommitState};
-use crate::text::{code_block, encoded, line, lines};
+use crate::text::{code_block, first_lines, percent_encode, truncate_to_line};
 
 /// Bytes in a check's summary, its text or an annotation's message.
 const TEXT_MAX: usize = 65_535;
@@ -26,9 +26,9 @@ async fn own_checks(
         let message = "cannot post checks: only a GitHub App can; set `host.app`";
         return Err(GitHostError::permanent(message));
     };
-    let repository = repository(client);
+    let repository = repository_path(client);
     let path = format!("{repository}/commits/{commit}/check-runs?app_id={id}&{query}");
-    list(client, Checks, &path).await
+    fetch_all_pages(client, Checks, &path).await
 }
 
 /// The external ids of a commit's latest checks.
@@ -41,13 +41,13 @@ pub(crate) async fn checked_runs(
     Ok(ids.map(str::to_owned).collect())
 }
 
-pub(crate) async fn post(
+pub(crate) async fn post_check_run(
     client: &GitHostClient,
     report: &CheckReport,
 ) -> Result<u32, GitHostError> {
     let status = &report.status;
-    let name = line(&status.context, NAME_MAX);
-    let query = format!("filter=all&check_name={}", encoded(&name));
+    let name = truncate_to_line(&status.context, NAME_MAX);
+    let query = format!("filter=all&check_name={}", percent_encode(&name));
     let existing_checks = own_checks(client, &status.commit, &query).await?;
     let existing = existing_checks
         .iter()
@@ -71,8 +71,8 @@ pub(crate) async fn post(
         .and_then(|check| check["output"]["annotations_count"].as_u64())
         .is_some_and(|count| count > 0);
     let annotations = report.annotations.iter().take(ANNOTATIONS_MAX);
-    let annotations: Vec<Value> = annotations.map(annotation).collect();
-    let title = match line(&status.description, NAME_MAX) {
+    let annotations: Vec<Value> = annotations.map(annotation_json).collect();
+    let title = match truncate_to_line(&status.description, NAME_MAX) {
         empty if empty.is_empty() => name.clone(),
         title => title,
     };
@@ -89,7 +89,7 @@ pub(crate) async fn post(
             "annotations": (!is_annotated && !annotations.is_empty()).then_some(annotations),
         },
     });
-    let path = format!("{}/check-runs", repository(client));
+    let path = format!("{}/check-runs", repository_path(client));
     let call = match existing.and_then(|check| check["id"].as_u64()) {
         Some(id) => HostCall::write(Checks, Method::PATCH, format!("{path}/{id}"), body),
         None => {
@@ -100,7 +100,7 @@ pub(crate) async fn post(
     client.call(&call).await.map(|_| 1)
 }
 
-fn annotation(annotation: &CheckAnnotation) -> Value {
+fn annotation_json(annotation: &CheckAnnotation) -> Value {
     let number = annotation.line.max(1);
     let message = match annotation.message.trim() {
         "" => annotation.title.as_str(),
@@ -111,7 +111,7 @@ fn annotation(annotation: &CheckAnnotation) -> Value {
         "start_line": number,
         "end_line": number,
         "annotation_level": "failure",
-        "title": line(&annotation.title, NAME_MAX),
-        "message": lines(message, TEXT_MAX),
+        "title": truncate_to_line(&annotation.title, NAME_MAX),
+        "message": first_lines(message, TEXT_MAX),
     })
 }

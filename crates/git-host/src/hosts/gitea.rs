@@ -3,8 +3,8 @@
 use oast_http::{Method, StatusCode};
 use serde_json::json;
 
-use super::github::{self, repository};
-use super::{list, text_at};
+use super::github::{self, repository_path};
+use super::{fetch_all_pages, text_at};
 use crate::client::{GitHostClient, HostCall};
 use crate::error::{GitHostError, HostFailure};
 use crate::product::HostPermission::{Repository, Statuses, Webhooks};
@@ -16,7 +16,7 @@ pub(crate) async fn pull_requests(
     match github::pull_requests(client).await {
         // A repository without commits has no list of pull requests.
         Err(error) if error.kind == HostFailure::Permission => {
-            let call = HostCall::get(Repository, repository(client));
+            let call = HostCall::get(Repository, repository_path(client));
             match client.call(&call).await {
                 Ok(found) if found["empty"] == true => Ok(Vec::new()),
                 _ => Err(error),
@@ -34,7 +34,10 @@ pub(crate) async fn post_status(
     // Gitea reports an unknown commit as an internal error, which would be retried in vain.
     if reply.status == StatusCode::INTERNAL_SERVER_ERROR {
         let commit = &status.commit;
-        let path = format!("{}/commits/{commit}/statuses?limit=1", repository(client));
+        let path = format!(
+            "{}/commits/{commit}/statuses?limit=1",
+            repository_path(client)
+        );
         let response = client.send(&HostCall::get(Statuses, path)).await?;
         if response.status == StatusCode::NOT_FOUND {
             let message = format!("cannot post statuses: Gitea does not have commit {commit}");
@@ -49,8 +52,8 @@ pub(crate) async fn register_webhook(
     client: &GitHostClient,
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
-    let hooks = format!("{}/hooks", repository(client));
-    let mut earlier = list(client, Webhooks, &hooks).await?;
+    let hooks = format!("{}/hooks", repository_path(client));
+    let mut earlier = fetch_all_pages(client, Webhooks, &hooks).await?;
     earlier.retain(|hook| text_at(hook, "/config/url") == target.url);
     let body = json!({
         "type": "gitea",

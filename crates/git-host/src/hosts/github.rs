@@ -3,14 +3,14 @@
 use oast_http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{is_same, list, list_pull_requests, text_at};
+use super::{fetch_all_pages, is_same, list_pull_requests, text_at};
 use crate::client::{GitHostClient, HostCall};
 use crate::error::GitHostError;
 use crate::product::HostPermission::{self, Deployments, Statuses, Webhooks};
 use crate::report::{
     CommitState, CommitStatus, DeploymentReport, DeploymentState, OpenPullRequest, WebhookTarget,
 };
-use crate::text::{encoded, line};
+use crate::text::{percent_encode, truncate_to_line};
 
 /// Characters in the description of a status or deployment.
 const DESCRIPTION_MAX: usize = 140;
@@ -20,7 +20,7 @@ pub(super) const NAME_MAX: usize = 255;
 const EVENTS: [&str; 2] = ["push", "pull_request"];
 
 /// The repository's path in the API. Gitea has the same.
-pub(crate) fn repository(client: &GitHostClient) -> String {
+pub(crate) fn repository_path(client: &GitHostClient) -> String {
     format!("/repos/{}", client.project.path)
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn repository(client: &GitHostClient) -> String {
 pub(crate) async fn pull_requests(
     client: &GitHostClient,
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
-    let path = format!("{}/pulls?state=open", repository(client));
+    let path = format!("{}/pulls?state=open", repository_path(client));
     let listing = list_pull_requests(client, &path).await?;
     Ok(listing.iter().map(pull_request).collect())
 }
@@ -63,11 +63,11 @@ pub(crate) fn status_call(client: &GitHostClient, status: &CommitStatus) -> Host
     };
     let body = json!({
         "state": state,
-        "context": line(&status.context, NAME_MAX),
-        "description": line(&status.description, DESCRIPTION_MAX),
+        "context": truncate_to_line(&status.context, NAME_MAX),
+        "description": truncate_to_line(&status.description, DESCRIPTION_MAX),
         "target_url": status.url,
     });
-    let path = format!("{}/statuses/{}", repository(client), status.commit);
+    let path = format!("{}/statuses/{}", repository_path(client), status.commit);
     HostCall::post(Statuses, path, body)
 }
 
@@ -75,14 +75,14 @@ pub(crate) fn status_call(client: &GitHostClient, status: &CommitStatus) -> Host
 pub(crate) fn deployment_call(client: &GitHostClient, report: &DeploymentReport) -> HostCall {
     let body = json!({
         "ref": report.commit,
-        "environment": line(&report.environment, NAME_MAX),
-        "description": line(&format!("Rollout {}", report.id), DESCRIPTION_MAX),
+        "environment": truncate_to_line(&report.environment, NAME_MAX),
+        "description": truncate_to_line(&format!("Rollout {}", report.id), DESCRIPTION_MAX),
         "payload": { "rollout": report.id },
         // By default, GitHub merges the default branch into the ref and waits for all statuses.
         "auto_merge": false,
         "required_contexts": [],
     });
-    let path = format!("{}/deployments", repository(client));
+    let path = format!("{}/deployments", repository_path(client));
     HostCall::post(Deployments, path, body)
 }
 
@@ -90,13 +90,15 @@ pub(crate) async fn post_deployment(
     client: &GitHostClient,
     report: &DeploymentReport,
 ) -> Result<u32, GitHostError> {
-    let deployments = format!("{}/deployments", repository(client));
-    let environment = encoded(&line(&report.environment, NAME_MAX));
+    let deployments = format!("{}/deployments", repository_path(client));
+    let environment = percent_encode(&truncate_to_line(&report.environment, NAME_MAX));
     let path = format!(
         "{deployments}?sha={}&environment={environment}",
         report.commit
     );
-    let mut existing_deployments = list(client, Deployments, &path).await?.into_iter();
+    let mut existing_deployments = fetch_all_pages(client, Deployments, &path)
+        .await?
+        .into_iter();
     let (deployment, writes) =
         match existing_deployments.find(|it| text_at(it, "/payload/rollout") == report.id) {
             Some(existing) => (existing, 1),
@@ -113,7 +115,7 @@ pub(crate) async fn post_deployment(
     };
     let body = json!({
         "state": state,
-        "description": line(&report.description, DESCRIPTION_MAX),
+        "description": truncate_to_line(&report.description, DESCRIPTION_MAX),
         "log_url": report.url,
     });
     let id = deployment["id"].as_u64().unwrap_or_default();
@@ -134,8 +136,8 @@ pub(crate) async fn register_webhook(
     client: &GitHostClient,
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
-    let hooks = format!("{}/hooks", repository(client));
-    let mut existing_hooks = list(client, Webhooks, &hooks).await?.into_iter();
+    let hooks = format!("{}/hooks", repository_path(client));
+    let mut existing_hooks = fetch_all_pages(client, Webhooks, &hooks).await?.into_iter();
     let existing = existing_hooks.find(|hook| text_at(hook, "/config/url") == target.url);
     let body = json!({ "active": true, "events": EVENTS, "config": hook_config(target) });
     let call = match existing.and_then(|hook| hook["id"].as_u64()) {

@@ -3,19 +3,19 @@
 use oast_http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{is_same, list, list_pull_requests, text_at};
+use super::{fetch_all_pages, is_same, list_pull_requests, text_at};
 use crate::client::{GitHostClient, HostCall};
 use crate::error::GitHostError;
 use crate::product::HostPermission::{Statuses, Webhooks};
 use crate::report::{CommitState, CommitStatus, OpenPullRequest, WebhookTarget};
-use crate::text::{encoded, line};
+use crate::text::{percent_encode, truncate_to_line};
 
 /// Characters in each field of a status.
 const FIELD_MAX: usize = 255;
 
 /// The project's path in the API.
-pub(crate) fn repository(client: &GitHostClient) -> String {
-    format!("/projects/{}", encoded(&client.project.path))
+pub(crate) fn project_path(client: &GitHostClient) -> String {
+    format!("/projects/{}", percent_encode(&client.project.path))
 }
 
 fn head_ref(number: u64) -> String {
@@ -25,7 +25,7 @@ fn head_ref(number: u64) -> String {
 pub(crate) async fn pull_requests(
     client: &GitHostClient,
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
-    let path = format!("{}/merge_requests?state=opened", repository(client));
+    let path = format!("{}/merge_requests?state=opened", project_path(client));
     let listing = list_pull_requests(client, &path).await?;
     Ok(listing.iter().map(pull_request).collect())
 }
@@ -62,12 +62,12 @@ pub(crate) fn status_call(client: &GitHostClient, status: &CommitStatus) -> Host
     let fits = |text: &String| text.chars().count() <= FIELD_MAX;
     let body = json!({
         "state": state,
-        "name": line(&status.context, FIELD_MAX),
-        "description": line(&status.description, FIELD_MAX),
+        "name": truncate_to_line(&status.context, FIELD_MAX),
+        "description": truncate_to_line(&status.description, FIELD_MAX),
         "target_url": status.url.clone().filter(fits),
         "ref": reference.filter(fits),
     });
-    let path = format!("{}/statuses/{}", repository(client), status.commit);
+    let path = format!("{}/statuses/{}", project_path(client), status.commit);
     HostCall::post(Statuses, path, body)
 }
 
@@ -88,8 +88,8 @@ pub(crate) async fn register_webhook(
     client: &GitHostClient,
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
-    let hooks = format!("{}/hooks", repository(client));
-    let mut existing_hooks = list(client, Webhooks, &hooks).await?.into_iter();
+    let hooks = format!("{}/hooks", project_path(client));
+    let mut existing_hooks = fetch_all_pages(client, Webhooks, &hooks).await?.into_iter();
     let existing = existing_hooks.find(|hook| text_at(hook, "/url") == target.url);
     let body = json!({
         "url": target.url,

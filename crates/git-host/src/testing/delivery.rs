@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::app;
 use crate::product::HostApi;
-use crate::text::hex;
+use crate::text::to_hex;
 
 /// Something that a host reports.
 #[derive(Clone, Copy, Debug)]
@@ -127,7 +127,8 @@ impl TestDelivery {
             _ => payload["repository"] = json!({ "full_name": "acme/web" }),
         }
         let body = payload.to_string();
-        let digits = hex(sign(&Key::new(HMAC_SHA256, secret.as_bytes()), body.as_bytes()).as_ref());
+        let digits =
+            to_hex(sign(&Key::new(HMAC_SHA256, secret.as_bytes()), body.as_bytes()).as_ref());
         let signature = format!("sha256={digits}");
         let mut headers = match kind {
             HostApi::Github => vec![

@@ -7,14 +7,14 @@ use oast_daemon::secret::Secret;
 use oast_http::HeaderMap;
 use ring::hmac::{Context, HMAC_SHA256, Key, Tag};
 
-use super::{header, payload};
+use super::{header_text, json_payload};
 use crate::product::HostApi;
-use crate::text::hex;
+use crate::text::to_hex;
 
 /// The prefix of a GitLab signing token.
 const SIGNING_TOKEN: &[u8] = b"whsec_";
 
-fn mac(key: &[u8], parts: &[&[u8]]) -> Tag {
+fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> Tag {
     let mut context = Context::with_key(&Key::new(HMAC_SHA256, key));
     for part in parts {
         context.update(part);
@@ -25,8 +25,8 @@ fn mac(key: &[u8], parts: &[&[u8]]) -> Tag {
 /// The secret of a GitHub App's webhook. It follows from the private key, because the App has one
 /// webhook for all repositories and teams that use it.
 pub fn app_webhook_secret(private_key: &[u8]) -> Secret<String> {
-    let tag = mac(private_key.trim_ascii(), &[b"oast webhook secret"]);
-    Secret::new(hex(tag.as_ref()))
+    let tag = hmac_sha256(private_key.trim_ascii(), &[b"oast webhook secret"]);
+    Secret::new(to_hex(tag.as_ref()))
 }
 
 /// Checks that the sender of a delivery knows the secret. A final line break in the secret, as a
@@ -66,7 +66,7 @@ pub fn verify_webhook(
     };
     let (bytes, proof) = (proof.as_bytes(), proof.to_str().unwrap_or_default());
     let is_valid = match name {
-        "authorization" => password(proof).is_some_and(|given| given.matches(secret)),
+        "authorization" => basic_auth_password(proof).is_some_and(|given| given.matches(secret)),
         "x-gitlab-token" => constant_time_eq(bytes, secret),
         "webhook-signature" => has_gitlab_signature(headers, body, secret, proof),
         _ => {
@@ -77,13 +77,14 @@ pub fn verify_webhook(
             let digits = digits.to_ascii_lowercase();
             let signs = |signed: &[u8]| {
                 constant_time_eq(
-                    hex(mac(secret, &[signed]).as_ref()).as_bytes(),
+                    to_hex(hmac_sha256(secret, &[signed]).as_ref()).as_bytes(),
                     digits.as_bytes(),
                 )
             };
             // Gitea signs the JSON even if it sends a form.
             signs(body)
-                || (api == HostApi::Gitea && payload(headers, body).is_ok_and(|json| signs(&json)))
+                || (api == HostApi::Gitea
+                    && json_payload(headers, body).is_ok_and(|json| signs(&json)))
         }
     };
     match is_valid {
@@ -96,7 +97,7 @@ pub fn verify_webhook(
 }
 
 /// The password of basic authentication. The user name does not matter.
-fn password(authorization: &str) -> Option<Secret<Vec<u8>>> {
+fn basic_auth_password(authorization: &str) -> Option<Secret<Vec<u8>>> {
     let (scheme, encoded) = authorization.split_once(' ')?;
     let pair = Secret::new(BASE64.decode(encoded.trim()).ok()?);
     let colon = pair.expose().iter().position(|byte| *byte == b':')?;
@@ -109,13 +110,13 @@ fn has_gitlab_signature(headers: &HeaderMap, body: &[u8], secret: &[u8], proof: 
     let key = BASE64.decode(&secret[SIGNING_TOKEN.len()..]).ok();
     let (Some(key), Some(id), Some(time)) = (
         key.filter(|key| !key.is_empty()).map(Secret::new),
-        header(headers, "webhook-id"),
-        header(headers, "webhook-timestamp"),
+        header_text(headers, "webhook-id"),
+        header_text(headers, "webhook-timestamp"),
     ) else {
         return false;
     };
     let start = format!("{id}.{time}.");
-    let tag = mac(key.expose(), &[start.as_bytes(), body]);
+    let tag = hmac_sha256(key.expose(), &[start.as_bytes(), body]);
     let expected = format!("v1,{}", BASE64.encode(tag));
     let mut signatures = proof.split(' ');
     signatures.any(|signature| constant_time_eq(signature.as_bytes(), expected.as_bytes()))

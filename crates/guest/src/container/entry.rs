@@ -11,7 +11,7 @@ use std::ptr::null;
 use libc::{c_int, c_ulong};
 
 use crate::account::UserAccount;
-use crate::sys::{check, control};
+use crate::sys::{check_errno, prctl};
 
 const NET_BIND_SERVICE: c_ulong = 10;
 /// Docker's default capabilities: CHOWN, DAC_OVERRIDE, FOWNER, FSETID, KILL, SETGID, SETUID, SETPCAP,
@@ -51,17 +51,17 @@ impl ContainerEntry {
 
     pub(super) fn apply_to(self, command: &mut Command) {
         let enter = move || {
-            explain(
+            report_failure(
                 self.change_root(),
                 c"The container's files cannot be mounted.\n",
             )?;
             // SAFETY: The pointer refers to a text that the closure owns.
-            let entered = check(unsafe { libc::chdir(self.workdir.as_ptr()) });
-            explain(
+            let entered = check_errno(unsafe { libc::chdir(self.workdir.as_ptr()) });
+            report_failure(
                 entered.map(drop),
                 c"The container's WORKDIR cannot be entered.\n",
             )?;
-            explain(
+            report_failure(
                 self.change_user(),
                 c"The container's USER cannot be assumed. The local cloud supports IDs up to \
                  65535.\n",
@@ -74,7 +74,7 @@ impl ContainerEntry {
     fn change_root(&self) -> io::Result<()> {
         const BIND: c_ulong = libc::MS_BIND | libc::MS_REC;
         // SAFETY: The call takes no pointer.
-        check(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
+        check_errno(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
         // Nothing that is mounted from here on reaches the machine.
         mount(c"none", c"/", libc::MS_SLAVE | libc::MS_REC)?;
         mount(&self.root, &self.root, BIND)?;
@@ -84,10 +84,10 @@ impl ContainerEntry {
         let here = c".".as_ptr();
         // SAFETY: Every pointer refers to a literal or to a text of `self`.
         unsafe {
-            check(libc::chdir(self.root.as_ptr()))?;
+            check_errno(libc::chdir(self.root.as_ptr()))?;
             // The old root ends up on top of the new one, and is then removed.
-            check(libc::syscall(libc::SYS_pivot_root, here, here) as c_int)?;
-            check(libc::umount2(here, libc::MNT_DETACH))?;
+            check_errno(libc::syscall(libc::SYS_pivot_root, here, here) as c_int)?;
+            check_errno(libc::umount2(here, libc::MNT_DETACH))?;
         }
         // Many images log to /proc/1/fd/1, where they expect their own first process.
         let _ = mount(c"/proc/self/fd", c"/proc/1/fd", libc::MS_BIND);
@@ -99,14 +99,14 @@ impl ContainerEntry {
         let user = &self.user;
         for capability in (0..64).filter(|it| !KEPT_CAPABILITIES.contains(it)) {
             // The call fails for a number that this kernel does not have.
-            let _ = control(libc::PR_CAPBSET_DROP, capability, 0);
+            let _ = prctl(libc::PR_CAPBSET_DROP, capability, 0);
         }
-        control(libc::PR_SET_KEEPCAPS, 1, 0)?;
+        prctl(libc::PR_SET_KEEPCAPS, 1, 0)?;
         // SAFETY: The pointer refers to that many groups.
         unsafe {
-            check(libc::setgroups(user.groups.len(), user.groups.as_ptr()))?;
-            check(libc::setgid(user.gid))?;
-            check(libc::setuid(user.uid))?;
+            check_errno(libc::setgroups(user.groups.len(), user.groups.as_ptr()))?;
+            check_errno(libc::setgid(user.gid))?;
+            check_errno(libc::setuid(user.uid))?;
         }
         if user.uid == 0 {
             return Ok(());
@@ -116,19 +116,20 @@ impl ContainerEntry {
         let mut header: [u32; 2] = [CAPABILITY_VERSION, 0];
         // SAFETY: Both arrays have the layout that this version of the call reads.
         let result = unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_ptr()) };
-        check(result as c_int)?;
+        check_errno(result as c_int)?;
         let raise = libc::PR_CAP_AMBIENT_RAISE as c_ulong;
-        control(libc::PR_CAP_AMBIENT, raise, NET_BIND_SERVICE)
+        prctl(libc::PR_CAP_AMBIENT, raise, NET_BIND_SERVICE)
     }
 }
 
 fn mount(source: &CStr, target: &CStr, flags: c_ulong) -> io::Result<()> {
     // SAFETY: Both texts are valid, and these kinds of mount read neither a type nor options.
-    check(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), null(), flags, null()) }).map(drop)
+    check_errno(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), null(), flags, null()) })
+        .map(drop)
 }
 
 /// Writes what failed to the command's own output, because the parent receives only a number.
-fn explain(result: io::Result<()>, message: &CStr) -> io::Result<()> {
+fn report_failure(result: io::Result<()>, message: &CStr) -> io::Result<()> {
     if result.is_err() {
         // SAFETY: The pointer refers to that many bytes.
         unsafe { libc::write(2, message.as_ptr().cast(), message.count_bytes()) };

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::sys::failed;
+use crate::sys::error_context;
 
 /// Linux's limit for the links in one path.
 const MAX_LINKS: usize = 40;
@@ -63,7 +63,7 @@ impl ContainerTree {
             fs::create_dir_all(&found)?;
             Ok(found)
         });
-        created.map_err(failed(format_args!("create the directory {path}")))
+        created.map_err(error_context(format_args!("create the directory {path}")))
     }
 
     /// Creates an empty file unless one exists, and returns the machine's path of it.
@@ -75,7 +75,7 @@ impl ContainerTree {
             }
             Ok(found)
         });
-        created.map_err(failed(format_args!("create the file {path}")))
+        created.map_err(error_context(format_args!("create the file {path}")))
     }
 }
 

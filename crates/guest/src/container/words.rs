@@ -6,7 +6,10 @@ use std::str::Chars;
 
 /// Splits one simple command into its words. It may have quotes, `$NAME` and `${NAME}`. Returns
 /// `None` for a line that needs more of a shell.
-pub(super) fn split(line: &str, variables: &BTreeMap<String, String>) -> Option<Vec<String>> {
+pub(super) fn split_simple_command(
+    line: &str,
+    variables: &BTreeMap<String, String>,
+) -> Option<Vec<String>> {
     let line = line.trim();
     let line = line.strip_prefix("exec ").unwrap_or(line);
     if line.split_whitespace().next()?.contains('=') {
@@ -90,7 +93,7 @@ mod tests {
             shell.args(["-c", &format!("printf '%s\\n' {line}")]);
             let printed = shell.envs(&variables).output().unwrap().stdout;
             let printed = String::from_utf8(printed).unwrap();
-            let words = split(&format!("exec {line}"), &variables).unwrap();
+            let words = split_simple_command(&format!("exec {line}"), &variables).unwrap();
             assert_eq!(words, Vec::from_iter(printed.lines()), "{line}");
         }
         for line in [
@@ -108,7 +111,7 @@ mod tests {
             "a $1",
             "a ~",
         ] {
-            assert_eq!(split(line, &variables), None, "{line}");
+            assert_eq!(split_simple_command(line, &variables), None, "{line}");
         }
     }
 }

@@ -48,7 +48,7 @@ fn a_ticket_for_status_and_logs_changes_nothing() {
     let rights = vec![GuestRight::Status, GuestRight::Logs];
     let signed = GuestTicket { rights, ..ticket() }.sign(&authority());
     let check = GuestCheck::Command {
-        argv: shell("true"),
+        argv: shell_argv("true"),
         interval_ms: 1,
         timeout_ms: 1,
     };

@@ -5,7 +5,7 @@ use super::*;
 pub(super) fn operation(line: &str) -> GuestRun {
     GuestRun {
         operation: format!("../{line}"),
-        command: GuestCommand::Argv(shell(line)),
+        command: GuestCommand::Argv(shell_argv(line)),
         timeout_ms: 600_000,
         attach_only: false,
         cancel: false,
@@ -174,7 +174,7 @@ fn an_operation_can_time_out_be_cancelled_or_fail_to_start() {
 fn exec_relays_input_and_masked_output_and_marks_the_instance() {
     let daemon = TestDaemon::serving(release());
     let mut client = daemon.call(&GuestRequest::Exec(GuestExec {
-        argv: shell("wc -c; printf %s $PASSWORD heron >&2; exit 9"),
+        argv: shell_argv("wc -c; printf %s $PASSWORD heron >&2; exit 9"),
         stdin: true,
         ..GuestExec::default()
     }));
@@ -231,7 +231,7 @@ fn exec_of_a_program_that_cannot_run_ends_as_in_a_shell() {
 fn a_terminal_is_resized_and_its_command_gets_signals() {
     let daemon = TestDaemon::serving(release());
     let mut client = daemon.call(&GuestRequest::Exec(GuestExec {
-        argv: shell("stty -echo -onlcr; stty size; read line; stty size; exec sleep 600"),
+        argv: shell_argv("stty -echo -onlcr; stty size; read line; stty size; exec sleep 600"),
         terminal: Some(GuestTerminal {
             term: String::new(),
             rows: 20,
@@ -260,7 +260,7 @@ fn a_terminal_is_resized_and_its_command_gets_signals() {
 #[test]
 fn exec_is_killed_when_its_connection_ends() {
     let daemon = TestDaemon::serving(release());
-    let argv = shell("trap '' HUP; mkfifo held; echo ready; exec sleep 600 > held");
+    let argv = shell_argv("trap '' HUP; mkfifo held; echo ready; exec sleep 600 > held");
     let mut client = daemon.call(&GuestRequest::Exec(GuestExec {
         argv,
         ..GuestExec::default()

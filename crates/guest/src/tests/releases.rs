@@ -79,17 +79,17 @@ fn a_copy_of_the_disk_does_not_open_in_another_machine() {
     let local = TestDaemon::serving(release());
     let (_root, copy) = local.disk();
     write(&copy.provided(layout::SECRET_FILE), [9; 32]);
-    assert!(crate::store::load(&copy).is_err());
+    assert!(crate::store::load_release(&copy).is_err());
 
     let azure = TestDaemon::start(vm(image(), "AB-1"));
-    control::install(
+    control::install_release(
         &azure.machine,
         &serde_json::to_vec(&release()).unwrap()[..],
         &[],
     )
     .unwrap();
     assert!(
-        crate::store::load(&vm(azure.disk(), "ab-1").1)
+        crate::store::load_release(&vm(azure.disk(), "ab-1").1)
             .unwrap()
             .is_some()
     );
@@ -160,11 +160,12 @@ fn a_boot_test_needs_no_farm() {
     fs::remove_dir_all(machine.provided("")).unwrap();
     write(&machine.provided(layout::RELEASE_FILE), &json);
     let daemon = TestDaemon::start((root, machine));
-    control::wait(&daemon.machine, 60).unwrap();
+    control::wait_until_healthy(&daemon.machine, 60).unwrap();
     assert!(!daemon.machine.state("").exists());
 
     let daemon = TestDaemon::start(image());
-    let error = control::install(&daemon.machine, &json[..], &["fail", "migrate"]).unwrap_err();
+    let error =
+        control::install_release(&daemon.machine, &json[..], &["fail", "migrate"]).unwrap_err();
     assert_eq!(
         error.to_string(),
         "command fail exited with code 6: KeyError: 1"

@@ -53,8 +53,8 @@ fn a_crash_is_reported_with_the_services_own_line_and_a_requested_stop_is_none()
         invocation: "1".to_owned(),
         ..ExitRecord::default()
     };
-    exits::leave(&daemon.machine, &exit("queue", true)).unwrap();
-    exits::leave(&daemon.machine, &exit("web", false)).unwrap();
+    exits::store_record(&daemon.machine, &exit("queue", true)).unwrap();
+    exits::store_record(&daemon.machine, &exit("web", false)).unwrap();
     let status = daemon.until(|status| !status.healthy && status.services[1].log_lines == 3);
     assert_eq!(
         status.problem.unwrap(),
@@ -69,7 +69,7 @@ fn a_crash_is_reported_with_the_services_own_line_and_a_requested_stop_is_none()
         (GuestServiceState::Restarting, 1, 1),
     ];
     assert_eq!(Vec::from_iter(figures), expected);
-    let error = crate::control::wait(&daemon.machine, 600)
+    let error = crate::control::wait_until_healthy(&daemon.machine, 600)
         .unwrap_err()
         .to_string();
     assert!(
@@ -106,7 +106,7 @@ fn a_watcher_replaces_the_check_and_the_metrics_endpoint() {
     });
     let probes = Some(GuestProbes {
         check: Some(GuestCheck::Command {
-            argv: shell("echo no $PASSWORD; test -e ready"),
+            argv: shell_argv("echo no $PASSWORD; test -e ready"),
             interval_ms: 100,
             timeout_ms: 60_000,
         }),

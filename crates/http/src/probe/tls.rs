@@ -31,7 +31,7 @@ static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
 });
 
 /// Starts TLS on `stream`. `host` may have a port.
-pub(super) async fn start(stream: HttpStream, host: &str) -> io::Result<HttpStream> {
+pub(super) async fn start_tls(stream: HttpStream, host: &str) -> io::Result<HttpStream> {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => name,
         _ => host,

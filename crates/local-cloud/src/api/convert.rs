@@ -12,7 +12,7 @@ use crate::runtime::BootMode;
 use crate::spec::{InstanceImage, InvalidSpec, LocalHealthCheck, LocalSetSpec};
 use crate::view::{LocalInstanceView, LocalPhase, SetView};
 
-pub(super) fn image(image: wire::Image) -> InstanceImage {
+pub(super) fn image_from_wire(image: wire::Image) -> InstanceImage {
     InstanceImage {
         name: image.name,
         version: image.version,
@@ -39,26 +39,27 @@ pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec,
             format!("{:?} is not an address like 127.0.0.1:8080", spec.listen),
         )
     })?;
-    let service_port = port("service_port", spec.service_port)?;
+    let service_port = port_from_wire("service_port", spec.service_port)?;
     let mut set = LocalSetSpec::new(&spec.name, &spec.fleet, listen, service_port);
     if let Some(check) = spec.health {
         set.health = health_check(check)?;
     }
-    set.drain_timeout = duration(spec.drain_timeout_ms, set.drain_timeout);
-    set.model = spec.model.map(image);
+    set.drain_timeout = duration_or_default(spec.drain_timeout_ms, set.drain_timeout);
+    set.model = spec.model.map(image_from_wire);
     set.tags = spec.tags.into_iter().collect();
     for (inside, target) in spec.connect {
-        set.connect.insert(port("connect", inside)?, target);
+        set.connect
+            .insert(port_from_wire("connect", inside)?, target);
     }
     set.memory = Some(spec.memory_bytes).filter(|bytes| *bytes != 0);
     Ok(set)
 }
 
-fn port(field: &'static str, number: u32) -> Result<u16, InvalidSpec> {
+fn port_from_wire(field: &'static str, number: u32) -> Result<u16, InvalidSpec> {
     u16::try_from(number).map_err(|_| InvalidSpec::new(field, "must be 1 to 65535"))
 }
 
-pub(super) fn identity(document: String) -> Option<String> {
+pub(super) fn identity_from_wire(document: String) -> Option<String> {
     Some(document).filter(|document| !document.is_empty())
 }
 
@@ -72,7 +73,7 @@ fn health_check(check: wire::HealthCheck) -> Result<LocalHealthCheck, InvalidSpe
     let or = |n: u32, default: u32| if n == 0 { default } else { n };
     Ok(LocalHealthCheck {
         path: check.path,
-        port: Some(port("health.port", check.port)?).filter(|port| *port != 0),
+        port: Some(port_from_wire("health.port", check.port)?).filter(|port| *port != 0),
         status,
         options: ProbeOptions {
             host: Some(check.host).filter(|host| !host.is_empty()),
@@ -80,14 +81,14 @@ fn health_check(check: wire::HealthCheck) -> Result<LocalHealthCheck, InvalidSpe
             https: check.https,
             follow_redirects: check.follow_redirects,
         },
-        interval: duration(check.interval_ms, default.interval),
-        timeout: duration(check.timeout_ms, default.timeout),
+        interval: duration_or_default(check.interval_ms, default.interval),
+        timeout: duration_or_default(check.timeout_ms, default.timeout),
         healthy_after: or(check.healthy_after, default.healthy_after),
         unhealthy_after: or(check.unhealthy_after, default.unhealthy_after),
     })
 }
 
-fn duration(ms: u32, default: Duration) -> Duration {
+fn duration_or_default(ms: u32, default: Duration) -> Duration {
     if ms == 0 {
         default
     } else {
@@ -95,11 +96,11 @@ fn duration(ms: u32, default: Duration) -> Duration {
     }
 }
 
-fn millis(duration: Duration) -> u32 {
+fn saturating_millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-pub(super) fn set(view: &SetView) -> wire::ScaleSet {
+pub(super) fn set_to_wire(view: &SetView) -> wire::ScaleSet {
     let spec = &view.spec;
     let connect = spec.connect.clone().into_iter();
     wire::ScaleSet {
@@ -116,12 +117,12 @@ pub(super) fn set(view: &SetView) -> wire::ScaleSet {
                 headers: spec.health.options.headers.clone().into_iter().collect(),
                 https: spec.health.options.https,
                 follow_redirects: spec.health.options.follow_redirects,
-                interval_ms: millis(spec.health.interval),
-                timeout_ms: millis(spec.health.timeout),
+                interval_ms: saturating_millis(spec.health.interval),
+                timeout_ms: saturating_millis(spec.health.timeout),
                 healthy_after: spec.health.healthy_after,
                 unhealthy_after: spec.health.unhealthy_after,
             }),
-            drain_timeout_ms: millis(spec.drain_timeout),
+            drain_timeout_ms: saturating_millis(spec.drain_timeout),
             model: spec.model.as_ref().map(wire_image),
             tags: spec.tags.clone().into_iter().collect(),
             connect: connect
@@ -142,14 +143,14 @@ pub(super) fn set(view: &SetView) -> wire::ScaleSet {
     }
 }
 
-pub(super) fn state(view: &SetView) -> wire::SetState {
+pub(super) fn set_state_to_wire(view: &SetView) -> wire::SetState {
     wire::SetState {
-        set: Some(set(view)),
-        instances: view.instances.iter().map(instance).collect(),
+        set: Some(set_to_wire(view)),
+        instances: view.instances.iter().map(instance_to_wire).collect(),
     }
 }
 
-pub(super) fn instance(view: &LocalInstanceView) -> wire::Instance {
+pub(super) fn instance_to_wire(view: &LocalInstanceView) -> wire::Instance {
     let record = &view.record;
     wire::Instance {
         set: record.set.clone(),
@@ -157,8 +158,8 @@ pub(super) fn instance(view: &LocalInstanceView) -> wire::Instance {
         etag: record.etag.to_string(),
         revision: view.revision,
         image: Some(wire_image(&record.image)),
-        phase: phase(view.phase).into(),
-        health: health(view.health).into(),
+        phase: phase_to_wire(view.phase).into(),
+        health: health_to_wire(view.health).into(),
         reason: view.reason.clone(),
         draining: record.draining,
         drained: view.drained,
@@ -166,14 +167,14 @@ pub(super) fn instance(view: &LocalInstanceView) -> wire::Instance {
         direct_address: view.direct.map(|a| a.to_string()).unwrap_or_default(),
         boot_mode: boot_mode(view.mode).into(),
         replaced_count: record.replaced_count,
-        history: record.history.iter().map(history).collect(),
+        history: record.history.iter().map(history_entry_to_wire).collect(),
         starts: view.starts,
         daemon_address: view.daemon.map(|a| a.to_string()).unwrap_or_default(),
         machine: record.machine(),
     }
 }
 
-fn history(entry: &HistoryEntry) -> wire::HistoryEntry {
+fn history_entry_to_wire(entry: &HistoryEntry) -> wire::HistoryEntry {
     let kind = match entry.kind {
         OperationKind::Create => wire::OperationKind::Create,
         OperationKind::Reimage => wire::OperationKind::Reimage,
@@ -189,7 +190,7 @@ fn history(entry: &HistoryEntry) -> wire::HistoryEntry {
     }
 }
 
-fn phase(phase: LocalPhase) -> wire::Phase {
+fn phase_to_wire(phase: LocalPhase) -> wire::Phase {
     match phase {
         LocalPhase::Creating => wire::Phase::Creating,
         LocalPhase::Running => wire::Phase::Running,
@@ -201,7 +202,7 @@ fn phase(phase: LocalPhase) -> wire::Phase {
     }
 }
 
-fn health(health: BackendHealth) -> wire::Health {
+fn health_to_wire(health: BackendHealth) -> wire::Health {
     match health {
         BackendHealth::Initializing => wire::Health::Initializing,
         BackendHealth::Healthy => wire::Health::Healthy,

@@ -1,6 +1,6 @@
 //! The one place where the cloud's errors become gRPC codes.
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -12,8 +12,8 @@ use crate::runtime::BootError;
 pub const ETAG_TRAILER: &str = "oast-current-etag";
 
 /// Converts an error to a status whose message contains the whole error chain.
-pub(super) fn of(err: CloudError) -> Status {
-    let text = chain(&err).to_string();
+pub(super) fn error_to_status(err: CloudError) -> Status {
+    let text = error_chain(&err).to_string();
     match err {
         CloudError::NotFound(_) | CloudError::Gone(_) => Status::not_found(text),
         CloudError::Exists(_) => Status::already_exists(text),

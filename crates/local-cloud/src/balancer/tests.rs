@@ -204,7 +204,7 @@ async fn wait(holds: impl Fn() -> bool) {
             SystemClock.sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(&SystemClock, Duration::from_secs(60), waiting)
+    with_timeout(&SystemClock, Duration::from_secs(60), waiting)
         .await
         .expect("the level was not reached");
 }
@@ -223,7 +223,7 @@ async fn balance(tasks: &TaskRegistry) -> Set {
     tasks.spawn(
         "balancer",
         TaskPolicy::BACKGROUND,
-        run(listener, pool.clone(), tasks.clone(), stop.clone()),
+        accept_connections(listener, pool.clone(), tasks.clone(), stop.clone()),
     );
     Set {
         pool,
@@ -249,7 +249,7 @@ impl Set {
         tasks.spawn(
             "health",
             TaskPolicy::BACKGROUND,
-            health::run(
+            health::watch_backend_health(
                 backend.clone(),
                 checks,
                 verdicts,
@@ -345,7 +345,7 @@ async fn without_a_healthy_instance_a_connection_is_reset_at_once() {
     let tasks = tasks();
     let set = balance(&tasks).await;
     set.pool.add(PoolBackend::new("0", false));
-    let answer = timeout(&SystemClock, Duration::from_secs(5), once(set.address)).await;
+    let answer = with_timeout(&SystemClock, Duration::from_secs(5), once(set.address)).await;
     let err = answer.expect("must not hang").unwrap_err();
     assert!(
         err.contains("reset") || err.contains("closed") || err.contains("Broken pipe"),

@@ -99,7 +99,7 @@ impl LoadBalancers {
         let address = listener.local_addr().unwrap_or(address);
         let pool = Arc::new(BackendPool::new(self.clock.clone()));
         let stop = self.stop.child_token();
-        let serve = balancer::run(
+        let serve = balancer::accept_connections(
             listener,
             Arc::clone(&pool),
             self.tasks.clone(),

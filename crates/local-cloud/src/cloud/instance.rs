@@ -90,7 +90,7 @@ impl CloudInstance {
         if let Ok(slot) = &set.slot {
             slot.pool.add(Arc::clone(&backend));
         }
-        let goals = watch::Sender::new(goal(shared, &record, &set.record.spec));
+        let goals = watch::Sender::new(instance_goal(shared, &record, &set.record.spec));
         let identity = InstanceKey {
             set: record.set.clone(),
             id: record.id.clone(),
@@ -184,7 +184,8 @@ impl CloudInstance {
                 Some(OperationKind::Create) | None => LocalPhase::Creating,
             };
             self.reason.clear();
-            self.goals.send_replace(goal(shared, &self.record, set));
+            self.goals
+                .send_replace(instance_goal(shared, &self.record, set));
         }
     }
 
@@ -314,7 +315,11 @@ impl CloudInstance {
     }
 }
 
-fn goal(shared: &CloudContext, record: &InstanceRecord, set: &LocalSetSpec) -> InstanceGoal {
+fn instance_goal(
+    shared: &CloudContext,
+    record: &InstanceRecord,
+    set: &LocalSetSpec,
+) -> InstanceGoal {
     // A forbidden target stays closed instead of failing the boot, so that repairs keep working.
     let mut connect = set.connect.clone();
     connect.retain(|port, target| {
@@ -360,7 +365,7 @@ fn spawn_check(
     stop: &CancellationToken,
 ) {
     let (tell, mut verdicts) = mpsc::channel(VERDICTS);
-    let check = health::run(
+    let check = health::watch_backend_health(
         Arc::clone(backend),
         set.checks.subscribe(),
         tell,

@@ -43,7 +43,7 @@ impl CloudSet {
 
     /// Loads a set from its durable record.
     pub(super) async fn load(record: SetRecord, balancers: &mut LoadBalancers) -> CloudSet {
-        let slot = listen(&record, balancers).await;
+        let slot = acquire_balancer(&record, balancers).await;
         CloudSet::new(record, slot)
     }
 
@@ -52,7 +52,7 @@ impl CloudSet {
         if self.slot.is_ok() || self.record.deleting {
             return false;
         }
-        let slot = listen(&self.record, balancers).await;
+        let slot = acquire_balancer(&self.record, balancers).await;
         let changed = match (&slot, &self.slot) {
             (Ok(slot), _) => {
                 for instance in self.instances.values() {
@@ -156,7 +156,10 @@ impl CloudSet {
     }
 }
 
-async fn listen(record: &SetRecord, balancers: &mut LoadBalancers) -> Result<BalancerSlot, String> {
+async fn acquire_balancer(
+    record: &SetRecord,
+    balancers: &mut LoadBalancers,
+) -> Result<BalancerSlot, String> {
     let Some(address) = record.address.or(record.spec.listen) else {
         return Err(String::new());
     };

@@ -47,7 +47,7 @@ impl ConsoleTail {
 }
 
 /// Copies a sandbox's output until it ends.
-pub(super) fn capture(
+pub(super) fn capture_console(
     tasks: &TaskRegistry,
     sandbox: &mut Sandbox,
     path: Utf8PathBuf,
@@ -62,8 +62,8 @@ pub(super) fn capture(
         }
         let file = Arc::new(tokio::sync::Mutex::new((file.ok(), FILE_MAX)));
         let copies = (
-            copy(stdout, &shared_tail, &file),
-            copy(stderr, &shared_tail, &file),
+            copy_to_console(stdout, &shared_tail, &file),
+            copy_to_console(stderr, &shared_tail, &file),
         );
         tokio::join!(copies.0, copies.1);
     });
@@ -72,7 +72,11 @@ pub(super) fn capture(
 
 type ConsoleFile = tokio::sync::Mutex<(Option<tokio::fs::File>, usize)>;
 
-async fn copy(stream: Option<impl AsyncRead + Unpin>, tail: &ConsoleTail, file: &ConsoleFile) {
+async fn copy_to_console(
+    stream: Option<impl AsyncRead + Unpin>,
+    tail: &ConsoleTail,
+    file: &ConsoleFile,
+) {
     let Some(mut stream) = stream else { return };
     let mut piece = vec![0; 4096];
     while let Ok(n @ 1..) = stream.read(&mut piece).await {

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_sandbox::netns::NamespaceDialer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::balancer::{ACCEPT_PAUSE, reset};
+use crate::balancer::{ACCEPT_PAUSE, reset_on_close};
 use crate::runtime::BootError;
 
 /// Open connections of one instance. Further ones wait, so that it cannot use up our descriptors.
@@ -25,7 +25,7 @@ const CONNECTIONS_MAX: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Forwards each port to its target until the guard is dropped.
-pub(super) async fn forward(
+pub(super) async fn forward_ports(
     dialer: &NamespaceDialer,
     targets: &BTreeMap<u16, String>,
     clock: &SharedClock,
@@ -96,7 +96,7 @@ impl OutboundRoute {
 
     async fn relay(&self, mut client: TcpStream) {
         let connecting = TcpStream::connect(self.target.as_str());
-        let connected = timeout(&*self.clock, CONNECT_TIMEOUT, connecting).await;
+        let connected = with_timeout(&*self.clock, CONNECT_TIMEOUT, connecting).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let was_failing = self.is_failing.swap(connected.is_err(), Ordering::Relaxed);
         match connected {
@@ -105,15 +105,15 @@ impl OutboundRoute {
                 let copied = tokio::io::copy_bidirectional(&mut client, &mut server).await;
                 // Neither side may mistake a broken connection for a complete one.
                 if copied.is_err() {
-                    reset(&client);
-                    reset(&server);
+                    reset_on_close(&client);
+                    reset_on_close(&server);
                 }
             }
             Err(err) => {
                 if !was_failing {
                     tracing::warn!(address = %self.target, %err, "A target of `local.connect` cannot be reached.");
                 }
-                reset(&client);
+                reset_on_close(&client);
             }
         }
     }

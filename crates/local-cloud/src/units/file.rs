@@ -16,7 +16,7 @@ impl UnitFile {
     /// Adds a file's assignments.
     pub(super) fn add(&mut self, text: &str) {
         let mut section = String::new();
-        for line in joined(text) {
+        for line in logical_lines(text) {
             let line = line.trim();
             if line.is_empty() || line.starts_with(['#', ';']) {
                 continue;
@@ -66,7 +66,7 @@ impl UnitFile {
 }
 
 /// Lines with continuations joined; comments in between are left out, as systemd does.
-fn joined(text: &str) -> Vec<String> {
+fn logical_lines(text: &str) -> Vec<String> {
     let mut lines = Vec::new();
     let mut open: Option<String> = None;
     for line in text.lines() {
@@ -94,14 +94,14 @@ fn joined(text: &str) -> Vec<String> {
 ///
 /// # Errors
 /// A quote is not closed, or an escape is unknown.
-pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
+pub(super) fn split_words(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match (quote, c) {
-            (_, '\\') => word.get_or_insert_default().push(escape(&mut chars)?),
+            (_, '\\') => word.get_or_insert_default().push(parse_escape(&mut chars)?),
             (Some(q), c) if c == q => quote = None,
             (Some(_), c) => word.get_or_insert_default().push(c),
             (None, '"' | '\'') => {
@@ -119,7 +119,7 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-fn escape(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
+fn parse_escape(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
     let code = |chars: &mut std::str::Chars<'_>, digits: usize, radix| {
         let text: String = chars.by_ref().take(digits).collect();
         let number = u32::from_str_radix(&text, radix)
@@ -143,7 +143,7 @@ fn escape(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
 }
 
 /// A time span in seconds: `5`, `5s`, `1min 30s`, `500ms`, `infinity` (none).
-pub(super) fn seconds(text: &str) -> Result<Option<f64>, String> {
+pub(super) fn parse_seconds(text: &str) -> Result<Option<f64>, String> {
     if text == "infinity" {
         return Ok(None);
     }

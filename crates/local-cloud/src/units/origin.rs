@@ -21,10 +21,10 @@ const VM_AGENTS: [&str; 2] = ["waagent", "walinuxagent"];
 const WITH_VM_AGENT: [&str; 2] = ["openssh-server", "rsyslog"];
 
 /// Those of `units` that belong to packages beyond the base system.
-pub fn applications(tree: &ImageTree, units: impl IntoIterator<Item = String>) -> Vec<String> {
+pub fn application_units(tree: &ImageTree, units: impl IntoIterator<Item = String>) -> Vec<String> {
     let base = tree.base();
-    let owners = owners(&base);
-    let priorities = priorities(&base);
+    let owners = packages_by_unit(&base);
+    let priorities = package_priorities(&base);
     let is_for_azure = VM_AGENTS.iter().any(|name| priorities.contains_key(*name));
     units
         .into_iter()
@@ -42,7 +42,7 @@ pub fn applications(tree: &ImageTree, units: impl IntoIterator<Item = String>) -
 }
 
 /// Unit file name to package.
-fn owners(tree: &ImageTree) -> BTreeMap<String, String> {
+fn packages_by_unit(tree: &ImageTree) -> BTreeMap<String, String> {
     let mut owners = BTreeMap::new();
     for file in tree.list(INFO) {
         let Some(package) = file.strip_suffix(".list") else {
@@ -66,7 +66,7 @@ fn owners(tree: &ImageTree) -> BTreeMap<String, String> {
 }
 
 /// Package to priority.
-fn priorities(tree: &ImageTree) -> BTreeMap<String, String> {
+fn package_priorities(tree: &ImageTree) -> BTreeMap<String, String> {
     let mut priorities = BTreeMap::new();
     let mut package = "";
     let status = tree.read(STATUS).unwrap_or_default();

@@ -43,7 +43,7 @@ impl StartupPlan {
     pub fn script(&self) -> Result<String, UnsupportedUnit> {
         let mut out = PRELUDE.to_owned();
         for (n, service) in self.services.iter().enumerate() {
-            out.push_str(&functions(n, service));
+            out.push_str(&service_shell_functions(n, service));
         }
         out.push_str("stop_all() {\n  trap '' TERM USR1\n");
         for (n, service) in self.services.iter().enumerate().rev() {
@@ -54,7 +54,7 @@ impl StartupPlan {
         out.push_str("  exit 0\n}\ntrap stop_all TERM\n");
         out.push_str("trap 'say \"$(cat $R/over)\"; exit 1' USR1\n");
         for (n, service) in self.services.iter().enumerate() {
-            let name = quote(&service.name);
+            let name = shell_quote(&service.name);
             let begin = match service.kind {
                 // As with an init, a failed oneshot fails the unit but does not stop the instance.
                 ServiceKind::Oneshot => format!("begin_{n} || say {name} failed\n"),
@@ -82,7 +82,7 @@ impl StartupPlan {
     }
 }
 
-fn functions(n: usize, service: &ServiceUnit) -> String {
+fn service_shell_functions(n: usize, service: &ServiceUnit) -> String {
     let mut begin = String::new();
     for (path, mode) in &service.directories {
         let owner = format!(
@@ -97,42 +97,42 @@ fn functions(n: usize, service: &ServiceUnit) -> String {
         put!(
             begin,
             "  mkdir -p {path} && chmod {} {path} && chown {} {path} || return 1\n",
-            quote(mode),
-            quote(&owner),
-            path = quote(path)
+            shell_quote(mode),
+            shell_quote(&owner),
+            path = shell_quote(path)
         );
     }
     for command in &service.pre {
-        begin.push_str(&step(service, command));
+        begin.push_str(&blocking_command_line(service, command));
     }
     let mut post = String::new();
     for command in &service.post {
-        post.push_str(&step(service, command));
+        post.push_str(&blocking_command_line(service, command));
     }
     let main = match service.kind {
         ServiceKind::Oneshot => {
             for command in &service.start {
-                begin.push_str(&step(service, command));
+                begin.push_str(&blocking_command_line(service, command));
             }
             begin.push_str(&post);
             String::new()
         }
         ServiceKind::Main => format!(
             "  ( exec {} ) & pid=$!; echo $pid > $R/{n}.pid\n{post}  touch $R/{n}.up\n  wait $pid; code=$?\n",
-            line(service, &service.start[0])
+            exec_command_line(service, &service.start[0])
         ),
-        ServiceKind::Forking => forking(n, service, &post),
+        ServiceKind::Forking => forking_service_script(n, service, &post),
     };
     let begin = format!("begin_{n}() {{\n{begin}  return 0\n}}\n");
     if service.kind == ServiceKind::Oneshot {
-        return begin + &stop(n, service);
+        return begin + &stop_function(n, service);
     }
     let again = match service.restart {
         RestartPolicy::Never => "false",
         RestartPolicy::OnFailure => "[ $code -ne 0 ]",
         RestartPolicy::Always => "true",
     };
-    let name = quote(&service.name);
+    let name = shell_quote(&service.name);
     let run = format!(
         "run_{n}() {{\n  trap - USR1 TERM\n  times=0; since=$(date +%s)\n  while :; do\n  code=1\n  \
          if begin_{n}; then\n{main}  fi\n  touch $R/{n}.up\n  {again} || break\n  \
@@ -142,23 +142,23 @@ fn functions(n: usize, service: &ServiceUnit) -> String {
          over {name} ended with code $code\n}}\n",
         service.restart_seconds,
     );
-    begin + &run + &stop(n, service)
+    begin + &run + &stop_function(n, service)
 }
 
 /// The script for a forking service, whose PID file identifies the main process.
-fn forking(n: usize, service: &ServiceUnit, post: &str) -> String {
-    let file = quote(service.pid_file.as_deref().unwrap_or_default());
+fn forking_service_script(n: usize, service: &ServiceUnit, post: &str) -> String {
+    let file = shell_quote(service.pid_file.as_deref().unwrap_or_default());
     format!(
         "  if ( exec {} ); then\n  \
          k=0; while [ ! -s {file} ] && [ $k -lt 50 ]; do sleep 0.02; k=$((k+1)); done\n  \
          pid=$(cat {file} 2>/dev/null); echo \"$pid\" > $R/{n}.pid\n{post}  touch $R/{n}.up\n  \
          while [ -n \"$pid\" ] && kill -0 \"$pid\" 2>/dev/null; do sleep 0.2; done\n  \
          else code=$?; fi\n",
-        line(service, &service.start[0])
+        exec_command_line(service, &service.start[0])
     )
 }
 
-fn stop(n: usize, service: &ServiceUnit) -> String {
+fn stop_function(n: usize, service: &ServiceUnit) -> String {
     let mut out = format!("stop_{n}() {{\n");
     // Kill the restart loop first, or it would restart the stopped service.
     put!(
@@ -166,7 +166,7 @@ fn stop(n: usize, service: &ServiceUnit) -> String {
         "  [ -e $R/{n}.loop ] && kill -KILL $(cat $R/{n}.loop) 2>/dev/null\n"
     );
     for command in &service.stop {
-        put!(out, "  ( {} )\n", line(service, command));
+        put!(out, "  ( {} )\n", exec_command_line(service, command));
     }
     let tenths = (service.stop_seconds * 10.0).ceil();
     put!(
@@ -178,30 +178,33 @@ fn stop(n: usize, service: &ServiceUnit) -> String {
 }
 
 /// A command that must succeed before the next one runs.
-fn step(service: &ServiceUnit, command: &ExecCommand) -> String {
+fn blocking_command_line(service: &ServiceUnit, command: &ExecCommand) -> String {
     let fail = if command.may_fail { "true" } else { "return 1" };
-    format!("  ( exec {} ) || {fail}\n", line(service, command))
+    format!(
+        "  ( exec {} ) || {fail}\n",
+        exec_command_line(service, command)
+    )
 }
 
 /// The command with its full execution environment, ready for `exec`.
-fn line(service: &ServiceUnit, command: &ExecCommand) -> String {
+fn exec_command_line(service: &ServiceUnit, command: &ExecCommand) -> String {
     let mut out = String::from("/usr/bin/env -i");
     let folder = service.working_directory.as_deref();
     if let Some(folder) = folder.map(|f| if f == "~" { "/root" } else { f }) {
-        put!(out, " -C {}", quote(folder.trim_start_matches('-')));
+        put!(out, " -C {}", shell_quote(folder.trim_start_matches('-')));
     }
     out.push_str(" PATH=\"$PATH\" LANG=\"$LANG\"");
     for (name, value) in &service.environment {
-        put!(out, " {name}={}", quote(value));
+        put!(out, " {name}={}", shell_quote(value));
     }
     if !command.as_root && (service.user.is_some() || service.group.is_some()) {
         out.push_str(" /usr/bin/setpriv");
         if let Some(user) = &service.user {
-            put!(out, " --reuid={}", quote(user));
+            put!(out, " --reuid={}", shell_quote(user));
         }
         match (&service.group, &service.user) {
-            (Some(group), _) => put!(out, " --regid={}", quote(group)),
-            (None, Some(user)) => put!(out, " --regid=\"$(id -g {})\"", quote(user)),
+            (Some(group), _) => put!(out, " --regid={}", shell_quote(group)),
+            (None, Some(user)) => put!(out, " --regid=\"$(id -g {})\"", shell_quote(user)),
             (None, None) => {}
         }
         out.push_str(if service.user.is_some() {
@@ -210,21 +213,21 @@ fn line(service: &ServiceUnit, command: &ExecCommand) -> String {
             " --keep-groups --"
         });
     }
-    for word in substitute(&command.words, service) {
+    for word in substitute_variables(&command.words, service) {
         out.push(' ');
         out.push_str(&word);
     }
     // The shell must set the umask, in the same subshell.
     format!(
         "/bin/sh -c 'umask \"$0\" && exec \"$@\"' {} {out}",
-        quote(&service.umask)
+        shell_quote(&service.umask)
     )
 }
 
 /// Quotes the words and substitutes `$NAME` and `${NAME}` from the unit's environment, as systemd
 /// does. A word that is only `$NAME` is split into words; inside a word, the value is inserted
 /// unchanged.
-fn substitute(words: &[String], service: &ServiceUnit) -> Vec<String> {
+fn substitute_variables(words: &[String], service: &ServiceUnit) -> Vec<String> {
     let value = |name: &str| service.environment.get(name).cloned().unwrap_or_default();
     let mut out = Vec::new();
     for word in words {
@@ -232,7 +235,7 @@ fn substitute(words: &[String], service: &ServiceUnit) -> Vec<String> {
             .strip_prefix('$')
             .filter(|n| !n.is_empty() && n.bytes().all(is_name_byte));
         if let Some(name) = whole {
-            out.extend(value(name).split_whitespace().map(quote));
+            out.extend(value(name).split_whitespace().map(shell_quote));
             continue;
         }
         let mut text = String::new();
@@ -253,7 +256,7 @@ fn substitute(words: &[String], service: &ServiceUnit) -> Vec<String> {
             }
         }
         text.push_str(rest);
-        out.push(quote(&text));
+        out.push(shell_quote(&text));
     }
     out
 }
@@ -263,6 +266,6 @@ fn is_name_byte(b: u8) -> bool {
 }
 
 /// A word that the shell takes literally.
-fn quote(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

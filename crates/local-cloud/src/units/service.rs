@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::UnsupportedUnit;
-use super::file::{UnitFile, seconds, split};
+use super::file::{UnitFile, parse_seconds, split_words};
 use super::tree::ImageTree;
 
 /// The service type, which determines when a service counts as started.
@@ -228,11 +228,11 @@ impl ServiceUnit {
             ));
         }
         let user = file.last("Service", "User").map(str::to_owned);
-        let specifiers = |value: &str| expand(value, name);
+        let specifiers = |value: &str| expand_specifiers(value, name);
         let commands = |key: &'static str| -> Result<Vec<ExecCommand>, UnsupportedUnit> {
             let lines = file.all("Service", key).iter();
             lines
-                .map(|line| command(line, name).map_err(|why| refuse(key, &why)))
+                .map(|line| parse_exec_command(line, name).map_err(|why| refuse(key, &why)))
                 .collect()
         };
         let (pre, start) = (commands("ExecStartPre")?, commands("ExecStart")?);
@@ -248,12 +248,12 @@ impl ServiceUnit {
                 ));
             }
         }
-        let environment = environment(file, tree, name, user.as_deref())
+        let environment = unit_environment(file, tree, name, user.as_deref())
             .map_err(|(key, why)| refuse(key, &why))?;
         let span = |key: &'static str| -> Result<Option<f64>, UnsupportedUnit> {
             let value = file.last("Service", key);
             Ok(value
-                .map(seconds)
+                .map(parse_seconds)
                 .transpose()
                 .map_err(|why| refuse(key, &why))?
                 .flatten())
@@ -282,7 +282,7 @@ impl ServiceUnit {
             group: file.last("Service", "Group").map(str::to_owned),
             user,
             working_directory: working.map_err(|why| refuse("WorkingDirectory", &why))?,
-            directories: directories(file),
+            directories: managed_directories(file),
             pid_file,
             umask: file.last("Service", "UMask").unwrap_or("0022").to_owned(),
             restart,
@@ -331,7 +331,7 @@ fn conditions_hold(file: &UnitFile, tree: &ImageTree) -> bool {
     exists && virtual_.all(|v| !matches!(v.as_str(), "!container" | "no" | "false" | "vm"))
 }
 
-fn command(line: &str, unit: &str) -> Result<ExecCommand, String> {
+fn parse_exec_command(line: &str, unit: &str) -> Result<ExecCommand, String> {
     let mut rest = line.trim_start();
     let mut command = ExecCommand {
         words: Vec::new(),
@@ -352,14 +352,14 @@ fn command(line: &str, unit: &str) -> Result<ExecCommand, String> {
         }
         rest = chars.as_str();
     }
-    command.words = split(rest)?;
+    command.words = split_words(rest)?;
     if command.words.iter().any(|w| w == ";") {
         return Err(
             "several commands in one line are not supported; write one line for each".into(),
         );
     }
     for word in &mut command.words {
-        *word = expand(word, unit)?;
+        *word = expand_specifiers(word, unit)?;
     }
     if command.words.is_empty() {
         return Err("names no program".to_owned());
@@ -368,7 +368,7 @@ fn command(line: &str, unit: &str) -> Result<ExecCommand, String> {
 }
 
 /// Replaces specifiers.
-fn expand(text: &str, unit: &str) -> Result<String, String> {
+fn expand_specifiers(text: &str, unit: &str) -> Result<String, String> {
     let stem = unit.rsplit_once('.').map_or(unit, |(stem, _)| stem);
     let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
     let mut out = String::with_capacity(text.len());
@@ -401,7 +401,7 @@ fn expand(text: &str, unit: &str) -> Result<String, String> {
     Ok(out)
 }
 
-fn environment(
+fn unit_environment(
     file: &UnitFile,
     tree: &ImageTree,
     unit: &str,
@@ -425,8 +425,8 @@ fn environment(
         _ => Err(format!("{word:?} is not in the form NAME=VALUE")),
     };
     for line in file.all("Service", "Environment") {
-        for word in split(line).map_err(|why| ("Environment", why))? {
-            let word = expand(&word, unit).map_err(|why| ("Environment", why))?;
+        for word in split_words(line).map_err(|why| ("Environment", why))? {
+            let word = expand_specifiers(&word, unit).map_err(|why| ("Environment", why))?;
             assign(&mut all, &word).map_err(|why| ("Environment", why))?;
         }
     }
@@ -448,7 +448,7 @@ fn environment(
                 continue;
             };
             let words =
-                split(value).map_err(|why| ("EnvironmentFile", format!("{path}: {why}")))?;
+                split_words(value).map_err(|why| ("EnvironmentFile", format!("{path}: {why}")))?;
             assign(&mut all, &format!("{}={}", name.trim(), words.join(" ")))
                 .map_err(|why| ("EnvironmentFile", format!("{path}: {why}")))?;
         }
@@ -464,7 +464,7 @@ fn is_name(name: &str) -> bool {
         && bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
-fn directories(file: &UnitFile) -> Vec<(String, String)> {
+fn managed_directories(file: &UnitFile) -> Vec<(String, String)> {
     let kinds = [
         ("RuntimeDirectory", "/run"),
         ("StateDirectory", "/var/lib"),

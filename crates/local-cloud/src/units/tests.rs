@@ -57,7 +57,7 @@ impl Tree {
     }
 
     fn refusal(&self) -> String {
-        plan(&self.image()).unwrap_err().to_string()
+        plan_startup(&self.image()).unwrap_err().to_string()
     }
 }
 
@@ -76,7 +76,7 @@ fn units_of_the_base_system_are_left_alone_and_after_orders_the_rest() {
         "[Unit]\nAfter=nginx.service\n[Service]\nExecStart=/bin/true\n",
     );
     tree.unit("app.service", "[Service]\nExecStart=/usr/local/bin/app\n");
-    let plan = plan(&tree.image()).unwrap();
+    let plan = plan_startup(&tree.image()).unwrap();
     assert_eq!(
         plan.names().collect::<Vec<_>>(),
         ["app.service", "nginx.service", "zapp.service"]
@@ -110,7 +110,7 @@ fn a_service_of_a_package_that_the_pipeline_asked_for_is_an_application_also_in_
             &format!("{status}Package: {package}\nPriority: {priority}\n\n"),
         );
     }
-    let plan = plan(&tree.image()).unwrap();
+    let plan = plan_startup(&tree.image()).unwrap();
     assert_eq!(plan.names().collect::<Vec<_>>(), ["nginx.service"]);
 }
 
@@ -163,7 +163,7 @@ fn drop_ins_change_a_unit_and_a_masked_one_is_left_out() {
     tree.enable("app", "b.service");
     let masked = tree.path("app").join("etc/systemd/system/b.service");
     std::os::unix::fs::symlink("/dev/null", masked).unwrap();
-    let plan = plan(&tree.image()).unwrap();
+    let plan = plan_startup(&tree.image()).unwrap();
     assert_eq!(plan.names().collect::<Vec<_>>(), ["a.service"]);
     assert_eq!(plan.left_out, ["b.service: masked"]);
     assert_eq!(plan.services[0].start[0].words, ["/bin/b"]);
@@ -183,7 +183,7 @@ fn command_lines_are_split_and_expanded_as_systemd_does() {
          EnvironmentFile=/etc/default/a\nExecStart=/bin/a --region=%i \\\n  -p ${PORT} $OPTS \"it's 100%%\"\n",
     );
     tree.write("app", "etc/passwd", "web:x:33:33::/var/www:/bin/sh\n");
-    let plan = plan(&tree.image()).unwrap();
+    let plan = plan_startup(&tree.image()).unwrap();
     let service = &plan.services[0];
     assert_eq!(service.environment["NAME"], "a b");
     assert_eq!(service.environment["HOME"], "/var/www");
@@ -225,7 +225,7 @@ fn the_script_is_one_the_shell_understands() {
         "once.service",
         "[Service]\nType=oneshot\nExecStart=/bin/a\nExecStart=-/bin/b\n",
     );
-    let script = plan(&tree.image()).unwrap().script().unwrap();
+    let script = plan_startup(&tree.image()).unwrap().script().unwrap();
     let checked = std::process::Command::new("sh")
         .args(["-n", "-c", &script])
         .status()
@@ -252,7 +252,7 @@ fn azures_agents_and_the_services_that_come_with_them_are_not_run() {
     tree.write("app", "lib/systemd/system/web.service", text);
     tree.enable("app", "web.service");
     let image = ImageTree::new(vec![tree.path("base"), tree.path("app")], 1);
-    let planned = plan(&image).unwrap();
+    let planned = plan_startup(&image).unwrap();
     assert_eq!(planned.names().collect::<Vec<_>>(), ["web.service"]);
     let held = crate::agents::drop_ins(|path| image.exists(path));
     assert_eq!(held.len(), 1);

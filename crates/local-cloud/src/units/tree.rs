@@ -85,7 +85,7 @@ impl ImageTree {
         let mut names = BTreeSet::new();
         let mut hidden = BTreeSet::new();
         for layer in self.layers.iter().rev() {
-            let folder = below(layer, &path);
+            let folder = path_in_layer(layer, &path);
             if self.is_whiteout_above(layer, &path) {
                 break;
             }
@@ -110,7 +110,7 @@ impl ImageTree {
     /// Resolves all symbolic links in the path.
     #[must_use]
     pub fn resolve(&self, path: &str) -> Option<Utf8PathBuf> {
-        let mut rest: VecDeque<String> = parts(Utf8Path::new(path)).collect();
+        let mut rest: VecDeque<String> = path_components(Utf8Path::new(path)).collect();
         let mut resolved_path = Utf8PathBuf::from("/");
         let mut links = 0;
         while let Some(part) = rest.pop_front() {
@@ -132,7 +132,11 @@ impl ImageTree {
             if target.is_absolute() {
                 resolved_path = Utf8PathBuf::from("/");
             }
-            for part in parts(&target).collect::<Vec<_>>().into_iter().rev() {
+            for part in path_components(&target)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .rev()
+            {
                 rest.push_front(part);
             }
         }
@@ -142,7 +146,7 @@ impl ImageTree {
     /// The topmost entry at a path whose parent directories are not links.
     fn find(&self, path: &Utf8Path) -> Option<(Utf8PathBuf, Metadata)> {
         for layer in self.layers.iter().rev() {
-            let file = below(layer, path);
+            let file = path_in_layer(layer, path);
             match file.symlink_metadata() {
                 Ok(meta) if is_whiteout(&meta) => return None,
                 Ok(meta) => return Some((file, meta)),
@@ -162,18 +166,18 @@ impl ImageTree {
         let mut parents: Vec<&Utf8Path> = path.ancestors().skip(1).collect();
         parents.reverse();
         parents.into_iter().any(|parent| {
-            let folder = below(layer, parent);
+            let folder = path_in_layer(layer, parent);
             let hides = |m: Metadata| is_whiteout(&m) || !m.is_dir() || is_opaque(&folder);
             folder.symlink_metadata().is_ok_and(hides)
         })
     }
 }
 
-fn below(layer: &Utf8Path, path: &Utf8Path) -> Utf8PathBuf {
+fn path_in_layer(layer: &Utf8Path, path: &Utf8Path) -> Utf8PathBuf {
     layer.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-fn parts(path: &Utf8Path) -> impl Iterator<Item = String> {
+fn path_components(path: &Utf8Path) -> impl Iterator<Item = String> {
     path.components().filter_map(|part| match part {
         Utf8Component::Normal(name) => Some(name.to_owned()),
         Utf8Component::ParentDir => Some("..".to_owned()),

@@ -17,12 +17,19 @@ impl AttributeOptions {
         for found in attributes.iter().filter(|a| a.path().is_ident(attribute)) {
             for item in found.parse_args_with(Punctuated::<Expr, Token![,]>::parse_terminated)? {
                 let (name, values) = match &item {
-                    _ if options.is_empty() && text(&item).starts_with(char::is_uppercase) => {
+                    _ if options.is_empty()
+                        && expression_text(&item).starts_with(char::is_uppercase) =>
+                    {
                         ("format".to_owned(), vec![item.clone()])
                     }
-                    Expr::Assign(pair) => (text(&pair.left), vec![(*pair.right).clone()]),
-                    Expr::Call(call) => (text(&call.func), call.args.iter().cloned().collect()),
-                    flag => (text(flag), Vec::new()),
+                    Expr::Assign(pair) => {
+                        (expression_text(&pair.left), vec![(*pair.right).clone()])
+                    }
+                    Expr::Call(call) => (
+                        expression_text(&call.func),
+                        call.args.iter().cloned().collect(),
+                    ),
+                    flag => (expression_text(flag), Vec::new()),
                 };
                 if !known_keys.split(' ').any(|option| option == name) {
                     return Err(Error::new_spanned(
@@ -56,7 +63,7 @@ impl AttributeOptions {
     }
 }
 
-fn text(expression: &Expr) -> String {
+fn expression_text(expression: &Expr) -> String {
     expression.to_token_stream().to_string()
 }
 
@@ -69,7 +76,7 @@ pub fn call_hook(hook: &Expr, arguments: &TokenStream) -> TokenStream {
 }
 
 /// Returns the first paragraph of a doc comment as one line.
-pub fn description(attributes: &[Attribute]) -> String {
+pub fn doc_summary(attributes: &[Attribute]) -> String {
     let comments = attributes.iter().filter(|a| a.path().is_ident("doc"));
     let lines = comments.filter_map(|a| match &a.meta.require_name_value().ok()?.value {
         Expr::Lit(ExprLit {

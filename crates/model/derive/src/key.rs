@@ -4,7 +4,7 @@ use proc_macro2::TokenStream;
 use quote::quote;
 use syn::{Attribute, Error, Field, GenericArgument, Ident, PathArguments, Result, Type};
 
-use crate::attributes::{AttributeOptions, call_hook, description, lower_words};
+use crate::attributes::{AttributeOptions, call_hook, doc_summary, lower_words};
 
 const FIELD_OPTIONS: &str = "format name alias default required required_if only_if omit short extend \
     read print schema visit skip flatten";
@@ -38,7 +38,7 @@ pub fn key_name(name: &Ident, options: &AttributeOptions) -> TokenStream {
 
 /// Returns the text that editors show for a key.
 pub fn key_description(name: &Ident, attributes: &[Attribute]) -> Result<String> {
-    let text = Some(description(attributes)).filter(|text| !text.is_empty());
+    let text = Some(doc_summary(attributes)).filter(|text| !text.is_empty());
     text.ok_or_else(|| Error::new_spanned(name, "a key needs a doc comment: editors show it"))
 }
 
@@ -81,7 +81,7 @@ pub fn value_code(ty: &Type, options: &AttributeOptions) -> OperationCode {
     };
     let mut schema = quote!(crate::format::ValueFormat::<#ty>::schema(&#format, map.definitions));
     if let Some(extra) = options.value("extend") {
-        schema = quote!(crate::format::merged(#schema, #extra));
+        schema = quote!(crate::format::with_keywords(#schema, #extra));
     }
     let mut visit = call("visit", quote!(visit), quote!(value, key_path, visitor));
     if let Some(own) = options.value("schema") {

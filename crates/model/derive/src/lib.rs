@@ -20,14 +20,14 @@ use attributes::{AttributeOptions, lower_words};
 /// Makes a struct a map with one key per field, or an enum a map with exactly one variant as key.
 #[proc_macro_derive(FileKeys, attributes(keys, key, since))]
 pub fn derive_file_keys(input: TokenStream) -> TokenStream {
-    let code = with_features(&parse_macro_input!(input), map::derive);
+    let code = with_features(&parse_macro_input!(input), map::expand_derive);
     code.unwrap_or_else(Error::into_compile_error).into()
 }
 
 /// Makes an enum without fields a choice of kebab-case words, and gives it `as_str`.
 #[proc_macro_derive(FileKeyword, attributes(keys, key, since))]
 pub fn derive_file_keyword(input: TokenStream) -> TokenStream {
-    let code = with_features(&parse_macro_input!(input), keyword);
+    let code = with_features(&parse_macro_input!(input), expand_file_keyword);
     code.unwrap_or_else(Error::into_compile_error).into()
 }
 
@@ -35,7 +35,7 @@ pub fn derive_file_keyword(input: TokenStream) -> TokenStream {
 /// this one.
 #[proc_macro_derive(UsesFeatures, attributes(since))]
 pub fn derive_uses_features(input: TokenStream) -> TokenStream {
-    let code = since::derive(&parse_macro_input!(input));
+    let code = since::expand_derive(&parse_macro_input!(input));
     code.unwrap_or_else(Error::into_compile_error).into()
 }
 
@@ -46,12 +46,12 @@ fn with_features(
 ) -> Result<proc_macro2::TokenStream> {
     let mut code = derive(input)?;
     if !AttributeOptions::parse(&input.attrs, "keys", map::MAP_OPTIONS)?.has("stores") {
-        code.extend(since::derive(input)?);
+        code.extend(since::expand_derive(input)?);
     }
     Ok(code)
 }
 
-fn keyword(input: &DeriveInput) -> Result<proc_macro2::TokenStream> {
+fn expand_file_keyword(input: &DeriveInput) -> Result<proc_macro2::TokenStream> {
     let name = &input.ident;
     let Data::Enum(data) = &input.data else {
         return Err(Error::new_spanned(name, "`FileKeyword` needs an enum"));
@@ -91,7 +91,7 @@ mod tests {
             ("enum A { /** Text. */ Window }", "this variant needs"),
         ] {
             let input = syn::parse_str(definition).expect("valid Rust");
-            let error = crate::map::derive(&input).expect_err(definition);
+            let error = crate::map::expand_derive(&input).expect_err(definition);
             assert!(error.to_string().contains(expected), "{error}");
         }
     }

@@ -4,25 +4,25 @@ use proc_macro2::TokenStream;
 use quote::quote;
 use syn::{Attribute, Data, DataEnum, DeriveInput, Error, Expr, Fields, Result};
 
-use crate::attributes::{AttributeOptions, call_hook, description};
+use crate::attributes::{AttributeOptions, call_hook, doc_summary};
 use crate::key::{OperationCode, field_code, key_description, key_name, value_code};
 
 pub const MAP_OPTIONS: &str =
     "what schema extend order nullable one_of hint if_text check stores wraps";
 const VARIANT_OPTIONS: &str = "format name extend read print visit skip";
 
-pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
+pub fn expand_derive(input: &DeriveInput) -> Result<TokenStream> {
     let name = &input.ident;
     let options = AttributeOptions::parse(&input.attrs, "keys", MAP_OPTIONS)?;
     let (code, methods) = match &input.data {
         Data::Struct(data) => {
-            let (pattern, mut code) = record(&quote!(Self), &data.fields, &options)?;
+            let (pattern, mut code) = generate_record_code(&quote!(Self), &data.fields, &options)?;
             let (print, visit) = (code.print, code.visit);
             code.print = quote!(let #pattern = value; #print);
             code.visit = quote!(let #pattern = value; #visit);
             (code, wrapper_conversions(&data.fields, &options))
         }
-        Data::Enum(data) => choice(data, &options)?,
+        Data::Enum(data) => generate_enum_code(data, &options)?,
         Data::Union(_) => return Err(Error::new_spanned(name, "a union cannot have keys")),
     };
     let OperationCode {
@@ -91,7 +91,7 @@ fn map_info(attributes: &[Attribute], options: &AttributeOptions) -> TokenStream
     let some =
         |value: Option<TokenStream>| value.map_or_else(|| quote!(None), |v| quote!(Some(#v)));
     let what = options.value("what");
-    let description = description(attributes);
+    let description = doc_summary(attributes);
     let schema = some(options.value("schema").map(|name| quote!(#name)));
     let extend = some(options.value("extend").map(|extra| quote!(|| #extra)));
     let if_text = some(
@@ -112,7 +112,7 @@ fn map_info(attributes: &[Attribute], options: &AttributeOptions) -> TokenStream
 }
 
 /// Returns a pattern that binds all fields, and the code that operates on them.
-fn record(
+fn generate_record_code(
     path: &TokenStream,
     fields: &Fields,
     options: &AttributeOptions,
@@ -161,7 +161,10 @@ fn record(
 /// Returns the code for an enum, and its inherent items.
 ///
 /// The list of keys and their readers come from the same variants, so they cannot disagree.
-fn choice(data: &DataEnum, options: &AttributeOptions) -> Result<(OperationCode, TokenStream)> {
+fn generate_enum_code(
+    data: &DataEnum,
+    options: &AttributeOptions,
+) -> Result<(OperationCode, TokenStream)> {
     let mut arms = OperationCode::default();
     let (mut keys, mut key_arms) = (Vec::new(), quote!());
     let order = options.value_or("order", "").to_string();
@@ -252,7 +255,7 @@ fn nested_map(variant: &syn::Variant) -> Result<(TokenStream, OperationCode)> {
         ));
     }
     let info = map_info(&variant.attrs, &options);
-    let (pattern, code) = record(&quote!(Self::#name), &variant.fields, &options)?;
+    let (pattern, code) = generate_record_code(&quote!(Self::#name), &variant.fields, &options)?;
     let OperationCode {
         read,
         print,

@@ -9,17 +9,24 @@ use crate::attributes::AttributeOptions;
 /// The fields and variants that every version understands. This list is closed.
 const BASELINE: &str = include_str!("baseline.txt");
 
-pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
+pub fn expand_derive(input: &DeriveInput) -> Result<TokenStream> {
     let name = &input.ident;
     let arms = match &input.data {
-        Data::Struct(data) => arm(&quote!(Self), &name.to_string(), &data.fields, None)?,
+        Data::Struct(data) => {
+            generate_match_arm(&quote!(Self), &name.to_string(), &data.fields, None)?
+        }
         Data::Enum(data) => {
             let mut arms = quote!();
             for variant in &data.variants {
                 let ident = &variant.ident;
-                let since = declaration(&name.to_string(), ident, &variant.attrs)?;
+                let since = since_options(&name.to_string(), ident, &variant.attrs)?;
                 let owner = format!("{name}::{ident}");
-                arms.extend(arm(&quote!(Self::#ident), &owner, &variant.fields, since)?);
+                arms.extend(generate_match_arm(
+                    &quote!(Self::#ident),
+                    &owner,
+                    &variant.fields,
+                    since,
+                )?);
             }
             arms
         }
@@ -36,7 +43,7 @@ pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
 }
 
 /// Generates the match arm for a struct or a variant.
-fn arm(
+fn generate_match_arm(
     path: &TokenStream,
     owner: &str,
     fields: &Fields,
@@ -50,7 +57,7 @@ fn arm(
         bindings.push(quote!(#member: #value));
         body.extend(quote!(crate::feature::UsesFeatures::add_features(#value, features);));
         let Some(ident) = &field.ident else { continue };
-        if let Some(since) = declaration(owner, ident, &field.attrs)? {
+        if let Some(since) = since_options(owner, ident, &field.attrs)? {
             let (ty, feature) = (&field.ty, since.value("format"));
             let is_unused = match since.value("unless") {
                 Some(test) => quote!((#test)(#value)),
@@ -63,7 +70,7 @@ fn arm(
 }
 
 /// Returns the options of `#[since(...)]`, which only the baseline may leave out.
-fn declaration(
+fn since_options(
     owner: &str,
     name: &Ident,
     attributes: &[Attribute],
@@ -89,7 +96,7 @@ mod tests {
 
     fn error(definition: &str) -> Option<String> {
         let input = syn::parse_str(definition).expect("valid Rust");
-        derive(&input).err().map(|error| error.to_string())
+        expand_derive(&input).err().map(|error| error.to_string())
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl FleetDemand {
             }
         }
         demand.size = demand.size.max(fleet.spec.size_bounds().0);
-        if let Some(gap) = unserved(fleet, observation) {
+        if let Some(gap) = scale_in_obstacle(fleet, observation) {
             demand.gap = Some(gap);
         }
         demand
@@ -122,7 +122,7 @@ impl FleetDemand {
 
 /// A scale-in removes the last instances, which may be the only ones that work. Instances that it
 /// would remove anyway do not hold it up, or a failed scale-out could never be undone.
-fn unserved(fleet: &FleetRecord, observation: &ObservedFleet) -> Option<String> {
+fn scale_in_obstacle(fleet: &FleetRecord, observation: &ObservedFleet) -> Option<String> {
     let serving = observation.instances.iter().filter(|view| view.available());
     let serving: BTreeSet<_> = serving.map(|view| &view.name).collect();
     let mut smallest = fleet.spec.clone();

@@ -16,13 +16,13 @@ pub(super) struct SetSizes {
 }
 
 /// Adds or removes instances one by one until the fleet has `goal` of them.
-pub(super) fn resize(fleet: &FleetSpec, observation: &ObservedFleet, goal: u32) -> SetSizes {
+pub(super) fn resize_sets(fleet: &FleetSpec, observation: &ObservedFleet, goal: u32) -> SetSizes {
     let size: u32 = fleet.sets.iter().map(|set| set.count).sum();
     let mut sets = fleet.sets.clone();
     let obstacle = match goal.checked_sub(size) {
         Some(0) => None,
-        Some(more) => grow(&mut sets, observation, more),
-        None => shrink(&mut sets, observation, size - goal),
+        Some(more) => grow_sets(&mut sets, observation, more),
+        None => shrink_sets(&mut sets, observation, size - goal),
     };
     let pairs = sets.into_iter().zip(&fleet.sets);
     let changed = pairs.filter(|(new, old)| new.count != old.count);
@@ -33,7 +33,7 @@ pub(super) fn resize(fleet: &FleetSpec, observation: &ObservedFleet, goal: u32) 
 }
 
 /// How full a set is, in millionths of its maximum.
-fn fill(set: &ScaleSet) -> u64 {
+fn fullness_ppm(set: &ScaleSet) -> u64 {
     u64::from(set.count) * 1_000_000 / u64::from(set.bounds().most.max(1))
 }
 
@@ -44,7 +44,7 @@ fn number_in(set: &ScaleSet, view: &InstanceView) -> Option<u32> {
 }
 
 /// Stays within the quota: instances that cannot be created would use up the budget of rollouts.
-fn grow(sets: &mut [ScaleSet], observation: &ObservedFleet, more: u32) -> Option<String> {
+fn grow_sets(sets: &mut [ScaleSet], observation: &ObservedFleet, more: u32) -> Option<String> {
     let quotas = observation.room.iter();
     let mut room: BTreeMap<&RegionName, u32> =
         quotas.map(|room| (&room.region, room.instances)).collect();
@@ -65,7 +65,11 @@ fn grow(sets: &mut [ScaleSet], observation: &ObservedFleet, more: u32) -> Option
             let left = set.region.as_ref().and_then(|region| room.get(region));
             set.count < set.bounds().most && left != Some(&0)
         };
-        let Some(set) = sets.iter_mut().filter(has_room).min_by_key(|set| fill(set)) else {
+        let Some(set) = sets
+            .iter_mut()
+            .filter(has_room)
+            .min_by_key(|set| fullness_ppm(set))
+        else {
             let mut quotas = observation.room.iter();
             let full = quotas.find(|quota| room.get(&quota.region) == Some(&0))?;
             return Some(format!("no quota left in {}: {}", full.region, full.limit));
@@ -79,7 +83,7 @@ fn grow(sets: &mut [ScaleSet], observation: &ObservedFleet, more: u32) -> Option
 }
 
 /// A set loses its highest numbers, so it cannot shrink past a protected instance.
-fn shrink(sets: &mut [ScaleSet], observation: &ObservedFleet, fewer: u32) -> Option<String> {
+fn shrink_sets(sets: &mut [ScaleSet], observation: &ObservedFleet, fewer: u32) -> Option<String> {
     let protected = observation
         .instances
         .iter()
@@ -97,7 +101,7 @@ fn shrink(sets: &mut [ScaleSet], observation: &ObservedFleet, fewer: u32) -> Opt
         let Some(set) = sets
             .iter_mut()
             .filter(can_shrink)
-            .max_by_key(|set| fill(set))
+            .max_by_key(|set| fullness_ppm(set))
         else {
             let view = sets.iter().find_map(last_protected)?;
             return Some(format!("instance {} is protected", view.name));

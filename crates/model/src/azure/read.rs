@@ -10,24 +10,24 @@ use crate::format::*;
 /// A scale set records each pool and its collection rule in a tag, whose value has this limit.
 const TAGGED_ID_MAX: usize = 256;
 
-pub(super) const API_NAME: FixedText<String> = FixedText(word);
+pub(super) const API_NAME: FixedText<String> = FixedText(read_azure_name);
 pub(super) const ENCRYPTION_SET: FixedText<String> = FixedText(encryption_set);
 pub(super) const SECURITY_GROUP: FixedText<String> =
     FixedText(|reader, node| resource_id(reader, node, "Microsoft.Network/networkSecurityGroups"));
 pub(super) const BALANCER_POOL: FixedText<String> =
-    FixedText(|reader, node| pool(reader, node, "loadBalancers"));
+    FixedText(|reader, node| read_backend_pool_id(reader, node, "loadBalancers"));
 pub(super) const GATEWAY_POOL: FixedText<String> =
-    FixedText(|reader, node| pool(reader, node, "applicationGateways"));
+    FixedText(|reader, node| read_backend_pool_id(reader, node, "applicationGateways"));
 pub(super) const COLLECTION_RULE: FixedText<String> =
     FixedText(|reader, node| tagged_id(reader, node, "Microsoft.Insights/dataCollectionRules"));
 pub(super) const WORKSPACE: FixedText<String> =
     FixedText(|reader, node| resource_id(reader, node, "Microsoft.OperationalInsights/workspaces"));
 pub(super) const USER_DATA: FixedText<String> = FixedText(|reader, node| {
     let fits = |text: &str| text.len() <= USER_DATA_MAX;
-    checked(reader, node, "user data of at most 48 KiB", fits)
+    read_validated_text(reader, node, "user data of at most 48 KiB", fits)
 });
 pub(super) const HANDLER_VERSION: FixedText<String> = FixedText(|reader, node| {
-    checked(reader, node, "a version such as 1.0", |text| {
+    read_validated_text(reader, node, "a version such as 1.0", |text| {
         let numbers = text.split('.').map(|part| part.parse::<u32>().is_ok());
         numbers.eq([true, true])
     })
@@ -40,7 +40,7 @@ pub(super) const TAGS: TableOf<FixedText<String>> = TableOf(
 pub(super) const SETTINGS: TableOf<CustomFormat<JsonValue>> = TableOf(
     "`settings`",
     CustomFormat {
-        read: json,
+        read: read_json,
         print: JsonValue::clone,
         schema: |_| true.into(),
     },
@@ -66,7 +66,11 @@ impl ValueFormat<String> for ApiValues {
 }
 
 /// Reports violated rules at one place.
-pub(crate) fn report(reader: &mut DocumentReader, place: TextSpan, violations: Vec<RuleViolation>) {
+pub(crate) fn report_violations(
+    reader: &mut DocumentReader,
+    place: TextSpan,
+    violations: Vec<RuleViolation>,
+) {
     for (problem, fix) in violations {
         reader.error_hint(DiagnosticCode::Contradiction, place, problem, fix);
     }
@@ -99,10 +103,10 @@ pub(super) fn read_tags(
         let message = format!("at most {USER_TAGS_MAX} tags are allowed");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
     }
-    if let Some(name) = rules::duplicate(tags.keys()) {
+    if let Some(name) = rules::first_duplicate(tags.keys()) {
         let message = format!(
             "the tag `{}` is set twice: Azure ignores case",
-            shorten(&name)
+            shorten_for_message(&name)
         );
         reader.error(DiagnosticCode::Contradiction, node.place, message);
     }
@@ -110,10 +114,10 @@ pub(super) fn read_tags(
 }
 
 /// An unquoted scalar is a number or a boolean if JSON spells it the same way.
-fn json(reader: &mut DocumentReader, node: &YamlNode) -> Option<JsonValue> {
+fn read_json(reader: &mut DocumentReader, node: &YamlNode) -> Option<JsonValue> {
     match &node.value {
         YamlValue::Map(_) => Some(SETTINGS.read(reader, node)?.into_iter().collect()),
-        YamlValue::List(_) => reader.list(node, json).map(JsonValue::Array),
+        YamlValue::List(_) => reader.list(node, read_json).map(JsonValue::Array),
         _ if node.is_null() => Some(JsonValue::Null),
         YamlValue::Scalar { text, plain: true } => {
             let exact = |value: &JsonValue| value.to_string().eq(text);
@@ -124,7 +128,7 @@ fn json(reader: &mut DocumentReader, node: &YamlNode) -> Option<JsonValue> {
     }
 }
 
-fn checked(
+fn read_validated_text(
     reader: &mut DocumentReader,
     node: &YamlNode,
     what: &str,
@@ -134,7 +138,7 @@ fn checked(
     if valid(text) {
         return Some(text.to_owned());
     }
-    let message = format!("expected {what}, found `{}`", shorten(text));
+    let message = format!("expected {what}, found `{}`", shorten_for_message(text));
     reader.error(DiagnosticCode::Text, node.place, message);
     None
 }
@@ -144,14 +148,14 @@ fn is_name(text: &str) -> bool {
     (1..=90).contains(&text.len()) && text.bytes().all(allowed) && text.trim_matches('.') == text
 }
 
-fn word(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+fn read_azure_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let what = "a name of at most 90 letters, digits, `-`, `_` and `.`";
-    checked(reader, node, what, is_name)
+    read_validated_text(reader, node, what, is_name)
 }
 
 fn resource_id(reader: &mut DocumentReader, node: &YamlNode, kind: &str) -> Option<String> {
     let form = format!("/subscriptions/*/resourceGroups/*/providers/{kind}/*");
-    checked(reader, node, &format!("an ID of the form {form}"), |id| {
+    read_validated_text(reader, node, &format!("an ID of the form {form}"), |id| {
         let fits = |(form, part): (&str, &str)| match form {
             "*" => is_name(part),
             _ => form.eq_ignore_ascii_case(part),
@@ -165,13 +169,17 @@ fn encryption_set(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
     resource_id(reader, node, "Microsoft.Compute/diskEncryptionSets")
 }
 
-fn pool(reader: &mut DocumentReader, node: &YamlNode, owner: &str) -> Option<String> {
+fn read_backend_pool_id(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    owner: &str,
+) -> Option<String> {
     let kind = format!("Microsoft.Network/{owner}/*/backendAddressPools");
     tagged_id(reader, node, &kind)
 }
 
 fn tagged_id(reader: &mut DocumentReader, node: &YamlNode, kind: &str) -> Option<String> {
-    checked(reader, node, "an ID of at most 256 characters", |id| {
+    read_validated_text(reader, node, "an ID of at most 256 characters", |id| {
         id.len() <= TAGGED_ID_MAX
     })?;
     resource_id(reader, node, kind)

@@ -56,13 +56,13 @@ pub fn definition_name(image: &str, region: &str) -> Option<RuleViolation> {
 }
 
 /// The first value that occurs twice, ignoring case.
-pub(crate) fn duplicate(values: impl Iterator<Item = impl ToString>) -> Option<String> {
+pub(crate) fn first_duplicate(values: impl Iterator<Item = impl ToString>) -> Option<String> {
     let mut seen_items = BTreeSet::new();
     let mut values = values.map(|value| value.to_string());
     values.find(|value| !seen_items.insert(value.to_lowercase()))
 }
 
-pub(crate) fn violated<const N: usize>(
+pub(crate) fn violated_rules<const N: usize>(
     rules: [(bool, &str, &'static str); N],
 ) -> Vec<RuleViolation> {
     let broken = rules.into_iter().filter(|rule| rule.0);

@@ -30,7 +30,7 @@ fn fleet(options: &str) -> CheckedDocument<Vec<Resource>> {
           serve: {{ port: 80 }}, health: {{ http: {{ port: 80 }} }},
           channel: {{ image: web, channel: stable }} }} }}"
     );
-    resource::parse("fleet.yaml", &expand(&text))
+    resource::parse_resources("fleet.yaml", &expand(&text))
 }
 
 fn pipeline(bake: &str, publish: &str) -> CheckedDocument<Pipeline> {
@@ -39,7 +39,7 @@ fn pipeline(bake: &str, publish: &str) -> CheckedDocument<Pipeline> {
           bake: {{ from: debian-12, disk: {{ boot: unified }}, azure: {{ {bake} }} }},
           publish: {{ image: web, channel: stable, regions: [eastus], azure: {{ {publish} }} }} }}"
     );
-    pipeline::parse("oast.yaml", &expand(&text))
+    pipeline::parse_pipeline("oast.yaml", &expand(&text))
 }
 
 fn assert_reported<T>(checked: CheckedDocument<T>, expected: &str) {
@@ -69,7 +69,10 @@ fn fleet_options_survive_printing_and_storing() {
     );
     let stored: Resource = codec::decode(&codec::encode(&read[0])).expect("readable");
     let printed = resource::file::to_yaml(&stored);
-    assert_eq!(resource::parse("", &printed).into_result(), Ok(read));
+    assert_eq!(
+        resource::parse_resources("", &printed).into_result(),
+        Ok(read)
+    );
 }
 
 #[test]
@@ -83,7 +86,10 @@ fn logs_need_an_identity_a_set_of_the_farm_and_no_second_agent() {
         let stored: Resource = codec::decode(&codec::encode(&read[0])).expect("readable");
         let printed = resource::file::to_yaml(&stored);
         assert!(printed.contains("dataCollectionRules/r"), "{printed}");
-        assert_eq!(resource::parse("", &printed).into_result(), Ok(read));
+        assert_eq!(
+            resource::parse_resources("", &printed).into_result(),
+            Ok(read)
+        );
     }
     assert_reported(fleet(&logs), "azure.identity");
     assert_reported(fleet("logs: { rule: dcr-0123 }"), "dataCollectionRules");
@@ -111,7 +117,10 @@ fn pipeline_options_survive_printing_and_storing_and_need_version_3() {
         assert_eq!(read.since(), 3);
         let stored: Pipeline = codec::decode(&codec::encode(&read)).expect("readable");
         let printed = pipeline::file::to_yaml(&stored);
-        assert_eq!(pipeline::parse("", &printed).into_result(), Ok(read));
+        assert_eq!(
+            pipeline::parse_pipeline("", &printed).into_result(),
+            Ok(read)
+        );
     }
 }
 
@@ -211,7 +220,7 @@ fn a_long_definition_name_is_refused_in_every_pipeline_that_uses_azure() {
             "{{ apiVersion: oast/v1, name: web, team: shop, bake: {{ {bake} }},
               publish: {{ image: {image}, channel: stable, regions: [australiasoutheast] }} }}"
         );
-        pipeline::parse("oast.yaml", &text)
+        pipeline::parse_pipeline("oast.yaml", &text)
     };
     let base = "from: { azure: { publisher: p, offer: o, sku: s, version: 1.0.0 } }";
     for bake in [
@@ -262,7 +271,7 @@ fn the_reference_has_a_row_for_every_key_and_a_valid_example() {
     let example = REFERENCE
         .split("```")
         .find_map(|part| part.strip_prefix("yaml"));
-    pipeline::parse("", example.expect("an example"))
+    pipeline::parse_pipeline("", example.expect("an example"))
         .into_result()
         .expect("valid");
 }

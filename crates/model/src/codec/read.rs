@@ -137,17 +137,21 @@ impl<'de> ValueReader<'de> {
             Marker::F64 => ValueToken::Float(f64::from_be_bytes(self.number()?)),
             Marker::FixStr(length) => self.text(length.into())?,
             Marker::Str8 | Marker::Str16 | Marker::Str32 => {
-                let length = self.length(width(marker))?;
+                let length = self.length(length_field_size(marker))?;
                 self.text(length)?
             }
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => {
-                let length = self.length(width(marker))?;
+                let length = self.length(length_field_size(marker))?;
                 ValueToken::Bytes(self.take(length as usize)?)
             }
             Marker::FixArray(length) => ValueToken::List(length.into()),
-            Marker::Array16 | Marker::Array32 => ValueToken::List(self.length(width(marker))?),
+            Marker::Array16 | Marker::Array32 => {
+                ValueToken::List(self.length(length_field_size(marker))?)
+            }
             Marker::FixMap(length) => ValueToken::Map(length.into()),
-            Marker::Map16 | Marker::Map32 => ValueToken::Map(self.length(width(marker))?),
+            Marker::Map16 | Marker::Map32 => {
+                ValueToken::Map(self.length(length_field_size(marker))?)
+            }
             marker => return Err(ValueReadError::Marker(marker)),
         })
     }
@@ -224,7 +228,7 @@ impl<'de> ValueReader<'de> {
 }
 
 /// The size in bytes of the length field that follows this marker.
-fn width(marker: Marker) -> u8 {
+fn length_field_size(marker: Marker) -> u8 {
     match marker {
         Marker::Str8 | Marker::Bin8 => 1,
         Marker::Str16 | Marker::Bin16 | Marker::Array16 | Marker::Map16 => 2,

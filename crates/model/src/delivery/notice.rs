@@ -5,7 +5,7 @@ use crate::excerpt;
 use crate::ledger::TeamNotice;
 use crate::names::TeamName;
 use crate::resource::NotificationEvent;
-use crate::wording::reword;
+use crate::wording::reword_stored_text;
 
 /// Digits of a commit id that a message shows.
 const COMMIT_DIGITS: usize = 12;
@@ -27,7 +27,10 @@ impl NoticeText {
     /// The words for a notice that stands for `replaced` earlier ones.
     pub fn of(notice: &TeamNotice, replaced: u32) -> NoticeText {
         let mut lines = Vec::from_iter(commit_line(notice));
-        let reason = notice.reason.as_ref().map(|it| reword(&it.to_string()));
+        let reason = notice
+            .reason
+            .as_ref()
+            .map(|it| reword_stored_text(&it.to_string()));
         lines.extend(notice.by.as_ref().map(|user| format!("By: {user}")));
         lines.extend(reason.map(|reason| format!("Reason: {reason}")));
         let error = excerpt::error_line(&notice.details);
@@ -49,8 +52,8 @@ impl NoticeText {
             (None, None, None) => "/".to_owned(),
         };
         NoticeText {
-            title: shortened(&title(notice)),
-            lines: lines.iter().map(|line| shortened(line)).collect(),
+            title: truncate_to_line(&notice_title(notice)),
+            lines: lines.iter().map(|line| truncate_to_line(line)).collect(),
             path,
         }
     }
@@ -59,13 +62,13 @@ impl NoticeText {
     pub fn sample(team: &TeamName, rule: &str, user: &str) -> NoticeText {
         NoticeText {
             title: format!("Test of notification rule {rule} of team {team}"),
-            lines: vec![shortened(&format!("By: {user}"))],
+            lines: vec![truncate_to_line(&format!("By: {user}"))],
             path: "/".to_owned(),
         }
     }
 }
 
-fn shortened(text: &str) -> String {
+fn truncate_to_line(text: &str) -> String {
     let line = one_line(text);
     match line.char_indices().nth(LINE_MAX) {
         Some((end, _)) => format!("{}...", &line[..end]),
@@ -73,7 +76,7 @@ fn shortened(text: &str) -> String {
     }
 }
 
-fn title(notice: &TeamNotice) -> String {
+fn notice_title(notice: &TeamNotice) -> String {
     fn shown(value: Option<&impl ToString>) -> String {
         value.map(ToString::to_string).unwrap_or_default()
     }

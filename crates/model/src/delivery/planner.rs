@@ -133,7 +133,7 @@ impl DeliveryPlanner {
                     plan.has_backlog = true;
                     // The failures may be those of one commit, so each other one gets an attempt.
                     let is_untried = entry.failures == 0 && destination.repository().is_some();
-                    if now >= earliest(entry) && (is_untried || now >= record.not_before) {
+                    if now >= earliest_delivery(entry) && (is_untried || now >= record.not_before) {
                         due.push((importance, (key, entry)));
                     }
                 }
@@ -335,7 +335,7 @@ fn shows_failure(entry: &OutboxEntry) -> bool {
 
 /// The earliest time of an entry's delivery. A topic that repeats is held back, and the notices that
 /// arrive meanwhile become one.
-fn earliest(entry: &OutboxEntry) -> Timestamp {
+fn earliest_delivery(entry: &OutboxEntry) -> Timestamp {
     match entry.recent.first() {
         Some(first) if entry.recent.len() >= NOTICE_BURST => {
             entry.not_before.max(*first + BURST_PERIOD)

@@ -4,7 +4,7 @@ use super::one_line;
 use crate::excerpt;
 use crate::ledger::{ReportedRollout, ReportedRun, ReportedState, RolloutStanding, StageKind};
 use crate::task::EndStatus;
-use crate::wording::reword;
+use crate::wording::reword_stored_text;
 
 /// Annotations of one check. GitHub takes this many in a request.
 const ANNOTATIONS_MAX: usize = 50;
@@ -33,7 +33,10 @@ fn stage_name(stage: &StageKind) -> String {
 /// One line for a status. Hosts cut it short, so the cause comes early.
 pub fn describe_run(run: &ReportedRun) -> String {
     let stage = stage_name(&run.stage);
-    let reason = run.reason.as_ref().map(|it| reword(&it.to_string()));
+    let reason = run
+        .reason
+        .as_ref()
+        .map(|it| reword_stored_text(&it.to_string()));
     let with = |start: String, cause: Option<&str>| match cause {
         Some(cause) => format!("{start}: {cause}"),
         None => start,
@@ -72,7 +75,10 @@ pub fn describe_run(run: &ReportedRun) -> String {
 
 /// The summary of a check.
 pub fn summarize_run(run: &ReportedRun) -> String {
-    let reason = run.reason.as_ref().map(|it| reword(&it.to_string()));
+    let reason = run
+        .reason
+        .as_ref()
+        .map(|it| reword_stored_text(&it.to_string()));
     let text = reason.map_or_else(|| describe_run(run), |reason| one_line(&reason));
     format!("Run {}: {text}", run.run)
 }
@@ -92,7 +98,7 @@ pub fn describe_rollout(rollout: &ReportedRollout) -> String {
 }
 
 /// The errors of a failure that name a file and a line.
-pub fn annotations(run: &ReportedRun) -> Vec<SourceAnnotation> {
+pub fn failure_annotations(run: &ReportedRun) -> Vec<SourceAnnotation> {
     let reason = run.reason.as_ref().map(ToString::to_string);
     let mut annotations: Vec<SourceAnnotation> = Vec::new();
     let mut previous = String::new();
@@ -167,7 +173,7 @@ mod tests {
 
     #[test]
     fn only_errors_at_a_line_of_a_relative_file_become_annotations() {
-        let found = annotations(&failure(&[
+        let found = failure_annotations(&failure(&[
             "oast.yaml:4:3: error[E001]: unknown key",
             "./src/a.c:10: undefined reference",
             "web/app.ts(3,5): error TS2304: no such name",

@@ -34,7 +34,7 @@ pub(crate) enum TextPiece<'t> {
     Input(&'t str),
 }
 
-pub(crate) fn pieces(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
+pub(crate) fn split_pieces(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(at) = rest.find(OPEN) {
@@ -75,16 +75,16 @@ pub fn is_name(text: &str) -> bool {
 }
 
 /// Whether a text needs substitution or unescaping.
-pub fn mentions(text: &str) -> bool {
+pub fn needs_substitution(text: &str) -> bool {
     text.contains(OPEN)
 }
 
 /// Reports invalid input references in a text.
-pub fn check(reader: &mut DocumentReader, node: &YamlNode, text: &str) {
-    if !mentions(text) {
+pub fn check_input_references(reader: &mut DocumentReader, node: &YamlNode, text: &str) {
+    if !needs_substitution(text) {
         return;
     }
-    let pieces = match pieces(text) {
+    let pieces = match split_pieces(text) {
         Ok(pieces) => pieces,
         Err(reason) => {
             let hint = format!("write `{ESCAPED}` for a literal `{OPEN}`");
@@ -100,7 +100,7 @@ pub fn check(reader: &mut DocumentReader, node: &YamlNode, text: &str) {
             None => {
                 let message = format!("there is no input `{name}`");
                 let declared_names = reader.scope.declared.keys().map(String::as_str);
-                let hint = match crate::document::suggest::nearest(name, declared_names) {
+                let hint = match crate::document::suggest::nearest_match(name, declared_names) {
                     Some(near) => format!("did you mean `{near}`?"),
                     None => format!(
                         "declare it under `inputs:` as `{name}: {{ type: string, required: true }}`"

@@ -8,13 +8,13 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 /// Prints a value as one YAML document.
-pub fn yaml(value: &Value) -> String {
+pub fn to_yaml(value: &Value) -> String {
     let mut out = String::new();
     match value {
-        Value::Object(map) if !map.is_empty() => block(value, 0, false, &mut out),
-        Value::Array(items) if !items.is_empty() => block(value, 0, false, &mut out),
+        Value::Object(map) if !map.is_empty() => print_block(value, 0, false, &mut out),
+        Value::Array(items) if !items.is_empty() => print_block(value, 0, false, &mut out),
         other => {
-            inline(other, &mut out);
+            print_inline(other, &mut out);
             out.push('\n');
         }
     }
@@ -22,7 +22,7 @@ pub fn yaml(value: &Value) -> String {
 }
 
 /// Prints a non-empty map or list. `hanging` means that the first line is already indented.
-fn block(value: &Value, indent: usize, hanging: bool, out: &mut String) {
+fn print_block(value: &Value, indent: usize, hanging: bool, out: &mut String) {
     let pad = |first: bool, out: &mut String| {
         if !(first && hanging) {
             out.extend(std::iter::repeat_n(' ', indent));
@@ -32,9 +32,9 @@ fn block(value: &Value, indent: usize, hanging: bool, out: &mut String) {
         Value::Object(map) => {
             for (index, (key, value)) in map.iter().enumerate() {
                 pad(index == 0, out);
-                scalar(key, out);
+                print_scalar(key, out);
                 out.push(':');
-                entry(value, indent, out);
+                print_entry_value(value, indent, out);
             }
         }
         Value::Array(items) => {
@@ -43,27 +43,27 @@ fn block(value: &Value, indent: usize, hanging: bool, out: &mut String) {
                 out.push('-');
                 if is_block(item) {
                     out.push(' ');
-                    block(item, indent + 2, true, out);
+                    print_block(item, indent + 2, true, out);
                 } else {
-                    entry(item, indent, out);
+                    print_entry_value(item, indent, out);
                 }
             }
         }
-        other => inline(other, out),
+        other => print_inline(other, out),
     }
 }
 
 /// Prints the value after a key or a dash, including the line ending.
-fn entry(value: &Value, indent: usize, out: &mut String) {
+fn print_entry_value(value: &Value, indent: usize, out: &mut String) {
     match value {
-        Value::String(text) if fits_literal(text) => literal(text, indent + 2, out),
+        Value::String(text) if fits_literal(text) => print_literal_block(text, indent + 2, out),
         value if is_block(value) => {
             out.push('\n');
-            block(value, indent + 2, false, out);
+            print_block(value, indent + 2, false, out);
         }
         other => {
             out.push(' ');
-            inline(other, out);
+            print_inline(other, out);
             out.push('\n');
         }
     }
@@ -77,9 +77,9 @@ fn is_block(value: &Value) -> bool {
     }
 }
 
-fn inline(value: &Value, out: &mut String) {
+fn print_inline(value: &Value, out: &mut String) {
     match value {
-        Value::String(text) => scalar(text, out),
+        Value::String(text) => print_scalar(text, out),
         Value::Object(_) => out.push_str("{}"),
         Value::Array(_) => out.push_str("[]"),
         other => out.push_str(&other.to_string()),
@@ -96,7 +96,7 @@ fn fits_literal(text: &str) -> bool {
         && body.chars().all(|c| c == '\n' || !needs_escape(c))
 }
 
-fn literal(text: &str, indent: usize, out: &mut String) {
+fn print_literal_block(text: &str, indent: usize, out: &mut String) {
     // Use `|-` if the text has no trailing newline.
     out.push_str(if text.ends_with('\n') {
         " |\n"
@@ -112,7 +112,7 @@ fn literal(text: &str, indent: usize, out: &mut String) {
     }
 }
 
-fn scalar(text: &str, out: &mut String) {
+fn print_scalar(text: &str, out: &mut String) {
     if is_plain(text) {
         out.push_str(text);
         return;
@@ -177,6 +177,6 @@ mod tests {
         });
         let expected = "name: web\nport: 80\n\"off\": \"off\"\nempty: {}\nsteps:\n  - run: |\n      a\n      b\n    \
                         name: two lines\n  - run: \"echo \\\"x: y\\\"\"\nlist:\n  - a\n  - 1\n  - - b\n";
-        assert_eq!(yaml(&value), expected);
+        assert_eq!(to_yaml(&value), expected);
     }
 }

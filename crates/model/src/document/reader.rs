@@ -12,7 +12,7 @@ use super::node::{YamlKey, YamlNode, YamlValue};
 use super::suggest;
 use super::yaml::{self, ParsedYaml};
 use crate::document::expression::{self, InputScope};
-use crate::document::rules::{TextRule, in_curly_quotes, lookalike};
+use crate::document::rules::{TextRule, find_lookalike, in_curly_quotes};
 use crate::names;
 use crate::units::{ByteSize, CountOrPercent, TimeSpan, UnitError, parse_bool};
 
@@ -250,7 +250,7 @@ impl DocumentReader {
     /// Reads any scalar as a string. It may contain input references.
     pub fn text(&mut self, node: &YamlNode) -> Option<String> {
         let text = self.scalar(node, "a string")?;
-        expression::check(self, node, text);
+        expression::check_input_references(self, node, text);
         if in_curly_quotes(text) {
             let message = "the curly quotes are part of this string";
             let hint = "use straight quotes (`\"`), or none, if they only delimit the string";
@@ -263,7 +263,7 @@ impl DocumentReader {
     /// substitution.
     pub fn ruled(&mut self, node: &YamlNode, rule: TextRule) -> Option<String> {
         let text = self.text(node)?;
-        if expression::mentions(&text) {
+        if expression::needs_substitution(&text) {
             return Some(text);
         }
         match rule.validate(&text) {
@@ -272,7 +272,10 @@ impl DocumentReader {
                 Some(text)
             }
             Err(wrong) => {
-                let message = format!("`{}` {wrong}", shorten(&without_credentials(&text)));
+                let message = format!(
+                    "`{}` {wrong}",
+                    shorten_for_message(&without_credentials(&text))
+                );
                 self.error(rule.code(), node.place, message);
                 None
             }
@@ -283,7 +286,7 @@ impl DocumentReader {
     fn warn_if_suspicious(&mut self, node: &YamlNode, text: &str, rule: TextRule) {
         match rule {
             TextRule::Command | TextRule::Query if !in_curly_quotes(text) => {
-                let Some((at, intended_text)) = lookalike(text) else {
+                let Some((at, intended_text)) = find_lookalike(text) else {
                     return;
                 };
                 let Some(c) = text[at..].chars().next() else {
@@ -298,7 +301,10 @@ impl DocumentReader {
                 self.warn(DiagnosticCode::Text, place, message, hint);
             }
             TextRule::Source if text.contains('*') => {
-                let message = format!("`{}` is treated as a name, not a pattern", shorten(text));
+                let message = format!(
+                    "`{}` is treated as a name, not a pattern",
+                    shorten_for_message(text)
+                );
                 self.warn(
                     DiagnosticCode::Path,
                     node.place,
@@ -309,9 +315,9 @@ impl DocumentReader {
             TextRule::Source | TextRule::SourceGlob if text.contains('\\') => {
                 let message = format!(
                     "`{}` is a single name that contains a backslash",
-                    shorten(text)
+                    shorten_for_message(text)
                 );
-                let hint = format!("write `{}`", shorten(&text.replace('\\', "/")));
+                let hint = format!("write `{}`", shorten_for_message(&text.replace('\\', "/")));
                 self.warn(DiagnosticCode::Path, node.place, message, hint);
             }
             _ => {}
@@ -326,7 +332,9 @@ impl DocumentReader {
         let start = node.place.offset;
         let source = self.source.get(start..).unwrap_or_default();
         match source.match_indices(character).nth(before) {
-            Some((found, _)) => yaml::at(&self.source, start + found, character.len_utf8()),
+            Some((found, _)) => {
+                yaml::span_at_offset(&self.source, start + found, character.len_utf8())
+            }
             None => node.place,
         }
     }
@@ -334,7 +342,7 @@ impl DocumentReader {
     /// A text that must be the same for every run.
     pub fn fixed<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = self.scalar(node, what)?;
-        if expression::mentions(text) {
+        if expression::needs_substitution(text) {
             let message = format!("{what} cannot depend on an input");
             let hint = "it must be known before a run starts; inputs can be used in commands, env, paths, packages and addresses";
             self.error_hint(DiagnosticCode::InputNotHere, node.place, message, hint);
@@ -356,7 +364,10 @@ impl DocumentReader {
         let text = self.scalar(node, "true or false")?;
         let boolean = parse_bool(text);
         if boolean.is_none() {
-            let message = format!("expected true or false, found `{}`", shorten(text));
+            let message = format!(
+                "expected true or false, found `{}`",
+                shorten_for_message(text)
+            );
             self.error(DiagnosticCode::WrongType, node.place, message);
         }
         boolean
@@ -369,13 +380,16 @@ impl DocumentReader {
         if digits.len() > 18 && digits.bytes().all(|b| b.is_ascii_digit()) {
             let message = format!(
                 "{what} must be between {least} and {most}, found {}",
-                shorten(text)
+                shorten_for_message(text)
             );
             self.error(DiagnosticCode::OutOfRange, node.place, message);
             return None;
         }
         let Ok(number) = text.parse::<i64>() else {
-            let message = format!("{what} must be a whole number, found `{}`", shorten(text));
+            let message = format!(
+                "{what} must be a whole number, found `{}`",
+                shorten_for_message(text)
+            );
             self.error(DiagnosticCode::WrongType, node.place, message);
             return None;
         };
@@ -411,7 +425,7 @@ impl DocumentReader {
     /// Like [`Self::scoped_name`], but another team's `TEAM/NAME` is accepted and keeps its team.
     pub(crate) fn input_name<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
         let text = self.fixed(node, what)?;
-        let (Some(team), name) = names::scoped::split(text) else {
+        let (Some(team), name) = names::scoped::split_team(text) else {
             return self.checked_name(node, what, text);
         };
         if self.team.as_deref() == Some(team) {
@@ -423,7 +437,7 @@ impl DocumentReader {
 
     /// Removes the team from `TEAM/NAME`, and rejects any but the document's own.
     pub(crate) fn without_team<'t>(&mut self, node: &YamlNode, text: &'t str) -> Option<&'t str> {
-        let (Some(team), name) = names::scoped::split(text) else {
+        let (Some(team), name) = names::scoped::split_team(text) else {
             return Some(text);
         };
         if self.team.as_deref() == Some(team) {
@@ -443,8 +457,8 @@ impl DocumentReader {
         match names::check(text) {
             Ok(()) => Some(text),
             Err(error) => {
-                let message = format!("`{}` is not {what}: {error}", shorten(text));
-                match respell(text) {
+                let message = format!("`{}` is not {what}: {error}", shorten_for_message(text));
+                match suggest_valid_name(text) {
                     Some(better) => {
                         self.error_hint(
                             DiagnosticCode::Name,
@@ -500,7 +514,7 @@ impl DocumentReader {
             Ok(value) => return Some(value),
             Err(error) => error,
         };
-        let message = format!("`{}` cannot be read: {error}", shorten(text));
+        let message = format!("`{}` cannot be read: {error}", shorten_for_message(text));
         self.error(code, node.place, message);
         None
     }
@@ -511,8 +525,8 @@ impl DocumentReader {
         if let Some(index) = words.iter().position(|word| *word == text) {
             return Some(index);
         }
-        let message = format!("`{}` is not {what}", shorten(text));
-        let hint = match suggest::nearest(text, words.iter().copied()) {
+        let message = format!("`{}` is not {what}", shorten_for_message(text));
+        let hint = match suggest::nearest_match(text, words.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
             None => format!("one of: {}", words.join(", ")),
         };
@@ -528,7 +542,7 @@ impl DocumentReader {
 }
 
 /// A text that is safe to show in a message of one line.
-pub fn shorten(text: &str) -> String {
+pub fn shorten_for_message(text: &str) -> String {
     const SHOWN: usize = 60;
     let line: String = text
         .chars()
@@ -554,7 +568,7 @@ fn without_credentials(text: &str) -> String {
 }
 
 /// Suggests a valid name by converting to lower case and replacing invalid characters with hyphens.
-pub fn respell(text: &str) -> Option<String> {
+pub fn suggest_valid_name(text: &str) -> Option<String> {
     if !text.is_ascii() {
         return None;
     }

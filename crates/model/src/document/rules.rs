@@ -82,21 +82,21 @@ impl TextRule {
             return Err("contains a NUL character".to_owned());
         }
         match self {
-            Self::Source | Self::SourceGlob => source(text),
-            Self::Exclusion => exclusion(text),
-            Self::Target => target(text),
-            Self::Package => package(text),
+            Self::Source | Self::SourceGlob => check_source_path(text),
+            Self::Exclusion => check_exclusion(text),
+            Self::Target => check_target_path(text),
+            Self::Package => check_package(text),
             Self::SourceLine => source_line(text),
-            Self::Web => address(text, &["http://", "https://"]),
-            Self::Archive => address(text, &["http://", "https://", "file:///"]),
+            Self::Web => check_url(text, &["http://", "https://"]),
+            Self::Archive => check_url(text, &["http://", "https://", "file:///"]),
             Self::Image => text.parse::<ImageReference>().map(drop),
-            Self::Request => request(text),
+            Self::Request => check_request_path(text),
             Self::Host => request_host(text),
             Self::Header if text.contains(char::is_control) => {
                 Err("has a line break or another control character".to_owned())
             }
-            Self::Header => length(text),
-            Self::Unit => unit(text),
+            Self::Header => check_path_length(text),
+            Self::Unit => check_unit_name(text),
             Self::Command if text.trim().is_empty() => Err("is empty".to_owned()),
             Self::Command if text.len() > COMMAND_BYTES_MAX => Err(format!(
                 "has {} bytes, but the limit is {COMMAND_BYTES_MAX}: copy a script instead",
@@ -109,15 +109,15 @@ impl TextRule {
     }
 }
 
-fn length(text: &str) -> RuleVerdict {
+fn check_path_length(text: &str) -> RuleVerdict {
     if text.len() > PATH_BYTES_MAX {
         return Err(format!("is longer than {PATH_BYTES_MAX} bytes"));
     }
     Ok(())
 }
 
-fn source(text: &str) -> RuleVerdict {
-    length(text)?;
+fn check_source_path(text: &str) -> RuleVerdict {
+    check_path_length(text)?;
     if text.is_empty() {
         return Err("is empty: write `.` for the whole repository".to_owned());
     }
@@ -130,8 +130,8 @@ fn source(text: &str) -> RuleVerdict {
     Ok(())
 }
 
-fn exclusion(text: &str) -> RuleVerdict {
-    length(text)?;
+fn check_exclusion(text: &str) -> RuleVerdict {
+    check_path_length(text)?;
     if text.starts_with('!') {
         return Err(
             "begins with `!`, which is not supported: add what you want to keep to a second `copy`"
@@ -147,8 +147,8 @@ fn exclusion(text: &str) -> RuleVerdict {
     Ok(())
 }
 
-fn target(text: &str) -> RuleVerdict {
-    length(text)?;
+fn check_target_path(text: &str) -> RuleVerdict {
+    check_path_length(text)?;
     if !text.starts_with('/') {
         return Err("is not absolute: a path in the image must start with `/`".to_owned());
     }
@@ -158,7 +158,7 @@ fn target(text: &str) -> RuleVerdict {
     Ok(())
 }
 
-fn package(text: &str) -> RuleVerdict {
+fn check_package(text: &str) -> RuleVerdict {
     let (name, version) = text.split_once('=').unwrap_or((text, "0"));
     let (name, arch) = name.split_once(':').unwrap_or((name, "any"));
     let first = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
@@ -186,7 +186,7 @@ fn source_line(text: &str) -> RuleVerdict {
     Err("is not a line of sources.list: `deb URL SUITE COMPONENTS`".to_owned())
 }
 
-fn address(text: &str, schemes: &[&str]) -> RuleVerdict {
+fn check_url(text: &str, schemes: &[&str]) -> RuleVerdict {
     if text.chars().any(|c| c.is_whitespace() || c.is_control()) {
         return Err("contains a space".to_owned());
     }
@@ -203,8 +203,8 @@ fn address(text: &str, schemes: &[&str]) -> RuleVerdict {
     Ok(())
 }
 
-fn request(text: &str) -> RuleVerdict {
-    length(text)?;
+fn check_request_path(text: &str) -> RuleVerdict {
+    check_path_length(text)?;
     if !text.starts_with('/') {
         return Err("does not start with `/`".to_owned());
     }
@@ -218,7 +218,7 @@ fn request(text: &str) -> RuleVerdict {
 }
 
 fn request_host(text: &str) -> RuleVerdict {
-    length(text)?;
+    check_path_length(text)?;
     let name = match text.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
         _ => text,
@@ -240,7 +240,7 @@ fn request_host(text: &str) -> RuleVerdict {
     }
 }
 
-fn unit(text: &str) -> RuleVerdict {
+fn check_unit_name(text: &str) -> RuleVerdict {
     const KINDS: [&str; 6] = [
         ".service", ".socket", ".timer", ".target", ".mount", ".path",
     ];
@@ -263,12 +263,12 @@ pub fn unit_file(path: &str) -> RuleVerdict {
     if !name.contains('.') {
         return Err("has no unit type suffix, such as .service".to_owned());
     }
-    unit(name)
+    check_unit_name(name)
 }
 
 /// Validates a branch or path glob. It can use `*` within a segment, `**` across segments, and `?`.
-pub fn glob(text: &str) -> RuleVerdict {
-    length(text)?;
+pub fn check_glob(text: &str) -> RuleVerdict {
+    check_path_length(text)?;
     if text.is_empty() {
         return Err("is empty".to_owned());
     }
@@ -324,20 +324,20 @@ const ALTERNATIVES_MAX: usize = 100;
 ///
 /// # Errors
 /// A message that continues a sentence starting with the glob.
-pub fn patterns(text: &str, subject: PatternSubject) -> Result<Vec<String>, String> {
+pub fn expand_glob(text: &str, subject: PatternSubject) -> Result<Vec<String>, String> {
     let text = text.trim();
     if subject == PatternSubject::Builds || text.is_empty() {
-        return glob(text).map(|()| vec![text.to_owned()]);
+        return check_glob(text).map(|()| vec![text.to_owned()]);
     }
-    let all = alternatives(text).into_iter().map(|text| {
+    let all = expand_braces(text).into_iter().map(|text| {
         let usual = normalize_pattern(&text, subject);
-        glob(&usual).map(|()| usual)
+        check_glob(&usual).map(|()| usual)
     });
     all.collect()
 }
 
 /// Expands the alternatives in braces.
-fn alternatives(text: &str) -> Vec<String> {
+fn expand_braces(text: &str) -> Vec<String> {
     let mut all = vec![String::new()];
     let mut rest = text;
     while let Some((before, behind)) = rest.split_once('{')
@@ -462,7 +462,7 @@ pub fn never_matches(
 }
 
 /// Whether a pattern matches a file or names one of its parent directories.
-pub fn covers(pattern: &str, path: &str) -> bool {
+pub fn pattern_covers_path(pattern: &str, path: &str) -> bool {
     let last = pattern.rsplit('/').next().unwrap_or(pattern);
     glob_matches(pattern, path)
         || (!last.contains(['*', '?']) && glob_matches(&format!("{pattern}/**"), path))
@@ -470,7 +470,7 @@ pub fn covers(pattern: &str, path: &str) -> bool {
 
 /// Finds the first lookalike character in a command or query, such as a curly quote. Returns its
 /// byte offset and the character that was probably meant.
-pub fn lookalike(code: &str) -> Option<(usize, &'static str)> {
+pub fn find_lookalike(code: &str) -> Option<(usize, &'static str)> {
     let mut quote = None;
     let mut before = ' ';
     let mut signs = code.char_indices().peekable();
@@ -516,7 +516,7 @@ pub fn in_curly_quotes(text: &str) -> bool {
 }
 
 /// Validates the name of an environment variable.
-pub fn variable(text: &str) -> RuleVerdict {
+pub fn check_variable_name(text: &str) -> RuleVerdict {
     let first = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     if first && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
         return Ok(());
@@ -661,7 +661,7 @@ mod tests {
             ("main ", Branches, &["main"]),
         ] {
             let read = read.iter().map(|text| (*text).to_owned()).collect();
-            assert_eq!(patterns(text, subject), Ok(read), "{text:?}");
+            assert_eq!(expand_glob(text, subject), Ok(read), "{text:?}");
         }
         for text in [
             "",
@@ -672,10 +672,10 @@ mod tests {
             "web**",
             "{a}",
         ] {
-            assert!(patterns(text, Paths).is_err(), "{text:?}");
+            assert!(expand_glob(text, Paths).is_err(), "{text:?}");
         }
         let many = "{a,b,c,d,e}".repeat(9);
-        assert!(patterns(&many, Paths).is_err());
+        assert!(expand_glob(&many, Paths).is_err());
     }
 
     #[test]
@@ -718,7 +718,11 @@ mod tests {
             ("docs/*", "docs/a/b.md", false),
             ("**/assets", "web/assets/logo.svg", true),
         ] {
-            assert_eq!(covers(pattern, path), is_covered, "{pattern} on {path}");
+            assert_eq!(
+                pattern_covers_path(pattern, path),
+                is_covered,
+                "{pattern} on {path}"
+            );
         }
     }
 
@@ -730,7 +734,7 @@ mod tests {
             ("apt-get \u{2013}y install nginx", 8),
             ("apt-get\u{a0}install nginx", 7),
         ] {
-            assert_eq!(lookalike(code).map(|(at, _)| at), Some(at), "{code}");
+            assert_eq!(find_lookalike(code).map(|(at, _)| at), Some(at), "{code}");
         }
         for code in [
             "echo \"It\u{2019}s \u{201c}done\u{201d}\"",
@@ -739,7 +743,7 @@ mod tests {
             "cat > a <<'END'\n\u{201c}hi\u{201d}\nEND",
             "echo a \u{2013} b",
         ] {
-            assert_eq!(lookalike(code), None, "{code}");
+            assert_eq!(find_lookalike(code), None, "{code}");
         }
         assert!(in_curly_quotes("\u{201c}<h1>Oast</h1>\u{201d}"));
         assert!(!in_curly_quotes("he said \u{201c}hi\u{201d}"));

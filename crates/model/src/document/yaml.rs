@@ -135,7 +135,7 @@ impl<'t> TreeBuilder<'t> {
     fn read(&mut self) -> Result<(), ParseStop> {
         if self.text.len() > FILE_BYTES_MAX {
             let message = format!("the file has more than {FILE_BYTES_MAX} bytes");
-            self.error(DiagnosticCode::TooLarge, start(), message, None);
+            self.error(DiagnosticCode::TooLarge, start_span(), message, None);
             return Err(ParseStop);
         }
         if self.dialect.is_python() {
@@ -349,7 +349,7 @@ impl<'t> TreeBuilder<'t> {
         let message = format!(
             "{} does not support the tag `{}`",
             self.dialect.program(),
-            super::reader::shorten(&tag_text)
+            super::reader::shorten_for_message(&tag_text)
         );
         if self.dialect.is_python() {
             self.error(DiagnosticCode::Syntax, place, message, None);
@@ -535,7 +535,7 @@ impl<'t> TreeBuilder<'t> {
     /// otherwise multiply.
     fn remember(&mut self, anchor: usize, node: &YamlNode) -> Result<(), ParseStop> {
         if anchor != 0 {
-            let size = size(node);
+            let size = count_nodes(node);
             self.count(size, node.place)?;
             self.anchors.insert(anchor, (node.clone(), size));
         }
@@ -570,7 +570,7 @@ impl<'t> TreeBuilder<'t> {
 
     /// The position of a byte.
     fn at(&self, offset: usize, length: usize) -> TextSpan {
-        at(self.text, offset, length)
+        span_at_offset(self.text, offset, length)
     }
 
     /// The offset and text of a line.
@@ -650,7 +650,7 @@ fn stray_tab(bytes: &[u8], quoted: &[(usize, usize)]) -> Option<usize> {
     None
 }
 
-fn start() -> TextSpan {
+fn start_span() -> TextSpan {
     TextSpan {
         line: 1,
         column: 1,
@@ -659,7 +659,7 @@ fn start() -> TextSpan {
 }
 
 /// The position of a byte in a text.
-pub(super) fn at(text: &str, offset: usize, length: usize) -> TextSpan {
+pub(super) fn span_at_offset(text: &str, offset: usize, length: usize) -> TextSpan {
     let before = &text[..offset];
     let is_end = |(at, byte): &(usize, u8)| match byte {
         b'\n' => true,
@@ -696,14 +696,14 @@ pub(crate) const fn blank_name(c: char) -> &'static str {
     }
 }
 
-fn size(node: &YamlNode) -> usize {
+fn count_nodes(node: &YamlNode) -> usize {
     match &node.value {
         YamlValue::Scalar { .. } | YamlValue::Binary(_) => 1,
-        YamlValue::List(items) => 1 + items.iter().map(size).sum::<usize>(),
+        YamlValue::List(items) => 1 + items.iter().map(count_nodes).sum::<usize>(),
         YamlValue::Map(entries) => {
             1 + entries
                 .iter()
-                .map(|(_, value)| 1 + size(value))
+                .map(|(_, value)| 1 + count_nodes(value))
                 .sum::<usize>()
         }
     }

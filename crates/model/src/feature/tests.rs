@@ -12,7 +12,7 @@ fn pipeline_features(bake: &str, rest: &str) -> FeatureSet {
     let text = format!(
         "apiVersion: oast/v1\nname: web\nteam: shop\nbake: {{ from: debian-12{bake} }}\npublish: {{ image: web, channel: stable }}\n{rest}"
     );
-    let parsed = pipeline::parse("oast.yaml", &text).into_result();
+    let parsed = pipeline::parse_pipeline("oast.yaml", &text).into_result();
     parsed.expect("a valid pipeline").features()
 }
 
@@ -56,7 +56,7 @@ fn a_resource_uses_the_features_of_the_keys_that_it_sets() {
         let text = format!(
             "{{ apiVersion: oast/v1, kind: Team, name: shop, spec: {{ members: [{{ {member}, role: admin }}] }} }}"
         );
-        let parsed = resource::parse("farm.yaml", &text).into_result();
+        let parsed = resource::parse_resources("farm.yaml", &text).into_result();
         parsed.expect("a valid team").features()
     };
     assert_eq!(team("user: ann"), FeatureSet::EMPTY);

@@ -9,14 +9,14 @@ use crate::resource::{FleetSpec, ScaleSet};
 
 /// An instance's name. Validation keeps set names short enough; a set with a longer name has no
 /// instances.
-fn name(set: &ScaleSet, number: u32) -> Option<InstanceName> {
+fn instance_name(set: &ScaleSet, number: u32) -> Option<InstanceName> {
     InstanceName::new(format!("{}-{number}", set.name)).ok()
 }
 
 /// The names of a complete fleet's instances, set by set.
 pub fn instance_names(fleet: &FleetSpec) -> impl Iterator<Item = InstanceName> + '_ {
     let sets = fleet.sets.iter();
-    sets.flat_map(|set| (0..set.count).filter_map(move |number| name(set, number)))
+    sets.flat_map(|set| (0..set.count).filter_map(move |number| instance_name(set, number)))
 }
 
 /// Maximum surge instances that a strategy allows for this fleet size.
@@ -33,14 +33,14 @@ pub fn spare_names(fleet: &FleetSpec, strategy: &RolloutStrategy) -> Vec<Instanc
     let Some(total) = NonZeroU32::new(total) else {
         return Vec::new();
     };
-    let spares = spares(fleet, strategy, total);
+    let spares = surge_instances(fleet, strategy, total);
     spares.map(|(_, name)| name).collect()
 }
 
 /// A fleet's surge instances with their sets. They are numbered after the regular instances and
 /// distributed round-robin over the sets. With `scale`, their names and order follow `maxCount`, so
 /// that a scale-out during a rollout neither takes nor moves them.
-pub(crate) fn spares<'f>(
+pub(crate) fn surge_instances<'f>(
     fleet: &'f FleetSpec,
     strategy: &RolloutStrategy,
     total: NonZeroU32,
@@ -56,7 +56,7 @@ pub(crate) fn spares<'f>(
     };
     let beside = move |round: u32| {
         let sets = fleet.sets.iter().filter(move |set| round < width(set));
-        sets.filter_map(move |set| Some((set, name(set, first(set) + round)?)))
+        sets.filter_map(move |set| Some((set, instance_name(set, first(set) + round)?)))
     };
     (0..rounds).flat_map(beside).take(spare_count)
 }

@@ -22,7 +22,7 @@ impl<T, F: ValueFormat<T>> ValueFormat<Vec<T>> for ListOf<F> {
     }
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
-        container("array", "items", self.0.schema(definitions))
+        container_schema("array", "items", self.0.schema(definitions))
     }
 
     fn visit(&self, items: &mut Vec<T>, path: &str, visitor: &mut TextVisitor<'_>) {
@@ -103,7 +103,7 @@ impl<T, F: ValueFormat<T>> ValueFormat<BTreeMap<String, T>> for TableOf<F> {
     }
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
-        container("object", "additionalProperties", self.1.schema(definitions))
+        container_schema("object", "additionalProperties", self.1.schema(definitions))
     }
 
     fn visit(&self, table: &mut BTreeMap<String, T>, path: &str, visitor: &mut TextVisitor<'_>) {
@@ -113,7 +113,7 @@ impl<T, F: ValueFormat<T>> ValueFormat<BTreeMap<String, T>> for TableOf<F> {
     }
 }
 
-fn container(kind: &str, keyword: &str, content: JsonValue) -> JsonValue {
+fn container_schema(kind: &str, keyword: &str, content: JsonValue) -> JsonValue {
     let mut schema = of_type(kind);
     schema[keyword] = content;
     schema

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use serde_json::Map;
 
-use super::schema::described;
+use super::schema::with_description;
 use super::*;
 use crate::document::{YamlKey, YamlValue, suggest};
 
@@ -86,7 +86,7 @@ impl MapInfo {
         node: &'r YamlNode,
     ) -> Option<MapReader<'r>> {
         if let (Some(text), Some((code, message, hint))) = (node.scalar(), self.if_text) {
-            let hint = hint.replace("$TEXT", &shorten(text));
+            let hint = hint.replace("$TEXT", &shorten_for_message(text));
             reader.error_hint(code, node.place, message, hint);
             return None;
         }
@@ -140,11 +140,11 @@ impl MapInfo {
             schema["required"] = map.required.into();
         }
         if let Some(extra) = self.extend {
-            schema = merged(schema, extra());
+            schema = with_keywords(schema, extra());
         }
         match self.schema {
             Some(name) => definitions.define(name, self.description, schema),
-            None => described(self.description, schema),
+            None => with_description(self.description, schema),
         }
     }
 
@@ -267,8 +267,12 @@ impl<'r> MapReader<'r> {
                 continue;
             }
             has_unknown = true;
-            let message = format!("{} has no key `{}`", self.what, shorten(&key.text));
-            let nearest = suggest::nearest(&key.text, self.known.iter().copied());
+            let message = format!(
+                "{} has no key `{}`",
+                self.what,
+                shorten_for_message(&key.text)
+            );
+            let nearest = suggest::nearest_match(&key.text, self.known.iter().copied());
             // A key that the hint names is not reported as missing, too.
             let hint = match (info.hint(&key.text), nearest) {
                 (Some(hint), _) => {
@@ -283,7 +287,7 @@ impl<'r> MapReader<'r> {
                     self.missing.retain(|key| *key != word);
                     format!("did you mean `{word}`?")
                 }
-                (None, None) => format!("the valid keys are {}", listed(&self.known)),
+                (None, None) => format!("the valid keys are {}", quoted_list(&self.known)),
             };
             self.reader
                 .error_hint(DiagnosticCode::UnknownKey, key.place, message, hint);
@@ -301,7 +305,7 @@ impl<'r> MapReader<'r> {
             let message = format!(
                 "{} needs one of the keys {}",
                 self.what,
-                listed(self.choices)
+                quoted_list(self.choices)
             );
             self.reader
                 .error(DiagnosticCode::NoChoice, self.node.place, message);
@@ -309,7 +313,7 @@ impl<'r> MapReader<'r> {
     }
 }
 
-fn listed(keys: &[&str]) -> String {
+fn quoted_list(keys: &[&str]) -> String {
     keys.iter()
         .map(|key| format!("`{key}`"))
         .collect::<Vec<_>>()

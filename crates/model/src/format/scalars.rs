@@ -114,7 +114,11 @@ impl<T: FromStr<Err = NameError> + AsRef<str>> ValueFormat<T> for ScopedNameForm
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
         let description = "A name, or `TEAM/NAME` with the file's team.";
-        definitions.scalar("ScopedName", description, matching(SCOPED_NAME_PATTERN))
+        definitions.scalar(
+            "ScopedName",
+            description,
+            pattern_schema(SCOPED_NAME_PATTERN),
+        )
     }
 }
 
@@ -132,13 +136,17 @@ impl ValueFormat<ImageName> for InputImageFormat {
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
         let description = "An image of the team, or `TEAM/NAME` for one that another team shares.";
-        definitions.scalar("InputImage", description, matching(SCOPED_NAME_PATTERN))
+        definitions.scalar(
+            "InputImage",
+            description,
+            pattern_schema(SCOPED_NAME_PATTERN),
+        )
     }
 }
 
 pub(crate) fn name_schema(definitions: &mut SchemaDefinitions) -> JsonValue {
     let description = "A name of lowercase letters, digits and hyphens that starts with a letter.";
-    definitions.scalar("Name", description, matching(NAME_PATTERN))
+    definitions.scalar("Name", description, pattern_schema(NAME_PATTERN))
 }
 
 /// An integer within inclusive limits, which must fit the field's type.
@@ -172,7 +180,7 @@ impl ValueFormat<TimeSpan> for DurationIn {
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
         let description = "A duration with its unit, such as 250ms, 30s, 5m or 1h30m.";
-        definitions.scalar("Length", description, matching(DURATION_PATTERN))
+        definitions.scalar("Length", description, pattern_schema(DURATION_PATTERN))
     }
 }
 
@@ -190,7 +198,7 @@ impl ValueFormat<ByteSize> for SizeFormat {
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
         let description = "A size in binary units, such as 512MiB or 4GiB.";
-        definitions.scalar("Size", description, matching(SIZE_PATTERN))
+        definitions.scalar("Size", description, pattern_schema(SIZE_PATTERN))
     }
 }
 

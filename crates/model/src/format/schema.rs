@@ -30,7 +30,7 @@ impl SchemaDefinitions {
     /// key can replace it. Draft 7 ignores the siblings of `$ref`, hence the `allOf`.
     pub(crate) fn define(&mut self, name: &str, description: &str, schema: JsonValue) -> JsonValue {
         if self.is_inlined {
-            return described(description, schema);
+            return with_description(description, schema);
         }
         self.named.insert(name.to_owned(), schema);
         let target = format!("#/definitions/{name}");
@@ -51,7 +51,7 @@ impl SchemaDefinitions {
             "$schema": "http://json-schema.org/draft-07/schema#",
             "title": format!("Oast {kind}"),
         });
-        let mut document = merged(header, root);
+        let mut document = with_keywords(header, root);
         if !self.named.is_empty() {
             document["definitions"] = self.named.into();
         }
@@ -79,7 +79,7 @@ impl<'d> MapSchema<'d> {
     /// Adds a key. Its description replaces that of its format.
     pub(crate) fn key(&mut self, key: &'static str, text: &str, required: bool, schema: JsonValue) {
         self.properties
-            .insert(key.to_owned(), described(text, schema));
+            .insert(key.to_owned(), with_description(text, schema));
         if required {
             self.required.push(key);
         }
@@ -107,7 +107,7 @@ impl<'d> MapSchema<'d> {
 }
 
 /// Sets the description of a schema, as its first keyword.
-pub(super) fn described(text: &str, mut schema: JsonValue) -> JsonValue {
+pub(super) fn with_description(text: &str, mut schema: JsonValue) -> JsonValue {
     if let JsonValue::Object(keywords) = &mut schema {
         keywords.shift_insert(0, "description".to_owned(), text.into());
     }
@@ -115,7 +115,7 @@ pub(super) fn described(text: &str, mut schema: JsonValue) -> JsonValue {
 }
 
 /// Adds the keywords of `extra` to a schema, replacing those that it already has.
-pub(crate) fn merged(mut schema: JsonValue, extra: JsonValue) -> JsonValue {
+pub(crate) fn with_keywords(mut schema: JsonValue, extra: JsonValue) -> JsonValue {
     if let (JsonValue::Object(schema), JsonValue::Object(extra)) = (&mut schema, extra) {
         schema.extend(extra);
     }
@@ -128,7 +128,7 @@ pub(crate) fn of_type(name: &str) -> JsonValue {
 }
 
 /// Returns the schema of a string that matches a regular expression.
-pub(crate) fn matching(pattern: &str) -> JsonValue {
+pub(crate) fn pattern_schema(pattern: &str) -> JsonValue {
     json!({ "type": "string", "pattern": pattern })
 }
 

@@ -106,7 +106,7 @@ impl AccessToken {
 
 /// Names the farm and creates the tokens of its first administrator and its workers. Repeating it
 /// with the same values is harmless; a farm is never renamed.
-pub(super) fn init(
+pub(super) fn init_farm(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: String,
@@ -143,7 +143,7 @@ pub(super) fn init(
 }
 
 /// Creates an access token.
-pub(super) fn create(
+pub(super) fn create_token(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -193,7 +193,7 @@ pub(super) fn create(
         }
         ledger.check_listed(&settles)?;
         if let Some(account) = ledger.check_binding(person)? {
-            users::bind(ledger, cx, &person.name, account);
+            users::bind_name(ledger, cx, &person.name, account);
         }
         ledger.settle_listed(settles);
     }
@@ -253,7 +253,7 @@ impl Ledger {
 }
 
 /// Revokes every token with that name.
-pub(super) fn revoke(
+pub(super) fn revoke_token(
     ledger: &mut Ledger,
     who: &Principal,
     name: &str,

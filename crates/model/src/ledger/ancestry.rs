@@ -103,7 +103,7 @@ pub(super) fn revoked_parent(
 }
 
 /// Hands a version's parents to its children, before it is deleted.
-pub(super) fn bypass(ledger: &mut Ledger, version: &VersionRef) {
+pub(super) fn reparent_children(ledger: &mut Ledger, version: &VersionRef) {
     let Some(record) = ledger.versions.get(version) else {
         return;
     };

@@ -14,7 +14,7 @@ use crate::fleet::{DeployImage, VersionRef};
 use crate::ids::{LeaseToken, RunId};
 use crate::names::{ChannelName, ImageName, SecretName, TeamName, scoped};
 use crate::pipeline::{BootIn, BootTest, ImageCheck, Pipeline, TestSpec};
-use crate::resource::{RemoteAccess, hosted};
+use crate::resource::{RemoteAccess, hosted_repository_name};
 use crate::task::{
     BatchAction, NamedImage, RunOrigin, Task, TaskAssignment, TaskKind, TaskOwner, WorkOrder,
 };
@@ -217,12 +217,18 @@ impl Ledger {
 
     /// The hosted repositories that the submodules of a hosted repository's run may name.
     fn hosted_siblings(&self, run: &Run) -> BTreeMap<String, String> {
-        if !matches!(&run.origin, RunOrigin::Git { url, .. } if hosted(url).is_some()) {
+        if !matches!(&run.origin, RunOrigin::Git { url, .. } if hosted_repository_name(url).is_some())
+        {
             return BTreeMap::new();
         }
         let all = self.repositories.iter().map(|(_, record)| &record.spec);
         all.filter(|spec| spec.team == run.team && !self.is_foreign(&run.team, &spec.url))
-            .filter_map(|spec| Some((scoped::bare(spec.hosted()?).to_owned(), spec.url.clone())))
+            .filter_map(|spec| {
+                Some((
+                    scoped::strip_team(spec.hosted()?).to_owned(),
+                    spec.url.clone(),
+                ))
+            })
             .collect()
     }
 

@@ -601,7 +601,7 @@ pub(super) fn record_events(
 }
 
 /// Prunes the oldest records and records that it did.
-pub(super) fn trim(
+pub(super) fn trim_records(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     records: &[u64],
@@ -645,7 +645,7 @@ pub(super) fn trim(
 }
 
 /// Signs everything up to a record, which must be the newest.
-pub(super) fn seal(
+pub(super) fn seal_records(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     number: u64,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::fault::{self, BatchFault};
 use super::rollout::{fail, finish, without_barring};
-use super::rollout_control::revoked;
+use super::rollout_control::revocation_reason;
 use super::{
     ApplyContext, BatchKind, BatchPhase, BeginBatch, CommandRejection, CommandReply, FleetRecord,
     Ledger, Rollout, RolloutBatch, RolloutPhase, hook, lease, replacement, replica, revisions,
@@ -242,7 +242,7 @@ pub(super) fn check_terms(
     let Some(rollout) = open.filter(|rollout| rollout.phase != RolloutPhase::RollingBack) else {
         return Ok(());
     };
-    if let Some(problem) = revoked(ledger, &rollout.to) {
+    if let Some(problem) = revocation_reason(ledger, &rollout.to) {
         return Err(CommandRejection::Forbidden(problem));
     }
     if rollout.back {
@@ -422,7 +422,7 @@ pub(super) fn batch_done(
     batch.readings = output.readings;
     if let Some(reason) = failure {
         let fault = BatchFault::of_report(&output.instances, &batch.readings);
-        fault::record(ledger, id, fault);
+        fault::record_fault(ledger, id, fault);
         batch_failed(ledger, cx, id, task, reason);
         return;
     }
@@ -481,7 +481,7 @@ pub(super) fn batch_errored(
     task: TaskId,
     reason: String,
 ) {
-    fault::record(ledger, id, BatchFault::Infrastructure);
+    fault::record_fault(ledger, id, BatchFault::Infrastructure);
     without_barring(ledger, id, |ledger| {
         batch_failed(ledger, cx, id, task, reason)
     });
@@ -551,7 +551,7 @@ pub(super) fn apply_verdict(
             true => BatchFault::GateUndecided,
             false => BatchFault::of_readings(&batch.readings),
         };
-        fault::record(ledger, id, fault);
+        fault::record_fault(ledger, id, fault);
         batch_failed(ledger, cx, id, task, verdict.reason);
     }
     Ok(CommandReply::Done)

@@ -4,8 +4,10 @@
 use super::{CommandRejection, Ledger, SubmitRun, pool};
 use crate::feature::Feature;
 use crate::names::TeamName;
-use crate::principal::{AccessDenied, AccessVerb, Principal, authorize};
-use crate::resource::{FleetSpec, RepositorySpec, Resource, hosted, owner_of_hosted};
+use crate::principal::{AccessDenied, AccessVerb, Principal, authorize_access};
+use crate::resource::{
+    FleetSpec, RepositorySpec, Resource, hosted_repository_name, owner_of_hosted,
+};
 use crate::task::RunOrigin;
 
 fn foreign_repository_error(url: &str) -> CommandRejection {
@@ -58,7 +60,7 @@ impl Ledger {
     /// Whether a URL refers to another team's hosted repository. Such a URL is never watched or
     /// fetched.
     pub fn is_foreign(&self, team: &TeamName, url: &str) -> bool {
-        let owner = hosted(url).and_then(|hosted| self.owner_of_hosted(hosted));
+        let owner = hosted_repository_name(url).and_then(|hosted| self.owner_of_hosted(hosted));
         owner.is_some_and(|owner| owner != team)
     }
 
@@ -99,7 +101,7 @@ impl Ledger {
             None => None,
         };
         if let Some(gets) = gets
-            && authorize(who, AccessVerb::Manage, None).is_err()
+            && authorize_access(who, AccessVerb::Manage, None).is_err()
         {
             return Some(CommandRejection::Denied(AccessDenied {
                 principal: who.name.clone(),

@@ -122,7 +122,7 @@ impl Ledger {
 
 /// Replaces the claims in a reported layer with what the ledger knows. A reused layer keeps its
 /// recorded builder. Any other layer counts as built by the reporter, because the farm signs that.
-pub(super) fn verified(
+pub(super) fn verified_layer(
     ledger: &Ledger,
     lease: &Lease,
     step: usize,
@@ -159,7 +159,7 @@ pub(super) fn verified(
 
 /// Whether a layer was built on that of the previous step. A step that only changes settings repeats
 /// that layer instead, and adds nothing to the cache.
-fn continues(previous: Option<&StepRecord>, layer: &CachedLayer) -> bool {
+fn is_built_on_previous(previous: Option<&StepRecord>, layer: &CachedLayer) -> bool {
     match previous.and_then(StepRecord::layer) {
         Some(previous) => {
             layer.parent == Some(previous.key)
@@ -171,7 +171,7 @@ fn continues(previous: Option<&StepRecord>, layer: &CachedLayer) -> bool {
 
 /// The index under which the layer of one of `steps` enters the cache; None if it does not.
 /// The first layer of a key wins, unless its parent is no longer the cached one.
-pub(super) fn admit(
+pub(super) fn admission_index(
     ledger: &Ledger,
     run: RunId,
     reporter: Option<&WorkerName>,
@@ -183,7 +183,7 @@ pub(super) fn admit(
     let run = ledger.runs.get(&run).filter(|run| !run.no_cache)?;
     let previous = steps[..step].last();
     let previous = previous.filter(|previous| previous.stage == steps[step].stage);
-    if ledger.has(Feature::CacheSections) && !continues(previous, layer) {
+    if ledger.has(Feature::CacheSections) && !is_built_on_previous(previous, layer) {
         return None;
     }
     let chain = run

@@ -83,15 +83,15 @@ impl StepPrefix {
     fn sections(&self, owner: &str, scope: &TrustScope) -> StepSections {
         StepSections {
             shared: (!self.has_team_data).then(|| CacheSection::of(&self.digest)),
-            private: CacheSection::of(&hash(&(self.digest, owner))),
+            private: CacheSection::of(&hash_inputs(&(self.digest, owner))),
             own: scope
                 .is_pull_request()
-                .then(|| CacheSection::of(&hash(&(self.digest, scope)))),
+                .then(|| CacheSection::of(&hash_inputs(&(self.digest, scope)))),
         }
     }
 }
 
-fn hash(inputs: &impl Serialize) -> Digest {
+fn hash_inputs(inputs: &impl Serialize) -> Digest {
     Digest::of(&codec::encode(inputs))
 }
 
@@ -116,7 +116,7 @@ pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
             .and_then(|stage| ends.get(stage))
             .cloned();
         let (mut prefix, mut environment) =
-            inherited.unwrap_or_else(|| (base(bake, chain, &trust), fresh.clone()));
+            inherited.unwrap_or_else(|| (base_prefix(bake, chain, &trust), fresh.clone()));
         environment.env.extend(chain.env.clone());
         let mut sections = prefix.sections(&owner, &scope);
         all.push(sections);
@@ -141,7 +141,13 @@ pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
                     false => &scope,
                 };
                 prefix = StepPrefix {
-                    digest: hash(&(prefix.digest, trust, essence(action), settings, limits)),
+                    digest: hash_inputs(&(
+                        prefix.digest,
+                        trust,
+                        cache_relevant_action(action),
+                        settings,
+                        limits,
+                    )),
                     has_team_data: prefix.has_team_data
                         || *trust != TrustScope::Protected
                         || uses_team_data(action),
@@ -156,42 +162,42 @@ pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
     all
 }
 
-fn base(bake: &BakeSpec, chain: StepChain<'_>, trust: &TrustScope) -> StepPrefix {
+fn base_prefix(bake: &BakeSpec, chain: StepChain<'_>, trust: &TrustScope) -> StepPrefix {
     let (source, has_team_data) = match chain.from {
         BaseImage::Distribution { .. } => {
             let mirror = bake.mirror.as_ref();
             let mirror = mirror.filter(|_| bake.lends_mirror_to(chain.from));
             let mirror = mirror.map(|mirror| (&mirror.url, trust));
             let sources = bake.sources_for(chain.from);
-            let mut source = hash(&(chain.from, chain.packages, sources, mirror));
+            let mut source = hash_inputs(&(chain.from, chain.packages, sources, mirror));
             if chain.stage.is_some() {
-                source = hash(&(source, "without kernel"));
+                source = hash_inputs(&(source, "without kernel"));
             }
             (source, mirror.is_some() && *trust != TrustScope::Protected)
         }
         BaseImage::File(file) => match &file.place {
-            FilePlace::Url { checksum, .. } => (hash(&(file.format, checksum)), false),
-            _ => (hash(&chain.from.to_string()), true),
+            FilePlace::Url { checksum, .. } => (hash_inputs(&(file.format, checksum)), false),
+            _ => (hash_inputs(&chain.from.to_string()), true),
         },
-        BaseImage::Azure(image) => (hash(image), false),
+        BaseImage::Azure(image) => (hash_inputs(image), false),
         // Two channels may point to the same version.
-        BaseImage::Image { image, .. } => (hash(image), true),
+        BaseImage::Image { image, .. } => (hash_inputs(image), true),
         // The image may be private, and several tags may name it.
         BaseImage::Registry(image) => {
             let repository = image.parse().ok().map(|name| (name.host, name.repository));
-            (hash(&repository), true)
+            (hash_inputs(&repository), true)
         }
-        BaseImage::Scratch => (hash(chain.from), false),
-        BaseImage::Template | BaseImage::Stage(_) => (hash(chain.from), true),
+        BaseImage::Scratch => (hash_inputs(chain.from), false),
+        BaseImage::Template | BaseImage::Stage(_) => (hash_inputs(chain.from), true),
     };
     StepPrefix {
-        digest: hash(&(bake.arch, source)),
+        digest: hash_inputs(&(bake.arch, source)),
         has_team_data,
     }
 }
 
 /// A step without the settings that have no effect on its layer.
-fn essence(action: &StepAction) -> StepAction {
+fn cache_relevant_action(action: &StepAction) -> StepAction {
     let mut action = action.clone();
     match &mut action {
         StepAction::Run(run) => (run.timeout, run.retries) = (TimeSpan::from_secs(0), 0),

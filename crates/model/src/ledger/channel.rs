@@ -1,7 +1,7 @@
 //! Channel moves: promote, revert and pin, and following a successful rollout. A manual move only
 //! requests rollouts; each rollout determines what its fleet runs.
 
-use super::rollout_control::revoked;
+use super::rollout_control::revocation_reason;
 use super::{ApplyContext, CommandRejection, CommandReply, Ledger, policy, rollout_start};
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
@@ -56,7 +56,7 @@ pub(super) fn move_channel(
     if !ledger.versions.contains(&version) {
         return Err(not_found("image version", version.to_string()));
     }
-    if let Some(problem) = revoked(ledger, &version) {
+    if let Some(problem) = revocation_reason(ledger, &version) {
         return Err(CommandRejection::Forbidden(problem));
     }
     let record_of_version = ledger.versions.get(&version);
@@ -111,7 +111,7 @@ fn request_rollouts(
             continue;
         }
         let rollout_request = fleet.manual_request(version.clone(), &who.name);
-        let requested = rollout_start::request(ledger, cx, &name, rollout_request.clone());
+        let requested = rollout_start::request_rollout(ledger, cx, &name, rollout_request.clone());
         lines.push(match requested {
             Ok(Some(rollout)) => format!("{name} is rolled out by {rollout}"),
             Ok(None) => {

@@ -46,7 +46,7 @@ pub(super) fn discard_imports(ledger: &mut Ledger) {
 }
 
 /// Applies [`super::Command::WriteCleanup`].
-pub(super) fn write(
+pub(super) fn write_cleanup(
     ledger: &mut Ledger,
     write: CleanupWrite,
 ) -> Result<CommandReply, CommandRejection> {

@@ -77,7 +77,7 @@ pub(super) struct DependencyIndex {
 }
 
 /// Identifies a run's source. All runs of one push share it.
-fn source(run: &Run) -> String {
+fn source_key(run: &Run) -> String {
     match &run.origin {
         RunOrigin::Git { commit, .. } => commit.clone(),
         RunOrigin::Upload { tree, .. } => tree.to_string(),
@@ -85,7 +85,7 @@ fn source(run: &Run) -> String {
 }
 
 /// The team's own images and channels that a run's recipe uses. Runs never wait for another team.
-fn inputs<'a>(
+fn input_channels<'a>(
     ledger: &'a Ledger,
     run: &'a Run,
 ) -> impl Iterator<Item = (&'a ImageName, &'a ChannelName)> {
@@ -98,7 +98,7 @@ fn all_inputs(run: &Run) -> impl Iterator<Item = (&ImageName, &ChannelName)> {
 }
 
 /// The image and channel that a run publishes, once its pipeline is read.
-fn output(run: &Run) -> Option<(&ImageName, &ChannelName)> {
+fn output_channel(run: &Run) -> Option<(&ImageName, &ChannelName)> {
     let publish = &run.pipeline.as_ref()?.publish;
     Some((&publish.image, &publish.channel))
 }
@@ -108,7 +108,7 @@ fn dependency_keys(run: &Run) -> Vec<DependencyKey> {
         Some(pipeline) => vec![DependencyKey::Makes(pipeline.publish.image.clone())],
         None => {
             let repository = run.repository.clone().map(DependencyKey::ReadsOf);
-            let reads = std::iter::once(DependencyKey::Reads(source(run)));
+            let reads = std::iter::once(DependencyKey::Reads(source_key(run)));
             reads.chain(repository).collect()
         }
     };
@@ -177,7 +177,9 @@ impl ProducerView<'_> {
     fn makes(&self, ledger: &Ledger, run: &Run, input: (&ImageName, &ChannelName)) -> bool {
         match self.output {
             // A run never waits for the previous version of its own image.
-            Some(theirs) => theirs == input && output(run).is_some_and(|own| own.0 != theirs.0),
+            Some(theirs) => {
+                theirs == input && output_channel(run).is_some_and(|own| own.0 != theirs.0)
+            }
             None if self.same_file => false,
             None => {
                 let image_record = ledger.images.get(input.0);
@@ -200,15 +202,15 @@ fn made_by(ledger: &Ledger, run: &Run, input: (&ImageName, &ChannelName), other:
     }
     let producer = ProducerView {
         repository: other.repository.as_ref(),
-        output: output(other),
+        output: output_channel(other),
         same_file: other.repository == run.repository && other.path == run.path,
-        same_source: source(other) == source(run),
+        same_source: source_key(other) == source_key(run),
     };
     (producer.same_source || other.id < run.id) && producer.makes(ledger, run, input)
 }
 
 /// The open runs that have to publish this input before `run` is baked, oldest first.
-fn makers<'a>(
+fn producer_runs<'a>(
     ledger: &'a Ledger,
     run: &'a Run,
     input: (&'a ImageName, &'a ChannelName),
@@ -217,7 +219,7 @@ fn makers<'a>(
     let repository = image_record.and_then(|image_record| image_record.repository.clone());
     let marks = [
         Some(DependencyKey::Makes(input.0.clone())),
-        Some(DependencyKey::Reads(source(run))),
+        Some(DependencyKey::Reads(source_key(run))),
         repository.map(DependencyKey::ReadsOf),
     ];
     let mut makers: BTreeSet<RunId> = run.after.into_iter().collect();
@@ -232,8 +234,9 @@ fn makers<'a>(
 }
 
 /// The oldest open run that must publish before this one bakes.
-fn maker(ledger: &Ledger, run: &Run) -> Option<RunId> {
-    let oldest = inputs(ledger, run).filter_map(|input| makers(ledger, run, input).next());
+fn oldest_producer_run(ledger: &Ledger, run: &Run) -> Option<RunId> {
+    let oldest =
+        input_channels(ledger, run).filter_map(|input| producer_runs(ledger, run, input).next());
     oldest.min()
 }
 
@@ -264,7 +267,7 @@ fn is_replaced(
         let repository = record.and_then(|record| record.repository.as_ref());
         open.is_some_and(|open| open.pipeline.is_some() || repository.is_some())
     };
-    pinned || published || makers(ledger, run, input).any(replaces)
+    pinned || published || producer_runs(ledger, run, input).any(replaces)
 }
 
 /// Explains why `run` must be skipped if a producer of its own commit has already failed.
@@ -272,8 +275,8 @@ fn failed_input(ledger: &Ledger, run: &Run) -> Option<String> {
     let RunOrigin::Git { commit, .. } = &run.origin else {
         return None;
     };
-    inputs(ledger, run).next()?;
-    let (own_image, _) = output(run)?;
+    input_channels(ledger, run).next()?;
+    let (own_image, _) = output_channel(run)?;
     let repositories = ledger.repositories.iter();
     let mut failures = repositories
         .filter(|(_, record)| record.spec.team == run.team)
@@ -288,7 +291,7 @@ fn failed_input(ledger: &Ledger, run: &Run) -> Option<String> {
             same_file: run.repository.as_ref() == Some(repository),
             same_source: true,
         };
-        let (image, _) = inputs(ledger, run).find(|input| {
+        let (image, _) = input_channels(ledger, run).find(|input| {
             producer.makes(ledger, run, *input) && !is_replaced(ledger, run, *input, push.run)
         })?;
         Some(skip_reason(push.run, image, &push.outcome))
@@ -297,7 +300,7 @@ fn failed_input(ledger: &Ledger, run: &Run) -> Option<String> {
 
 /// Explains why `run` must be skipped if an input has no version for its commit.
 fn unbuilt_input(ledger: &Ledger, run: &Run) -> Option<ReasonCode> {
-    inputs(ledger, run).find_map(|(image, channel)| {
+    input_channels(ledger, run).find_map(|(image, channel)| {
         let InputVersion::Missing(producer, commit) = ledger.input_version(run, image, channel)
         else {
             return None;
@@ -335,7 +338,7 @@ fn dependent_runs(ledger: &Ledger, id: RunId) -> Vec<RunId> {
 
 /// Holds a run before its bake if another run is building one of its input images. Returns false if
 /// the run was skipped instead, because that build has failed.
-pub(super) fn hold(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) -> bool {
+pub(super) fn hold_for_inputs(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) -> bool {
     if !ledger.has(Feature::FailedInputs) {
         return true;
     }
@@ -348,7 +351,7 @@ pub(super) fn hold(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) -> bool {
         run::conclude(ledger, cx, id, EndStatus::Skipped, reason, Vec::new());
         return false;
     }
-    if let Some(maker) = maker(ledger, run) {
+    if let Some(maker) = oldest_producer_run(ledger, run) {
         let run = ledger.runs.get_mut(&id).expect("found above");
         run.after = Some(maker);
     } else if let Some(reason) = unbuilt_input(ledger, run) {
@@ -374,7 +377,7 @@ fn update_dependency(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
         run::conclude(ledger, cx, id, EndStatus::Skipped, reason, Vec::new());
         return;
     }
-    let after = maker(ledger, run);
+    let after = oldest_producer_run(ledger, run);
     if after.is_none()
         && let Some(reason) = unbuilt_input(ledger, run)
     {
@@ -398,11 +401,11 @@ fn update_dependency(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
 /// Handles the end of a run: its dependents either continue or have lost their input.
 pub(super) fn on_run_ended(ledger: &mut Ledger, cx: &ApplyContext, over: &Run) {
     input_version::record_result(ledger, over);
-    if let Some(outcome) = failure(over).filter(|_| ledger.has(Feature::FailedInputs)) {
-        remember(ledger, over, &outcome);
+    if let Some(outcome) = describe_failure(over).filter(|_| ledger.has(Feature::FailedInputs)) {
+        record_failed_push(ledger, over, &outcome);
         // A run with several producers waits for only one of them at a time.
         let marks = &ledger.known.marks;
-        let waiting_runs: BTreeSet<RunId> = match output(over) {
+        let waiting_runs: BTreeSet<RunId> = match output_channel(over) {
             Some((image, _)) => marks.get(&DependencyKey::Needs(image.clone())).collect(),
             None => marks.held().collect(),
         };
@@ -418,7 +421,7 @@ pub(super) fn on_run_ended(ledger: &mut Ledger, cx: &ApplyContext, over: &Run) {
 }
 
 /// Describes the end of a run that should have published a version and did not.
-fn failure(over: &Run) -> Option<String> {
+fn describe_failure(over: &Run) -> Option<String> {
     let how = match over.phase() {
         _ if over.complete_version().is_some() => return None,
         RunPhase::Ended(EndStatus::Failed) => "failed",
@@ -436,18 +439,18 @@ fn failure(over: &Run) -> Option<String> {
 
 /// An input image of `run` that is out of date because `over` failed.
 fn lost_input<'r>(ledger: &'r Ledger, run: &'r Run, over: &Run) -> Option<&'r ImageName> {
-    let lost = inputs(ledger, run).find(|input| {
+    let lost = input_channels(ledger, run).find(|input| {
         // An older base is acceptable. A copied file is a program whose update the user is waiting
         // for.
         made_by(ledger, run, *input, over)
-            && (source(over) == source(run) || copies(run, input.0))
+            && (source_key(over) == source_key(run) || copies_from_image(run, input.0))
             && !is_replaced(ledger, run, *input, over.id)
     });
     lost.map(|(image, _)| image)
 }
 
 /// Records a failed push for dependent runs of the same commit that are read later.
-fn remember(ledger: &mut Ledger, over: &Run, outcome: &str) {
+fn record_failed_push(ledger: &mut Ledger, over: &Run, outcome: &str) {
     let (Some(name), RunOrigin::Git { branch, commit, .. }) = (&over.repository, &over.origin)
     else {
         return;
@@ -456,7 +459,7 @@ fn remember(ledger: &mut Ledger, over: &Run, outcome: &str) {
         return;
     }
     let skipped = over.phase() == RunPhase::Ended(EndStatus::Skipped);
-    let inputs = inputs(ledger, over).filter(|_| skipped);
+    let inputs = input_channels(ledger, over).filter(|_| skipped);
     let inputs = inputs.map(|(image, _)| image.clone()).collect();
     let Some(record) = ledger.repositories.get_mut(name) else {
         return;
@@ -473,14 +476,14 @@ fn remember(ledger: &mut Ledger, over: &Run, outcome: &str) {
         run: over.id,
         branch: branch.clone(),
         commit: commit.clone(),
-        output: output(over).map(|(image, channel)| (image.clone(), channel.clone())),
+        output: output_channel(over).map(|(image, channel)| (image.clone(), channel.clone())),
         inputs,
         outcome: outcome.to_owned(),
     });
 }
 
 /// Whether a run's recipe copies files from an image.
-fn copies(run: &Run, image: &ImageName) -> bool {
+fn copies_from_image(run: &Run, image: &ImageName) -> bool {
     let steps = run
         .pipeline
         .iter()

@@ -44,7 +44,7 @@ impl Ledger {
                 worker,
             } => {
                 self.require_leader(who)?;
-                access::init(self, cx, name, admin, worker)
+                access::init_farm(self, cx, name, admin, worker)
             }
             Command::CreateToken {
                 hash,
@@ -59,15 +59,15 @@ impl Ledger {
                     ..AccessToken::user(name, role, team, cx.now)
                 };
                 let ttl = ttl_ms.map(std::time::Duration::from_millis);
-                access::create(self, cx, who, hash, token, ttl)
+                access::create_token(self, cx, who, hash, token, ttl)
             }
-            Command::RevokeToken { name, force } => access::revoke(self, who, &name, force),
+            Command::RevokeToken { name, force } => access::revoke_token(self, who, &name, force),
             Command::RecordTokenUse { hashes } => {
                 self.require_leader(who)?;
                 access::record_use(self, cx, &hashes)
             }
-            Command::ChangeMember(change) => super::members::change(self, who, &change),
-            Command::PruneResource(target) => super::prune::delete(self, cx, who, &target),
+            Command::ChangeMember(change) => super::members::change_member(self, who, &change),
+            Command::PruneResource(target) => super::prune::delete_target(self, cx, who, &target),
             Command::ApplyResource { resource, expected } => {
                 resources::apply(self, cx, who, *resource, expected, false)
             }
@@ -75,7 +75,7 @@ impl Ledger {
                 resources::apply(self, cx, who, *resource, expected, true)
             }
             Command::DeleteFleetSecret { fleet, name } => {
-                fleet_secrets::delete(self, cx, who, &fleet, &name)
+                fleet_secrets::delete_secret(self, cx, who, &fleet, &name)
             }
             Command::DeleteResource { kind, name } => resources::delete(self, cx, who, kind, &name),
             Command::SetSecret {
@@ -83,7 +83,7 @@ impl Ledger {
                 name,
                 branches,
                 pipelines,
-            } => secrets::set(
+            } => secrets::record_next_version(
                 self,
                 cx,
                 who,
@@ -95,28 +95,32 @@ impl Ledger {
                 },
             )
             .map(CommandReply::Revision),
-            Command::StoreSecret(secret) => secret_values::store(self, cx, who, *secret),
+            Command::StoreSecret(secret) => secret_values::store_secret(self, cx, who, *secret),
             Command::MaintainSecrets(upkeep) => {
                 self.require_leader(who)?;
-                secret_values::maintain(self, *upkeep)
+                secret_values::apply_upkeep(self, *upkeep)
             }
             Command::SetSigningKey(change) => keyring::set_signing_key(self, cx, who, *change),
-            Command::DeleteSecret { team, name } => secrets::delete(self, who, (team, name)),
+            Command::DeleteSecret { team, name } => secrets::delete_secret(self, who, (team, name)),
             Command::RemoveWorker { worker, reason } => {
-                removed::remove(self, cx, who, worker, reason)
+                removed::remove_worker(self, cx, who, worker, reason)
             }
-            Command::ReserveWorker { worker, teams } => reserved::reserve(self, who, worker, teams),
+            Command::ReserveWorker { worker, teams } => {
+                reserved::reserve_worker(self, who, worker, teams)
+            }
             Command::DrainWorker { worker, reason } => {
-                drained::drain(self, cx, who, worker, reason)
+                drained::drain_worker(self, cx, who, worker, reason)
             }
-            Command::ReleaseName { kind, name } => release::release(self, cx, who, kind, &name),
-            Command::ReleaseUser { name } => users::release(self, who, &name),
+            Command::ReleaseName { kind, name } => {
+                release::release_name(self, cx, who, kind, &name)
+            }
+            Command::ReleaseUser { name } => users::release_name(self, who, &name),
             Command::GrantShell { worker, run, scope } => {
                 self.require_leader(who)?;
                 if let Some(scope) = &scope {
-                    shell::check(self, &worker, scope)?;
+                    shell::check_worker(self, &worker, scope)?;
                 }
-                Ok(shell::grant(self, cx, worker, run))
+                Ok(shell::record_grant(self, cx, worker, run))
             }
             Command::NoteAudit { records } => {
                 self.require_leader(who)?;
@@ -124,11 +128,11 @@ impl Ledger {
             }
             Command::SealAudit { number, seal } => {
                 self.require_leader(who)?;
-                audit::seal(self, cx, number, seal)
+                audit::seal_records(self, cx, number, seal)
             }
             Command::TrimAudit { records, last } => {
                 self.require_leader(who)?;
-                audit::trim(self, cx, &records, last)
+                audit::trim_records(self, cx, &records, last)
             }
             Command::SubmitRun(submit) => run::submit(self, cx, who, submit),
             Command::StartRun {
@@ -136,10 +140,10 @@ impl Ledger {
                 worker,
                 incarnation,
             } => run::submit_to(self, cx, who, *submit, worker, incarnation),
-            Command::RetryRun(retry) => retry::retry(self, cx, who, *retry),
+            Command::RetryRun(retry) => retry::retry_run(self, cx, who, *retry),
             Command::PruneHistory { records } => {
                 self.require_leader(who)?;
-                history::prune(self, records)
+                history::prune_records(self, records)
             }
             Command::CancelRun { run, reason } => run::cancel(self, cx, who, run, reason),
             Command::ObserveRefs {
@@ -149,21 +153,21 @@ impl Ledger {
                 trace,
             } => {
                 self.require_leader(who)?;
-                reference::observe(self, cx, &repository, refs, &looked, trace)
+                reference::observe_branches(self, cx, &repository, refs, &looked, trace)
             }
             Command::ObserveOtherRefs(report) => {
                 self.require_leader(who)?;
-                super::other_refs::observe(self, cx, *report)
+                super::other_refs::observe_other_refs(self, cx, *report)
             }
             Command::Reorganize(change) => super::reorganize::apply(self, cx, who, &change),
-            Command::PermitRun { run } => super::pull_request::permit(self, cx, who, run),
+            Command::PermitRun { run } => super::pull_request::permit_run(self, cx, who, run),
             Command::FireCron {
                 pipeline,
                 team,
                 due,
             } => {
                 self.require_leader(who)?;
-                reference::fire(self, cx, (team, pipeline), due)
+                reference::fire_trigger(self, cx, (team, pipeline), due)
             }
             Command::GrantLease {
                 task,
@@ -190,11 +194,11 @@ impl Ledger {
                 site,
             } => {
                 self.require_leader(who)?;
-                super::sites::locate(self, worker, incarnation, site)
+                super::sites::record_worker_site(self, worker, incarnation, site)
             }
             Command::Report { token, report } => {
                 self.check_access(who, AccessVerb::Report, None)?;
-                lease::report(self, cx, who, token, *report)
+                lease::apply_report(self, cx, who, token, *report)
             }
             Command::BeginBatch(begin) => {
                 self.require_leader(who)?;
@@ -242,52 +246,56 @@ impl Ledger {
                 fleet,
             } => {
                 let ttl = std::time::Duration::from_millis(ttl_ms);
-                join::create(self, cx, who, hash, (worker, fleet), ttl)
+                join::create_token(self, cx, who, hash, (worker, fleet), ttl)
             }
-            Command::RevokeJoinToken { id } => join::revoke(self, who, &id),
+            Command::RevokeJoinToken { id } => join::revoke_token(self, who, &id),
             Command::JoinWorker(asked) => {
                 self.require_leader(who)?;
-                join::join(self, cx, asked)
+                join::admit_worker(self, cx, asked)
             }
             Command::RaiseVersion { to } => {
                 self.require_leader(who)?;
-                version::raise(self, to)
+                version::raise_cluster_version(self, to)
             }
-            Command::HoldVersion { held } => version::hold(self, who, held),
-            Command::RecordStore { identity } => store::record(self, cx, who, identity),
+            Command::HoldVersion { held } => version::hold_cluster_version(self, who, held),
+            Command::RecordStore { identity } => store::record_identity(self, cx, who, identity),
             Command::ChangeHosted(change) => {
                 self.require_leader(who)?;
-                super::hosted::change(self, cx, *change)
+                super::hosted::change_hosted(self, cx, *change)
             }
             Command::WriteCleanup(write) => {
                 self.require_leader(who)?;
-                super::cleanup_records::write(self, write)
+                super::cleanup_records::write_cleanup(self, write)
             }
-            Command::PlaceStore(change) => super::placement::change(self, cx, who, change),
+            Command::PlaceStore(change) => {
+                super::placement::change_placement(self, cx, who, change)
+            }
             Command::ForgetLayers { keys } => {
                 self.require_leader(who)?;
                 cache::evict_layers(self, &keys)
             }
-            Command::RevokeLayer { layer, reason } => revoke::revoke(self, cx, who, layer, &reason),
+            Command::RevokeLayer { layer, reason } => {
+                revoke::revoke_layer(self, cx, who, layer, &reason)
+            }
             Command::SteerRollout {
                 rollout,
                 what,
                 reason,
             } => rollout_control::apply_control(self, cx, who, rollout, what, reason),
             Command::Freeze { fleet, reason } => {
-                rollout_control::freeze(self, cx, who, fleet, reason)
+                rollout_control::freeze_fleets(self, cx, who, fleet, reason)
             }
             Command::RestartFleet {
                 fleet, instances, ..
-            } => replacement::restart(self, cx, who, &fleet, instances),
+            } => replacement::restart_instances(self, cx, who, &fleet, instances),
             Command::StartCommand { fleet, start } => {
-                execution::start(self, cx, who, &fleet, start)
+                execution::start_command(self, cx, who, &fleet, start)
             }
             Command::CancelCommand {
                 fleet,
                 execution,
                 reason,
-            } => execution::cancel(self, cx, who, &fleet, execution, &reason),
+            } => execution::cancel_command(self, cx, who, &fleet, execution, &reason),
             Command::MoveChannel {
                 image,
                 channel,
@@ -303,16 +311,18 @@ impl Ledger {
                 channel::move_channel(self, cx, who, to)
             }
             Command::RevokeVersion { version, reason } => match reason {
-                Some(reason) => revoke_version::revoke(self, cx, who, &version, &reason),
-                None => revoke_version::restore(self, who, &version),
+                Some(reason) => {
+                    revoke_version::revoke_with_descendants(self, cx, who, &version, &reason)
+                }
+                None => revoke_version::restore_version(self, who, &version),
             },
             Command::DeleteVersion {
                 version,
                 keep_copies,
-            } => revoke_version::delete(self, cx, who, &version, keep_copies),
+            } => revoke_version::delete_version_record(self, cx, who, &version, keep_copies),
             Command::ExpireVersions { image, numbers } => {
                 self.require_leader(who)?;
-                expiry::expire(self, cx, &image, &numbers)
+                expiry::expire_versions(self, cx, &image, &numbers)
             }
             Command::StartRescan { version } => super::rescan::start(self, cx, who, &version),
             Command::RecordDeliveries { results } => {
@@ -320,7 +330,7 @@ impl Ledger {
                 super::outbox::record_deliveries(self, cx, results)
             }
             Command::ChangeExport { target, change } => {
-                super::export::change(self, cx, who, target, change)
+                super::export::change_export(self, cx, who, target, change)
             }
             Command::RecordGallery => {
                 self.require_leader(who)?;
@@ -334,7 +344,7 @@ impl Ledger {
             }
             Command::ScaleFleet(order) => {
                 self.require_leader(who)?;
-                super::scaling::scale(self, cx, *order)
+                super::scaling::scale_fleet(self, cx, *order)
             }
             Command::ResizeSet {
                 fleet,
@@ -343,7 +353,7 @@ impl Ledger {
                 count,
             } => {
                 self.require_leader(who)?;
-                pool::resize(self, cx, (fleet, set, count), generation)
+                pool::resize_set(self, cx, (fleet, set, count), generation)
             }
         }
     }

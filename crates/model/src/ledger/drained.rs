@@ -10,7 +10,7 @@ use crate::principal::{AccessVerb, Principal};
 const DRAINED_MAX: usize = 100_000;
 
 /// Drains a worker, or undrains it if no reason is given. It need not be connected.
-pub(super) fn drain(
+pub(super) fn drain_worker(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hook::{self, HookStart, HookTime};
 use super::job::{self, JobState};
-use super::rollout_control::revoked;
+use super::rollout_control::revocation_reason;
 use super::{ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, lease, revisions};
 use crate::feature::{Feature, FeatureSet};
 use crate::fleet::{DeployImage, VersionRef};
@@ -347,7 +347,7 @@ fn find_fleet<'l>(
 }
 
 /// Applies [`super::Command::StartCommand`].
-pub(super) fn start(
+pub(super) fn start_command(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -359,17 +359,17 @@ pub(super) fn start(
     }
     let fleet = find_fleet(ledger, name)?;
     match start {
-        CommandStart::Hook(start) => hook::start(ledger, cx, name, &start)?,
+        CommandStart::Hook(start) => hook::start_hook(ledger, cx, name, &start)?,
         CommandStart::Job {
             command,
             since,
             now,
-        } => job::start(ledger, cx, name, &command, since, now)?,
+        } => job::start_job(ledger, cx, name, &command, since, now)?,
         CommandStart::Manual {
             command, timeout, ..
         } => {
             let execution = check_manual(ledger, cx, who, fleet, command, timeout)?;
-            begin(ledger, cx, name, execution, None);
+            begin_execution(ledger, cx, name, execution, None);
         }
     }
     let first = CommandStage::Prepare.task(ExecutionId(cx.seq));
@@ -400,7 +400,7 @@ fn check_manual(
         ));
     };
     let version = &release.version;
-    if let Some(problem) = revoked(ledger, version) {
+    if let Some(problem) = revocation_reason(ledger, version) {
         return Err(CommandRejection::Forbidden(problem));
     }
     if timeout.is_some_and(|limit| limit.as_millis() < 1000 || limit > COMMAND_TIMEOUT_MAX) {
@@ -435,7 +435,7 @@ fn check_manual(
         )));
     }
     let cause = ExecutionCause::Manual(who.name.clone());
-    Ok(request(
+    Ok(new_execution(
         cx,
         command,
         cause,
@@ -461,7 +461,7 @@ fn check_argv(argv: &[String]) -> Result<(), CommandRejection> {
 }
 
 /// The record of the execution that the current command creates.
-pub(super) fn request(
+pub(super) fn new_execution(
     cx: &ApplyContext,
     command: InstanceCommand,
     cause: ExecutionCause,
@@ -482,7 +482,7 @@ pub(super) fn request(
 }
 
 /// Records an execution and queues its first task. With an `obstacle`, it ends at once.
-pub(super) fn begin(
+pub(super) fn begin_execution(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -494,10 +494,10 @@ pub(super) fn begin(
     let fleet = fleet.expect("the caller found the fleet");
     fleet.commands.executions.push(execution);
     match obstacle {
-        None => advance(ledger, cx, name, id, Some(CommandStage::Prepare)),
+        None => advance_to_stage(ledger, cx, name, id, Some(CommandStage::Prepare)),
         Some(reason) => {
-            conclude(ledger, cx, name, id, CommandEnd::NotStarted(reason));
-            advance(ledger, cx, name, id, None);
+            conclude_execution(ledger, cx, name, id, CommandEnd::NotStarted(reason));
+            advance_to_stage(ledger, cx, name, id, None);
         }
     }
 }
@@ -515,7 +515,7 @@ fn execution_mut<'l>(
 }
 
 /// Moves an execution to a stage, and queues that stage's task.
-fn advance(
+fn advance_to_stage(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -559,7 +559,7 @@ fn advance(
 }
 
 /// Records how an execution ended, unless that is known already.
-fn conclude(
+fn conclude_execution(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -567,7 +567,7 @@ fn conclude(
     end: CommandEnd,
 ) {
     if let Some(rollout) = record_end(ledger, cx, name, id, end.clone()) {
-        hook::ended(ledger, cx, rollout, id, end);
+        hook::apply_hook_end(ledger, cx, rollout, id, end);
     }
 }
 
@@ -588,7 +588,7 @@ fn record_end(
 }
 
 /// Removes a closed task. Its attempts stay with the execution, and the task with the rollout.
-fn retire(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName, id: TaskId) {
+fn retire_task(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName, id: TaskId) {
     let Some(task) = ledger.tasks.get(&id).cloned() else {
         return;
     };
@@ -636,10 +636,10 @@ pub(super) fn task_ended(
         (_, Ok(_)) => (None, None),
         (_, Err(_)) => return retry_removal(ledger, cx, task),
     };
-    retire(ledger, cx, name, task);
-    advance(ledger, cx, name, id, next);
+    retire_task(ledger, cx, name, task);
+    advance_to_stage(ledger, cx, name, id, next);
     if let Some(end) = end {
-        conclude(ledger, cx, name, id, end);
+        conclude_execution(ledger, cx, name, id, end);
     }
 }
 
@@ -661,7 +661,7 @@ pub(super) fn has_started(ledger: &Ledger, id: ExecutionId) -> bool {
 }
 
 /// Stops an execution that has not ended. Returns its end, and the rollout that must learn of it.
-pub(super) fn stop(
+pub(super) fn stop_execution(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -682,16 +682,16 @@ pub(super) fn stop(
     // deleted, so that task runs to its end.
     if !(is_preparing && task.token().is_some()) {
         let (task, has_instance) = (task.id, !(is_preparing && task.attempts.is_empty()));
-        lease::abandon(ledger, cx, task, reason);
-        retire(ledger, cx, name, task);
+        lease::abandon_task(ledger, cx, task, reason);
+        retire_task(ledger, cx, name, task);
         let next = has_instance.then_some(CommandStage::Remove);
-        advance(ledger, cx, name, id, next);
+        advance_to_stage(ledger, cx, name, id, next);
     }
     (end, rollout)
 }
 
 /// Applies [`super::Command::CancelCommand`].
-pub(super) fn cancel(
+pub(super) fn cancel_command(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -714,8 +714,8 @@ pub(super) fn cancel(
         "" => format!("cancelled by {}", who.name),
         reason => format!("cancelled by {}: {reason}", who.name),
     };
-    if let (end, Some(rollout)) = stop(ledger, cx, name, id, &reason) {
-        hook::ended(ledger, cx, rollout, id, end);
+    if let (end, Some(rollout)) = stop_execution(ledger, cx, name, id, &reason) {
+        hook::apply_hook_end(ledger, cx, rollout, id, end);
     }
     Ok(CommandReply::Done)
 }
@@ -726,6 +726,6 @@ pub(super) fn stop_all(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName)
     let open = fleet.commands.open().filter(|one| one.ended.is_none());
     for id in open.map(|one| one.id).collect::<Vec<_>>() {
         // Stored text: replicas of all versions must produce the same bytes.
-        stop(ledger, cx, name, id, "the fleet was deleted");
+        stop_execution(ledger, cx, name, id, "the fleet was deleted");
     }
 }

@@ -170,7 +170,7 @@ fn is_retry_of_old_files(ledger: &Ledger, run: &Run, image: &ImageRecord) -> boo
 }
 
 /// Deletes those of an image's versions that are still unused. The leader has checked the instances.
-pub(super) fn expire(
+pub(super) fn expire_versions(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     image: &ImageName,
@@ -194,7 +194,7 @@ pub(super) fn expire(
         if kept_versions.contains_key(&version) || !ledger.versions.contains(&version) {
             continue;
         }
-        unpublish::begin(ledger, cx, &version);
+        unpublish::queue_copy_deletion(ledger, cx, &version);
         retire::remove_version(ledger, &version);
         reply = CommandReply::Done;
         // Stored text: replicas of all versions must produce the same bytes.

@@ -114,7 +114,7 @@ pub enum ExportChange {
     Forget,
 }
 
-pub(super) fn change(
+pub(super) fn change_export(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,

@@ -89,7 +89,7 @@ impl Rollout {
 }
 
 /// Records the fault of a batch that is about to fail.
-pub(super) fn record(ledger: &mut Ledger, id: RolloutId, fault: BatchFault) {
+pub(super) fn record_fault(ledger: &mut Ledger, id: RolloutId, fault: BatchFault) {
     if !ledger.has(Feature::BatchFaults) {
         return;
     }
@@ -138,6 +138,6 @@ fn excuse_unhealthy_version(ledger: &mut Ledger, id: RolloutId) {
         && let Some(fleet) = ledger.fleets.get_mut(&name)
     {
         fleet.barred.remove(&version);
-        revisions::excuse(ledger, &name, id);
+        revisions::unblock_revision(ledger, &name, id);
     }
 }

@@ -118,7 +118,7 @@ fn not_found(kind: &str, name: &str) -> CommandRejection {
 }
 
 /// Stores the next version of a fleet's secret. The caller has checked access and the key.
-pub(super) fn store(
+pub(super) fn store_secret(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -172,7 +172,7 @@ pub(super) fn store(
 
 /// Deletes a secret. A user cannot delete one that is in use. If its key vault withdraws it, the
 /// releases that use it keep their versions, because they could not be repaired otherwise.
-pub(super) fn delete(
+pub(super) fn delete_secret(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,

@@ -146,7 +146,7 @@ impl Ledger {
 }
 
 /// Prunes records atomically.
-pub(super) fn prune(
+pub(super) fn prune_records(
     ledger: &mut Ledger,
     records: Vec<PrunedRecord>,
 ) -> Result<CommandReply, CommandRejection> {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::execution::{self, ExecutionCause};
 use super::rollout::{fail, finish, pause, roll_back, without_barring};
-use super::rollout_control::revoked;
+use super::rollout_control::revocation_reason;
 use super::{
     ApplyContext, BatchFault, CommandExecution, CommandRejection, FleetRecord, Ledger, Rollout,
     RolloutPhase, RolloutRequest, RolloutSettings, SettingsIntent, batch, fault, lease,
@@ -225,7 +225,7 @@ impl Ledger {
 }
 
 /// Pending => Active
-pub(super) fn start(
+pub(super) fn start_hook(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -263,13 +263,14 @@ pub(super) fn start(
         run: rollout.run,
     };
     let command = InstanceCommand::Named(hook.command.clone());
-    let requested = execution::request(cx, command, cause, rollout.new_release(), hook.timeout);
+    let requested =
+        execution::new_execution(cx, command, cause, rollout.new_release(), hook.timeout);
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     let hook = &mut rollout.hooks.list[index];
     hook.state = HookState::Active;
     hook.execution = Some(requested.id);
-    lease::touch(ledger, cx, &TaskOwner::Rollout(id));
-    execution::begin(ledger, cx, name, requested, problem);
+    lease::touch_owner(ledger, cx, &TaskOwner::Rollout(id));
+    execution::begin_execution(ledger, cx, name, requested, problem);
     Ok(())
 }
 
@@ -333,14 +334,14 @@ fn record_end(
 }
 
 /// Applies the end of a hook's execution to its rollout, if that is still open.
-pub(super) fn ended(
+pub(super) fn apply_hook_end(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RolloutId,
     execution: ExecutionId,
     end: CommandEnd,
 ) {
-    lease::touch(ledger, cx, &TaskOwner::Rollout(id));
+    lease::touch_owner(ledger, cx, &TaskOwner::Rollout(id));
     let Some(rollout) = ledger.rollouts.get_mut(&id) else {
         return;
     };
@@ -367,7 +368,7 @@ pub(super) fn ended(
         true => BatchFault::GateFailed,
         false => BatchFault::Infrastructure,
     };
-    fault::record(ledger, id, cause);
+    fault::record_fault(ledger, id, cause);
     let is_decided = is_failure || matches!(end, CommandEnd::NotStarted(_));
     match hook.time {
         HookTime::Before if is_decided && !follows_irreversible => {
@@ -386,7 +387,7 @@ fn complete_rollback(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId) {
         return;
     };
     let from = rollout.from.as_ref();
-    if from.is_none_or(|from| revoked(ledger, from).is_some()) {
+    if from.is_none_or(|from| revocation_reason(ledger, from).is_some()) {
         let reason = rollout.reason.clone().unwrap_or_default();
         without_barring(ledger, id, |ledger| roll_back(ledger, cx, id, reason));
     } else if rollout.batches.is_empty() {
@@ -395,14 +396,14 @@ fn complete_rollback(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId) {
 }
 
 /// Stops the active hook of a rollout that is interrupted, unless its command may have started.
-pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
+pub(super) fn interrupt_hook(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
     let rollout = ledger.rollouts.get(&id).expect("an open rollout");
     let active = rollout.hooks.active().and_then(|hook| hook.execution);
     let Some(active) = active.filter(|active| !execution::has_started(ledger, *active)) else {
         return;
     };
     let name = rollout.fleet.clone();
-    let (end, _) = execution::stop(ledger, cx, &name, active, reason);
+    let (end, _) = execution::stop_execution(ledger, cx, &name, active, reason);
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     record_end(rollout, active, end);
 }

@@ -174,9 +174,9 @@ impl Ledger {
         has_pack: bool,
         updates: &BTreeMap<String, HostedRefUpdate>,
     ) -> Result<(), CommandRejection> {
-        let record = end(self.hosted_records.get(repository), write)?;
+        let record = end_write(self.hosted_records.get(repository), write)?;
         check_pack_count(record.packs.len() + usize::from(has_pack))?;
-        refs::check(self, repository, record.refs, updates).map(drop)
+        refs::check_updates(self, repository, record.refs, updates).map(drop)
     }
 
     /// Checks before their upload that a repository can take this many new LFS objects.
@@ -238,7 +238,7 @@ fn wrong_state(why: &str) -> CommandRejection {
 }
 
 /// Applies [`super::Command::ChangeHosted`].
-pub(super) fn change(
+pub(super) fn change_hosted(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     change: HostedChange,
@@ -259,7 +259,7 @@ pub(super) fn change(
             if ledger.owner_of_hosted(&key) != Some(&team) {
                 return Err(wrong_state("the repository was released"));
             }
-            Some(begin(before.clone(), write, cx.now)?)
+            Some(begin_write(before.clone(), write, cx.now)?)
         }
         HostedAction::End { write } => before.clone().map(|mut record| {
             record.writes.remove(&write);
@@ -270,14 +270,14 @@ pub(super) fn change(
             pack,
             updates,
         } => {
-            let mut record = end(before.as_ref(), write)?;
+            let mut record = end_write(before.as_ref(), write)?;
             add_pack(&mut record, pack)?;
-            record.refs = refs::update(ledger, &key, record.refs, updates)?;
+            record.refs = refs::apply_updates(ledger, &key, record.refs, updates)?;
             ledger.hosted_records.insert(key, record);
             return Ok(CommandReply::Done);
         }
         HostedAction::AddLfsObjects { write, objects } => {
-            let mut record = end(before.as_ref(), write)?;
+            let mut record = end_write(before.as_ref(), write)?;
             record.lfs_objects = add_lfs_objects(ledger, &key, record.lfs_objects, objects)?;
             Some(record)
         }
@@ -286,7 +286,7 @@ pub(super) fn change(
             replaced,
             pack,
         } => {
-            let mut record = end(before.as_ref(), write)?;
+            let mut record = end_write(before.as_ref(), write)?;
             let count = record.packs.len();
             record.packs.retain(|pack| !replaced.contains(&pack.blob));
             if count - record.packs.len() != replaced.len() {
@@ -307,12 +307,12 @@ pub(super) fn change(
     match after {
         after if after == before => return Ok(CommandReply::Unchanged),
         Some(record) => ledger.hosted_records.insert(key, record),
-        None => remove(ledger, &key),
+        None => remove_repository(ledger, &key),
     }
     Ok(CommandReply::Done)
 }
 
-fn begin(
+fn begin_write(
     record: Option<HostedRecord>,
     write: u64,
     now: Timestamp,
@@ -334,7 +334,7 @@ fn begin(
 }
 
 /// The record without this write, which must be open.
-fn end(record: Option<&HostedRecord>, write: u64) -> Result<HostedRecord, CommandRejection> {
+fn end_write(record: Option<&HostedRecord>, write: u64) -> Result<HostedRecord, CommandRejection> {
     let open = record.filter(|record| record.writes.contains_key(&write));
     let ended_error = || wrong_state("the repository was released, or the transfer took too long");
     let mut record = open.ok_or_else(ended_error)?.clone();
@@ -380,7 +380,7 @@ fn add_lfs_objects(
 }
 
 /// Forgets a repository, so that its blobs are collected.
-pub(super) fn remove(ledger: &mut Ledger, repository: &str) {
+pub(super) fn remove_repository(ledger: &mut Ledger, repository: &str) {
     let key = |name: &str| (repository.to_owned(), name.to_owned());
     let refs = rows_of(&ledger.hosted_refs, repository, "");
     for name in refs.map(|(name, _)| key(name)).collect::<Vec<_>>() {

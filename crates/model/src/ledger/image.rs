@@ -186,7 +186,7 @@ impl ImageVersion {
 
 /// Gives the run's image the next number of its lineage. Moves the channel, unless a `replica` is
 /// pending.
-pub(super) fn publish(
+pub(super) fn publish_version(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     run: &Run,
@@ -217,7 +217,7 @@ pub(super) fn publish(
             ledger.other_team(&record.team)
         )));
     }
-    if let Some(problem) = revoke::problem(ledger, &run.team, &image) {
+    if let Some(problem) = revoke::image_problem(ledger, &run.team, &image) {
         return Err(CommandRejection::Forbidden(problem));
     }
     if ledger.has(Feature::FleetPolicies) {
@@ -243,7 +243,7 @@ pub(super) fn publish(
     let mut made_by = Vec::new();
     if ledger.has(Feature::ApprovalByOthers) {
         let started = Some(&run.started_by).filter(|who| *who != "farm");
-        let pusher = pusher(ledger, run).filter(|who| Some(*who) != started);
+        let pusher = commit_pusher(ledger, run).filter(|who| Some(*who) != started);
         let others = run.author.iter().chain(pusher);
         made_by.extend(started.into_iter().chain(others).cloned());
     }
@@ -360,7 +360,7 @@ pub(super) fn advance_channel(
 
 /// The user who pushed a run's commit, while its branch still points to it. This covers runs that a
 /// schedule or another user started.
-fn pusher<'a>(ledger: &'a Ledger, run: &Run) -> Option<&'a String> {
+fn commit_pusher<'a>(ledger: &'a Ledger, run: &Run) -> Option<&'a String> {
     let RunOrigin::Git { branch, commit, .. } = &run.origin else {
         return None;
     };

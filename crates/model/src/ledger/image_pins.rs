@@ -12,7 +12,7 @@ use crate::pipeline::ImagePins;
 use crate::task::{Task, TaskKind, TaskOwner};
 
 /// Adds a worker's pins to its task. Repeating a report changes nothing.
-pub(super) fn record(
+pub(super) fn record_pins(
     ledger: &mut Ledger,
     id: TaskId,
     pins: ImagePins,
@@ -33,13 +33,13 @@ pub(super) fn record(
 }
 
 /// Gives the bake of a retry the pins of the run whose steps it reuses.
-pub(super) fn inherit(ledger: &mut Ledger, run: RunId, pins: ImagePins) {
+pub(super) fn inherit_pins(ledger: &mut Ledger, run: RunId, pins: ImagePins) {
     let tasks = ledger.runs.get(&run).into_iter().flat_map(|run| &run.tasks);
     let mut tasks = tasks.filter_map(|id| ledger.tasks.get(id));
     let bake = tasks.find(|task| task.kind == TaskKind::Bake);
     if let Some(id) = bake.map(|task| task.id).filter(|_| !pins.is_empty()) {
         // A bake without valid pins resolves its tags again.
-        let _ = record(ledger, id, pins);
+        let _ = record_pins(ledger, id, pins);
     }
 }
 

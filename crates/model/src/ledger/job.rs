@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::execution::{self, ExecutionCause, TEMPORARY_INSTANCES_MAX};
-use super::rollout_control::revoked;
+use super::rollout_control::revocation_reason;
 use super::{ApplyContext, CommandRejection, FleetRecord, Ledger};
 use crate::names::FleetName;
 use crate::pipeline::{APP_COMMAND_TIMEOUT, cron};
@@ -27,7 +27,7 @@ impl JobState {
     pub fn next_due(&self) -> Option<Timestamp> {
         let times = self.crons.iter().filter_map(|(text, zone)| {
             let schedule: cron::CronSchedule = text.parse().ok()?;
-            schedule.next_after(self.since, &cron::zone(zone)?)
+            schedule.next_after(self.since, &cron::find_time_zone(zone)?)
         });
         times.min()
     }
@@ -71,7 +71,7 @@ impl FleetRecord {
 }
 
 /// Starts a job. One that cannot run on the good release is recorded as not started.
-pub(super) fn start(
+pub(super) fn start_job(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -98,12 +98,13 @@ pub(super) fn start(
         .map_or(APP_COMMAND_TIMEOUT, |one| one.timeout);
     let problem = command_spec
         .err()
-        .or_else(|| revoked(ledger, &release.version));
+        .or_else(|| revocation_reason(ledger, &release.version));
     let named_command = InstanceCommand::Named(command.to_owned());
-    let requested = execution::request(cx, named_command, ExecutionCause::Job, release, timeout);
+    let requested =
+        execution::new_execution(cx, named_command, ExecutionCause::Job, release, timeout);
     let fleet = ledger.fleets.get_mut(name).expect("found above");
     let state = fleet.commands.jobs.get_mut(command).expect("found above");
     state.since = now;
-    execution::begin(ledger, cx, name, requested, problem);
+    execution::begin_execution(ledger, cx, name, requested, problem);
     Ok(())
 }

@@ -90,7 +90,7 @@ impl JoinToken {
 }
 
 /// Creates a join token.
-pub(super) fn create(
+pub(super) fn create_token(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -129,7 +129,7 @@ pub(super) fn create(
 }
 
 /// Revokes an unused token. Issued certificates are unaffected.
-pub(super) fn revoke(
+pub(super) fn revoke_token(
     ledger: &mut Ledger,
     who: &Principal,
     id: &str,
@@ -156,7 +156,7 @@ pub(super) fn revoke(
 }
 
 /// Admits a worker. Idempotent.
-pub(super) fn join(
+pub(super) fn admit_worker(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     join: JoinWorker,
@@ -179,7 +179,7 @@ pub(super) fn join(
             used.worker, used.at
         )));
     }
-    if let Some(refusal) = removed::refusal(ledger, &join.worker) {
+    if let Some(refusal) = removed::worker_rejection(ledger, &join.worker) {
         return Err(refusal);
     }
     if cx.now >= token.expires_at {

@@ -57,7 +57,7 @@ pub(super) fn grant(
             "incarnation {incarnation} of worker `{worker}` is not its newest"
         )));
     }
-    if let Some(refusal) = removed::refusal(ledger, &worker) {
+    if let Some(refusal) = removed::worker_rejection(ledger, &worker) {
         return Err(refusal);
     }
     let task = ledger
@@ -83,8 +83,8 @@ pub(super) fn grant(
             return Err(CommandRejection::WrongState(format!("task {id} is over")));
         }
     }
-    reserved::check(ledger, &worker, &task.team)?;
-    sites::check(ledger, &worker, task)?;
+    reserved::check_reservation(ledger, &worker, &task.team)?;
+    sites::check_placement(ledger, &worker, task)?;
     check_quota(ledger, task)?;
     check_group(ledger, task)?;
     let class = task.kind.policy().lease;
@@ -110,7 +110,7 @@ pub(super) fn grant(
         },
     );
     ancestry::bind_steps(ledger, id);
-    touch(ledger, cx, &owner);
+    touch_owner(ledger, cx, &owner);
     Ok(CommandReply::Lease(cx.seq))
 }
 
@@ -183,9 +183,9 @@ pub(super) fn expire(
     reason: &str,
 ) -> Result<CommandReply, CommandRejection> {
     let Some(lease) = ledger.leases.get(&token).cloned() else {
-        return unreleased::release(ledger, cx, token);
+        return unreleased::release_lease(ledger, cx, token);
     };
-    end(ledger, cx, token, reason);
+    end_lease(ledger, cx, token, reason);
     requeue_or_give_up(ledger, cx, lease.task, reason);
     Ok(CommandReply::Done)
 }
@@ -197,7 +197,7 @@ pub(super) fn begin_incarnation(
     worker: WorkerName,
     incarnation: u64,
 ) -> Result<CommandReply, CommandRejection> {
-    if let Some(refusal) = removed::refusal(ledger, &worker) {
+    if let Some(refusal) = removed::worker_rejection(ledger, &worker) {
         return Err(refusal);
     }
     if ledger.workers.get(&worker) == Some(&incarnation) {
@@ -214,7 +214,7 @@ pub(super) fn begin_incarnation(
 }
 
 /// Applies a worker's report if its lease is still live.
-pub(super) fn report(
+pub(super) fn apply_report(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -247,9 +247,9 @@ pub(super) fn report(
                 layer.below = None;
             }
             if ledger.has(Feature::CacheSections) {
-                layer = cache::verified(ledger, &lease, usize::from(step), (layer, cached));
+                layer = cache::verified_layer(ledger, &lease, usize::from(step), (layer, cached));
             }
-            if let Some(refusal) = revoke::refusal(ledger, &layer) {
+            if let Some(refusal) = revoke::layer_rejection(ledger, &layer) {
                 return Ok(reject_revoked_layer(ledger, cx, token, &lease, &refusal));
             }
             let phase = StepPhase::Done {
@@ -260,9 +260,11 @@ pub(super) fn report(
             };
             step_finished(ledger, cx, &lease, step, phase)
         }
-        TaskReport::ImagesResolved(pins) => super::image_pins::record(ledger, lease.task, pins),
+        TaskReport::ImagesResolved(pins) => {
+            super::image_pins::record_pins(ledger, lease.task, pins)
+        }
         TaskReport::Finished(outcome) => {
-            finished(ledger, cx, token, lease.task, outcome);
+            finish_attempt(ledger, cx, token, lease.task, outcome);
             Ok(CommandReply::Done)
         }
     }
@@ -299,7 +301,7 @@ fn step_started(
         }
     }
     let owner = task.owner.clone();
-    touch(ledger, cx, &owner);
+    touch_owner(ledger, cx, &owner);
     Ok(CommandReply::Done)
 }
 
@@ -322,7 +324,7 @@ fn step_abandoned(
     // Running => Pending
     task.steps[usize::from(step)].phase = StepPhase::Pending;
     let owner = task.owner.clone();
-    touch(ledger, cx, &owner);
+    touch_owner(ledger, cx, &owner);
     CommandReply::Done
 }
 
@@ -336,7 +338,7 @@ fn reject_revoked_layer(
     lease: &Lease,
     reason: &str,
 ) -> CommandReply {
-    end(ledger, cx, token, reason);
+    end_lease(ledger, cx, token, reason);
     let task = ledger.tasks.get_mut(&lease.task);
     let task = task.expect("a live lease has a task");
     if let Some(attempt) = task.attempts.last_mut() {
@@ -371,7 +373,8 @@ fn step_finished(
     let owner = task.owner.clone();
     let reporter = Some(&lease.worker);
     if let (StepPhase::Done { layer, .. }, TaskOwner::Run(run)) = (&phase, &owner)
-        && let Some(index) = cache::admit(ledger, *run, reporter, &task.steps, number, layer)
+        && let Some(index) =
+            cache::admission_index(ledger, *run, reporter, &task.steps, number, layer)
     {
         ledger.layers.insert(index, (**layer).clone());
     }
@@ -381,11 +384,11 @@ fn step_finished(
         task.steps[number].started_at = Some(cx.now);
     }
     task.steps[number].phase = phase;
-    touch(ledger, cx, &owner);
+    touch_owner(ledger, cx, &owner);
     Ok(CommandReply::Done)
 }
 
-fn finished(
+fn finish_attempt(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     token: LeaseToken,
@@ -394,18 +397,18 @@ fn finished(
 ) {
     match outcome {
         AttemptOutcome::Released => {
-            end(ledger, cx, token, "given back by the worker");
+            end_lease(ledger, cx, token, "given back by the worker");
             requeue_or_give_up(ledger, cx, id, "the worker gave it back");
         }
         AttemptOutcome::Outdated { missing } => {
             let reason = EndReason::from(ReasonCode::OutdatedWorker { missing });
-            end(ledger, cx, token, reason.clone());
+            end_lease(ledger, cx, token, reason.clone());
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             task.needs = task.needs.union(missing);
             requeue_or_give_up(ledger, cx, id, reason.stable_text());
         }
         AttemptOutcome::Errored { reason } => {
-            end(ledger, cx, token, reason.as_str());
+            end_lease(ledger, cx, token, reason.as_str());
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             if let Some(attempt) = task.attempts.last_mut() {
                 attempt.errored = true;
@@ -413,8 +416,8 @@ fn finished(
             requeue_or_give_up(ledger, cx, id, &reason);
         }
         AttemptOutcome::Succeeded(output) => {
-            end(ledger, cx, token, "succeeded");
-            let owner = close(ledger, cx, id, EndStatus::Succeeded, None);
+            end_lease(ledger, cx, token, "succeeded");
+            let owner = close_task(ledger, cx, id, EndStatus::Succeeded, None);
             match owner {
                 TaskOwner::Run(run) => run::task_succeeded(ledger, cx, run, id, *output),
                 TaskOwner::Rollout(rollout) => {
@@ -439,7 +442,7 @@ fn finished(
             no_file,
             commit,
         } => {
-            end(ledger, cx, token, reason.as_str());
+            end_lease(ledger, cx, token, reason.as_str());
             if let Some(commit) = commit.filter(|_| ledger.has(Feature::FailedCommits))
                 && let Some(run) = source_run(ledger, id)
                 && let Some(run) = ledger.runs.get_mut(&run)
@@ -453,11 +456,11 @@ fn finished(
             give_up(ledger, cx, id, EndStatus::Failed, reason, details);
         }
         AttemptOutcome::Skipped { reason, starts } => {
-            end(ledger, cx, token, reason.as_str());
+            end_lease(ledger, cx, token, reason.as_str());
             if let Some(starts) = starts
                 && let Some(run) = source_run(ledger, id)
             {
-                reference::define(ledger, cx, run, &starts, false);
+                reference::define_triggers(ledger, cx, run, &starts, false);
                 if let Some((image, mut problems)) = starts.ineffective
                     && !problems.is_empty()
                     && run::is_new_pipeline(ledger, run, &image)
@@ -486,7 +489,7 @@ fn source_run(ledger: &Ledger, id: TaskId) -> Option<RunId> {
 }
 
 /// Removes the lease and records the attempt's outcome.
-fn end(ledger: &mut Ledger, cx: &ApplyContext, token: LeaseToken, how: impl Into<EndReason>) {
+fn end_lease(ledger: &mut Ledger, cx: &ApplyContext, token: LeaseToken, how: impl Into<EndReason>) {
     let Some(lease) = ledger.leases.remove(&token) else {
         return;
     };
@@ -545,7 +548,7 @@ fn requeue_or_give_up(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason
         not_before: cx.now + wait,
     };
     let owner = task.owner.clone();
-    touch(ledger, cx, &owner);
+    touch_owner(ledger, cx, &owner);
 }
 
 fn give_up(
@@ -556,7 +559,7 @@ fn give_up(
     reason: String,
     details: Vec<String>,
 ) {
-    match close(ledger, cx, id, ending, Some(reason.clone())) {
+    match close_task(ledger, cx, id, ending, Some(reason.clone())) {
         TaskOwner::Run(run) => run::conclude(ledger, cx, run, ending, reason, details),
         TaskOwner::Rollout(rollout) if ending == EndStatus::Errored => {
             batch::batch_errored(ledger, cx, rollout, id, reason);
@@ -571,7 +574,7 @@ fn give_up(
     }
 }
 
-fn close(
+fn close_task(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: TaskId,
@@ -587,7 +590,7 @@ fn close(
 }
 
 /// Ends a task that its owner no longer needs, together with its lease.
-pub(super) fn abandon(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: &str) {
+pub(super) fn abandon_task(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: &str) {
     let Some(task) = ledger.tasks.get(&id) else {
         return;
     };
@@ -598,13 +601,13 @@ pub(super) fn abandon(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason
     if let Some(token) = task.token()
         && let Some(lease) = ledger.leases.get(&token).cloned()
     {
-        end(ledger, cx, token, reason);
+        end_lease(ledger, cx, token, reason);
         if let Some(order) = kind.batch() {
             let holder = (token, lease.worker.clone(), lease.incarnation);
             unreleased::block_instances(ledger, cx, order, holder);
         }
     }
-    close(
+    close_task(
         ledger,
         cx,
         id,
@@ -614,7 +617,7 @@ pub(super) fn abandon(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason
 }
 
 /// Marks the task's owner as changed, so that watches notice.
-pub(super) fn touch(ledger: &mut Ledger, cx: &ApplyContext, owner: &TaskOwner) {
+pub(super) fn touch_owner(ledger: &mut Ledger, cx: &ApplyContext, owner: &TaskOwner) {
     match owner {
         TaskOwner::Run(run) => touch_run(ledger, cx, *run),
         TaskOwner::Rollout(id) => {

@@ -215,7 +215,7 @@ fn has_administrator(team: &TeamSpec) -> bool {
 
 /// Changes a member and revokes their tokens in one step, so that administrators can remove
 /// themselves.
-pub(super) fn change(
+pub(super) fn change_member(
     ledger: &mut Ledger,
     who: &Principal,
     change: &TeamMemberChange,

@@ -91,7 +91,7 @@ pub(super) fn count_lease(ledger: &mut Ledger, cx: &ApplyContext, lease: &Lease)
 }
 
 /// Files a team's usage under its new name.
-pub(super) fn rename(ledger: &mut Ledger, old: &TeamName, new: &TeamName) {
+pub(super) fn rename_team_usage(ledger: &mut Ledger, old: &TeamName, new: &TeamName) {
     if let Some(meter) = ledger.usage.remove(&old.to_string()) {
         ledger
             .usage
@@ -100,7 +100,7 @@ pub(super) fn rename(ledger: &mut Ledger, old: &TeamName, new: &TeamName) {
 }
 
 /// Updates the holdings after a command. `before` is from before that command.
-pub(super) fn follow(ledger: &mut Ledger, cx: &ApplyContext, before: MeterSettings) {
+pub(super) fn update_holdings(ledger: &mut Ledger, cx: &ApplyContext, before: MeterSettings) {
     let settings = MeterSettings::of(ledger);
     if !settings.is_on {
         return;
@@ -108,7 +108,7 @@ pub(super) fn follow(ledger: &mut Ledger, cx: &ApplyContext, before: MeterSettin
     let teams = ledger.teams.touched();
     for team in &teams {
         if !ledger.teams.contains(team) {
-            close(ledger, cx, team);
+            close_team_usage(ledger, cx, team);
         }
     }
     let recounts_all = settings != before;
@@ -165,7 +165,7 @@ fn changed_holdings(ledger: &Ledger, recounts_versions: bool) -> Vec<(String, Te
 
 /// Keeps a deleted team's usage apart from that of a later team of its name, and drops what has
 /// expired of earlier ones.
-fn close(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName) {
+fn close_team_usage(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName) {
     if let Some(meter) = ledger.usage.remove(&team.to_string()) {
         let mut meter = TeamMeter::clone(&meter);
         meter.hold(TeamHoldings::default(), cx.now);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{CommandRejection, Ledger, ScopedKind};
 use crate::azure::DataDiskOptions;
 use crate::names::{FleetName, TeamName, scoped};
-use crate::principal::{AccessVerb, Principal, authorize};
+use crate::principal::{AccessVerb, Principal, authorize_access};
 use crate::resource::{FleetSpec, Resource};
 use crate::task::{Task, TaskOwner};
 
@@ -34,7 +34,7 @@ impl Ledger {
     /// The keys of the moved objects with this bare name.
     pub(super) fn moved_keys(&self, kind: ScopedKind, name: &str) -> Vec<&str> {
         let all = self.moved_objects.keys();
-        let matches = all.filter(|(of, key)| *of == kind && scoped::bare(key) == name);
+        let matches = all.filter(|(of, key)| *of == kind && scoped::strip_team(key) == name);
         matches.map(|(_, key)| key.as_str()).collect()
     }
 
@@ -58,7 +58,7 @@ impl Ledger {
     ) -> Option<String> {
         let moved = self.moved_objects.get(&(kind, key.to_owned()))?;
         let owner = self.holder_of(kind, key).filter(|owner| *owner != team)?;
-        let (kind, (prefix, name)) = (kind.as_str(), scoped::split(key));
+        let (kind, (prefix, name)) = (kind.as_str(), scoped::split_team(key));
         // Stored text: replicas of all versions must produce the same bytes.
         if moved.left.contains(team) {
             return Some(format!(
@@ -72,11 +72,11 @@ impl Ledger {
 
     /// Tells a caller where an object is now that `NAME` or `TEAM/NAME` meant in one of its teams.
     pub fn move_notice_for(&self, kind: ScopedKind, who: &Principal, text: &str) -> Option<String> {
-        let (named_team, name) = scoped::split(text);
+        let (named_team, name) = scoped::split_team(text);
         let is_meant = |team: &&TeamName| {
             named_team.is_none_or(|named_team| {
                 named_team == team.as_str() || self.renamed_to(named_team) == Some(*team)
-            }) && authorize(who, AccessVerb::View, Some(*team)).is_ok()
+            }) && authorize_access(who, AccessVerb::View, Some(*team)).is_ok()
         };
         let keys = self.moved_keys(kind, name).into_iter();
         let mut keys = keys.filter(|key| kind != ScopedKind::Fleet || self.fleets.contains(*key));
@@ -167,7 +167,7 @@ impl Ledger {
 
     /// The key of such a deleted fleet, given as that key or as `TEAM/NAME`.
     pub(super) fn key_of_left_disks(&self, text: &str) -> Option<String> {
-        let team = scoped::split(text)
+        let team = scoped::split_team(text)
             .0
             .and_then(|team| team.parse::<TeamName>().ok());
         let of_team = team.map(|team| self.key_for(ScopedKind::Fleet, &team, text));

@@ -302,7 +302,7 @@ impl OtherRefState {
 }
 
 /// Applies [`super::Command::ObserveOtherRefs`].
-pub(super) fn observe(
+pub(super) fn observe_other_refs(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     report: OtherRefsReport,
@@ -319,13 +319,15 @@ pub(super) fn observe(
     }
     Ok(match report.change {
         RefChange::OldTags { tags, is_last } => record_old_tags(ledger, cx, name, tags, is_last),
-        RefChange::Moved(head) => start(ledger, cx, &record, head, report.since, report.trace),
+        RefChange::Moved(head) => {
+            start_ref_run(ledger, cx, &record, head, report.since, report.trace)
+        }
         RefChange::Gone(mut labels) => {
             labels.retain(|label| {
                 ledger.other_refs.contains(&(name.clone(), label.clone()))
                     && ledger.is_scan_newer(&record, label, report.since)
             });
-            remove(ledger, cx, name, &labels);
+            remove_refs(ledger, cx, name, &labels);
             match labels.is_empty() {
                 true => CommandReply::Unchanged,
                 false => CommandReply::Done,
@@ -358,7 +360,7 @@ fn record_old_tags(
     CommandReply::Done
 }
 
-fn start(
+fn start_ref_run(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     record: &RepositoryRecord,
@@ -410,7 +412,7 @@ fn start(
     CommandReply::Run(run::start(ledger, cx, "farm", submit))
 }
 
-fn remove(
+fn remove_refs(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &RepositoryName,
@@ -450,5 +452,5 @@ pub(super) fn remove_unwatched(
         .filter(|(label, state)| is_moved || !is_watched(label, state))
         .map(|(label, _)| label.clone())
         .collect();
-    remove(ledger, cx, name, &unwatched);
+    remove_refs(ledger, cx, name, &unwatched);
 }

@@ -58,7 +58,7 @@ impl UserIdentity {
 }
 
 /// Restricts a grant to what the token allows.
-fn narrowed(grant: RoleGrant, token: &Principal) -> Option<RoleGrant> {
+fn restrict_to_token(grant: RoleGrant, token: &Principal) -> Option<RoleGrant> {
     let team = match (&token.team, grant.team) {
         (None, team) => team,
         (Some(own), None) => Some(own.clone()),
@@ -93,7 +93,7 @@ impl Ledger {
             })
         });
         let grants = farm.into_iter().chain(teams);
-        let grants = grants.filter_map(|grant| narrowed(grant, &token.principal));
+        let grants = grants.filter_map(|grant| restrict_to_token(grant, &token.principal));
         Some(Principal {
             token: Some(token.principal.name.clone()),
             ..Principal::with(&person.name, grants.collect())?

@@ -185,7 +185,7 @@ impl Ledger {
     /// switched to it, and the confirmations are those of its members.
     pub(super) fn abandon_migration(&mut self) {
         if self.is_store_migrating() {
-            enter(self, MigrationPhase::Cancelled);
+            enter_phase(self, MigrationPhase::Cancelled);
         }
     }
 
@@ -213,14 +213,14 @@ fn audit_object(url: &str) -> String {
 }
 
 /// The answer to a change that an open migration forbids.
-pub(super) fn busy() -> CommandRejection {
+pub(super) fn migration_open_error() -> CommandRejection {
     CommandRejection::WrongState(
         "the store is migrating: wait for that, or run `oast operator store migrate --cancel`"
             .to_owned(),
     )
 }
 
-pub(super) fn change(
+pub(super) fn change_placement(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -237,19 +237,19 @@ pub(super) fn change(
         PlacementChange::RecordAccount { url, identity } => {
             record_account(ledger, cx, who, url, identity)
         }
-        PlacementChange::Begin { url } => begin(ledger, cx, url),
-        PlacementChange::Cancel => cancel(ledger),
+        PlacementChange::Begin { url } => begin_migration(ledger, cx, url),
+        PlacementChange::Cancel => cancel_migration(ledger),
         PlacementChange::Confirm {
             migration,
             phase,
             member,
         } => {
             let is_new = in_phase(ledger, migration, phase)?.confirmed.insert(member);
-            Ok(reply(is_new))
+            Ok(done_or_unchanged(is_new))
         }
         PlacementChange::Fail { migration, problem } => {
             in_phase(ledger, migration, MigrationPhase::Checking)?.problem = problem;
-            enter(ledger, MigrationPhase::Failed);
+            enter_phase(ledger, MigrationPhase::Failed);
             audit_end(ledger, cx, "gave up");
             Ok(CommandReply::Done)
         }
@@ -261,17 +261,17 @@ pub(super) fn change(
         } => {
             let open = in_phase(ledger, migration, MigrationPhase::Copying)?;
             let before = open.verified.insert(section, (objects, bytes));
-            Ok(reply(before != Some((objects, bytes))))
+            Ok(done_or_unchanged(before != Some((objects, bytes))))
         }
         PlacementChange::Advance {
             migration,
             from,
             members,
-        } => advance(ledger, cx, migration, from, &members),
+        } => advance_migration(ledger, cx, migration, from, &members),
     }
 }
 
-fn reply(is_changed: bool) -> CommandReply {
+fn done_or_unchanged(is_changed: bool) -> CommandReply {
     match is_changed {
         true => CommandReply::Done,
         false => CommandReply::Unchanged,
@@ -287,14 +287,14 @@ fn record_account(
 ) -> Result<CommandReply, CommandRejection> {
     let is_moved = ledger.store_account() != Some(url.as_str());
     if ledger.is_store_migrating() {
-        return Err(busy());
+        return Err(migration_open_error());
     }
     if is_moved && who.kind == PrincipalKind::Farm && ledger.farm().store.is_some() {
         return Err(CommandRejection::WrongState(format!(
             "the farm's store is not in {url}, and only an administrator moves it"
         )));
     }
-    let recorded = store::record(ledger, cx, who, identity)?;
+    let recorded = store::record_identity(ledger, cx, who, identity)?;
     if !is_moved {
         return Ok(recorded);
     }
@@ -303,7 +303,7 @@ fn record_account(
     Ok(CommandReply::Done)
 }
 
-fn begin(
+fn begin_migration(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     url: String,
@@ -337,21 +337,21 @@ fn begin(
     Err(CommandRejection::WrongState(refusal))
 }
 
-fn cancel(ledger: &mut Ledger) -> Result<CommandReply, CommandRejection> {
+fn cancel_migration(ledger: &mut Ledger) -> Result<CommandReply, CommandRejection> {
     match ledger.store_placement() {
         StorePlacement::Folder => Ok(CommandReply::Unchanged),
         StorePlacement::Account(url) => Err(CommandRejection::WrongState(format!(
             "the store is already in {url}, so no migration can be cancelled"
         ))),
         StorePlacement::Migrating(_) => {
-            enter(ledger, MigrationPhase::Cancelled);
+            enter_phase(ledger, MigrationPhase::Cancelled);
             super::cleanup_records::discard_imports(ledger);
             Ok(CommandReply::Done)
         }
     }
 }
 
-fn advance(
+fn advance_migration(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     migration: Seq,
@@ -366,12 +366,12 @@ fn advance(
         )));
     }
     match from {
-        MigrationPhase::Checking => enter(ledger, MigrationPhase::Copying),
-        MigrationPhase::Copying => enter(ledger, MigrationPhase::Switching),
+        MigrationPhase::Checking => enter_phase(ledger, MigrationPhase::Copying),
+        MigrationPhase::Copying => enter_phase(ledger, MigrationPhase::Switching),
         MigrationPhase::Switching => {
             let url = open.url.clone();
             ledger.farm_mut().account = Some(url);
-            enter(ledger, MigrationPhase::Done);
+            enter_phase(ledger, MigrationPhase::Done);
             audit_end(ledger, cx, "finished");
         }
         MigrationPhase::Done | MigrationPhase::Cancelled | MigrationPhase::Failed => {
@@ -399,7 +399,7 @@ fn in_phase(
     Ok(last.expect("it was just found"))
 }
 
-fn enter(ledger: &mut Ledger, phase: MigrationPhase) {
+fn enter_phase(ledger: &mut Ledger, phase: MigrationPhase) {
     if let Some(migration) = &mut ledger.farm_mut().migration {
         migration.phase = phase;
         migration.confirmed.clear();

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use changes::{describe_change, flatten};
+pub(super) use changes::{describe_change, flatten_settings};
 pub use track::FleetTrackRecord;
 pub(super) use track::record_success;
 

@@ -69,7 +69,7 @@ pub(super) fn carry_over(before: &FleetSpec, spec: &mut FleetSpec) {
 }
 
 /// Resizes a scale set.
-pub(super) fn resize(
+pub(super) fn resize_set(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     (name, set, count): (FleetName, SetName, u32),

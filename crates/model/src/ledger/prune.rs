@@ -70,7 +70,7 @@ impl Ledger {
     }
 }
 
-pub(super) fn delete(
+pub(super) fn delete_target(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,

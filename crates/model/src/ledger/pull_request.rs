@@ -22,7 +22,7 @@ impl Run {
 }
 
 /// Applies [`super::Command::PermitRun`]. The permission names a run, and so one commit.
-pub(super) fn permit(
+pub(super) fn permit_run(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,

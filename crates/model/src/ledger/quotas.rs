@@ -109,14 +109,17 @@ impl Ledger {
             return Ok(());
         }
         // Stored text: replicas of all versions must produce the same bytes.
-        let (used, limit) = (mebibytes(ByteSize::from_bytes(used)), mebibytes(limit));
-        let added = mebibytes(ByteSize::from_bytes(added));
+        let (used, limit) = (
+            mebibytes_rounded_up(ByteSize::from_bytes(used)),
+            mebibytes_rounded_up(limit),
+        );
+        let added = mebibytes_rounded_up(ByteSize::from_bytes(added));
         Err(CommandRejection::Forbidden(format!(
             "team `{team}` stores {used} MiB of its quota of {limit} MiB, and needs at least {added} MiB more: delete versions with `oast image delete`, or ask a farm administrator to raise `quota.storage`"
         )))
     }
 }
 
-fn mebibytes(size: ByteSize) -> u64 {
+fn mebibytes_rounded_up(size: ByteSize) -> u64 {
     size.bytes().div_ceil(1 << 20)
 }

@@ -190,7 +190,7 @@ impl Ledger {
 }
 
 /// Starts a run for the first branch that shows a new commit.
-pub(super) fn observe(
+pub(super) fn observe_branches(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &RepositoryName,
@@ -466,7 +466,7 @@ pub(super) fn on_missing_file(ledger: &mut Ledger, id: RunId) {
 
 /// Sets a pipeline's automatic triggers (schedule and input images) from its branch's latest
 /// commit. `bakes` is true if the run continues with the current versions of those images.
-pub(super) fn define(
+pub(super) fn define_triggers(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RunId,
@@ -543,7 +543,7 @@ pub(super) fn define(
 }
 
 /// Starts a run for a due schedule or a new version of an input image.
-pub(super) fn fire(
+pub(super) fn fire_trigger(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     key: (TeamName, PipelineName),
@@ -576,14 +576,14 @@ pub(super) fn fire(
         None => format!("calendar, due {due}"),
     };
     if ledger.has(Feature::DeclaredSchedules) {
-        follow(ledger, &mut submit);
+        use_branch_head(ledger, &mut submit);
     }
     let run = run::start(ledger, cx, "farm", submit);
     Ok(CommandReply::Run(run))
 }
 
 /// A schedule runs its branch's current head, not the commit that defined it.
-fn follow(ledger: &Ledger, submit: &mut SubmitRun) {
+fn use_branch_head(ledger: &Ledger, submit: &mut SubmitRun) {
     let Some(name) = &submit.repository else {
         return;
     };

@@ -51,7 +51,7 @@ pub(super) fn retain_owner(ledger: &mut Ledger, repository: &RepositoryName) {
 }
 
 /// Frees a name that nothing uses.
-pub(super) fn release(
+pub(super) fn release_name(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -83,7 +83,7 @@ fn release_repository(ledger: &mut Ledger, name: &str) -> Result<CommandReply, C
         )));
     }
     ledger.hosted.remove(&name.to_owned());
-    hosted::remove(ledger, name);
+    hosted::remove_repository(ledger, name);
     ledger.forget_moves(super::ScopedKind::HostedRepository, name);
     Ok(CommandReply::Done)
 }

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::revisions::{BlockedRevision, PinnedSecret, RevisionRecord, RolloutSettings};
-use super::rollout_control::revoked;
-use super::rollout_start::begin;
+use super::rollout_control::revocation_reason;
+use super::rollout_start::begin_rollout;
 use super::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Rollout, RolloutRequest,
 };
@@ -145,7 +145,7 @@ impl<'a> Chooser<'a> {
 
     /// The declared settings for a version that is new here, or the good ones if those are blocked.
     fn for_new_version(&self) -> (RevisionRecord, Option<RolloutId>) {
-        let (content, avoids) = self.with_usable_secrets(&declared(&self.fleet.spec));
+        let (content, avoids) = self.with_usable_secrets(&declared_settings(&self.fleet.spec));
         if let Some(blocked) = self.blocker(&content) {
             let (fallback, _) = self.with_usable_secrets(self.good);
             // A version that needs the blocked settings is probably what they were lacking.
@@ -266,15 +266,16 @@ impl<'a> Chooser<'a> {
                 (self.restored(), None)
             }
             SettingsIntent::Declared => {
-                let (content, avoids) = self.with_usable_secrets(&declared(&fleet.spec));
+                let (content, avoids) = self.with_usable_secrets(&declared_settings(&fleet.spec));
                 if let Some(blocked) = self.blocker(&content) {
                     return Err(SettingsMismatch::Blocked(blocked.rollout));
                 }
                 (content, avoids)
             }
-            SettingsIntent::Retried => {
-                (self.pinned(&declared(&fleet.spec), SecretAge::Newest), None)
-            }
+            SettingsIntent::Retried => (
+                self.pinned(&declared_settings(&fleet.spec), SecretAge::Newest),
+                None,
+            ),
             SettingsIntent::Rotated => (self.pinned(self.good, SecretAge::Newest), None),
         };
         let to = self.number_of(&content);
@@ -301,7 +302,7 @@ impl<'a> Chooser<'a> {
 }
 
 /// A fleet's declared settings, without secret versions.
-fn declared(spec: &FleetSpec) -> RevisionRecord {
+fn declared_settings(spec: &FleetSpec) -> RevisionRecord {
     RevisionRecord {
         settings: spec.settings.clone(),
         services: spec.services.clone(),
@@ -391,7 +392,7 @@ impl Ledger {
             return BTreeSet::new();
         };
         let chooser = Chooser::new(self, fleet, version);
-        let plain = declared(&fleet.spec);
+        let plain = declared_settings(&fleet.spec);
         let contents = [
             chooser.pinned(&plain, SecretAge::Newest),
             chooser.with_usable_secrets(&plain).0,
@@ -428,7 +429,7 @@ impl Ledger {
     pub fn unreleased_changes(&self, fleet: &FleetRecord) -> Vec<SettingChange> {
         let target = self.revision(&fleet.spec.name, self.target_revision(fleet));
         match fleet.target {
-            Some(_) => target.changes_to(&declared(&fleet.spec)),
+            Some(_) => target.changes_to(&declared_settings(&fleet.spec)),
             None => Vec::new(),
         }
     }
@@ -475,7 +476,7 @@ impl Ledger {
     /// The good version, if a rollback without a named version only undoes a change of settings.
     pub(super) fn settings_rollback(&self, fleet: &FleetRecord) -> Option<VersionRef> {
         let version = &fleet.earlier_settings()?.version;
-        let is_usable = fleet.active.is_none() && revoked(self, version).is_none();
+        let is_usable = fleet.active.is_none() && revocation_reason(self, version).is_none();
         is_usable.then(|| version.clone())
     }
 
@@ -483,7 +484,7 @@ impl Ledger {
     pub fn fleet_with_new_settings(&self, spec: &FleetSpec) -> Option<FleetRecord> {
         let before = self.fleets.get(&spec.name)?;
         let is_running = before.spec.team == spec.team && before.target.is_some();
-        let changes = !declared(&before.spec).has_same_keys(&declared(spec));
+        let changes = !declared_settings(&before.spec).has_same_keys(&declared_settings(spec));
         (is_running && changes).then(|| FleetRecord {
             spec: spec.clone(),
             ..before.clone()
@@ -531,7 +532,7 @@ pub(super) fn record_choice(
     };
     let fleet = ledger.fleets.get_mut(name).expect("found above");
     let releases = &mut fleet.releases;
-    if summary.is_restored || declared(&fleet.spec).has_same_keys(&content) {
+    if summary.is_restored || declared_settings(&fleet.spec).has_same_keys(&content) {
         // They are on their way, or they would undo a user's rollback.
         releases.pending = None;
     }
@@ -572,7 +573,7 @@ pub(super) fn start_pending(
     match request {
         Ok(Some(request)) => {
             fleet.track.dropped = None;
-            let id = begin(ledger, cx, name, request);
+            let id = begin_rollout(ledger, cx, name, request);
             return Some(CommandReply::Rollout(Some(id)));
         }
         Ok(None) => {}

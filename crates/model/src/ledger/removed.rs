@@ -13,7 +13,7 @@ use crate::principal::{AccessVerb, Principal};
 const REMOVED_MAX: usize = 10_000;
 
 /// Removes or readmits a worker.
-pub(super) fn remove(
+pub(super) fn remove_worker(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -59,7 +59,7 @@ pub(super) fn remove(
 }
 
 /// Why a worker is rejected; None if it is admitted.
-pub(super) fn refusal(ledger: &Ledger, worker: &WorkerName) -> Option<CommandRejection> {
+pub(super) fn worker_rejection(ledger: &Ledger, worker: &WorkerName) -> Option<CommandRejection> {
     ledger.removed.get(worker).map(|signed| {
         CommandRejection::Forbidden(format!(
             "worker `{worker}` was removed {signed}; `oast operator worker readmit {worker}` lets it in again"
@@ -71,6 +71,6 @@ impl Ledger {
     /// Why the worker was removed; None if it was not.
     pub fn why_removed(&self, worker: &str) -> Option<String> {
         let worker = WorkerName::new(worker).ok()?;
-        refusal(self, &worker).map(|why| why.to_string())
+        worker_rejection(self, &worker).map(|why| why.to_string())
     }
 }

@@ -94,7 +94,7 @@ pub(super) fn apply(
             let Some(selection) = MoveSelection::of(ledger, *kind, key, to)? else {
                 return Ok(CommandReply::Unchanged);
             };
-            transfer::apply(ledger, cx, &selection);
+            transfer::move_selection(ledger, cx, &selection);
             let objects = selection.names().join(", ");
             let MoveSelection { from, to, .. } = selection;
             let object = format!("{objects} from team {from} to team {to}");
@@ -130,7 +130,7 @@ fn refile_values(ledger: &mut Ledger, which: impl Fn(&SecretVersionId) -> bool, 
     });
 }
 
-fn unknown(kind: &str, name: &str) -> CommandRejection {
+fn not_found_error(kind: &str, name: &str) -> CommandRejection {
     CommandRejection::NotFound {
         kind: kind.to_owned(),
         name: name.to_owned(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::rollout_start::begin;
+use super::rollout_start::begin_rollout;
 use super::{
     ApplyContext, BatchPhase, BeginBatch, CommandRejection, CommandReply, FleetRecord, Ledger,
     Rollout, RolloutPhase,
@@ -126,7 +126,7 @@ impl Ledger {
 
 /// Starts a restart of these instances, or of all if none is named. If secrets have new versions,
 /// restarting all is an ordinary rollout of a new release.
-pub(super) fn restart(
+pub(super) fn restart_instances(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -149,12 +149,12 @@ pub(super) fn restart(
         && let Some(rotation) = ledger.rotation_request(fleet, &who.name)
     {
         ledger.choose_settings(fleet, &rotation)?;
-        let id = begin(ledger, cx, name, rotation);
+        let id = begin_rollout(ledger, cx, name, rotation);
         return Ok(CommandReply::Rollout(Some(id)));
     }
     let target = fleet.target.clone();
     let rollout_request = fleet.manual_request(version, &who.name);
-    let id = begin(ledger, cx, name, rollout_request);
+    let id = begin_rollout(ledger, cx, name, rollout_request);
     // The version has passed its gates, and still belongs to the run that brought it.
     let rollout = ledger.rollouts.get_mut(&id).expect("just begun");
     rollout.gates.clear();

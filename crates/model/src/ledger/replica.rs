@@ -303,7 +303,7 @@ pub(super) fn fall_back(
 }
 
 /// Records that a version's full replica exists, or never will, and tells its rollouts.
-pub(super) fn settle(
+pub(super) fn settle_replica(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     version: &VersionRef,

@@ -74,7 +74,7 @@ impl RequestFingerprint {
                 id: id.into(),
             },
             kind: request.command.idempotency_kind(),
-            content: content(ledger, &request.command),
+            content: hash_command(ledger, &request.command),
             team: team.or_else(|| request.command.team()).cloned(),
         })
     }
@@ -87,67 +87,69 @@ impl RequestFingerprint {
 /// Hashes the fields that the caller chose. Values that a member resolves or generates, such as a
 /// branch's commit or a channel's version, may differ in a retry and are left out. Commands for
 /// tokens, secrets and workers are compared by kind only.
-fn content(ledger: &Ledger, command: &Command) -> Option<u64> {
+fn hash_command(ledger: &Ledger, command: &Command) -> Option<u64> {
     if !ledger.has(Feature::RequestContents) {
         return None;
     }
     Some(match command {
-        Command::SubmitRun(submit) => submission(ledger, submit),
-        Command::StartRun { submit, .. } => submission(ledger, submit),
+        Command::SubmitRun(submit) => hash_submission(ledger, submit),
+        Command::StartRun { submit, .. } => hash_submission(ledger, submit),
         // The cause has the step to begin with.
-        Command::RetryRun(retry) => hash(&(retry.run, &retry.submit.cause)),
-        Command::CancelRun { run, .. } | Command::PermitRun { run } => hash(run),
-        Command::ReleaseUser { name } => hash(name),
-        Command::ChangeMember(change) => hash(change),
-        Command::PruneResource(target) => hash(target),
+        Command::RetryRun(retry) => short_hash(&(retry.run, &retry.submit.cause)),
+        Command::CancelRun { run, .. } | Command::PermitRun { run } => short_hash(run),
+        Command::ReleaseUser { name } => short_hash(name),
+        Command::ChangeMember(change) => short_hash(change),
+        Command::PruneResource(target) => short_hash(target),
         Command::ApplyResource { resource, .. } | Command::ApplyHeld { resource, .. } => {
-            hash(resource)
+            short_hash(resource)
         }
-        Command::DeleteResource { kind, name } => hash(&(kind, name)),
-        Command::BeginRollout { fleet, .. } => hash(fleet),
-        Command::AbortRollout { rollout, .. } => hash(rollout),
-        Command::SteerRollout { rollout, what, .. } => hash(&(rollout, what)),
+        Command::DeleteResource { kind, name } => short_hash(&(kind, name)),
+        Command::BeginRollout { fleet, .. } => short_hash(fleet),
+        Command::AbortRollout { rollout, .. } => short_hash(rollout),
+        Command::SteerRollout { rollout, what, .. } => short_hash(&(rollout, what)),
         Command::RestartFleet {
             fleet, instances, ..
-        } => hash(&(fleet, instances)),
-        Command::StartCommand { fleet, start } => hash(&(fleet, start)),
-        Command::CancelCommand { execution, .. } => hash(execution),
-        Command::Freeze { fleet, reason } => hash(&(fleet, reason.is_some())),
+        } => short_hash(&(fleet, instances)),
+        Command::StartCommand { fleet, start } => short_hash(&(fleet, start)),
+        Command::CancelCommand { execution, .. } => short_hash(execution),
+        Command::Freeze { fleet, reason } => short_hash(&(fleet, reason.is_some())),
         Command::MoveChannel {
             image,
             channel,
             pinned,
             ..
-        } => hash(&(image, channel, pinned)),
-        Command::RevokeVersion { version, reason } => hash(&(&version.image, reason.is_some())),
-        Command::StartRescan { version } => hash(&version.image),
-        Command::DeleteVersion { version, .. } => hash(&version.image),
-        Command::DeleteChannel { image, channel } => hash(&(image, channel)),
-        Command::ShareImage { image, change } => hash(&(image, change)),
-        Command::RevokeLayer { layer, .. } => hash(layer),
-        Command::PlaceStore(change) => hash(change),
-        Command::Reorganize(change) => hash(change),
+        } => short_hash(&(image, channel, pinned)),
+        Command::RevokeVersion { version, reason } => {
+            short_hash(&(&version.image, reason.is_some()))
+        }
+        Command::StartRescan { version } => short_hash(&version.image),
+        Command::DeleteVersion { version, .. } => short_hash(&version.image),
+        Command::DeleteChannel { image, channel } => short_hash(&(image, channel)),
+        Command::ShareImage { image, change } => short_hash(&(image, change)),
+        Command::RevokeLayer { layer, .. } => short_hash(layer),
+        Command::PlaceStore(change) => short_hash(change),
+        Command::Reorganize(change) => short_hash(change),
         _ => return None,
     })
 }
 
-fn submission(ledger: &Ledger, submit: &SubmitRun) -> u64 {
+fn hash_submission(ledger: &Ledger, submit: &SubmitRun) -> u64 {
     let options = (&submit.inputs, submit.priority, submit.no_cache);
     let common = (&submit.team, &submit.repository, options);
     match &submit.origin {
-        RunOrigin::Upload { .. } => hash(&(common, &submit.origin, &submit.path)),
+        RunOrigin::Upload { .. } => short_hash(&(common, &submit.origin, &submit.path)),
         RunOrigin::Git { branch, .. } => {
             // The default path comes from the repository's declaration, which may change.
             let declared = submit.repository.as_ref();
             let declared = declared.and_then(|name| ledger.repositories.get(name));
             let default = declared.is_some_and(|record| record.spec.path == submit.path);
-            hash(&(common, branch, (!default).then_some(&submit.path)))
+            short_hash(&(common, branch, (!default).then_some(&submit.path)))
         }
     }
 }
 
 /// A collision only hides a caller's mistake, so 64 bits are enough.
-fn hash(value: &impl Serialize) -> u64 {
+fn short_hash(value: &impl Serialize) -> u64 {
     let digest = Digest::of(&codec::encode(value));
     let first = digest.as_bytes().first_chunk();
     u64::from_le_bytes(*first.expect("a digest has 32 bytes"))

@@ -10,7 +10,7 @@ use crate::class::{GuestKind, TaskClass};
 use crate::feature::{Feature, FeatureSet, UsesFeatures};
 use crate::names::RepositoryName;
 use crate::pipeline::{BakeEngine, BakeSpec, BaseImage, Pipeline};
-use crate::resource::{ProviderKind, hosted};
+use crate::resource::{ProviderKind, hosted_repository_name};
 use crate::task::{BatchAction, RunOrigin, Task, TaskKind, TaskOwner};
 
 impl Ledger {
@@ -180,7 +180,7 @@ impl Ledger {
             return None;
         };
         match &self.runs.get(run)?.origin {
-            RunOrigin::Git { url, .. } => hosted(url)?.parse().ok(),
+            RunOrigin::Git { url, .. } => hosted_repository_name(url)?.parse().ok(),
             RunOrigin::Upload { .. } => None,
         }
     }

@@ -292,7 +292,7 @@ pub(super) fn finish(
 }
 
 /// Removes the task and lease of a version that is about to be deleted.
-pub(super) fn discard(ledger: &mut Ledger, version: &VersionRef) {
+pub(super) fn discard_task(ledger: &mut Ledger, version: &VersionRef) {
     let record = ledger.versions.get(version);
     let Some(id) = record.and_then(|record| record.rescan.as_ref()?.task) else {
         return;

@@ -19,7 +19,7 @@ const TEAMS_MAX: usize = 100;
 
 /// Reserves a worker for these teams; an empty set clears the reservation. It need not have joined
 /// yet.
-pub(super) fn reserve(
+pub(super) fn reserve_worker(
     ledger: &mut Ledger,
     who: &Principal,
     worker: WorkerName,
@@ -55,7 +55,7 @@ pub(super) fn reserve(
 }
 
 /// Rejects a lease if the worker is reserved for other teams.
-pub(super) fn check(
+pub(super) fn check_reservation(
     ledger: &Ledger,
     worker: &WorkerName,
     team: &TeamName,

@@ -347,7 +347,7 @@ pub(super) fn apply(
             };
             let start = match before {
                 Some(before) => before.start,
-                None => team_start::begin(ledger, cx, &spec.name),
+                None => team_start::begin_team(ledger, cx, &spec.name),
             };
             let record = TeamRecord {
                 spec,
@@ -514,7 +514,7 @@ fn apply_fleet(
             }
             let size = before.total();
             before.spec = spec;
-            scaling::redeclared(before, size, cx.now);
+            scaling::record_redeclaration(before, size, cx.now);
             before.revision += 1;
             // Reject batches that were planned for the old spec.
             before.generation += 1;
@@ -530,7 +530,7 @@ fn apply_fleet(
 }
 
 /// Finds leftovers that a later team with the same name would inherit, and explains how to remove
-/// them. From cluster version 4, [`team_deletion::check`] lists them all.
+/// them. From cluster version 4, [`team_deletion::check_owns_nothing`] lists them all.
 fn team_leftovers(ledger: &Ledger, team: &TeamName) -> Option<String> {
     let mut secrets = ledger.secrets.keys().filter(|(of, _)| of == team);
     if let Some((_, name)) = secrets.next() {
@@ -582,7 +582,7 @@ pub(super) fn delete(
             ledger.check_access(who, AccessVerb::Manage, None)?;
             let team = TeamName::new(name).map_err(|_| not_found())?;
             if ledger.has(Feature::Reorganizing) {
-                team_deletion::check(ledger, &team)?;
+                team_deletion::check_owns_nothing(ledger, &team)?;
             }
             let used = ledger
                 .fleets
@@ -606,8 +606,8 @@ pub(super) fn delete(
             ledger.teams.remove(&team).ok_or_else(not_found)?;
             ledger.drop_image_claims(&team);
             ledger.drop_grants(&team);
-            team_start::end(ledger, &team);
-            team_deletion::forget(ledger, &team);
+            team_start::end_team(ledger, &team);
+            team_deletion::forget_team(ledger, &team);
         }
         ResourceKind::Repository => {
             let key = name.parse().map_err(|_| not_found())?;

@@ -62,7 +62,7 @@ pub(super) fn delete_version(
         )));
     }
     if !keep_copies {
-        unpublish::begin(ledger, cx, version);
+        unpublish::queue_copy_deletion(ledger, cx, version);
     }
     remove_version(ledger, version);
     Ok(CommandReply::Done)
@@ -86,7 +86,7 @@ pub(super) fn delete_image(
     }
     // Newest first, so that each still has the parents that its children inherit.
     for version in versions.iter().rev() {
-        unpublish::begin(ledger, cx, version);
+        unpublish::queue_copy_deletion(ledger, cx, version);
         remove_version(ledger, version);
     }
     remove_image(ledger, image);
@@ -150,8 +150,8 @@ fn run_uses(ledger: &Ledger, run: &Run, version: &VersionRef) -> bool {
 /// Removes a version and every reference to it, because its number is used again if the image's name
 /// is.
 pub(super) fn remove_version(ledger: &mut Ledger, version: &VersionRef) {
-    rescan::discard(ledger, version);
-    ancestry::bypass(ledger, version);
+    rescan::discard_task(ledger, version);
+    ancestry::reparent_children(ledger, version);
     revoke_version::hand_down(ledger, version);
     if let Some(removed) = ledger.versions.remove(version) {
         ledger.index.mark_unpublished(removed.run);

@@ -105,7 +105,7 @@ impl RetryRun {
             Some(step) => {
                 let first = resolve_step(run, &steps, step)?;
                 if let Some(pipeline) = &old.pipeline {
-                    super::step_order::reopen(&pipeline.bake, &mut steps, [first].into());
+                    super::step_order::reopen_steps(&pipeline.bake, &mut steps, [first].into());
                 }
             }
             None if old.complete_version().is_some() => {
@@ -167,7 +167,7 @@ fn resolve_step(run: RunId, steps: &[StepRecord], step_name: &str) -> Result<usi
 }
 
 /// Starts the new run at the retry point.
-pub(super) fn retry(
+pub(super) fn retry_run(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -196,6 +196,6 @@ pub(super) fn retry(
     }
     let pins = retry.source.as_ref().map(|source| source.pins.clone());
     let id = run::start_retry(ledger, cx, &who.name, retry);
-    super::image_pins::inherit(ledger, id, pins.unwrap_or_default());
+    super::image_pins::inherit_pins(ledger, id, pins.unwrap_or_default());
     Ok(CommandReply::Run(id))
 }

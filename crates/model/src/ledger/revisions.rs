@@ -417,11 +417,11 @@ pub(super) fn block_failed(ledger: &mut Ledger, id: RolloutId) {
     if let Some(rollout) = rollout.filter(|rollout| rollout.changes_only_settings()) {
         let (name, RolloutSettings { from, to, .. }) =
             (rollout.fleet.clone(), rollout.settings.clone());
-        block(ledger, &name, id, from, to);
+        block_revision(ledger, &name, id, from, to);
     }
 }
 
-fn block(
+fn block_revision(
     ledger: &mut Ledger,
     name: &FleetName,
     rollout: RolloutId,
@@ -447,7 +447,7 @@ fn block(
 }
 
 /// Lifts the block that a rollout has set, because its failure says nothing about the settings.
-pub(super) fn excuse(ledger: &mut Ledger, name: &FleetName, id: RolloutId) {
+pub(super) fn unblock_revision(ledger: &mut Ledger, name: &FleetName, id: RolloutId) {
     if let Some(fleet) = ledger.fleets.get_mut(name) {
         fleet.releases.blocked.retain(|one| one.rollout != id);
     }
@@ -467,7 +467,7 @@ pub(super) fn record_success(ledger: &mut Ledger, id: RolloutId) {
     let is_other = rollout.changes_version() || !old.has_same_keys(new);
     if settings.is_restored && is_other && !rollout.changes_version() {
         // Otherwise the next version would bring back the settings that the user has rejected.
-        block(ledger, name, id, settings.to, settings.from);
+        block_revision(ledger, name, id, settings.to, settings.from);
     }
     let fleet = ledger.fleets.get_mut(name).expect("a rollout's fleet");
     let releases = &mut fleet.releases;

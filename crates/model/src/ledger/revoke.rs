@@ -82,7 +82,11 @@ impl Ledger {
 }
 
 /// Explains why an image cannot be used; None if it can.
-pub(super) fn problem(ledger: &Ledger, team: &TeamName, image: &BakedImage) -> Option<String> {
+pub(super) fn image_problem(
+    ledger: &Ledger,
+    team: &TeamName,
+    image: &BakedImage,
+) -> Option<String> {
     match ledger.revoked_layer_of(image) {
         Some((layer, revocation)) => Some(revocation_message(layer, revocation)),
         None => ancestry::revoked_parent(ledger, team, image),
@@ -99,12 +103,12 @@ fn revocation_message(layer: Digest, revocation: &Revocation) -> String {
 }
 
 /// Why a reported layer is rejected; None if it is accepted.
-pub(super) fn refusal(ledger: &Ledger, layer: &CachedLayer) -> Option<String> {
+pub(super) fn layer_rejection(ledger: &Ledger, layer: &CachedLayer) -> Option<String> {
     let revocation = ledger.revoked.get(&layer.manifest)?;
     Some(revocation_message(layer.manifest, revocation))
 }
 
-pub(super) fn revoke(
+pub(super) fn revoke_layer(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -231,7 +235,7 @@ fn restart_bakes(
             let numbers: BTreeSet<usize> = numbers.collect();
             let bake = step_order::recipe_of(ledger, task).filter(|_| !numbers.is_empty())?;
             let mut steps = task.steps.clone();
-            step_order::reopen(bake, &mut steps, numbers);
+            step_order::reopen_steps(bake, &mut steps, numbers);
             Some((task.id, steps))
         })
         .collect();
@@ -263,7 +267,7 @@ fn end_runs(ledger: &mut Ledger, cx: &ApplyContext) -> Vec<RunId> {
         .iter()
         .map(|(_, record)| record)
         .filter(|run| run.version().is_none())
-        .filter_map(|run| Some((run.id, problem(ledger, &run.team, run.image()?)?)))
+        .filter_map(|run| Some((run.id, image_problem(ledger, &run.team, run.image()?)?)))
         .collect();
     for (id, problem) in &hit {
         let reason = format!("{problem}; `oast retry {id}` makes the image again");

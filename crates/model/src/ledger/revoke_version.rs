@@ -84,7 +84,7 @@ impl Ledger {
 }
 
 /// Marks a version and its descendants as revoked, and stops their rollouts.
-pub(super) fn revoke(
+pub(super) fn revoke_with_descendants(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -98,7 +98,9 @@ pub(super) fn revoke(
     ledger.check_access(who, AccessVerb::Manage, Some(&version_record.team))?;
     let own = ledger.has(Feature::TeamRevocations);
     // An inherited revocation would be lifted together with its ancestor's.
-    let inherited = |revoked: &Revocation| own && named(ledger, revoked).as_ref() != Some(version);
+    let inherited = |revoked: &Revocation| {
+        own && revoked_root_version(ledger, revoked).as_ref() != Some(version)
+    };
     if version_record
         .revoked
         .as_ref()
@@ -107,7 +109,7 @@ pub(super) fn revoke(
         return Ok(CommandReply::Unchanged);
     }
     let revocation = Revocation {
-        cause: cause(&version_record.image),
+        cause: representative_layer(&version_record.image),
         reason: reason.to_owned(),
         by: who.name.clone(),
         at: cx.now,
@@ -133,10 +135,10 @@ pub(super) fn revoke(
     let (inside, outside): (Vec<VersionRef>, Vec<VersionRef>) =
         versions.iter().cloned().partition(is_told_all);
     let message = format!("{version} was revoked by {}: {reason}", who.name);
-    stop(ledger, cx, &inside, &message);
+    stop_rollouts(ledger, cx, &inside, &message);
     for hit in outside {
         let message = format!("{hit} builds on a version that team {owner} revoked: {reason}");
-        stop(ledger, cx, &[hit], &message);
+        stop_rollouts(ledger, cx, &[hit], &message);
     }
     Ok(CommandReply::Revoked {
         layers: 0,
@@ -146,7 +148,7 @@ pub(super) fn revoke(
 }
 
 /// Drops queued requests for these versions and rolls back their active rollouts.
-fn stop(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef], reason: &str) {
+fn stop_rollouts(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef], reason: &str) {
     drop_requests(ledger, cx, versions, reason);
     let spread = ledger
         .rollouts
@@ -182,13 +184,13 @@ pub(super) fn drop_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetN
 }
 
 /// The layer that represents a version in a revocation.
-fn cause(image: &BakedImage) -> Digest {
+fn representative_layer(image: &BakedImage) -> Digest {
     image.layers.last().copied().unwrap_or(image.disk)
 }
 
 /// The explicitly revoked version behind this revocation; None if a layer was revoked or the
 /// version is gone.
-fn named(ledger: &Ledger, revocation: &Revocation) -> Option<VersionRef> {
+fn revoked_root_version(ledger: &Ledger, revocation: &Revocation) -> Option<VersionRef> {
     let version_exists = |version: &VersionRef| ledger.versions.contains(version);
     if let Some(version) = &revocation.version {
         return Some(version.clone()).filter(version_exists);
@@ -196,7 +198,8 @@ fn named(ledger: &Ledger, revocation: &Revocation) -> Option<VersionRef> {
     // If no version was recorded, use the first version that ends with the layer.
     let marked = ledger.versions.iter();
     let mut marked = marked.filter(|(_, record)| record.revoked.as_ref() == Some(revocation));
-    let revoked_entry = marked.find(|(_, record)| cause(&record.image) == revocation.cause);
+    let revoked_entry =
+        marked.find(|(_, record)| representative_layer(&record.image) == revocation.cause);
     revoked_entry.map(|(version, _)| version.clone())
 }
 
@@ -217,8 +220,10 @@ fn inherited_revocation(ledger: &Ledger, version: &VersionRef) -> Option<Revocat
     let mut others = ledger.versions.iter().filter_map(|(other, record)| {
         let revocation = record.revoked.as_ref()?;
         let of_team = record.team == version_record.team;
-        let lies_on = of_team && other != version && layers.contains(&cause(&record.image));
-        (lies_on && named(ledger, revocation).as_ref() == Some(other)).then_some(revocation)
+        let lies_on =
+            of_team && other != version && layers.contains(&representative_layer(&record.image));
+        (lies_on && revoked_root_version(ledger, revocation).as_ref() == Some(other))
+            .then_some(revocation)
     });
     others.next().cloned()
 }
@@ -234,7 +239,7 @@ fn revoked_ancestor<'l>(
         .find_map(|other| {
             let record = ledger.versions.get(&other)?;
             let own = record.revoked.as_ref();
-            let own = own.filter(|own| named(ledger, own).as_ref() == Some(&other));
+            let own = own.filter(|own| revoked_root_version(ledger, own).as_ref() == Some(&other));
             let of_layer = ledger.revoked_layer_of(&record.image);
             let revocation = own.or_else(|| of_layer.map(|(_, revocation)| revocation))?;
             Some((other, revocation))
@@ -261,7 +266,7 @@ fn restore_own(
     version: &VersionRef,
     revocation: &Revocation,
 ) -> Result<CommandReply, CommandRejection> {
-    let origin = named(ledger, revocation);
+    let origin = revoked_root_version(ledger, revocation);
     let is_own = origin.as_ref() == Some(version);
     let has_ancestry = ledger.has(Feature::RecordedAncestry);
     let cover = match has_ancestry {
@@ -311,7 +316,7 @@ fn restore_own(
 }
 
 /// Restores a version and the descendants revoked with it.
-pub(super) fn restore(
+pub(super) fn restore_version(
     ledger: &mut Ledger,
     who: &Principal,
     version: &VersionRef,
@@ -345,7 +350,7 @@ pub(super) fn restore(
 }
 
 /// Deletes a version's record, leaving its artifacts in place.
-pub(super) fn delete(
+pub(super) fn delete_version_record(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -354,7 +359,7 @@ pub(super) fn delete(
 ) -> Result<CommandReply, CommandRejection> {
     if keep_copies
         && !ledger.versions.contains(version)
-        && let Some(result) = unpublish::abandon(ledger, cx, who, version)
+        && let Some(result) = unpublish::abandon_copy_deletion(ledger, cx, who, version)
     {
         return result;
     }

@@ -9,7 +9,7 @@
 
 use super::{
     ApplyContext, CommandRejection, FleetRecord, Ledger, Rollout, RolloutPhase, revisions,
-    revoke_version, rollout, rollout_control::revoked,
+    revoke_version, rollout, rollout_control::revocation_reason,
 };
 use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
@@ -37,7 +37,7 @@ impl Ledger {
             _ if rollout.rollback => Some(&rollout.to),
             _ => rollout.stable_version(),
         });
-        let target = target.filter(|version| revoked(self, version).is_none());
+        let target = target.filter(|version| revocation_reason(self, version).is_none());
         let target = target.cloned().or_else(|| self.settings_rollback(fleet));
         target.or_else(|| self.earlier_good_version(fleet))
     }
@@ -63,7 +63,7 @@ impl Ledger {
     /// The active rollout, if aborting it is all that a rollback to this version takes.
     pub fn rollout_to_abort(&self, fleet: &FleetRecord, to: &VersionRef) -> Option<RolloutId> {
         let active = self.rollouts.get(&fleet.active?)?;
-        let returns = active.from.as_ref() == Some(to) && revoked(self, to).is_none();
+        let returns = active.from.as_ref() == Some(to) && revocation_reason(self, to).is_none();
         returns.then_some(active.id)
     }
 }
@@ -78,7 +78,7 @@ pub fn rollback_details(reason: &str) -> Option<&str> {
 }
 
 /// The reason that a rollback leaves on a rollout.
-pub(super) fn describe(who: &Principal, to: &VersionRef, reason: &str) -> String {
+pub(super) fn rollback_reason(who: &Principal, to: &VersionRef, reason: &str) -> String {
     // Stored text: replicas of all versions must produce the same bytes.
     match reason.trim() {
         "" => format!("{REASON_PREFIX}{to} by {}", who.name),
@@ -88,7 +88,7 @@ pub(super) fn describe(who: &Principal, to: &VersionRef, reason: &str) -> String
 
 /// Carries out a rollback with the active rollout, if that can reach the target. Returns false and
 /// changes nothing otherwise.
-pub(super) fn redirect(
+pub(super) fn redirect_rollout(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RolloutId,
@@ -127,11 +127,16 @@ pub(super) fn check_target(active: &Rollout, to: &VersionRef) -> Result<(), Comm
 }
 
 /// Ends the active rollout where it stands, which starts the rollback that is queued behind it.
-pub(super) fn supersede(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
+pub(super) fn supersede_rollout(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    id: RolloutId,
+    reason: &str,
+) {
     let active = ledger.rollouts.get(&id).expect("a fleet's active rollout");
     // A rollout away from a revoked version is probably the fix, and not what the user rejects.
     let stable = active.stable_version();
-    let is_rejected = stable.is_some_and(|stable| revoked(ledger, stable).is_none())
+    let is_rejected = stable.is_some_and(|stable| revocation_reason(ledger, stable).is_none())
         && active.phase != RolloutPhase::RollingBack
         && active.blames_version();
     if is_rejected && active.changes_only_settings() {
@@ -146,7 +151,7 @@ pub(super) fn supersede(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
 }
 
 /// Marks a rollout that has just started as a user's rollback.
-pub(super) fn mark(ledger: &mut Ledger, id: RolloutId, reason: String) {
+pub(super) fn mark_as_rollback(ledger: &mut Ledger, id: RolloutId, reason: String) {
     let rollout = ledger.rollouts.get(&id).expect("it has just started");
     let fleet = ledger
         .fleets

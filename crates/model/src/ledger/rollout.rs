@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::policy::{self, PolicyUse};
-use super::rollout_control::{ControlRecord, OperatorStamp, revoked};
+use super::rollout_control::{ControlRecord, OperatorStamp, revocation_reason};
 use super::rollout_start::{WELL_MAX, start_queued};
 use super::version::is_default;
 use super::{
@@ -306,7 +306,7 @@ pub(super) fn roll_back_or_pause(
         return;
     }
     let from = ledger.rollouts.get(&id).and_then(|open| open.from.clone());
-    match from.and_then(|from| revoked(ledger, &from)) {
+    match from.and_then(|from| revocation_reason(ledger, &from)) {
         Some(problem) => pause(ledger, id, format!("{reason}; {problem}")),
         None => roll_back(ledger, cx, id, reason),
     }
@@ -324,7 +324,7 @@ pub(super) fn pause(ledger: &mut Ledger, id: RolloutId, reason: String) {
 
 /// Records why a rollout stops, and takes its open batch from the worker.
 pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
-    hook::interrupt(ledger, cx, id, reason);
+    hook::interrupt_hook(ledger, cx, id, reason);
     let rollout = ledger
         .rollouts
         .get_mut(&id)
@@ -339,7 +339,7 @@ pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
         batch.phase = BatchPhase::Failed { reason };
     }
     // Stored text: replicas of all versions must produce the same bytes.
-    lease::abandon(ledger, cx, task, "the rollout goes back");
+    lease::abandon_task(ledger, cx, task, "the rollout goes back");
 }
 
 /// Moves from Canary, Rolling or Paused to RollingBack, or to Failed if there is no rollback
@@ -359,7 +359,7 @@ pub(super) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
     if is_blamed {
         revisions::block_failed(ledger, id);
     }
-    let from = from.filter(|from| revoked(ledger, from).is_none());
+    let from = from.filter(|from| revocation_reason(ledger, from).is_none());
     let remembers = ledger.has(Feature::RolloutSteering);
     let rollout = ledger.rollouts.get(&id).expect("looked at above");
     let waits_for_hook = rollout.hooks.active().is_some();
@@ -498,7 +498,7 @@ pub(super) fn without_barring(ledger: &mut Ledger, id: RolloutId, fail: impl FnO
         fleet.barred.remove(&to);
     }
     if let Some(fleet) = name {
-        revisions::excuse(ledger, &fleet, id);
+        revisions::unblock_revision(ledger, &fleet, id);
     }
 }
 

@@ -256,7 +256,7 @@ pub(super) fn apply_control(
         )));
     }
     let continues = matches!(what, RolloutControl::Resume | RolloutControl::SkipHook);
-    if continues && let Some(problem) = revoked(ledger, &open.to) {
+    if continues && let Some(problem) = revocation_reason(ledger, &open.to) {
         return Err(CommandRejection::WrongState(problem));
     }
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
@@ -310,7 +310,7 @@ fn own_change(ledger: &Ledger, open: &Rollout, who: &Principal) -> Option<String
 }
 
 /// Why a version must not be rolled out; none when it may.
-pub(super) fn revoked(ledger: &Ledger, version: &VersionRef) -> Option<String> {
+pub(super) fn revocation_reason(ledger: &Ledger, version: &VersionRef) -> Option<String> {
     let why = ledger.versions.get(version)?.revoked.as_ref()?;
     Some(format!(
         "{version} was revoked by {}: {}",
@@ -320,7 +320,7 @@ pub(super) fn revoked(ledger: &Ledger, version: &VersionRef) -> Option<String> {
 
 /// Freezes one or all fleets, or unfreezes them if no reason is given. Rollbacks to a good version
 /// are never blocked.
-pub(super) fn freeze(
+pub(super) fn freeze_fleets(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::policy::{self, PolicyVerdict, PolicyWait};
-use super::rollout_control::{OperatorStamp, revoked};
+use super::rollout_control::{OperatorStamp, revocation_reason};
 use super::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, Rollout,
     RolloutHooks, RolloutPhase, RolloutRequest, Run, RunStage, StageKind, StageState,
@@ -125,7 +125,7 @@ pub(super) fn superseded_reason(run: &Run) -> Option<&EndReason> {
 }
 
 /// Starts a rollout, or queues the request until the active one has ended and the policy admits it.
-pub(super) fn request(
+pub(super) fn request_rollout(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -175,7 +175,7 @@ pub(super) fn request(
     {
         return Err(CommandRejection::Forbidden(problem));
     }
-    let may_start = admits(ledger, cx, fleet, &rollout_request)?;
+    let may_start = can_start_now(ledger, cx, fleet, &rollout_request)?;
     // The leader's repair is no newer wish than a request that waits for the policy.
     let is_repair = rollout_request.run.is_none()
         && rollout_request.requested_by == Principal::farm().name
@@ -184,7 +184,7 @@ pub(super) fn request(
         replace_queued(ledger, cx, name, Some(rollout_request));
         return Ok(None);
     }
-    let id = begin(ledger, cx, name, rollout_request);
+    let id = begin_rollout(ledger, cx, name, rollout_request);
     // Otherwise the older request would start next, and undo this rollout.
     if ledger.has(Feature::OrderedRollouts) && !is_repair {
         replace_queued(ledger, cx, name, None);
@@ -221,7 +221,7 @@ fn check_not_barred(fleet: &FleetRecord, version: &VersionRef) -> Result<(), Com
 }
 
 /// Whether a request starts now or must wait. Every rollout passes here before it starts.
-fn admits(
+fn can_start_now(
     ledger: &Ledger,
     cx: &ApplyContext,
     fleet: &FleetRecord,
@@ -281,7 +281,7 @@ fn start_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) -> Op
         true => check_not_barred(fleet, &rollout_request.version),
         false => Ok(()),
     };
-    let refusal = match usable.and_then(|()| admits(ledger, cx, fleet, rollout_request)) {
+    let refusal = match usable.and_then(|()| can_start_now(ledger, cx, fleet, rollout_request)) {
         Ok(false) => return None,
         Ok(true) => None,
         Err(rejection) => Some(rejection),
@@ -289,7 +289,7 @@ fn start_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) -> Op
     let fleet = ledger.fleets.get_mut(name)?;
     let rollout_request = fleet.requested.take()?;
     let Some(rejection) = refusal else {
-        let id = begin(ledger, cx, name, rollout_request);
+        let id = begin_rollout(ledger, cx, name, rollout_request);
         return Some(CommandReply::Rollout(Some(id)));
     };
     let reason = EndReason::from(rejection.clone());
@@ -340,9 +340,9 @@ pub(super) fn unmatched_wave(fleet: &FleetSpec, strategy: &RolloutStrategy) -> O
     })
 }
 
-/// Creates the rollout of a request that [`admits`] has let through, or of a restart, which no
+/// Creates the rollout of a request that [`can_start_now`] has let through, or of a restart, which no
 /// policy excludes.
-pub(super) fn begin(
+pub(super) fn begin_rollout(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
@@ -562,9 +562,9 @@ pub(super) fn begin_manual(
             "plan {plan} no longer holds: {moved}; plan again"
         )));
     }
-    let reason = rollback::describe(who, &version, &by_hand.reason);
+    let reason = rollback::rollback_reason(who, &version, &by_hand.reason);
     if let Some(id) = active
-        && rollback::redirect(ledger, cx, id, &version, &reason)
+        && rollback::redirect_rollout(ledger, cx, id, &version, &reason)
     {
         return Ok(CommandReply::Rollout(Some(id)));
     }
@@ -596,13 +596,13 @@ pub(super) fn begin_manual(
         let fleet = ledger.fleets.get_mut(name).expect("found above");
         fleet.barred.remove(&version);
     }
-    let mut rollout_id = request(ledger, cx, name, rollout_request)?;
+    let mut rollout_id = request_rollout(ledger, cx, name, rollout_request)?;
     if let Some(id) = active {
-        rollback::supersede(ledger, cx, id, &reason);
+        rollback::supersede_rollout(ledger, cx, id, &reason);
         rollout_id = ledger.fleets.get(name).and_then(|fleet| fleet.active);
     }
     if let Some(id) = rollout_id.filter(|_| interrupts) {
-        rollback::mark(ledger, id, reason);
+        rollback::mark_as_rollback(ledger, id, reason);
     }
     if let Some(rollout) = rollout_id.and_then(|id| ledger.rollouts.get_mut(&id)) {
         rollout.rollback = rollback;
@@ -613,7 +613,10 @@ pub(super) fn begin_manual(
 impl Ledger {
     /// Explains why a fleet cannot move to a version now; None if it can.
     pub fn rollout_blocker(&self, fleet: &FleetRecord, version: &VersionRef) -> Option<String> {
-        if let Some(problem) = fleet.deletion_notice().or_else(|| revoked(self, version)) {
+        if let Some(problem) = fleet
+            .deletion_notice()
+            .or_else(|| revocation_reason(self, version))
+        {
             return Some(problem);
         }
         let record = self.versions.get(version)?;

@@ -34,7 +34,7 @@ use crate::trace::TraceSpan;
 pub use fleets::FleetProgress;
 pub(super) use progress::{end_rollout_stage, rollout_ended, task_succeeded};
 use progress::{open_run, start_ready_stages};
-use source::{bake_steps, set_source, supersede};
+use source::{bake_steps, set_source, supersede_older_runs};
 pub(super) use source::{is_new_pipeline, resume_after_dependency, source_problems};
 pub use stage::{RunStage, StageKind, StageOutput, StageState};
 
@@ -307,7 +307,7 @@ pub(super) fn start(
     started_by: &str,
     submit: SubmitRun,
 ) -> RunId {
-    let id = open(ledger, cx, started_by, submit);
+    let id = create_run(ledger, cx, started_by, submit);
     start_source(ledger, cx, id);
     id
 }
@@ -332,9 +332,9 @@ pub(super) fn start_retry(
     retry: RetryRun,
 ) -> RunId {
     let team = retry.submit.team.clone();
-    let id = open(ledger, cx, started_by, retry.submit);
+    let id = create_run(ledger, cx, started_by, retry.submit);
     let baked = retry.baked;
-    let baked = baked.filter(|image| revoke::problem(ledger, &team, image).is_none());
+    let baked = baked.filter(|image| revoke::image_problem(ledger, &team, image).is_none());
     // A parent that was deleted since could not pass on a revocation, and one whose grant has ended
     // must not be used.
     let baked = baked.filter(|image| {
@@ -359,7 +359,7 @@ pub(super) fn start_retry(
     if let Some(image) = baked {
         run.supply(&StageKind::Bake, StageOutput::Image(image));
     }
-    if !supersede(ledger, cx, id) {
+    if !supersede_older_runs(ledger, cx, id) {
         return id;
     }
     if is_baked {
@@ -379,7 +379,7 @@ pub(super) fn start_retry(
                 record.is_none_or(|record| record.revoked.is_some())
                     || !ledger.may_build_on(&team, version)
             };
-            if revoke::refusal(ledger, &layer).is_some()
+            if revoke::layer_rejection(ledger, &layer).is_some()
                 || done.reads.as_ref().is_some_and(is_unusable)
                 || super::step_order::unfinished_prerequisite(&pipeline.bake, &steps, place)
                     .is_some()
@@ -387,7 +387,7 @@ pub(super) fn start_retry(
                 continue;
             }
             steps[place].reads = done.reads;
-            if let Some(index) = cache::admit(ledger, id, None, &steps, place, &layer) {
+            if let Some(index) = cache::admission_index(ledger, id, None, &steps, place, &layer) {
                 ledger.layers.insert(index, (*layer).clone());
             }
             steps[place].phase = StepPhase::Done {
@@ -402,7 +402,12 @@ pub(super) fn start_retry(
     id
 }
 
-fn open(ledger: &mut Ledger, cx: &ApplyContext, started_by: &str, submit: SubmitRun) -> RunId {
+fn create_run(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    started_by: &str,
+    submit: SubmitRun,
+) -> RunId {
     let id = RunId(cx.seq);
     let run = Run {
         id,
@@ -420,7 +425,7 @@ fn open(ledger: &mut Ledger, cx: &ApplyContext, started_by: &str, submit: Submit
         trace: submit.trace.filter(|_| ledger.has(Feature::RunTraces)),
         retry_of: None,
         after: None,
-        stages: stage::plan(None, false),
+        stages: stage::plan_stages(None, false),
         stores_stages: ledger.has(Feature::RunStages),
         pipeline: None,
         subject: None,
@@ -450,7 +455,7 @@ pub(super) fn conclude(
         return;
     };
     for task in run.tasks.clone() {
-        lease::abandon(ledger, cx, task, "the run ended");
+        lease::abandon_task(ledger, cx, task, "the run ended");
     }
     let run = ledger.runs.get_mut(&id).expect("found above");
     run.after = None;
@@ -465,7 +470,7 @@ pub(super) fn conclude(
         ledger.tasks.remove(task);
     }
     if let (Some(version), None) = (record.run.version(), record.run.complete_version()) {
-        replica::settle(ledger, cx, version, ReplicaState::Lost);
+        replica::settle_replica(ledger, cx, version, ReplicaState::Lost);
     }
     let team = record.run.team.clone();
     ledger.push_history(cx, RUN, id.0, &team, codec::encode(&record));

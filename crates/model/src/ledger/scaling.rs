@@ -126,7 +126,7 @@ impl ScalingRecord {
 }
 
 /// Updates the record after a new declaration. `from` is the size before it.
-pub(super) fn redeclared(fleet: &mut FleetRecord, from: u32, at: Timestamp) {
+pub(super) fn record_redeclaration(fleet: &mut FleetRecord, from: u32, at: Timestamp) {
     let to = fleet.total();
     if fleet.spec.scale.is_none() {
         fleet.scaling = ScalingRecord::default();
@@ -143,7 +143,7 @@ pub(super) fn redeclared(fleet: &mut FleetRecord, from: u32, at: Timestamp) {
 
 /// Applies a new size. The generation stays, so that a rollout and a shown plan remain valid: the
 /// ledger checks each batch against the size that the fleet has then.
-pub(super) fn scale(
+pub(super) fn scale_fleet(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     order: ScaleFleet,
@@ -154,7 +154,7 @@ pub(super) fn scale(
         name: name.to_string(),
     };
     let fleet = ledger.fleets.get(name).ok_or_else(not_found)?;
-    if let Some(problem) = objection(fleet, &order) {
+    if let Some(problem) = scaling_objection(fleet, &order) {
         return Err(CommandRejection::WrongState(format!(
             "fleet `{name}` {problem}"
         )));
@@ -183,7 +183,7 @@ pub(super) fn scale(
     Ok(CommandReply::Done)
 }
 
-fn objection(fleet: &FleetRecord, order: &ScaleFleet) -> Option<String> {
+fn scaling_objection(fleet: &FleetRecord, order: &ScaleFleet) -> Option<String> {
     if fleet.spec.scale.is_none() || fleet.deleting {
         return Some("does not scale".to_owned());
     }

@@ -203,7 +203,7 @@ impl Ledger {
 }
 
 /// Stores a secret's next version with its value.
-pub(super) fn store(
+pub(super) fn store_secret(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -222,16 +222,16 @@ pub(super) fn store(
         )));
     }
     if let Some(fleet) = secret.scope.fleet().cloned() {
-        return fleet_secrets::store(ledger, cx, who, &fleet, secret);
+        return fleet_secrets::store_secret(ledger, cx, who, &fleet, secret);
     }
     let limits = SecretLimits {
         branches: secret.branches,
         pipelines: secret.pipelines,
         pull_requests: secret.pull_requests,
     };
-    let version = secrets::set(ledger, cx, who, key.clone(), limits)?;
+    let version = secrets::record_next_version(ledger, cx, who, key.clone(), limits)?;
     if let Some(origin) = secret.origin {
-        follow(ledger, &key, origin);
+        set_vault_origin(ledger, &key, origin);
     }
     ledger.adopt_encryption_key(&secret.value);
     let id = SecretVersionId::of_team(&key.0, &key.1, version);
@@ -239,7 +239,11 @@ pub(super) fn store(
     Ok(CommandReply::Revision(version))
 }
 
-fn follow(ledger: &mut Ledger, key: &(TeamName, SecretName), origin: VaultOrigin) -> bool {
+fn set_vault_origin(
+    ledger: &mut Ledger,
+    key: &(TeamName, SecretName),
+    origin: VaultOrigin,
+) -> bool {
     let Some(record) = ledger.secrets.get_mut(key) else {
         return false;
     };
@@ -249,7 +253,7 @@ fn follow(ledger: &mut Ledger, key: &(TeamName, SecretName), origin: VaultOrigin
 }
 
 /// Applies a member's change. One whose object has gone or moved on changes nothing.
-pub(super) fn maintain(
+pub(super) fn apply_upkeep(
     ledger: &mut Ledger,
     upkeep: SecretUpkeep,
 ) -> Result<CommandReply, CommandRejection> {
@@ -274,8 +278,12 @@ pub(super) fn maintain(
             authority,
             previous,
         } => super::instance_access::set_authority(ledger, authority, previous)?,
-        SecretUpkeep::Follow { team, name, origin } => follow(ledger, &(team, name), origin),
-        SecretUpkeep::Withdraw { team, name } => secrets::remove(ledger, (team, name), true),
+        SecretUpkeep::Follow { team, name, origin } => {
+            set_vault_origin(ledger, &(team, name), origin)
+        }
+        SecretUpkeep::Withdraw { team, name } => {
+            secrets::remove_with_value(ledger, (team, name), true)
+        }
         SecretUpkeep::Report {
             team,
             vault,

@@ -91,7 +91,7 @@ impl SecretRecord {
 
 /// The run's pipeline as `REPOSITORY/NAME`. A part that is not known is empty.
 fn qualified_pipeline(run: &Run) -> String {
-    let repository = scoped::bare(run.repository.as_ref().map_or("", |name| name.as_str()));
+    let repository = scoped::strip_team(run.repository.as_ref().map_or("", |name| name.as_str()));
     let name = run
         .pipeline
         .as_ref()
@@ -107,7 +107,7 @@ pub(super) struct SecretLimits {
 }
 
 /// Records a secret's next version, and returns its number.
-pub(super) fn set(
+pub(super) fn record_next_version(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -174,7 +174,11 @@ pub(super) fn set(
 }
 
 /// Removes a secret with its value. Returns whether it existed.
-pub(super) fn remove(ledger: &mut Ledger, key: (TeamName, SecretName), withdrawn: bool) -> bool {
+pub(super) fn remove_with_value(
+    ledger: &mut Ledger,
+    key: (TeamName, SecretName),
+    withdrawn: bool,
+) -> bool {
     let Some(last) = ledger.secrets.remove(&key) else {
         return false;
     };
@@ -189,7 +193,7 @@ pub(super) fn remove(ledger: &mut Ledger, key: (TeamName, SecretName), withdrawn
 }
 
 /// Deletes a secret that no repository or notification rule refers to.
-pub(super) fn delete(
+pub(super) fn delete_secret(
     ledger: &mut Ledger,
     who: &Principal,
     key: (TeamName, SecretName),
@@ -214,7 +218,7 @@ pub(super) fn delete(
             rule.name
         )));
     }
-    remove(ledger, key, false);
+    remove_with_value(ledger, key, false);
     Ok(CommandReply::Done)
 }
 

@@ -24,7 +24,7 @@ use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::names::{ChannelName, ImageName, TeamName, scoped};
 use crate::pipeline::BaseImage;
-use crate::principal::{AccessVerb, Principal, authorize};
+use crate::principal::{AccessVerb, Principal, authorize_access};
 use crate::task::{NamedImage, StepRecord, Task};
 
 /// The teams that may use an image besides its owner.
@@ -80,7 +80,8 @@ impl ImageRecord {
 
     /// Whether a user may read the image's content, as a viewer of a team that may use it.
     pub fn is_readable_by(&self, who: &Principal) -> bool {
-        let may_view = |team: &TeamName| authorize(who, AccessVerb::View, Some(team)).is_ok();
+        let may_view =
+            |team: &TeamName| authorize_access(who, AccessVerb::View, Some(team)).is_ok();
         let mut teams = who.grants().filter_map(|(_, team)| team);
         may_view(&self.team) || teams.any(|team| self.audience.includes(team) && may_view(team))
     }
@@ -93,7 +94,7 @@ impl ImageRecord {
 
 /// The owner in an image name of a team's pipeline, if that is another team.
 pub(super) fn other_owner<'n>(team: &TeamName, image: &'n ImageName) -> Option<&'n str> {
-    let (owner, _) = scoped::split(image.as_str());
+    let (owner, _) = scoped::split_team(image.as_str());
     owner.filter(|owner| *owner != team.as_str())
 }
 
@@ -101,7 +102,7 @@ impl NamedImage {
     /// Explains that a team's pipeline names a channel that it cannot use. The text does not tell
     /// whether another team has that image.
     pub fn describe_missing(team: &str, image: &ImageName, channel: &ChannelName) -> String {
-        match scoped::split(image.as_str()) {
+        match scoped::split_team(image.as_str()) {
             (Some(owner), name) if owner != team => format!(
                 "{image}@{channel}, and team {owner} shares no {name}@{channel} with team {team}; `oast image list` shows what is shared, and an administrator of {owner} can run `oast image share {image} --with {team}`"
             ),
@@ -115,7 +116,7 @@ impl NamedImage {
 impl Ledger {
     /// The image that `OWNER/NAME` means, regardless of its grants. It follows renames and moves.
     pub fn image_by_shared_name(&self, name: &ImageName) -> Option<&ImageRecord> {
-        let (owner, bare) = scoped::split(name.as_str());
+        let (owner, bare) = scoped::split_team(name.as_str());
         let keys = [name.as_str(), bare].into_iter();
         let mut records = keys.filter_map(|key| self.images.get(key));
         let direct = records.find(|record| Some(record.team.as_str()) == owner);

@@ -28,12 +28,12 @@ pub struct ShellScope {
 
 /// Rejects a worker that is reserved for other teams or outside the placement. Either can change
 /// after the leader has chosen the worker.
-pub(super) fn check(
+pub(super) fn check_worker(
     ledger: &Ledger,
     worker: &WorkerName,
     scope: &ShellScope,
 ) -> Result<(), CommandRejection> {
-    reserved::check(ledger, worker, ledger.current_team(&scope.team))?;
+    reserved::check_reservation(ledger, worker, ledger.current_team(&scope.team))?;
     let rule = ledger.placement_of_shell(scope);
     let site = ledger.site_of(worker.as_str());
     match rule.is_anywhere() || site.is_some_and(|site| rule.admits(worker.as_str(), site)) {
@@ -45,7 +45,7 @@ pub(super) fn check(
 }
 
 /// Records a grant, and deletes those that have expired.
-pub(super) fn grant(
+pub(super) fn record_grant(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     worker: WorkerName,

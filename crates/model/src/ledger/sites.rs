@@ -59,13 +59,13 @@ impl Ledger {
     pub fn is_misplaced(&self, token: LeaseToken) -> bool {
         self.leases.get(&token).is_some_and(|lease| {
             let task = self.tasks.get(&lease.task);
-            task.is_some_and(|task| check(self, &lease.worker, task).is_err())
+            task.is_some_and(|task| check_placement(self, &lease.worker, task).is_err())
         })
     }
 }
 
 /// Records the site of a worker's newest incarnation.
-pub(super) fn locate(
+pub(super) fn record_worker_site(
     ledger: &mut Ledger,
     worker: WorkerName,
     incarnation: u64,
@@ -84,7 +84,7 @@ pub(super) fn locate(
 }
 
 /// Rejects a lease for a worker outside the task's placement.
-pub(super) fn check(
+pub(super) fn check_placement(
     ledger: &Ledger,
     worker: &WorkerName,
     task: &Task,
@@ -101,7 +101,7 @@ pub(super) fn check(
 }
 
 /// Why no worker could ever run all tasks of a team's pipeline.
-pub(super) fn contradiction(
+pub(super) fn placement_conflict(
     ledger: &Ledger,
     team: &TeamName,
     pipeline: &Pipeline,

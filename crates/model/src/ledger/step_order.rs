@@ -41,7 +41,7 @@ pub(super) fn unfinished_prerequisite(
 }
 
 /// Makes these steps pending, and all that follow them.
-pub(super) fn reopen(bake: &BakeSpec, steps: &mut [StepRecord], numbers: BTreeSet<usize>) {
+pub(super) fn reopen_steps(bake: &BakeSpec, steps: &mut [StepRecord], numbers: BTreeSet<usize>) {
     for number in bake.with_dependents(numbers) {
         if let Some(step) = steps.get_mut(number) {
             // Done => Pending: the step is built again, or found in the cache.

@@ -21,7 +21,7 @@ pub struct StoreIdentity {
     pub git: String,
 }
 
-pub(super) fn record(
+pub(super) fn record_identity(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -33,7 +33,7 @@ pub(super) fn record(
     }
     match &ledger.farm().store {
         Some(recorded) if *recorded == identity => return Ok(CommandReply::Unchanged),
-        _ if ledger.is_store_migrating() => return Err(super::placement::busy()),
+        _ if ledger.is_store_migrating() => return Err(super::placement::migration_open_error()),
         Some(recorded) if is_leader => {
             return Err(CommandRejection::WrongState(format!(
                 "the farm's store is {}, and only an administrator accepts another",

@@ -5,7 +5,7 @@ use super::{CommandRejection, Ledger, ScopedKind};
 use crate::names::TeamName;
 
 /// Refuses the deletion of a team that still owns anything, and lists it all.
-pub(super) fn check(ledger: &Ledger, team: &TeamName) -> Result<(), CommandRejection> {
+pub(super) fn check_owns_nothing(ledger: &Ledger, team: &TeamName) -> Result<(), CommandRejection> {
     ledger.check_not_renamed(team.as_str())?;
     let mut obstacles = Obstacles::default();
     let runs = ledger.runs.iter().filter(|(_, run)| run.team == *team);
@@ -67,7 +67,7 @@ pub(super) fn check(ledger: &Ledger, team: &TeamName) -> Result<(), CommandRejec
 
 /// Removes what the ledger still holds about a deleted team. Its former names become those of deleted
 /// teams, so a team that takes one inherits nothing.
-pub(super) fn forget(ledger: &mut Ledger, team: &TeamName) {
+pub(super) fn forget_team(ledger: &mut Ledger, team: &TeamName) {
     let secrets = ledger.deleted_secrets.keys().filter(|(of, _)| of == team);
     for key in secrets.cloned().collect::<Vec<_>>() {
         ledger.deleted_secrets.remove(&key);

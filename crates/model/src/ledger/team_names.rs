@@ -18,7 +18,7 @@ use super::{CommandRejection, FleetRecord, Ledger};
 use crate::feature::Feature;
 use crate::names::scoped::{self, NameLookup};
 use crate::names::{FleetName, ImageName, TeamName};
-use crate::principal::{AccessVerb, Principal, authorize};
+use crate::principal::{AccessVerb, Principal, authorize_access};
 use crate::resource::{Resource, hosted_url};
 
 /// The kinds of object whose names are unique only within a team. Tokens have rules of their own,
@@ -79,7 +79,7 @@ impl Ledger {
     /// The key of a team's object of this name, whether or not it exists yet. If that object has moved
     /// to another team, the name still means it.
     pub fn key_for(&self, kind: ScopedKind, team: &TeamName, name: &str) -> String {
-        let (team, name) = (self.current_team(team), scoped::bare(name));
+        let (team, name) = (self.current_team(team), scoped::strip_team(name));
         let holder = self.holder_of(kind, name);
         if holder == Some(team) || !self.has(Feature::TeamNames) {
             return name.to_owned();
@@ -112,7 +112,7 @@ impl Ledger {
 
     /// The key of the object that `TEAM/NAME` means or once meant. The team may have been renamed.
     pub(super) fn key_of_qualified(&self, kind: ScopedKind, text: &str) -> Option<String> {
-        let (team, name) = scoped::split(text);
+        let (team, name) = scoped::split_team(text);
         let team: TeamName = team?.parse().ok()?;
         let team = self.current_team(&team);
         let key = self.key_for(kind, team, name);
@@ -154,21 +154,21 @@ impl Ledger {
     pub fn lookup(&self, kind: ScopedKind, who: &Principal, text: &str) -> NameLookup {
         let visible = |key: String| {
             let owner = self.owner_of(kind, &key)?;
-            let is_visible = authorize(who, AccessVerb::View, Some(owner)).is_ok();
+            let is_visible = authorize_access(who, AccessVerb::View, Some(owner)).is_ok();
             is_visible.then_some((key, owner))
         };
         let exact = visible(text.to_owned());
         if let Some((key, _)) = exact.or_else(|| visible(self.key_of_qualified(kind, text)?)) {
             return NameLookup::Found(key);
         }
-        let name = scoped::bare(text);
+        let name = scoped::strip_team(text);
         let teams = self.teams.keys().chain(self.former_names.keys());
         let qualified = teams.map(|team| format!("{team}/{name}"));
         let moved = self.moved_keys(kind, name).into_iter().map(str::to_owned);
         let keys = moved.chain([name.to_owned()]).chain(qualified);
         let objects: Vec<(String, &TeamName)> = keys.filter_map(visible).collect();
         let objects = objects.iter().map(|(key, team)| (&**key, team.as_str()));
-        scoped::resolve(text, objects, who.is_farm_wide())
+        scoped::resolve_name(text, objects, who.is_farm_wide())
     }
 
     /// The key that a caller means. `context` is the team that the request is about, if it names
@@ -186,7 +186,7 @@ impl Ledger {
         context: Option<&TeamName>,
         text: &str,
     ) -> Result<String, CommandRejection> {
-        let is_bare = scoped::split(text).0.is_none();
+        let is_bare = scoped::split_team(text).0.is_none();
         if let Some(team) = context.filter(|_| is_bare)
             && let NameLookup::Found(key) = self.lookup(kind, who, &format!("{team}/{text}"))
         {

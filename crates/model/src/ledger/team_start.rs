@@ -14,7 +14,7 @@ use super::{ApplyContext, Ledger};
 use crate::feature::Feature;
 use crate::ids::Seq;
 use crate::names::TeamName;
-use crate::principal::{AccessVerb, Principal, authorize};
+use crate::principal::{AccessVerb, Principal, authorize_access};
 
 /// The point at which a team was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ impl Ledger {
     pub fn may_reach(&self, who: &Principal, verb: AccessVerb, team: &TeamName, seq: Seq) -> bool {
         match self.team_start(team).is_some_and(|start| seq < start.seq) {
             true => who.has_farm_role(verb.needs()),
-            false => authorize(who, verb, Some(self.current_team(team))).is_ok(),
+            false => authorize_access(who, verb, Some(self.current_team(team))).is_ok(),
         }
     }
 
@@ -82,7 +82,11 @@ pub fn name_with_id(team: &TeamName, id: u64) -> String {
 }
 
 /// The start of a team that this command creates.
-pub(super) fn begin(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName) -> Option<TeamStart> {
+pub(super) fn begin_team(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    team: &TeamName,
+) -> Option<TeamStart> {
     if !ledger.has(Feature::RecreatedTeams) {
         return None;
     }
@@ -97,7 +101,7 @@ pub(super) fn begin(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName) -> 
 
 /// Remembers the name of a deleted team, and removes the schedules and vault statuses that a
 /// successor would inherit.
-pub(super) fn end(ledger: &mut Ledger, team: &TeamName) {
+pub(super) fn end_team(ledger: &mut Ledger, team: &TeamName) {
     if !ledger.has(Feature::RecreatedTeams) {
         return;
     }

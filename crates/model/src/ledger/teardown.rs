@@ -107,7 +107,7 @@ pub(super) fn abandon(
     let commands = fleet.commands.open().filter_map(|one| one.task());
     let tasks: Vec<TaskId> = fleet.repairs.iter().copied().chain(commands).collect();
     for task in tasks {
-        lease::abandon(ledger, cx, task, "the fleet was released");
+        lease::abandon_task(ledger, cx, task, "the fleet was released");
         ledger.tasks.remove(&task);
     }
     revisions::remove_fleet(ledger, &name);

@@ -19,7 +19,7 @@ use crate::resource::{
 use crate::rollout::{
     PlannerDecision, PlannerInput, ReplacementInput, UnhealthyInstances, instance_names, plan,
 };
-use crate::schedule::{PendingGrants, SchedulableWorker, SchedulingRules, schedule};
+use crate::schedule::{PendingGrants, SchedulableWorker, SchedulingRules, assign_tasks};
 use crate::task::{
     AttemptOutcome, BatchAction, BatchInstance, BatchOutput, RolloutConcern, RunOrigin,
     SourceOutput, TaskReport, WorkOrder, WorkOutput,
@@ -407,7 +407,7 @@ impl World {
             cached: Default::default(),
             cordoned: false,
         };
-        let grants = schedule(
+        let grants = assign_tasks(
             &self.ledger,
             &PendingGrants::default(),
             &[session],
@@ -637,7 +637,7 @@ impl World {
             ..self.seen.clone()
         };
         let gates = rollout.as_ref().map(|rollout| rollout.gates.as_slice());
-        let windows = crate::rollout::windows(gates.unwrap_or_default(), self.now);
+        let windows = crate::rollout::evaluate_window_gates(gates.unwrap_or_default(), self.now);
         let good = fleet.good.as_ref();
         let policy_wait = self.ledger.policy_wait(&fleet, self.now);
         let situation = PlannerInput {
@@ -649,11 +649,12 @@ impl World {
             since: self.since,
             frozen: self.ledger.frozen(&fleet.spec.name),
             windows: &windows,
-            revoked: good
-                .is_some_and(|good| rollout_control::revoked(&self.ledger, good).is_some()),
-            withdrawn: rollout
-                .as_ref()
-                .is_some_and(|open| rollout_control::revoked(&self.ledger, &open.to).is_some()),
+            revoked: good.is_some_and(|good| {
+                rollout_control::revocation_reason(&self.ledger, good).is_some()
+            }),
+            withdrawn: rollout.as_ref().is_some_and(|open| {
+                rollout_control::revocation_reason(&self.ledger, &open.to).is_some()
+            }),
             policy_wait: policy_wait.as_ref(),
             version_2: self.ledger.has(Feature::RolloutSteering),
             replacement: self.ledger.has(Feature::InstanceReplacement).then_some(

@@ -87,7 +87,7 @@ pub(super) fn record_gallery(ledger: &mut Ledger) -> CommandReply {
 }
 
 /// Queues the deletion of a version's copies. Call it before the version is removed.
-pub(super) fn begin(ledger: &mut Ledger, cx: &ApplyContext, version: &VersionRef) {
+pub(super) fn queue_copy_deletion(ledger: &mut Ledger, cx: &ApplyContext, version: &VersionRef) {
     if !ledger.has(Feature::VersionExpiry) || !ledger.may_have_copies(version) {
         return;
     }
@@ -145,7 +145,7 @@ pub(super) fn retry_later(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId) {
 }
 
 /// Stops deleting the copies of a version that is already gone. `None` if there is no such deletion.
-pub(super) fn abandon(
+pub(super) fn abandon_copy_deletion(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
@@ -159,7 +159,7 @@ pub(super) fn abandon(
     if let Err(denied) = ledger.check_access(who, AccessVerb::Manage, Some(&team)) {
         return Some(Err(denied));
     }
-    lease::abandon(ledger, cx, id, "its copies are kept");
+    lease::abandon_task(ledger, cx, id, "its copies are kept");
     ledger.tasks.remove(&id);
     Some(Ok(CommandReply::Done))
 }

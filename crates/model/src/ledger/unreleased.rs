@@ -66,7 +66,7 @@ pub(super) fn block_instances(
 }
 
 /// Records that the worker has stopped acting under this lease.
-pub(super) fn release(
+pub(super) fn release_lease(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     token: LeaseToken,

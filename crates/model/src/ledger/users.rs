@@ -138,7 +138,12 @@ impl Ledger {
 }
 
 /// Binds a name to an account that [`Ledger::check_binding`] returned.
-pub(super) fn bind(ledger: &mut Ledger, cx: &ApplyContext, name: &str, account: &ProviderAccount) {
+pub(super) fn bind_name(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    name: &str,
+    account: &ProviderAccount,
+) {
     let record = UserRecord {
         name: name.to_owned(),
         binding: Some(UserBinding {
@@ -169,7 +174,7 @@ pub(super) fn keep_session_roles(ledger: &mut Ledger) {
 }
 
 /// Frees a name and ends the sessions of its account. Tokens that an administrator created stay.
-pub(super) fn release(
+pub(super) fn release_name(
     ledger: &mut Ledger,
     who: &Principal,
     name: &str,

@@ -194,7 +194,10 @@ fn farm_record_mut(ledger: &mut Ledger) -> &mut FarmRecord {
         .expect("the farm's own record always exists")
 }
 
-pub(super) fn raise(ledger: &mut Ledger, to: u32) -> Result<CommandReply, CommandRejection> {
+pub(super) fn raise_cluster_version(
+    ledger: &mut Ledger,
+    to: u32,
+) -> Result<CommandReply, CommandRejection> {
     let farm = farm_record_mut(ledger);
     if to <= farm.version {
         return Ok(CommandReply::Unchanged);
@@ -216,7 +219,7 @@ pub(super) fn raise(ledger: &mut Ledger, to: u32) -> Result<CommandReply, Comman
     Ok(CommandReply::Done)
 }
 
-pub(super) fn hold(
+pub(super) fn hold_cluster_version(
     ledger: &mut Ledger,
     who: &Principal,
     is_held: bool,

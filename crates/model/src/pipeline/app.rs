@@ -283,7 +283,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if starts_well && text.len() <= USER_NAME_MAX && text.bytes().all(is_plain) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a user name", shorten(text));
+    let message = format!("`{}` is not a user name", shorten_for_message(text));
     let hint = "write a name such as `www-data`, without a group or number";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
@@ -300,7 +300,7 @@ pub(super) fn is_setting_name(text: &str) -> bool {
 fn read_need(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let text = reader.fixed(node, "a setting's name")?;
     // What follows `=` may be a secret, so it is not repeated.
-    let name = shorten(text.split('=').next().unwrap_or_default());
+    let name = shorten_for_message(text.split('=').next().unwrap_or_default());
     let (message, hint) = if text.contains('=') {
         (
             format!("`needs` gives `{name}` a value"),
@@ -343,14 +343,14 @@ fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let Some(problem) = problem else {
         return Some(unit);
     };
-    let message = format!("`{}` {problem}", shorten(text));
+    let message = format!("`{}` {problem}", shorten_for_message(text));
     reader.error(DiagnosticCode::Text, node.place, message);
     None
 }
 
 fn check_entry_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if let Err(error) = crate::names::check(&key.text) {
-        let name = shorten(&key.text);
+        let name = shorten_for_message(&key.text);
         let message = format!("`{name}` cannot name a service or command: {error}");
         reader.error(DiagnosticCode::Name, key.place, message);
     }

@@ -9,8 +9,8 @@ use super::{
     is_default,
 };
 use crate::azure::is_unset;
-use crate::azure::read::report;
-use crate::azure::rules::{RuleViolation, definition_name, violated};
+use crate::azure::read::report_violations;
+use crate::azure::rules::{RuleViolation, definition_name, violated_rules};
 use crate::format::*;
 
 const AZURE_NAME: FixedText<String> = FixedText(read_azure_name);
@@ -155,7 +155,7 @@ fn read_image_id(reader: &mut DocumentReader, node: &YamlNode) -> Option<String>
     if id.starts_with("/subscriptions/") || id.starts_with("/SharedGalleries/") {
         return Some(id.to_owned());
     }
-    let message = format!("`{}` is not an image ID", shorten(id));
+    let message = format!("`{}` is not an image ID", shorten_for_message(id));
     let hint = "it must begin with `/subscriptions/`; `az sig image-version list` prints it";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
@@ -168,7 +168,7 @@ fn read_azure_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Strin
     if !text.is_empty() && text.bytes().all(good) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a valid Azure name", shorten(text));
+    let message = format!("`{}` is not a valid Azure name", shorten_for_message(text));
     reader.error(DiagnosticCode::Text, node.place, message);
     None
 }
@@ -307,7 +307,7 @@ pub(super) fn check_pipeline_options(
 ) {
     let options = node.get("bake").and_then(|bake| bake.get("azure"));
     let place = options.map_or_else(|| node.place_of("publish"), |options| options.place);
-    report(reader, place, option_violations(bake, publish));
+    report_violations(reader, place, option_violations(bake, publish));
 }
 
 /// The rules that a pipeline's Azure options violate.
@@ -316,7 +316,7 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
     let secure_boot = vm.trusted_launch() == Some(true) && vm.secure_boot_enabled != Some(false);
     let unsigned =
         bake.disk.boot == BootChain::Unified && matches!(bake.from, BaseImage::Distribution { .. });
-    let mut violations = violated([
+    let mut violations = violated_rules([
         (
             vm.os_disk.placement.is_some(),
             "an ephemeral OS disk has no snapshots, which a bake needs",

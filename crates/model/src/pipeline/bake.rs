@@ -251,7 +251,10 @@ fn read_component(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
     if text.bytes().all(allowed) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a component, such as main", shorten(text));
+    let message = format!(
+        "`{}` is not a component, such as main",
+        shorten_for_message(text)
+    );
     reader.error(DiagnosticCode::Text, node.place, message);
     None
 }
@@ -294,7 +297,10 @@ fn read_kernel_argument(reader: &mut DocumentReader, node: &YamlNode) -> Option<
     } else {
         return Some(text.to_owned());
     };
-    let message = format!("`{}` cannot be a kernel argument", shorten(text));
+    let message = format!(
+        "`{}` cannot be a kernel argument",
+        shorten_for_message(text)
+    );
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }

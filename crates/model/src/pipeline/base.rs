@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::document::suggest::nearest;
+use crate::document::suggest::nearest_match;
 use crate::format::*;
 use crate::names::{ChannelName, ImageName};
 
@@ -187,7 +187,7 @@ fn read_release(reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImag
     }
     let names = names.each_ref().map(String::as_str);
     let Some(index) = names.iter().position(|name| *name == text) else {
-        let message = format!("`{}` is not a base", shorten(text));
+        let message = format!("`{}` is not a base", shorten_for_message(text));
         let hint = unknown_base_hint(text, &names);
         reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         return None;
@@ -202,7 +202,7 @@ fn read_release(reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImag
 /// The fix for a text that is no release. It is often a base that needs a key.
 fn unknown_base_hint(text: &str, releases: &[&str]) -> String {
     let is_registry_image = RegistryImage::new(text).parse().is_ok();
-    let nearest = nearest(text, releases.iter().copied().chain([SCRATCH]));
+    let nearest = nearest_match(text, releases.iter().copied().chain([SCRATCH]));
     if is_registry_image && text.contains([':', '/']) {
         let release = nearest.map(|name| format!("`{name}`, or "));
         let release = release.unwrap_or_default();
@@ -212,8 +212,8 @@ fn unknown_base_hint(text: &str, releases: &[&str]) -> String {
         (Some(name), _) => format!("did you mean `{name}`?"),
         (None, Some((image, channel))) if !channel.contains(':') => format!(
             "write `{{ image: {}, channel: {} }}`",
-            shorten(image),
-            shorten(channel)
+            shorten_for_message(image),
+            shorten_for_message(channel)
         ),
         _ => {
             let name = if is_registry_image { text } else { "NAME" };
@@ -237,7 +237,7 @@ fn release_schema() -> JsonValue {
     what = "a base",
     schema = "From",
     order = "image channel",
-    extend = merged(key_count(1, 2), release_schema()),
+    extend = with_keywords(key_count(1, 2), release_schema()),
     check = check_channel(channel, map.chosen),
     hint("url path sha256", "it belongs inside: `rootfs: { url: https://..., sha256: ... }`"),
     hint(

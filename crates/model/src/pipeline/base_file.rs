@@ -162,7 +162,7 @@ impl ValueFormat<String> for HashFunction {
         }
         let message = format!(
             "`{}` is not {what}: {length} hexadecimal digits",
-            shorten(text)
+            shorten_for_message(text)
         );
         reader.error(DiagnosticCode::Text, node.place, message);
         None
@@ -174,7 +174,7 @@ impl ValueFormat<String> for HashFunction {
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
         let length = self.digits();
-        let schema = matching(&format!("^[0-9a-fA-F]{{{length}}}$"));
+        let schema = pattern_schema(&format!("^[0-9a-fA-F]{{{length}}}$"));
         definitions.scalar(&format!("Digits{length}"), self.title(), schema)
     }
 }

@@ -6,7 +6,7 @@ use crate::document::{CheckedDocument, DiagnosticCode, DocumentReader, TextSpan}
 use crate::format::ValueFormat;
 
 /// Parses a pipeline file. `file` is the name that diagnostics show.
-pub fn parse(file: &str, text: &str) -> CheckedDocument<Pipeline> {
+pub fn parse_pipeline(file: &str, text: &str) -> CheckedDocument<Pipeline> {
     let (mut reader, documents) = DocumentReader::open(file, text);
     let start = TextSpan {
         line: 1,

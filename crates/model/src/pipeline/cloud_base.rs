@@ -104,7 +104,7 @@ mod tests {
             "apiVersion: oast/v1\nname: web\nteam: shop\nbake: {{ {bake} }}\n\
              publish: {{ image: web, channel: stable{publish} }}\n"
         );
-        let parsed = crate::pipeline::parse("oast.yaml", &text);
+        let parsed = crate::pipeline::parse_pipeline("oast.yaml", &text);
         parsed.into_result().expect("a valid pipeline")
     }
 

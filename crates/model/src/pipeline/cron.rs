@@ -4,7 +4,7 @@
 //! `a-b`, a step `*/n` or `a-b/n`, or a list of these. Months and weekdays can be English names. If
 //! both day fields are restricted, a match in either is enough.
 //!
-//! [`canonical`] translates other cron dialects into this one, which every farm version reads.
+//! [`canonical_expression`] translates other cron dialects into this one, which every farm version reads.
 //!
 //! A time that daylight saving skips fires right after the gap. A time that occurs twice fires only
 //! the first time, unless the hour is `*`.
@@ -154,7 +154,7 @@ impl CronField {
             };
             let Some((from, to)) = range.split_once('-') else {
                 let range = self.short(range);
-                return Ok(stepped(range, step));
+                return Ok(with_step(range, step));
             };
             let (from, to) = (self.short(from), self.short(to));
             let syntax = || CronError::Syntax {
@@ -164,7 +164,7 @@ impl CronField {
             let (first, last) = (self.number(&from, &syntax)?, self.number(&to, &syntax)?);
             if first <= last {
                 let range = format!("{from}-{to}");
-                return Ok(stepped(range, step));
+                return Ok(with_step(range, step));
             }
             // 7 means Sunday, which 0 already covers.
             let most = self.most - u8::from(self.name == "day of the week");
@@ -228,7 +228,9 @@ impl CronField {
         let (range, step) = match text.split_once('/') {
             None => (text, None),
             Some((range, step)) => {
-                let step: u32 = digits(step).filter(|step| *step > 0).ok_or_else(syntax)?;
+                let step: u32 = parse_digits(step)
+                    .filter(|step| *step > 0)
+                    .ok_or_else(syntax)?;
                 (range, Some(step))
             }
         };
@@ -253,7 +255,7 @@ impl CronField {
         if let Some(index) = self.words.iter().position(|word| *word == lower) {
             return Ok(self.least + u8::try_from(index).unwrap_or(u8::MAX));
         }
-        let number = digits(text).ok_or_else(syntax)?;
+        let number = parse_digits(text).ok_or_else(syntax)?;
         match u8::try_from(number) {
             Ok(number) if (self.least..=self.most).contains(&number) => Ok(number),
             _ => Err(CronError::Range {
@@ -271,7 +273,7 @@ impl CronField {
 ///
 /// # Errors
 /// [`CronError`].
-pub fn canonical(text: &str) -> Result<String, CronError> {
+pub fn canonical_expression(text: &str) -> Result<String, CronError> {
     let text = text.trim();
     let word = match text.to_ascii_lowercase().as_str() {
         "@hourly" => Some("0 * * * *"),
@@ -310,14 +312,14 @@ pub fn canonical(text: &str) -> Result<String, CronError> {
     text.parse::<CronSchedule>().map(|_| text)
 }
 
-fn stepped(range: String, step: Option<&str>) -> String {
+fn with_step(range: String, step: Option<&str>) -> String {
     match step {
         Some(step) => format!("{range}/{step}"),
         None => range,
     }
 }
 
-fn digits(text: &str) -> Option<u32> {
+fn parse_digits(text: &str) -> Option<u32> {
     let all = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     if all { text.parse().ok() } else { None }
 }
@@ -441,7 +443,7 @@ fn first_after_gap(local: DateTime, zone: &TimeZone) -> Option<jiff::Timestamp> 
 }
 
 /// Looks up a time zone by its IANA name in the compiled-in database.
-pub fn zone(name: &str) -> Option<TimeZone> {
+pub fn find_time_zone(name: &str) -> Option<TimeZone> {
     if name == "UTC" {
         return Some(TimeZone::UTC);
     }
@@ -461,7 +463,7 @@ pub fn nearest_zone(name: &str) -> Option<String> {
     });
     match city {
         Some(city) => Some(city.clone()),
-        None => crate::document::suggest::nearest(name, names.iter().map(String::as_str))
+        None => crate::document::suggest::nearest_match(name, names.iter().map(String::as_str))
             .map(str::to_owned),
     }
 }
@@ -478,7 +480,7 @@ mod tests {
     /// The next few firings, printed in UTC.
     fn firings(cron: &str, name: &str, after: &str, count: usize) -> Vec<String> {
         let schedule: CronSchedule = cron.parse().expect(cron);
-        let zone = zone(name).expect("a zone");
+        let zone = find_time_zone(name).expect("a zone");
         let mut now = at(after);
         (0..count)
             .map(|_| {
@@ -612,7 +614,7 @@ mod tests {
             ("0 3 1 nov-feb ?", "0 3 1 11-12,1-2 *"),
             ("0 3 ? * mon", "0 3 * * mon"),
         ] {
-            assert_eq!(canonical(text).as_deref(), Ok(fields), "{text}");
+            assert_eq!(canonical_expression(text).as_deref(), Ok(fields), "{text}");
         }
         assert_eq!(
             firings("0 3 * * 6-6,0-0", "UTC", "2026-11-27T00:00:00Z", 2),
@@ -634,15 +636,15 @@ mod tests {
             ("0 3 * * mond4y", "the day of the week `mond4y`"),
             ("", "five fields"),
         ] {
-            let said = canonical(text).expect_err(text).to_string();
+            let said = canonical_expression(text).expect_err(text).to_string();
             assert!(said.contains(part), "{text}: {said}");
         }
     }
 
     #[test]
     fn zones_are_known_by_name_and_cities_are_understood() {
-        assert!(zone("Europe/Berlin").is_some());
-        assert!(zone("Mars/Olympus").is_none());
+        assert!(find_time_zone("Europe/Berlin").is_some());
+        assert!(find_time_zone("Mars/Olympus").is_none());
         assert_eq!(nearest_zone("Berlin").as_deref(), Some("Europe/Berlin"));
         assert_eq!(
             nearest_zone("Europe/Berlni").as_deref(),

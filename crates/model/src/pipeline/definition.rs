@@ -246,9 +246,9 @@ fn read_default(
             let message = format!(
                 "the default of a {} cannot be `{}`",
                 kind.as_str(),
-                shorten(text)
+                shorten_for_message(text)
             );
-            let hint = format!("expected {}", inputs::wanted(kind));
+            let hint = format!("expected {}", inputs::describe_accepted_values(kind));
             reader.error_hint(DiagnosticCode::InputDeclaration, node.place, message, hint);
             None
         }
@@ -322,7 +322,10 @@ pub struct ConcurrencySpec {
 fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let group = reader.fixed(node, "a concurrency group")?;
     if let Err(error) = crate::names::check(group) {
-        let message = format!("`{}` is not a concurrency group: {error}", shorten(group));
+        let message = format!(
+            "`{}` is not a concurrency group: {error}",
+            shorten_for_message(group)
+        );
         reader.error(DiagnosticCode::Name, node.place, message);
         return None;
     }

@@ -141,7 +141,10 @@ fn check_bases(
     for (name, base) in bases {
         let place = node.get("bases").unwrap_or(node).place_of(name);
         if contexts.contains_key(name) {
-            let message = format!("`{}` is in both `bases` and `contexts`", shorten(name));
+            let message = format!(
+                "`{}` is in both `bases` and `contexts`",
+                shorten_for_message(name)
+            );
             reader.error_hint(DiagnosticCode::Contradiction, place, message, "keep one");
         }
         if let Some(key) = base.machine_key() {
@@ -268,7 +271,7 @@ mod tests {
             "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  stages:\n    \
              web: {stage}\n    tools: {{ from: scratch }}\npublish: {{ image: web, channel: stable }}\n"
         );
-        match parse("oast.yaml", &text).into_result() {
+        match parse_pipeline("oast.yaml", &text).into_result() {
             Ok(pipeline) => Ok(pipeline.bake.stage("web").unwrap().clone()),
             Err(problems) => Err(problems.into_iter().map(|one| one.message).collect()),
         }

@@ -12,11 +12,11 @@ pub fn to_value(pipeline: &Pipeline) -> JsonValue {
 
 /// Returns the pipeline as a YAML file.
 pub fn to_yaml(pipeline: &Pipeline) -> String {
-    print::yaml(&to_value(pipeline))
+    print::to_yaml(&to_value(pipeline))
 }
 
 /// Returns the JSON Schema of a pipeline file.
-pub fn schema() -> JsonValue {
+pub fn pipeline_schema() -> JsonValue {
     let mut definitions = SchemaDefinitions::default();
     let root = Pipeline::FORMAT.schema(&mut definitions);
     definitions.into_document("pipeline", root)

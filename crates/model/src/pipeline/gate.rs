@@ -498,7 +498,10 @@ pub(crate) fn read_decimal(reader: &mut DocumentReader, node: &YamlNode) -> Opti
     match text.parse() {
         Ok(decimal) => Some(decimal),
         Err(_) => {
-            let message = format!("`{}` is not a decimal number, such as 0.01", shorten(text));
+            let message = format!(
+                "`{}` is not a decimal number, such as 0.01",
+                shorten_for_message(text)
+            );
             reader.error(DiagnosticCode::WrongType, node.place, message);
             None
         }

@@ -58,7 +58,7 @@ mod tests {
             "apiVersion: oast/v1\nname: web\nteam: shop\nbake: {{ {keys} }}\n\
              publish: {{ image: web, channel: stable }}\n"
         );
-        let parsed = crate::pipeline::parse("oast.yaml", &text);
+        let parsed = crate::pipeline::parse_pipeline("oast.yaml", &text);
         let mut bake = parsed.into_result().expect("a valid pipeline").bake;
         add_removal_step(&mut bake, is_for_azure);
         bake.steps.iter().position(|step| step.policy.is_some())

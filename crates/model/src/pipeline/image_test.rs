@@ -312,7 +312,7 @@ mod tests {
                  test: [{{ boot: {{ secureBoot: {secure_boot}, checks: [{{ command: id }}] }} }}]\n\
                  publish: {{ image: web, channel: stable }}\n"
             );
-            let parsed = crate::pipeline::parse("oast.yaml", &text);
+            let parsed = crate::pipeline::parse_pipeline("oast.yaml", &text);
             match parsed.value.expect("valid").test.as_slice() {
                 [TestSpec::Boot(test)] => assert_eq!(test.place, expected),
                 other => panic!("{other:?}"),

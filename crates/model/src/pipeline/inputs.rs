@@ -14,13 +14,13 @@
 //! cannot, so the file alone determines what a run can affect. A `string` input must reach a
 //! command through `env`, because the shell would otherwise execute its value.
 //!
-//! [`crate::document::expression`] validates the references when the file is read. [`resolve`]
+//! [`crate::document::expression`] validates the references when the file is read. [`resolve_inputs`]
 //! substitutes the values, once per run.
 
 use std::collections::BTreeMap;
 
-use crate::document::expression::{TextPiece, mentions, pieces};
-use crate::document::reader::shorten;
+use crate::document::expression::{TextPiece, needs_substitution, split_pieces};
+use crate::document::reader::shorten_for_message;
 use crate::format::ValueFormat;
 use crate::pipeline::{InputKind, InputValue, Pipeline};
 use crate::units::parse_bool;
@@ -32,7 +32,7 @@ pub const VALUE_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InputError {
     /// A value is required.
-    #[error("the input `{name}` is required{}: pass --var {name}=...", described(.description))]
+    #[error("the input `{name}` is required{}: pass --var {name}=...", description_suffix(.description))]
     Missing {
         /// The input.
         name: String,
@@ -40,7 +40,7 @@ pub enum InputError {
         description: Option<String>,
     },
     /// The pipeline declares no such input.
-    #[error("the pipeline has no input `{name}`{}", meant(.nearest))]
+    #[error("the pipeline has no input `{name}`{}", did_you_mean_suffix(.nearest))]
     Unknown {
         /// The given name.
         name: String,
@@ -48,7 +48,7 @@ pub enum InputError {
         nearest: Option<String>,
     },
     /// The value has the wrong type.
-    #[error("the input `{name}` takes {}, not {given:?}", wanted(*.kind))]
+    #[error("the input `{name}` takes {}, not {given:?}", describe_accepted_values(*.kind))]
     Type {
         /// The input.
         name: String,
@@ -77,7 +77,7 @@ pub enum InputError {
     },
 }
 
-fn described(description: &Option<String>) -> String {
+fn description_suffix(description: &Option<String>) -> String {
     description
         .as_ref()
         .map(|text| format!(" ({text})"))
@@ -85,7 +85,7 @@ fn described(description: &Option<String>) -> String {
 }
 
 /// Describes the values that a type accepts.
-pub(crate) const fn wanted(kind: InputKind) -> &'static str {
+pub(crate) const fn describe_accepted_values(kind: InputKind) -> &'static str {
     match kind {
         InputKind::String => "a string",
         InputKind::Bool => "true or false",
@@ -93,7 +93,7 @@ pub(crate) const fn wanted(kind: InputKind) -> &'static str {
     }
 }
 
-fn meant(nearest: &Option<String>) -> String {
+fn did_you_mean_suffix(nearest: &Option<String>) -> String {
     nearest
         .as_ref()
         .map(|name| format!(", did you mean `{name}`?"))
@@ -123,7 +123,7 @@ pub fn read_value(name: &str, kind: InputKind, text: &str) -> Result<InputValue,
 /// Returns the pipeline of one run, with every input replaced by its value or default.
 ///
 /// All problems with the given values are returned together.
-pub fn resolve(
+pub fn resolve_inputs(
     pipeline: &Pipeline,
     input_values: &BTreeMap<String, String>,
 ) -> Result<Pipeline, Vec<InputError>> {
@@ -138,7 +138,7 @@ pub fn resolve(
             None => {
                 let input_names = pipeline.inputs.keys().map(String::as_str);
                 let nearest =
-                    crate::document::suggest::nearest(name, input_names).map(str::to_owned);
+                    crate::document::suggest::nearest_match(name, input_names).map(str::to_owned);
                 errors.push(InputError::Unknown {
                     name: name.clone(),
                     nearest,
@@ -172,13 +172,14 @@ pub fn resolve(
     }
     let mut resolved = pipeline.clone();
     Pipeline::FORMAT.visit(&mut resolved, "", &mut |place, rule, text| {
-        if !mentions(text) {
+        if !needs_substitution(text) {
             return;
         }
-        let validation = fill(text, &values).and_then(|filled| match rule.validate(&filled) {
-            Ok(()) => Ok(filled),
-            Err(wrong) => Err(format!("`{}` {wrong}", shorten(&filled))),
-        });
+        let validation =
+            substitute_inputs(text, &values).and_then(|filled| match rule.validate(&filled) {
+                Ok(()) => Ok(filled),
+                Err(wrong) => Err(format!("`{}` {wrong}", shorten_for_message(&filled))),
+            });
         match validation {
             Ok(filled) => *text = filled,
             Err(reason) => errors.push(InputError::Expression {
@@ -194,9 +195,9 @@ pub fn resolve(
     }
 }
 
-fn fill(text: &str, values: &BTreeMap<&str, String>) -> Result<String, String> {
+fn substitute_inputs(text: &str, values: &BTreeMap<&str, String>) -> Result<String, String> {
     let mut filled = String::with_capacity(text.len());
-    for piece in pieces(text)? {
+    for piece in split_pieces(text)? {
         match piece {
             TextPiece::Literal(literal) => filled.push_str(literal),
             TextPiece::Input(name) => {

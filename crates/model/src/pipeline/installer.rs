@@ -81,7 +81,7 @@ pub struct IsoInstallation {
 
 fn check_served_path(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if let Err(wrong) = TextRule::Source.validate(&key.text) {
-        let message = format!("`{}` {wrong}", shorten(&key.text));
+        let message = format!("`{}` {wrong}", shorten_for_message(&key.text));
         reader.error(DiagnosticCode::Path, key.place, message);
     }
 }
@@ -92,7 +92,7 @@ fn read_label(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if text.bytes().all(allowed) && (1..=LABEL_MAX).contains(&text.len()) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a valid disk label", shorten(text));
+    let message = format!("`{}` is not a valid disk label", shorten_for_message(text));
     let hint = format!("use at most {LABEL_MAX} letters and digits, such as `cidata`");
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None

@@ -79,7 +79,7 @@ impl BakeSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pipeline::parse;
+    use crate::pipeline::parse_pipeline;
 
     fn text(keys: &str) -> String {
         format!(
@@ -88,7 +88,7 @@ mod tests {
     }
 
     fn bake(keys: &str) -> BakeSpec {
-        let parsed = parse("oast.yaml", &text(keys));
+        let parsed = parse_pipeline("oast.yaml", &text(keys));
         parsed.into_result().expect("valid").bake
     }
 
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn an_unknown_operation_is_an_error() {
-        let parsed = parse("oast.yaml", &text("ignoreKernelOperations: [module]"));
+        let parsed = parse_pipeline("oast.yaml", &text("ignoreKernelOperations: [module]"));
         assert!(parsed.value.is_none());
         assert!(format!("{:?}", parsed.problems).contains("modules"));
     }

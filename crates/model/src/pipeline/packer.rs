@@ -85,7 +85,10 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if is_login_name(name) {
         return Some(name.to_owned());
     }
-    let message = format!("`{}` is not a user name, such as root", shorten(name));
+    let message = format!(
+        "`{}` is not a user name, such as root",
+        shorten_for_message(name)
+    );
     reader.error(DiagnosticCode::Text, node.place, message);
     None
 }

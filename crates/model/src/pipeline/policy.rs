@@ -108,7 +108,7 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
 }
 
 /// Adds the steps of the applicable policies around the pipeline's own, in policy order.
-pub fn inject(pipeline: &mut Pipeline, policies: &[PipelinePolicy]) {
+pub fn inject_policy_steps(pipeline: &mut Pipeline, policies: &[PipelinePolicy]) {
     let mine: Vec<&PipelinePolicy> = policies
         .iter()
         .filter(|policy| policy.applies_to(&pipeline.team))

@@ -120,7 +120,10 @@ pub(super) fn check_registry_host(reader: &mut DocumentReader, key: &YamlKey, _:
         None => "write only the host and its port, such as `docker.io` or `hub.example.com:5000`"
             .to_owned(),
     };
-    let message = format!("`{}` is not the name of a registry", shorten(text));
+    let message = format!(
+        "`{}` is not the name of a registry",
+        shorten_for_message(text)
+    );
     reader.error_hint(DiagnosticCode::Address, key.place, message, hint);
 }
 

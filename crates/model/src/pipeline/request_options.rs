@@ -61,7 +61,10 @@ impl RequestOptions {
 }
 
 fn check_header_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
-    let (name, short_name) = (key.text.to_ascii_lowercase(), shorten(&key.text));
+    let (name, short_name) = (
+        key.text.to_ascii_lowercase(),
+        shorten_for_message(&key.text),
+    );
     let is_token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     let (problem, hint) = if name.is_empty() || !name.bytes().all(is_token) {
         ("is not a header name", "write it as `X-Forwarded-Proto`")
@@ -93,7 +96,7 @@ mod tests {
             "apiVersion: oast/v1\nname: web\nteam: shop\nbake: {{ from: debian-12 }}\n\
              publish: {{ image: web, channel: stable }}\nrollout: [{{ fleet: f, gates: [{keys}] }}]\n"
         );
-        let parsed = pipeline::parse("oast.yaml", &text);
+        let parsed = pipeline::parse_pipeline("oast.yaml", &text);
         let problems = parsed.problems.iter().map(ToString::to_string).collect();
         (parsed.value, problems)
     }

@@ -163,7 +163,7 @@ impl ValueFormat<Vec<BuildStage>> for StagesFormat {
             if let Err(error) = crate::names::check(&key.text) {
                 let message = format!(
                     "`{}` is not a valid stage name: {error}",
-                    shorten(&key.text)
+                    shorten_for_message(&key.text)
                 );
                 reader.error(DiagnosticCode::Name, key.place, message);
             }
@@ -248,12 +248,12 @@ pub(crate) fn report_unknown_stage(
     stages: &[BuildStage],
 ) {
     let names: Vec<&str> = stages.iter().map(|stage| stage.name.as_str()).collect();
-    let hint = match suggest::nearest(name, names.iter().copied()) {
+    let hint = match suggest::nearest_match(name, names.iter().copied()) {
         Some(meant) => format!("did you mean `{meant}`?"),
         None if names.is_empty() => "define it in `bake.stages`".to_owned(),
         None => format!("`bake.stages` has {}", names.join(", ")),
     };
-    let message = format!("there is no stage `{}`", shorten(name));
+    let message = format!("there is no stage `{}`", shorten_for_message(name));
     reader.error_hint(DiagnosticCode::UnknownValue, place, message, hint);
 }
 

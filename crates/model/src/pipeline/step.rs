@@ -41,7 +41,7 @@ pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
     what = "a step",
     schema = "Step",
     order = "name run secrets allowSecretsInImage always",
-    extend = merged(key_count(1, 5), exclusive_actions()),
+    extend = with_keywords(key_count(1, 5), exclusive_actions()),
     check = check_options(action, always, allow_secrets_in_image),
     if_text(DiagnosticCode::WrongType, "a step must be a map of keys and values", "write `- run: $TEXT`"),
     hint(
@@ -333,8 +333,8 @@ impl fmt::Display for StepAction {
 
 fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) {
     let name = &key.text;
-    if let Err(wrong) = rules::variable(name) {
-        let message = format!("`{}` {wrong}", shorten(name));
+    if let Err(wrong) = rules::check_variable_name(name) {
+        let message = format!("`{}` {wrong}", shorten_for_message(name));
         reader.error(DiagnosticCode::Text, key.place, message);
     }
     if rules::looks_secret(name) {
@@ -360,7 +360,7 @@ fn read_owner(reader: &mut DocumentReader, node: &YamlNode, what: &str) -> Optio
     }
     let message = format!(
         "`{}` is not {what}, such as www-data:www-data",
-        shorten(text)
+        shorten_for_message(text)
     );
     reader.error(DiagnosticCode::Text, node.place, message);
     None
@@ -444,8 +444,8 @@ pub enum SecretDelivery {
 
 fn read_secret_variable(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let text = reader.fixed(node, "a variable's name")?;
-    if let Err(wrong) = rules::variable(text) {
-        let message = format!("`{}` {wrong}", shorten(text));
+    if let Err(wrong) = rules::check_variable_name(text) {
+        let message = format!("`{}` {wrong}", shorten_for_message(text));
         reader.error(DiagnosticCode::Text, node.place, message);
         return None;
     }
@@ -457,7 +457,7 @@ fn read_secret_file(reader: &mut DocumentReader, node: &YamlNode) -> Option<Stri
     if text.contains('/') || text.starts_with('.') {
         let message = format!(
             "`{}` is a path: the file's directory is in $OAST_SECRETS",
-            shorten(text)
+            shorten_for_message(text)
         );
         reader.error_hint(
             DiagnosticCode::Secret,

@@ -85,17 +85,17 @@ fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Str
 fn check_variable(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     let problem = match key.text.starts_with("OAST_") {
         true => Some("begins with `OAST_`, which is reserved".to_owned()),
-        false => rules::variable(&key.text).err(),
+        false => rules::check_variable_name(&key.text).err(),
     };
     if let Some(problem) = problem {
-        let message = format!("`{}` {problem}", shorten(&key.text));
+        let message = format!("`{}` {problem}", shorten_for_message(&key.text));
         reader.error(DiagnosticCode::Text, key.place, message);
     }
 }
 
 fn check_file(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if !is_setting_name(&key.text) {
-        let message = format!("`{}` is not a file name", shorten(&key.text));
+        let message = format!("`{}` is not a file name", shorten_for_message(&key.text));
         let hint = "use letters, digits, `_`, `-` and `.`; the file is in /run/oast/files";
         reader.error_hint(DiagnosticCode::Path, key.place, message, hint);
     }
@@ -176,7 +176,7 @@ fn check_setup(
     for name in &setup.before {
         if !app.commands.contains_key(name) {
             let command_names = app.commands.keys().map(String::as_str);
-            let hint = match suggest::nearest(name, command_names) {
+            let hint = match suggest::nearest_match(name, command_names) {
                 Some(nearest) => format!("did you mean `{nearest}`?"),
                 None => "add it to `app.commands`".to_owned(),
             };

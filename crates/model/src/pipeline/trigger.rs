@@ -129,7 +129,9 @@ impl GitTrigger {
 
     /// Whether a change of these files starts a run.
     pub fn matches_files(&self, changed: &[String]) -> bool {
-        let is_in = |globs: &[String], file: &str| globs.iter().any(|it| rules::covers(it, file));
+        let is_in = |globs: &[String], file: &str| {
+            globs.iter().any(|it| rules::pattern_covers_path(it, file))
+        };
         let is_wanted = |file: &String| {
             (self.paths.is_empty() || is_in(&self.paths, file)) && !is_in(&self.exclude_paths, file)
         };
@@ -161,13 +163,13 @@ fn read_globs(
 ) -> Option<Vec<String>> {
     let globs = reader.list(node, |r, n| {
         let text = r.fixed(n, "a glob")?;
-        let patterns = match rules::patterns(text, subject) {
+        let patterns = match rules::expand_glob(text, subject) {
             Ok(patterns) => patterns,
             Err(wrong) => {
                 r.error(
                     DiagnosticCode::Glob,
                     n.place,
-                    format!("`{}` {wrong}", shorten(text)),
+                    format!("`{}` {wrong}", shorten_for_message(text)),
                 );
                 return None;
             }
@@ -176,7 +178,7 @@ fn read_globs(
             .iter()
             .filter_map(|pattern| rules::never_matches(pattern, subject));
         if let Some((why, hint)) = wrong.next() {
-            let message = format!("`{}` can never match: it {why}", shorten(text));
+            let message = format!("`{}` can never match: it {why}", shorten_for_message(text));
             r.warn(DiagnosticCode::NoEffect, n.place, message, hint);
         }
         Some(patterns)
@@ -217,10 +219,13 @@ pub struct CronTrigger {
 /// Reads a cron expression and returns its five fields, separated by single spaces.
 pub(crate) fn read_cron(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let text = reader.fixed(node, "a calendar")?;
-    match cron::canonical(text) {
+    match cron::canonical_expression(text) {
         Ok(fields) => Some(fields),
         Err(error) => {
-            let message = format!("`{}` is not a valid schedule: {error}", shorten(text));
+            let message = format!(
+                "`{}` is not a valid schedule: {error}",
+                shorten_for_message(text)
+            );
             reader.error(DiagnosticCode::Cron, node.place, message);
             None
         }
@@ -229,10 +234,10 @@ pub(crate) fn read_cron(reader: &mut DocumentReader, node: &YamlNode) -> Option<
 
 pub(crate) fn read_timezone(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let name = reader.fixed(node, "a time zone")?;
-    if cron::zone(name).is_some() {
+    if cron::find_time_zone(name).is_some() {
         return Some(name.to_owned());
     }
-    let message = format!("`{}` is not a time zone", shorten(name));
+    let message = format!("`{}` is not a time zone", shorten_for_message(name));
     let hint = match cron::nearest_zone(name) {
         Some(near) => format!("did you mean `{near}`?"),
         None => "use UTC or an IANA name such as Europe/Berlin".to_owned(),

@@ -19,7 +19,7 @@ const RESERVED: usize = 1 << 10;
 /// A release as one line of JSON. It is ASCII, which every version of PowerShell reads correctly.
 pub fn settings_document(release: &ReleaseSettings, azure: &AzureInstances) -> String {
     let reference = |name: &SecretName| release.references.get(name).cloned();
-    let mut document = declared(&release.settings, azure, reference);
+    let mut document = settings_json(&release.settings, azure, reference);
     for (name, value) in release.own_variables() {
         document["env"][name] = json!(value);
     }
@@ -34,11 +34,11 @@ pub(crate) fn user_data_size(
     reference: impl Fn(&SecretName) -> Option<String>,
 ) -> usize {
     let own = azure.options.vm.user_data.as_ref().map_or(0, String::len);
-    let document = settings.map(|settings| ascii_json(&declared(settings, azure, reference)));
+    let document = settings.map(|settings| ascii_json(&settings_json(settings, azure, reference)));
     own + document.map_or(0, |document| document.len()) + RESERVED
 }
 
-fn declared(
+fn settings_json(
     settings: &FleetSettings,
     azure: &AzureInstances,
     reference: impl Fn(&SecretName) -> Option<String>,

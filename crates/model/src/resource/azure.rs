@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ProviderKind, ScaleSet, WorkerPoolSpec};
-use crate::azure::read::report;
+use crate::azure::read::report_violations;
 use crate::azure::rules::{
     LOG_AGENT_DISK_MIN, LOG_AGENT_NAME, LOG_AGENT_TYPES, RESOURCE_TAGS_MAX, RuleViolation,
-    duplicate, violated,
+    first_duplicate, violated_rules,
 };
 use crate::format::*;
 use crate::pipeline::is_default;
@@ -146,7 +146,7 @@ fn read_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if plain && !text.is_empty() && text.len() <= 64 {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a VM size", shorten(text));
+    let message = format!("`{}` is not a VM size", shorten_for_message(text));
     let hint = "write a size such as Standard_D2s_v5";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
@@ -166,7 +166,7 @@ impl ValueFormat<String> for AzureIdFormat {
         if whole && text.len() <= 1024 && text.bytes().all(usual) {
             return Some(text.to_owned());
         }
-        let message = format!("`{}` is not {what}", shorten(text));
+        let message = format!("`{}` is not {what}", shorten_for_message(text));
         let hint = format!("write an ID such as /subscriptions/.../providers/...{part}NAME");
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         None
@@ -201,7 +201,7 @@ pub(super) fn check_fleet_options(
 ) {
     if let Some(azure) = azure {
         let violations = option_violations(azure, sets, workers.is_some());
-        report(reader, node.place_of("azure"), violations);
+        report_violations(reader, node.place_of("azure"), violations);
     }
 }
 
@@ -215,7 +215,7 @@ fn option_violations(
     let uniform = azure.orchestration == OrchestrationMode::Uniform;
     let pool = azure.pool.as_deref().unwrap_or_default().to_lowercase();
     let disk_type = vm.os_disk.storage_account_type.as_deref();
-    let mut violations = violated([
+    let mut violations = violated_rules([
         (
             pool.contains("/applicationgateways/"),
             "`azure.pool` is a pool of an Application Gateway, not of a load balancer",
@@ -244,15 +244,15 @@ fn option_violations(
     let handlers = extensions().map(|one| format!("{}.{}", one.publisher, one.kind));
     let luns = options.data_disks.iter().map(|disk| disk.lun);
     for (what, twice) in [
-        ("`azure.dataDisks` has the LUN", duplicate(luns)),
+        ("`azure.dataDisks` has the LUN", first_duplicate(luns)),
         (
             "`azure.extensions` has the name",
-            duplicate(extensions().map(|one| &one.name)),
+            first_duplicate(extensions().map(|one| &one.name)),
         ),
-        ("`azure.extensions` has the type", duplicate(handlers)),
+        ("`azure.extensions` has the type", first_duplicate(handlers)),
         (
             "`azure` has the pool",
-            duplicate(options.pools().chain(&azure.pool)),
+            first_duplicate(options.pools().chain(&azure.pool)),
         ),
     ] {
         violations.extend(twice.map(|value| (format!("{what} `{value}` twice"), "remove one")));
@@ -277,7 +277,7 @@ fn log_violations(azure: &AzureInstances) -> Vec<RuleViolation> {
         LOG_AGENT_TYPES.iter().any(is_agent) || one.name.eq_ignore_ascii_case(LOG_AGENT_NAME)
     });
     let disk_size = azure.options.vm.os_disk.disk_size_gb;
-    violated([
+    violated_rules([
         (
             azure.identity.is_none(),
             "the agent of `azure.logs` needs a managed identity",

@@ -12,7 +12,7 @@ use crate::names::TeamName;
 pub const RESOURCES_MAX: usize = 1_000;
 
 /// Parses a file with one resource per document. `file` is the name that diagnostics show.
-pub fn parse(file: &str, text: &str) -> CheckedDocument<Vec<Resource>> {
+pub fn parse_resources(file: &str, text: &str) -> CheckedDocument<Vec<Resource>> {
     let (mut reader, documents) = DocumentReader::open(file, text);
     if documents.is_empty() && !reader.failed() {
         let place = TextSpan {

@@ -133,7 +133,10 @@ fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Str
     if crate::names::check(text).is_ok() {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not the name of a command", shorten(text));
+    let message = format!(
+        "`{}` is not the name of a command",
+        shorten_for_message(text)
+    );
     let hint = "put the command line in the pipeline's `app.commands`, and write its name here";
     reader.error_hint(DiagnosticCode::Name, node.place, message, hint);
     None
@@ -142,13 +145,13 @@ fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resource::{Resource, parse};
+    use crate::resource::{Resource, parse_resources};
 
     fn read(keys: &str) -> Result<FleetSpec, String> {
         let text = format!(
             "apiVersion: oast/v1\nkind: Fleet\nname: shop\nspec:\n  team: shop\n  provider: local\n  sets: [{{ name: a, count: 1 }}]\n  channel: {{ image: shop, channel: stable }}\n  {keys}\n"
         );
-        let checked = parse("farm.yaml", &text);
+        let checked = parse_resources("farm.yaml", &text);
         match checked.value.and_then(|mut all| all.pop()) {
             Some(Resource::Fleet(fleet)) => Ok(fleet),
             _ => {

@@ -85,7 +85,7 @@ pub(super) struct ResourceDocument {
     /// Kind of resource.
     kind: ResourceKind,
     /// Name of the resource: lowercase letters, digits and hyphens.
-    #[key(TextRule::Any, read = read_name(kind), extend = matching(SCOPED_NAME_PATTERN))]
+    #[key(TextRule::Any, read = read_name(kind), extend = pattern_schema(SCOPED_NAME_PATTERN))]
     name: String,
     /// Settings of the resource. The keys depend on `kind`.
     #[key(read = read_spec(kind, name.clone()), print = print_spec, schema = json!({}))]

@@ -24,26 +24,28 @@ pub struct FieldChange {
 
 /// Compares the stored resource, if any, with the desired one.
 pub fn diff(old: Option<&Resource>, new: &Resource) -> Vec<FieldChange> {
-    let before = old.map_or(Value::Null, |old| body(file::to_value(old)));
+    let before = old.map_or(Value::Null, |old| {
+        without_kind_and_name(file::to_value(old))
+    });
     let mut changes = Vec::new();
-    compare(
+    diff_values(
         "",
         Some(&before),
-        Some(&body(file::to_value(new))),
+        Some(&without_kind_and_name(file::to_value(new))),
         &mut changes,
     );
     changes
 }
 
 /// Removes the kind and the name, which identify a resource and cannot change.
-fn body(mut value: Value) -> Value {
+fn without_kind_and_name(mut value: Value) -> Value {
     if let Value::Object(map) = &mut value {
         map.retain(|key, _| key == "spec");
     }
     value
 }
 
-fn compare(
+fn diff_values(
     path: &str,
     before: Option<&Value>,
     after: Option<&Value>,
@@ -51,23 +53,27 @@ fn compare(
 ) {
     match (before, after) {
         (before, after) if before == after => {}
-        (Some(Value::Object(a)), Some(Value::Object(b))) => maps(path, a, b, changes),
+        (Some(Value::Object(a)), Some(Value::Object(b))) => diff_maps(path, a, b, changes),
         (Some(Value::Null) | None, Some(Value::Object(b))) if !b.is_empty() => {
-            maps(path, &Map::new(), b, changes)
+            diff_maps(path, &Map::new(), b, changes)
         }
-        (Some(Value::Array(a)), Some(Value::Array(b))) => match (keyed(a), keyed(b)) {
-            (Some(a), Some(b)) => lists(path, &a, &b, changes),
-            _ => changes.push(change(path, before, after)),
-        },
-        (None | Some(Value::Null), Some(Value::Array(b))) if !b.is_empty() => match keyed(b) {
-            Some(b) => lists(path, &[], &b, changes),
-            None => changes.push(change(path, before, after)),
-        },
-        _ => changes.push(change(path, before, after)),
+        (Some(Value::Array(a)), Some(Value::Array(b))) => {
+            match (index_by_name(a), index_by_name(b)) {
+                (Some(a), Some(b)) => diff_keyed_lists(path, &a, &b, changes),
+                _ => changes.push(field_change(path, before, after)),
+            }
+        }
+        (None | Some(Value::Null), Some(Value::Array(b))) if !b.is_empty() => {
+            match index_by_name(b) {
+                Some(b) => diff_keyed_lists(path, &[], &b, changes),
+                None => changes.push(field_change(path, before, after)),
+            }
+        }
+        _ => changes.push(field_change(path, before, after)),
     }
 }
 
-fn change(path: &str, before: Option<&Value>, after: Option<&Value>) -> FieldChange {
+fn field_change(path: &str, before: Option<&Value>, after: Option<&Value>) -> FieldChange {
     let some = |value: Option<&Value>| value.filter(|v| !v.is_null()).cloned();
     FieldChange {
         path: path.to_owned(),
@@ -76,7 +82,7 @@ fn change(path: &str, before: Option<&Value>, after: Option<&Value>) -> FieldCha
     }
 }
 
-fn maps(
+fn diff_maps(
     path: &str,
     a: &Map<String, Value>,
     b: &Map<String, Value>,
@@ -90,41 +96,46 @@ fn maps(
         }
     };
     for (key, after) in b {
-        compare(&at(key), a.get(key), Some(after), changes);
+        diff_values(&at(key), a.get(key), Some(after), changes);
     }
     for (key, before) in a.iter().filter(|(key, _)| !b.contains_key(*key)) {
-        compare(&at(key), Some(before), None, changes);
+        diff_values(&at(key), Some(before), None, changes);
     }
 }
 
 type KeyedItems<'v> = Vec<(&'v str, &'v Value)>;
 
 /// Returns the name that identifies a list item.
-fn name(item: &Value) -> Option<&str> {
+fn item_name(item: &Value) -> Option<&str> {
     let mut keys = ["name", "user", "group"].into_iter();
     keys.find_map(|key| item.get(key)?.as_str())
 }
 
 /// Indexes the items by name, if all have distinct names.
-fn keyed(items: &[Value]) -> Option<KeyedItems<'_>> {
+fn index_by_name(items: &[Value]) -> Option<KeyedItems<'_>> {
     let keyed: Option<KeyedItems<'_>> = items
         .iter()
-        .map(|item| name(item).map(|name| (name, item)))
+        .map(|item| item_name(item).map(|name| (name, item)))
         .collect();
     let names: BTreeSet<&str> = keyed.iter().flatten().map(|(name, _)| *name).collect();
     keyed.filter(|keyed| !keyed.is_empty() && names.len() == keyed.len())
 }
 
-fn lists(path: &str, a: &[(&str, &Value)], b: &[(&str, &Value)], changes: &mut Vec<FieldChange>) {
+fn diff_keyed_lists(
+    path: &str,
+    a: &[(&str, &Value)],
+    b: &[(&str, &Value)],
+    changes: &mut Vec<FieldChange>,
+) {
     for (name, after) in b {
         let before = a.iter().find(|(n, _)| n == name).map(|(_, value)| *value);
-        compare(&format!("{path}[{name}]"), before, Some(after), changes);
+        diff_values(&format!("{path}[{name}]"), before, Some(after), changes);
     }
     for (name, before) in a
         .iter()
         .filter(|(name, _)| !b.iter().any(|(n, _)| n == name))
     {
-        changes.push(change(&format!("{path}[{name}]"), Some(before), None));
+        changes.push(field_change(&format!("{path}[{name}]"), Some(before), None));
     }
     let order = |list: &[(&str, &Value)]| {
         list.iter()
@@ -144,7 +155,7 @@ fn lists(path: &str, a: &[(&str, &Value)], b: &[(&str, &Value)], changes: &mut V
 }
 
 /// Formats the changes in columns: `+` added, `-` removed, `~` changed.
-pub fn render(resource: &Resource, is_new: bool, changes: &[FieldChange]) -> String {
+pub fn render_changes(resource: &Resource, is_new: bool, changes: &[FieldChange]) -> String {
     let (kind, name) = (resource.kind().as_str(), resource.name());
     let mut out = String::new();
     let line = if is_new {
@@ -170,10 +181,14 @@ pub fn render(resource: &Resource, is_new: bool, changes: &[FieldChange]) -> Str
         let pad = " ".repeat(width - path.chars().count());
         let text = match (before, after) {
             (Some(before), Some(after)) => {
-                format!("  ~ {path}{pad}  {} -> {}", show(before), show(after))
+                format!(
+                    "  ~ {path}{pad}  {} -> {}",
+                    format_json(before),
+                    format_json(after)
+                )
             }
-            (None, Some(after)) => format!("  + {path}{pad}  {}", show(after)),
-            (Some(before), None) => format!("  - {path}{pad}  {}", show(before)),
+            (None, Some(after)) => format!("  + {path}{pad}  {}", format_json(after)),
+            (Some(before), None) => format!("  - {path}{pad}  {}", format_json(before)),
             (None, None) => continue,
         };
         // Writing to a String cannot fail.
@@ -182,17 +197,17 @@ pub fn render(resource: &Resource, is_new: bool, changes: &[FieldChange]) -> Str
     out
 }
 
-fn show(value: &Value) -> String {
+fn format_json(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Array(items) => format!(
             "[{}]",
-            items.iter().map(show).collect::<Vec<_>>().join(", ")
+            items.iter().map(format_json).collect::<Vec<_>>().join(", ")
         ),
         Value::Object(map) => {
             let entries: Vec<String> = map
                 .iter()
-                .map(|(key, value)| format!("{key}: {}", show(value)))
+                .map(|(key, value)| format!("{key}: {}", format_json(value)))
                 .collect();
             format!("{{ {} }}", entries.join(", "))
         }
@@ -202,7 +217,7 @@ fn show(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse;
+    use super::super::parse_resources;
     use super::*;
 
     const FLEET: &str = "apiVersion: oast/v1\nkind: Fleet\nname: web-prod\nspec:\n  team: demo\n  provider: local\n  \
@@ -210,7 +225,7 @@ mod tests {
         health: { http: { port: 80 } }\n  channel: { image: web, channel: candidate }\n";
 
     fn fleet(text: &str) -> Resource {
-        let checked = parse("farm.yaml", text);
+        let checked = parse_resources("farm.yaml", text);
         assert_eq!(checked.problems, []);
         checked
             .value
@@ -223,7 +238,10 @@ mod tests {
         let written_out = file::to_yaml(&fleet(FLEET));
         assert_eq!(diff(Some(&fleet(FLEET)), &fleet(&written_out)), []);
         let same = fleet(FLEET);
-        assert_eq!(render(&same, false, &[]), "  Fleet web-prod (unchanged)\n");
+        assert_eq!(
+            render_changes(&same, false, &[]),
+            "  Fleet web-prod (unchanged)\n"
+        );
     }
 
     #[test]
@@ -244,7 +262,7 @@ mod tests {
                         - spec.sets[b]              { name: b, count: 3 }\n  \
                         ~ spec.health.http.path     / -> /healthz\n  \
                         ~ spec.channel.channel      candidate -> stable\n";
-        let text = render(&new, false, &diff(Some(&old), &new));
+        let text = render_changes(&new, false, &diff(Some(&old), &new));
         let squeeze = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(squeeze(&text), squeeze(expected), "{text}");
     }
@@ -259,7 +277,10 @@ mod tests {
                 .all(|change| change.before.is_none() && change.after.is_some()),
             "{changes:#?}"
         );
-        assert!(render(&new, true, &changes).starts_with("+ Fleet web-prod (new)\n  + spec.team"));
+        assert!(
+            render_changes(&new, true, &changes)
+                .starts_with("+ Fleet web-prod (new)\n  + spec.team")
+        );
     }
 
     #[test]

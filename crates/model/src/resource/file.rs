@@ -13,7 +13,11 @@ pub fn to_value(resource: &Resource) -> JsonValue {
 /// A key can begin with the name of an earlier team, which a file of the present one must not use.
 fn with_own_names(mut resource: Resource) -> Resource {
     let team = resource.team().clone();
-    let is_earlier = |key: &str| scoped::split(key).0.is_some_and(|of| of != team.as_str());
+    let is_earlier = |key: &str| {
+        scoped::split_team(key)
+            .0
+            .is_some_and(|of| of != team.as_str())
+    };
     match &mut resource {
         Resource::Team(_) => {}
         Resource::Fleet(fleet) => {
@@ -29,7 +33,7 @@ fn with_own_names(mut resource: Resource) -> Resource {
                 repository.name = repository.name.bare();
             }
             if let Some(key) = repository.hosted().filter(|key| is_earlier(key)) {
-                repository.url = super::hosted_url(scoped::bare(key));
+                repository.url = super::hosted_url(scoped::strip_team(key));
             }
         }
     }
@@ -38,11 +42,11 @@ fn with_own_names(mut resource: Resource) -> Resource {
 
 /// Returns the resource as a YAML document.
 pub fn to_yaml(resource: &Resource) -> String {
-    print::yaml(&to_value(resource))
+    print::to_yaml(&to_value(resource))
 }
 
 /// Returns the JSON Schema of a resource document.
-pub fn schema() -> JsonValue {
+pub fn resource_schema() -> JsonValue {
     let mut definitions = SchemaDefinitions::inlined();
     let mut root = ResourceDocument::FORMAT.schema(&mut definitions);
     // Editors handle `if` and `then` better than a choice between whole documents.

@@ -225,7 +225,10 @@ fn read_listen(reader: &mut DocumentReader, node: &YamlNode) -> Option<SocketAdd
     let text = reader.fixed(node, "an address")?;
     let text = text.replacen("localhost:", "127.0.0.1:", 1);
     let Ok(address) = text.parse::<SocketAddr>() else {
-        let message = format!("`{}` is not an address with a port", shorten(&text));
+        let message = format!(
+            "`{}` is not an address with a port",
+            shorten_for_message(&text)
+        );
         reader.error_hint(
             DiagnosticCode::Address,
             node.place,

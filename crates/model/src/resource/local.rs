@@ -62,7 +62,7 @@ pub(super) fn read_local(
 
 fn check_port(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if parse_port(&key.text).is_none() {
-        let message = format!("`{}` is not a port", shorten(&key.text));
+        let message = format!("`{}` is not a port", shorten_for_message(&key.text));
         let hint = "write the port inside the instance first: `5432: \"10.0.0.5:5432\"`";
         reader.error_hint(DiagnosticCode::Address, key.place, message, hint);
     }

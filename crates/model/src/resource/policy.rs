@@ -202,7 +202,7 @@ pub(crate) fn describe_gate(gate: &RolloutGate) -> String {
             format!("{kind} ({opens} for {length}, {zone})")
         }
         RolloutGate::Prometheus(metric) | RolloutGate::LogAnalytics(metric) => {
-            format!("{kind} ({})", shorten(&metric.query))
+            format!("{kind} ({})", shorten_for_message(&metric.query))
         }
         RolloutGate::Http(_)
         | RolloutGate::Compare(_)

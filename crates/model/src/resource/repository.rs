@@ -193,12 +193,12 @@ impl RepositorySpec {
 
     /// Returns the name under which the farm hosts the repository, if it does.
     pub fn hosted(&self) -> Option<&str> {
-        hosted(&self.url)
+        hosted_repository_name(&self.url)
     }
 }
 
 /// Returns the repository name in a `farm:NAME` URL.
-pub fn hosted(url: &str) -> Option<&str> {
+pub fn hosted_repository_name(url: &str) -> Option<&str> {
     let name = url.strip_prefix(HOSTED)?;
     check_scoped(name).is_ok().then_some(name)
 }
@@ -236,7 +236,10 @@ fn read_branch(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         && !text.contains(GLOB_CHARACTERS)
         && !text.contains(is_forbidden);
     if !is_name {
-        let message = format!("`{}` is not the name of a branch", shorten(text));
+        let message = format!(
+            "`{}` is not the name of a branch",
+            shorten_for_message(text)
+        );
         let hint = "name one branch, such as `main`";
         reader.error_hint(DiagnosticCode::Glob, node.place, message, hint);
     }
@@ -252,7 +255,10 @@ fn check_default_is_watched(
     if let Some(branch) = default_branch
         && !is_watched(branches, branch)
     {
-        let message = format!("`branches` does not include `{}`", shorten(branch));
+        let message = format!(
+            "`branches` does not include `{}`",
+            shorten_for_message(branch)
+        );
         let place = node.place_of("defaultBranch");
         let hint = "add the default branch to `branches`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
@@ -278,7 +284,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         r.error_hint(
             DiagnosticCode::Address,
             node.place,
-            format!("`{}` {why}", shorten(text)),
+            format!("`{}` {why}", shorten_for_message(text)),
             hint,
         );
     };
@@ -300,7 +306,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
             && !host.contains('/')
             && !path.starts_with(':')
     });
-    if let Some(name) = hosted(text) {
+    if let Some(name) = hosted_repository_name(text) {
         return reader.without_team(node, name).map(hosted_url);
     }
     if scheme.is_none() && !scp && !text.starts_with('/') {
@@ -328,7 +334,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         {
             let message = format!(
                 "`{}` is a repository's web page, not its clone URL",
-                shorten(text)
+                shorten_for_message(text)
             );
             let hint = format!("write {}.git", repository.trim_end_matches(".git"));
             reader.warn(DiagnosticCode::NoEffect, node.place, message, hint);

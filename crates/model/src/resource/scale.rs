@@ -71,7 +71,7 @@ fn read_cpu_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> 
     let percent = number.and_then(|number| number.parse::<u32>().ok());
     let percent = percent.filter(|percent| (1..100).contains(percent));
     if percent.is_none() {
-        let short_text = shorten(text);
+        let short_text = shorten_for_message(text);
         let message =
             format!("a CPU target must be a percentage from 1% to 99%, found `{short_text}`");
         let hint = "write `cpu: 60%`";
@@ -293,7 +293,7 @@ fn read_selector(reader: &mut DocumentReader, node: &YamlNode) -> Option<String>
     if is_name && (labels.is_empty() || labels.ends_with('}')) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` does not name a counter", shorten(text));
+    let message = format!("`{}` does not name a counter", shorten_for_message(text));
     let hint =
         "write a name with optional labels and no functions: `requests_total{code=~\"5..\"}`";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);

@@ -156,8 +156,8 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
 
 fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) {
     let name = &key.text;
-    if let Err(wrong) = rules::variable(name) {
-        let message = format!("`{}` {wrong}", shorten(name));
+    if let Err(wrong) = rules::check_variable_name(name) {
+        let message = format!("`{}` {wrong}", shorten_for_message(name));
         reader.error(DiagnosticCode::Text, key.place, message);
     } else if name.len() > NAME_MAX {
         let message = format!("a variable's name can have at most {NAME_MAX} characters");
@@ -175,7 +175,7 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
     } else if has_password(text) || (rules::looks_secret(name) && looks_like_key(text)) {
         let message = format!(
             "everyone who can view the fleet can read the value of `{}`",
-            shorten(name)
+            shorten_for_message(name)
         );
         let hint = "if it is secret, write `{ secret: NAME }` and run `oast secret set NAME --fleet FLEET`";
         reader.warn(DiagnosticCode::Secret, value.place, message, hint);
@@ -201,7 +201,7 @@ fn check_file_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if matches!(name, "" | "." | "..") || name.len() > NAME_MAX || !name.bytes().all(is_allowed) {
         let message = format!(
             "`{}` is not a file name: up to {NAME_MAX} letters, digits, `.`, `_` and `-`",
-            shorten(name)
+            shorten_for_message(name)
         );
         let hint = "all files are in /run/oast/files; link to them from the image if they are needed elsewhere";
         reader.error_hint(DiagnosticCode::Path, key.place, message, hint);
@@ -267,14 +267,14 @@ fn read_services(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<Str
 mod tests {
     use super::*;
     use crate::document::CheckedDocument;
-    use crate::resource::{FleetSpec, Resource, file, parse};
+    use crate::resource::{FleetSpec, Resource, file, parse_resources};
 
     fn read(keys: &str) -> CheckedDocument<Vec<Resource>> {
         let text = format!(
             "apiVersion: oast/v1\nkind: Fleet\nname: shop\nspec:\n  team: demo\n  provider: local\n  \
              sets: [{{ name: a, count: 1 }}]\n  channel: {{ image: shop, channel: stable }}\n{keys}\n"
         );
-        parse("farm.yaml", &text)
+        parse_resources("farm.yaml", &text)
     }
 
     fn fleet(checked: CheckedDocument<Vec<Resource>>) -> FleetSpec {
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(read_once.settings.secrets().len(), 1);
         assert_eq!(read_once.services, ["queue", "web"]);
         let printed = file::to_yaml(&Resource::Fleet(read_once.clone()));
-        assert_eq!(fleet(parse("farm.yaml", &printed)), read_once);
+        assert_eq!(fleet(parse_resources("farm.yaml", &printed)), read_once);
     }
 
     #[test]

@@ -46,7 +46,10 @@ fn read_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if text.len() <= NAME_BYTES_MAX && text.split('/').all(is_part) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not the name of a status", shorten(text));
+    let message = format!(
+        "`{}` is not the name of a status",
+        shorten_for_message(text)
+    );
     let hint = format!("use up to {NAME_BYTES_MAX} letters, digits and `-_./`, such as `ci/image`");
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None

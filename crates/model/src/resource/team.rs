@@ -245,7 +245,10 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         reader.error(
             DiagnosticCode::Text,
             node.place,
-            format!("`{}` is not a user's name or email address", shorten(text)),
+            format!(
+                "`{}` is not a user's name or email address",
+                shorten_for_message(text)
+            ),
         );
         return None;
     }

@@ -71,17 +71,20 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
     let others = [
         (
             ComparedSignal::Requests,
-            signals::requests(evidence, &limits),
+            signals::judge_requests(evidence, &limits),
         ),
         (
             ComparedSignal::Logs,
             signals::error_lines(evidence, &limits),
         ),
-        (ComparedSignal::Memory, signals::memory(evidence, &limits)),
-        (ComparedSignal::Cpu, signals::cpu(evidence, &limits)),
+        (
+            ComparedSignal::Memory,
+            signals::judge_memory(evidence, &limits),
+        ),
+        (ComparedSignal::Cpu, signals::judge_cpu(evidence, &limits)),
     ];
     let others = others.into_iter().filter(|(signal, _)| is_judged(*signal));
-    let mut verdicts = vec![signals::crashes(evidence, &limits)];
+    let mut verdicts = vec![signals::judge_crashes(evidence, &limits)];
     verdicts.extend(others.map(|(_, verdict)| verdict));
     let worse = verdicts.iter().find_map(SignalVerdict::worse);
     let doubt = verdicts.iter().find_map(SignalVerdict::doubt);
@@ -113,12 +116,12 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
     };
     (
         outcome,
-        format!("{summary}{}{note}", describe(evidence, period)),
+        format!("{summary}{}{note}", describe_evidence(evidence, period)),
     )
 }
 
 /// The figures of both sides: crashes over the whole time, the rest after the warm-up.
-fn describe(evidence: &CanaryEvidence, period: Duration) -> String {
+fn describe_evidence(evidence: &CanaryEvidence, period: Duration) -> String {
     let [all_new, all_old] = evidence.since(Duration::ZERO);
     let is_warm = evidence.elapsed > period / 2;
     let [new, old] = match is_warm {

@@ -121,7 +121,7 @@ fn numbers_in(text: &str) -> Vec<f64> {
     numbers.filter(|number| number.is_finite()).collect()
 }
 
-fn percent(part: f64, whole: f64) -> f64 {
+fn percent_of(part: f64, whole: f64) -> f64 {
     100.0 * part / whole.max(1.0)
 }
 
@@ -132,8 +132,8 @@ fn queried_failures(measured: &str) -> Option<GateFigure> {
         [failed, all, old_failed, old_all, ..] if starts_with_count => Some(GateFigure {
             name: "Failed requests",
             unit: "%",
-            old: Some(percent(old_failed, old_all)),
-            new: percent(failed, all),
+            old: Some(percent_of(old_failed, old_all)),
+            new: percent_of(failed, all),
             ..GateFigure::default()
         }),
         _ => None,
@@ -197,7 +197,7 @@ impl ComparedSide {
             memory_mib,
             error_lines: lines / instances,
             failed_percent: match requests {
-                [failed, all] => Some(percent(*failed, *all)),
+                [failed, all] => Some(percent_of(*failed, *all)),
                 _ => None,
             },
         })

@@ -248,7 +248,7 @@ impl fmt::Display for RolloutPlan {
                 (_, BatchKind::Canary) => "canary",
                 _ => "batch",
             };
-            let names = names(&batch.instances);
+            let names = format_instance_names(&batch.instances);
             write!(f, "{place:>4} {kind:<8}{names}")?;
             if batch.soak.as_millis() > 0 {
                 write!(f, ", soaks {}", batch.soak)?;
@@ -266,7 +266,11 @@ impl fmt::Display for RolloutPlan {
             }
         }
         if !self.extra.is_empty() {
-            writeln!(f, "     then deletes {}", names(&self.extra))?;
+            writeln!(
+                f,
+                "     then deletes {}",
+                format_instance_names(&self.extra)
+            )?;
         }
         for (name, why) in &self.protected {
             writeln!(f, "     leaves {name} as it is: {why}")?;
@@ -309,7 +313,7 @@ impl fmt::Display for RolloutPlan {
     }
 }
 
-fn names(names: &[InstanceName]) -> String {
+fn format_instance_names(names: &[InstanceName]) -> String {
     let text =
         |names: &[InstanceName]| -> Vec<String> { names.iter().map(ToString::to_string).collect() };
     if names.len() <= NAMES_SHOWN {

@@ -130,7 +130,7 @@ mod tests {
               publish: {{ image: web, channel: stable }},
               rollout: [{{ fleet: web, gates: [{{ logErrors: {{ {keys} }} }}] }}] }}"
         );
-        let read = pipeline::parse("oast.yaml", &text).value?;
+        let read = pipeline::parse_pipeline("oast.yaml", &text).value?;
         assert_eq!(read.since(), 4);
         match &read.rollout[0].gates[0] {
             RolloutGate::LogErrors(gate) => Some(gate.clone()),
@@ -226,7 +226,7 @@ mod tests {
             provider: local, sets: [{ name: a, count: 1 }], listen: '127.0.0.1:8080',
             serve: { port: 80 }, health: { http: { port: 80 } },
             channel: { image: web, channel: stable }, rollout: { gates: [{ logErrors: {} }] } } }";
-        let checked = crate::resource::parse("fleet.yaml", text);
+        let checked = crate::resource::parse_resources("fleet.yaml", text);
         assert!(checked.value.is_none());
         assert!(format!("{:?}", checked.problems).contains("local instances send nothing"));
     }

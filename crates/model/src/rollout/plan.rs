@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use super::hooks::{HookStep, next_step, running_hook};
-use super::quota::shortage;
+use super::quota::describe_shortage;
 use super::readiness::hold_back;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use super::services::{ServiceVerdict, judge_services};
@@ -115,7 +115,7 @@ pub enum PlannerDecision {
 /// Decides the next action for a fleet.
 pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
     if let Some(error) = &situation.seen.error {
-        return wait(format!("the provider is not responding: {error}"));
+        return wait_decision(format!("the provider is not responding: {error}"));
     }
     match situation.rollout {
         None if situation.fleet.deleting => plan_teardown(situation),
@@ -144,7 +144,7 @@ fn plan_queued(situation: &PlannerInput<'_>) -> PlannerDecision {
     }
 }
 
-fn wait(reason: impl Into<String>) -> PlannerDecision {
+fn wait_decision(reason: impl Into<String>) -> PlannerDecision {
     PlannerDecision::Wait {
         reason: reason.into(),
         until: None,
@@ -154,8 +154,8 @@ fn wait(reason: impl Into<String>) -> PlannerDecision {
 /// Deletes the scale sets of a deleted fleet, once no other work is changing them.
 fn plan_teardown(situation: &PlannerInput<'_>) -> PlannerDecision {
     match situation.fleet.has_tasks() {
-        false => repair(situation, Vec::new(), BatchAction::Remove),
-        true => wait("its scale sets are being deleted"),
+        false => repair_decision(situation, Vec::new(), BatchAction::Remove),
+        true => wait_decision("its scale sets are being deleted"),
     }
 }
 
@@ -191,13 +191,14 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     }
     let last = rollout.batches.last().map(|batch| &batch.phase);
     if matches!(last, Some(BatchPhase::Failed { .. })) && !saw_last_batch(situation.seen, rollout) {
-        return wait("checking what the failed batch left behind");
+        return wait_decision("checking what the failed batch left behind");
     }
     if let Some(reason) = blocking_reason(situation, rollout).or_else(|| running_hook(situation)) {
-        return repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason));
+        return repair_during_rollout(situation, rollout, &[])
+            .unwrap_or_else(|| wait_decision(reason));
     }
     let Some(target_release) = rollout.wanted_release() else {
-        return wait("there is no version to roll back to");
+        return wait_decision("there is no version to roll back to");
     };
     if let Some(decision) = hold_back(rollout, situation.seen, situation.now) {
         return decision;
@@ -206,7 +207,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
         && !rollout.skips_waits()
         // It was checked before the first hook, whose instance may still count against the quota.
         && !rollout.hooks.has_begun()
-        && let Some(reason) = shortage(&situation.fleet.spec, &rollout.strategy, situation.seen)
+        && let Some(reason) = describe_shortage(&situation.fleet.spec, &rollout.strategy, situation.seen)
     {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
@@ -251,10 +252,10 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
                 PlannerDecision::Begin(repair) if repair.action != BatchAction::Remove => {
                     PlannerDecision::Begin(repair)
                 }
-                _ => wait(why),
+                _ => wait_decision(why),
             };
         }
-        NextBatch::Blocked(why) => return wait(why),
+        NextBatch::Blocked(why) => return wait_decision(why),
         NextBatch::Nothing => {
             let protected = selector.protected().into_iter().map(|(name, _)| name);
             return conclude(protected.filter(|name| rollout.covers(name)).collect());
@@ -313,7 +314,7 @@ fn plan_hook(
         HookStep::Start(start) => PlannerDecision::Hook(start),
         HookStep::Replica(reason) => wait_for_replica(situation, rollout, Some(reason)),
         HookStep::Wait(reason) => {
-            repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason))
+            repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait_decision(reason))
         }
     })
 }
@@ -342,11 +343,11 @@ fn wait_for_replica(
             .filter(|name| situation.seen.instance(name).is_some_and(is_stranded))
             .collect();
         if !stranded.is_empty() {
-            return repair(situation, stranded, BatchAction::Deploy(good.clone()));
+            return repair_decision(situation, stranded, BatchAction::Deploy(good.clone()));
         }
     }
     repair_during_rollout(situation, rollout, &[])
-        .unwrap_or_else(|| wait(RolloutWait::Replica(reason).to_string()))
+        .unwrap_or_else(|| wait_decision(RolloutWait::Replica(reason).to_string()))
 }
 
 /// Whether the observation started after the last batch ended. An older one may show an instance
@@ -384,7 +385,7 @@ fn wait_for_batch(
             errored: true,
         };
     }
-    wait("a batch is being replaced")
+    wait_decision("a batch is being replaced")
 }
 
 /// Whether an instance is healthy and up to date but out of rotation.
@@ -406,7 +407,7 @@ fn evaluate_batch(
         .last()
         .expect("an open batch is the last one");
     if !saw_last_batch(situation.seen, rollout) {
-        return wait("the batch's instances have not been observed yet");
+        return wait_decision("the batch's instances have not been observed yet");
     }
     let readings = situation.seen.readings.clone();
     let judge = |open: bool, reason: String, undecided: bool| PlannerDecision::Judge {
@@ -432,7 +433,7 @@ fn evaluate_batch(
                 format!("no progress for {limit}: {reason}"),
                 undecided,
             ),
-            false => wait(reason),
+            false => wait_decision(reason),
         }
     };
     let starting = |reading: &GateReading| {
@@ -591,7 +592,7 @@ fn repair_during_rollout(
     };
     let same = beside.filter(|(_, other)| *other == action);
     let instances = std::iter::once(name).chain(same.map(|(name, _)| name));
-    Some(repair(situation, instances.collect(), action))
+    Some(repair_decision(situation, instances.collect(), action))
 }
 
 /// Creates the instances of a scale-out on the good release before the next batch would give them the
@@ -616,7 +617,7 @@ fn create_added_instances(
         .filter(|name| !known_instances.contains(name))
         .collect();
     (!missing.is_empty() && rollout.phase != RolloutPhase::RollingBack)
-        .then(|| repair(situation, missing, BatchAction::Deploy(good.clone())))
+        .then(|| repair_decision(situation, missing, BatchAction::Deploy(good.clone())))
 }
 
 /// Plans repairs without a rollout, in order: restore missing, stopped or drained instances, replace
@@ -685,7 +686,7 @@ fn restore_instances(situation: &PlannerInput<'_>, good: &VersionRef) -> Option<
         .filter(|(_, other)| *other == action)
         .map(|(name, _)| name)
         .collect();
-    Some(repair(situation, instances, action))
+    Some(repair_decision(situation, instances, action))
 }
 
 /// Moves drifted instances to the good version, within the budget because they may be serving.
@@ -722,10 +723,10 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
     let release = fleet.releases.good.of(good);
     let message = format!("{} does not run {release}", names.join(", "));
     if situation.revoked {
-        return wait(format!("{message}, which is revoked: roll out another one"));
+        return wait_decision(format!("{message}, which is revoked: roll out another one"));
     }
     if fleet.spec.drift == DriftPolicy::Report {
-        return wait(message);
+        return wait_decision(message);
     }
     let out = unavailable(&fleet.spec, situation.seen);
     let beside = situation
@@ -747,9 +748,9 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
         .chain(serving.into_iter().take(room))
         .collect();
     if instances.is_empty() {
-        return wait(format!("{budget} instances may be out of service"));
+        return wait_decision(format!("{budget} instances may be out of service"));
     }
-    repair(situation, instances, BatchAction::Deploy(good.clone()))
+    repair_decision(situation, instances, BatchAction::Deploy(good.clone()))
 }
 
 /// Deletes surplus instances left by a surge or a scale-in, provided that enough others serve.
@@ -782,11 +783,11 @@ fn plan_removal(situation: &PlannerInput<'_>, least: u32) -> PlannerDecision {
     }
     match names.is_empty() {
         true => PlannerDecision::Rest,
-        false => repair(situation, names, BatchAction::Remove),
+        false => repair_decision(situation, names, BatchAction::Remove),
     }
 }
 
-fn repair(
+fn repair_decision(
     situation: &PlannerInput<'_>,
     instances: Vec<InstanceName>,
     action: BatchAction,

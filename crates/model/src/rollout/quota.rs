@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 
 use super::forecast::RolloutPlan;
 use super::selection::PlannedAction;
-use crate::fleet::instances::spares;
+use crate::fleet::instances::surge_instances;
 use crate::fleet::{ObservedFleet, RegionHeadroom};
 use crate::names::InstanceName;
 use crate::pipeline::RolloutStrategy;
@@ -14,15 +14,16 @@ use crate::resource::{FleetSpec, OrchestrationMode};
 
 /// Explains why the quota does not allow a strategy's surge instances, with a fix. None if it does
 /// or is unknown.
-pub fn shortage(
+pub fn describe_shortage(
     fleet: &FleetSpec,
     strategy: &RolloutStrategy,
     observation: &ObservedFleet,
 ) -> Option<String> {
-    let short =
-        |room: &&RegionHeadroom| missing(fleet, strategy, observation, room) > room.instances;
+    let short = |room: &&RegionHeadroom| {
+        missing_surge_count(fleet, strategy, observation, room) > room.instances
+    };
     let room = observation.room.iter().find(short)?;
-    let extra_instances = missing(fleet, strategy, observation, room);
+    let extra_instances = missing_surge_count(fleet, strategy, observation, room);
     let way_out = match (room.instances, strategy.max_unavailable.is_zero()) {
         _ if strategy.blue_green => "or remove `blueGreen`".to_owned(),
         (0, true) => "or write `maxUnavailable: 1` and no `maxSurge`".to_owned(),
@@ -71,7 +72,7 @@ pub fn early_deletions(
 }
 
 /// Surge instances that a region still needs.
-fn missing(
+fn missing_surge_count(
     fleet: &FleetSpec,
     strategy: &RolloutStrategy,
     observation: &ObservedFleet,
@@ -81,7 +82,7 @@ fn missing(
     let Some(total) = NonZeroU32::new(total) else {
         return 0;
     };
-    let here = spares(fleet, strategy, total)
+    let here = surge_instances(fleet, strategy, total)
         .filter(|(set, _)| set.region.as_ref() == Some(&room.region))
         .filter(|(_, name)| observation.instance(name).is_none());
     u32::try_from(here.count()).unwrap_or(u32::MAX)

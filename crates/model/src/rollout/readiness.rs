@@ -13,7 +13,7 @@ use crate::units::TimeSpan;
 const EXAMINATION_WAIT: TimeSpan = TimeSpan::from_secs(30);
 
 /// The findings that stop a rollout, each with its fix. None if there are none.
-pub fn obstacles(observation: &ObservedFleet) -> Option<String> {
+pub fn describe_obstacles(observation: &ObservedFleet) -> Option<String> {
     let blocking = observation.findings.iter().filter(|finding| finding.blocks);
     let texts: Vec<String> = blocking.map(ToString::to_string).collect();
     (!texts.is_empty()).then(|| texts.join("; "))
@@ -27,7 +27,7 @@ fn is_subject(rollout: &Rollout) -> bool {
 
 /// The findings that keep a rollout from beginning.
 pub(super) fn obstacles_of(rollout: &Rollout, observation: &ObservedFleet) -> Option<String> {
-    obstacles(observation).filter(|_| is_subject(rollout))
+    describe_obstacles(observation).filter(|_| is_subject(rollout))
 }
 
 /// What to do instead of a rollout's first batch.
@@ -44,7 +44,7 @@ pub(super) fn hold_back(
         reason,
         until: Some(until),
     };
-    match obstacles(observation) {
+    match describe_obstacles(observation) {
         Some(reason) if now < until => Some(wait(format!("checking again: {reason}"))),
         Some(reason) => Some(PlannerDecision::GiveUp {
             rollout: rollout.id,

@@ -362,7 +362,7 @@ fn extra_instances_need_room_in_their_region() {
     };
     let fleet = fleet(sets, strategy);
     let mut seen = seen(&fleet, |_| false);
-    let short = |seen: &ObservedFleet| shortage(&fleet.spec, &fleet.strategy, seen);
+    let short = |seen: &ObservedFleet| describe_shortage(&fleet.spec, &fleet.strategy, seen);
     assert_eq!(short(&seen), None, "nobody said that there is a limit");
     let room = |region: &str, instances| RegionHeadroom {
         region: region.parse().expect("a name"),

@@ -2,16 +2,16 @@
 //! command, so members agree even if their clocks or time zone data differ.
 
 use crate::fleet::{GateOutcome, GateReading};
-use crate::pipeline::cron::{CronSchedule, zone};
+use crate::pipeline::cron::{CronSchedule, find_time_zone};
 use crate::pipeline::{RolloutGate, WindowGate};
 use crate::time::Timestamp;
 
 /// Evaluates each window gate at `now`.
-pub fn windows(gates: &[RolloutGate], now: Timestamp) -> Vec<GateReading> {
+pub fn evaluate_window_gates(gates: &[RolloutGate], now: Timestamp) -> Vec<GateReading> {
     let windows = gates.iter().zip(0..);
     windows
         .filter_map(|(gate, place)| match gate {
-            RolloutGate::Window(window) => Some(read(place, window, now)),
+            RolloutGate::Window(window) => Some(window_reading(place, window, now)),
             _ => None,
         })
         .collect()
@@ -23,7 +23,7 @@ pub(crate) fn is_window_open(window: &WindowGate, now: Timestamp) -> Option<bool
     (outcome != GateOutcome::Unknown).then_some(outcome == GateOutcome::Open)
 }
 
-fn read(gate: u16, window: &WindowGate, now: Timestamp) -> GateReading {
+fn window_reading(gate: u16, window: &WindowGate, now: Timestamp) -> GateReading {
     let (outcome, measured) = evaluate_window(window, now);
     GateReading {
         gate,
@@ -36,8 +36,10 @@ fn read(gate: u16, window: &WindowGate, now: Timestamp) -> GateReading {
 /// A window is open if it last opened within its duration. Daylight saving time affects only the
 /// start: a seven-hour window always lasts seven hours.
 fn evaluate_window(window: &WindowGate, now: Timestamp) -> (GateOutcome, String) {
-    let (Ok(schedule), Some(zone)) = (window.opens.parse::<CronSchedule>(), zone(&window.timezone))
-    else {
+    let (Ok(schedule), Some(zone)) = (
+        window.opens.parse::<CronSchedule>(),
+        find_time_zone(&window.timezone),
+    ) else {
         let why = format!("`{}` in {} cannot be read", window.opens, window.timezone);
         return (GateOutcome::Unknown, why);
     };
@@ -73,7 +75,7 @@ mod tests {
             length: TimeSpan::from_secs(7 * 3600),
             timezone: "Europe/Berlin".to_owned(),
         })];
-        let outcome = |text: &str| windows(&gates, at(text))[0].outcome;
+        let outcome = |text: &str| evaluate_window_gates(&gates, at(text))[0].outcome;
         // The day before summer time: 09:00 is 08:00 UTC.
         assert_eq!(outcome("2027-03-27T07:59:59Z"), GateOutcome::Shut);
         assert_eq!(outcome("2027-03-27T08:00:00Z"), GateOutcome::Open);

@@ -50,7 +50,7 @@ pub fn instance_of(worker: &WorkerName, fleet: &FleetName, set: &SetName) -> Opt
 }
 
 /// The demand on the sets of all worker fleets.
-pub fn needs<'s>(
+pub fn pool_demands<'s>(
     ledger: &Ledger,
     sessions: impl Iterator<Item = &'s SchedulableWorker> + Clone,
     now: Timestamp,
@@ -62,7 +62,7 @@ pub fn needs<'s>(
     if pools.is_empty() {
         return Vec::new();
     }
-    let mut waiting = backlog(ledger);
+    let mut waiting = backlog_by_class(ledger);
     let mut needs = Vec::new();
     for (fleet, rules) in pools {
         let spent = fleet.overtime(now).ms;
@@ -145,7 +145,7 @@ fn representative_worker<'s>(
 }
 
 /// The number of tasks in each class that could be leased now if workers were available.
-fn backlog(ledger: &Ledger) -> BTreeMap<TaskClass, u32> {
+fn backlog_by_class(ledger: &Ledger) -> BTreeMap<TaskClass, u32> {
     let index = ledger.index();
     let mut left = BTreeMap::new();
     let mut waiting: BTreeMap<TaskClass, u32> = BTreeMap::new();

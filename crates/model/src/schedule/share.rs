@@ -107,19 +107,22 @@ impl<'a> TeamShares<'a> {
 }
 
 /// The usage and capacity of each dimension.
-fn parts(usage: &TeamUsage, floor: &SlotPool<'_>) -> impl Iterator<Item = (u32, u32)> {
+fn usage_and_capacity(usage: &TeamUsage, floor: &SlotPool<'_>) -> impl Iterator<Item = (u32, u32)> {
     let used = usage.kinds.into_iter().chain([usage.counted()]);
     used.zip(floor.sizes())
 }
 
 /// A team's dominant share: its largest fraction of any resource.
-fn dominant(usage: &TeamUsage, floor: &SlotPool<'_>) -> u64 {
+fn dominant_share(usage: &TeamUsage, floor: &SlotPool<'_>) -> u64 {
     let part = |(used, of): (u32, u32)| match of {
         // The workers for this resource have disconnected.
         0 => WHOLE * u64::from(used > 0),
         of => u64::from(used) * WHOLE / u64::from(of),
     };
-    parts(usage, floor).map(part).max().unwrap_or(0)
+    usage_and_capacity(usage, floor)
+        .map(part)
+        .max()
+        .unwrap_or(0)
 }
 
 /// A lane's sort key; lower goes first.
@@ -292,9 +295,10 @@ impl<'a> FairQueue<'a> {
         let below = |(used, of): (u32, u32)| {
             u64::from(used) * self.weights < allowance.weight * u64::from(of)
         };
-        let tier = if parts(&with, floor).all(within) {
+        let tier = if usage_and_capacity(&with, floor).all(within) {
             0
-        } else if parts(&allowance.usage, floor).all(|part| part.0 == 0 || below(part)) {
+        } else if usage_and_capacity(&allowance.usage, floor).all(|part| part.0 == 0 || below(part))
+        {
             1
         } else {
             2
@@ -308,7 +312,7 @@ impl<'a> FairQueue<'a> {
             share: if tier == 1 {
                 0
             } else {
-                dominant(&allowance.usage, floor) / allowance.weight
+                dominant_share(&allowance.usage, floor) / allowance.weight
             },
             time: allowance.time,
             turn,

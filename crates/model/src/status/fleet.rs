@@ -6,7 +6,7 @@ use super::progress::of_rollout_phase;
 use super::{StatusLevel, StatusSummary};
 use crate::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
 use crate::ledger::{BatchPhase, FleetRecord, Ledger, Rollout, RolloutPhase};
-use crate::rollout::{instance_names, obstacles};
+use crate::rollout::{describe_obstacles, instance_names};
 
 /// Whether an instance serves, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +112,7 @@ pub fn of_fleet(
     }
     conditions.extend(
         observation
-            .and_then(obstacles)
+            .and_then(describe_obstacles)
             .map(|reason| StatusSummary::new("misconfigured", StatusLevel::Warning, reason)),
     );
     if let Some(frozen) = ledger.frozen(&fleet.spec.name)

@@ -15,7 +15,7 @@ use oast_model::principal::Principal;
 use oast_model::priority::Priority;
 use oast_model::resource::{Resource, TeamQuota, TeamSpec};
 use oast_model::schedule::{
-    LeaseGrant, PendingGrants, SchedulableWorker, SchedulingRules, schedule,
+    LeaseGrant, PendingGrants, SchedulableWorker, SchedulingRules, assign_tasks,
 };
 use oast_model::task::{AttemptOutcome, RunOrigin, SourceOutput, TaskReport, WorkOutput};
 use oast_model::time::Timestamp;
@@ -45,7 +45,7 @@ pub fn pipeline(of: &str, more: &str) -> Pipeline {
     let text = format!(
         "apiVersion: oast/v1\nname: web\nteam: {of}\nbake:\n  from: debian-12\npublish: {{ image: {of}-web, channel: candidate }}\n{more}"
     );
-    let checked = pipeline::parse("oast.yaml", &text);
+    let checked = pipeline::parse_pipeline("oast.yaml", &text);
     checked
         .value
         .unwrap_or_else(|| panic!("{text}: {:?}", checked.problems))
@@ -166,7 +166,7 @@ impl Farm {
 
     /// What the scheduler wants now.
     pub fn wanted(&self) -> Vec<LeaseGrant> {
-        schedule(
+        assign_tasks(
             &self.ledger,
             &self.overlay,
             &self.sessions,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use super::{EvalResult, EvalScope, eval_error};
 use crate::problem::TemplateProblem;
@@ -47,7 +47,10 @@ impl TextBuilder {
 }
 
 /// The keys and items that a `for` iterates over.
-pub(super) fn pairs(value: HclValue, span: HclSpan) -> EvalResult<Vec<(HclValue, HclValue)>> {
+pub(super) fn iteration_pairs(
+    value: HclValue,
+    span: HclSpan,
+) -> EvalResult<Vec<(HclValue, HclValue)>> {
     match value {
         HclValue::List(items) => {
             let keys = (0_i64..).map(HclValue::from);
@@ -72,7 +75,7 @@ pub(super) fn expect_bool(value: HclValue, span: HclSpan) -> EvalResult<bool> {
     }
 }
 
-pub(super) fn number(value: HclValue, span: HclSpan) -> EvalResult<HclNumber> {
+pub(super) fn expect_number(value: HclValue, span: HclSpan) -> EvalResult<HclNumber> {
     match HclType::Number.convert(value) {
         Ok(HclValue::Number(number)) => Ok(number),
         Ok(_) => eval_error(span, "expected a number, found null"),
@@ -95,7 +98,7 @@ pub(super) fn unknown_name(name: &str, scope: EvalScope<'_>, span: HclSpan) -> E
         frame = inner.outer;
     }
     let mut problem = TemplateProblem::reference(span, format!("unknown name `{name}`"));
-    problem = match nearest(name, known_names.iter().copied()) {
+    problem = match nearest_match(name, known_names.iter().copied()) {
         Some(near) => problem.hint(format!("did you mean `{near}`?")),
         None if scope.roots.contains_key("var") => problem.hint(format!(
             "write `var.{name}` for a variable, or `\"{name}\"` for a string"
@@ -106,7 +109,12 @@ pub(super) fn unknown_name(name: &str, scope: EvalScope<'_>, span: HclSpan) -> E
 }
 
 /// Looks up an attribute of an object.
-pub(super) fn field(value: HclValue, name: &str, of: &HclExpr, span: HclSpan) -> EvalResult {
+pub(super) fn get_attribute(
+    value: HclValue,
+    name: &str,
+    of: &HclExpr,
+    span: HclSpan,
+) -> EvalResult {
     match value {
         HclValue::Later(later) => Ok(HclValue::Later(deferred_field(&later, name))),
         HclValue::Object(mut items) => match items.remove(name) {
@@ -149,7 +157,7 @@ fn missing_field(
         _ => format!("there is no `{name}` in it"),
     };
     let problem = TemplateProblem::reference(span, message);
-    match nearest(name, items.keys().map(String::as_str)) {
+    match nearest_match(name, items.keys().map(String::as_str)) {
         Some(near) => problem.hint(format!("did you mean `{near}`?")),
         None => match &of.kind {
             ExprKind::Name(root) if root == "var" => {
@@ -160,18 +168,23 @@ fn missing_field(
     }
 }
 
-pub(super) fn index(value: HclValue, by: &HclValue, of: &HclExpr, span: HclSpan) -> EvalResult {
+pub(super) fn get_by_index(
+    value: HclValue,
+    by: &HclValue,
+    of: &HclExpr,
+    span: HclSpan,
+) -> EvalResult {
     if let Some(later) = by.find_deferred() {
         return Ok(HclValue::Later(later.derived()));
     }
     match value {
         HclValue::Later(later) => Ok(HclValue::Later(later.derived())),
         HclValue::Object(_) => match by.to_text() {
-            Some(name) => field(value, &name, of, span),
+            Some(name) => get_attribute(value, &name, of, span),
             None => eval_error(span, format!("a key must be a string, found {}", by.kind())),
         },
         HclValue::List(mut items) => {
-            let place = number(by.clone(), span)?.as_integer();
+            let place = expect_number(by.clone(), span)?.as_integer();
             let place = place.and_then(|place| usize::try_from(place).ok());
             match place.filter(|place| *place < items.len()) {
                 Some(place) => Ok(items.swap_remove(place)),

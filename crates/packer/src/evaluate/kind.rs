@@ -56,7 +56,7 @@ pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
                     let Some(name) = name.literal() else {
                         return wrong(name, "an attribute name must be an identifier");
                     };
-                    object.insert(name.to_owned(), member(of)?);
+                    object.insert(name.to_owned(), evaluate_member_type(of)?);
                 }
                 Ok(HclType::Object(object))
             }
@@ -67,7 +67,7 @@ pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
 }
 
 /// `string`, `optional(string)`, `optional(string, "x")`
-fn member(expr: &HclExpr) -> EvalResult<ObjectMember> {
+fn evaluate_member_type(expr: &HclExpr) -> EvalResult<ObjectMember> {
     let ExprKind::Call {
         name, arguments, ..
     } = &expr.kind
@@ -84,7 +84,7 @@ fn member(expr: &HclExpr) -> EvalResult<ObjectMember> {
         }),
         ("optional", [of, default]) => Ok(ObjectMember {
             kind: kind(of)?,
-            default: Some(constant(default)?),
+            default: Some(evaluate_constant(default)?),
         }),
         _ => Ok(ObjectMember {
             kind: kind(expr)?,
@@ -94,20 +94,20 @@ fn member(expr: &HclExpr) -> EvalResult<ObjectMember> {
 }
 
 /// Evaluates a constant expression, which has no references.
-fn constant(expr: &HclExpr) -> EvalResult {
+fn evaluate_constant(expr: &HclExpr) -> EvalResult {
     match &expr.kind {
         ExprKind::Null => Ok(HclValue::Null),
         ExprKind::Bool(truth) => Ok(HclValue::Bool(*truth)),
         ExprKind::Number(number) => Ok(HclValue::Number(*number)),
         ExprKind::List(items) => {
-            let items: EvalResult<Vec<HclValue>> = items.iter().map(constant).collect();
+            let items: EvalResult<Vec<HclValue>> = items.iter().map(evaluate_constant).collect();
             items.map(HclValue::List)
         }
         ExprKind::Object(items) => {
             let mut object = BTreeMap::new();
             for (key, value) in items {
                 let key = key.literal().unwrap_or_default().to_owned();
-                object.insert(key, constant(value)?);
+                object.insert(key, evaluate_constant(value)?);
             }
             Ok(HclValue::Object(object))
         }

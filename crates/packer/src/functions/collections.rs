@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{CallArguments, ITEMS_MAX, Result};
 use crate::value::{HclValue, sort_and_dedup};
 
-fn booleans(args: &CallArguments<'_>) -> Result<Vec<bool>> {
+fn boolean_items(args: &CallArguments<'_>) -> Result<Vec<bool>> {
     let truth = |item: &HclValue| match item {
         HclValue::Bool(truth) => Ok(*truth),
         HclValue::Text(text) => Ok(text == "true"),
@@ -16,13 +16,13 @@ fn booleans(args: &CallArguments<'_>) -> Result<Vec<bool>> {
 
 pub(super) fn alltrue(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Bool(
-        booleans(args)?.into_iter().all(|truth| truth),
+        boolean_items(args)?.into_iter().all(|truth| truth),
     ))
 }
 
 pub(super) fn anytrue(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Bool(
-        booleans(args)?.into_iter().any(|truth| truth),
+        boolean_items(args)?.into_iter().any(|truth| truth),
     ))
 }
 

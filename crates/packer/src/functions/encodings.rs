@@ -26,7 +26,7 @@ pub(super) fn base64decode(args: &CallArguments<'_>) -> Result {
         .map_err(|_| "the result is not UTF-8 text".to_owned())
 }
 
-fn hexadecimal(bytes: &[u8]) -> HclValue {
+fn hex_text(bytes: &[u8]) -> HclValue {
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
         let _ = write!(text, "{byte:02x}");
@@ -35,26 +35,26 @@ fn hexadecimal(bytes: &[u8]) -> HclValue {
 }
 
 pub(super) fn md5(args: &CallArguments<'_>) -> Result {
-    Ok(hexadecimal(&Md5::digest(args.text(0)?.as_bytes())))
+    Ok(hex_text(&Md5::digest(args.text(0)?.as_bytes())))
 }
 
-fn digested(args: &CallArguments<'_>, algorithm: &'static digest::Algorithm) -> Result {
+fn hex_digest(args: &CallArguments<'_>, algorithm: &'static digest::Algorithm) -> Result {
     let text = args.text(0)?;
-    Ok(hexadecimal(
+    Ok(hex_text(
         digest::digest(algorithm, text.as_bytes()).as_ref(),
     ))
 }
 
 pub(super) fn sha1(args: &CallArguments<'_>) -> Result {
-    digested(args, &digest::SHA1_FOR_LEGACY_USE_ONLY)
+    hex_digest(args, &digest::SHA1_FOR_LEGACY_USE_ONLY)
 }
 
 pub(super) fn sha256(args: &CallArguments<'_>) -> Result {
-    digested(args, &digest::SHA256)
+    hex_digest(args, &digest::SHA256)
 }
 
 pub(super) fn sha512(args: &CallArguments<'_>) -> Result {
-    digested(args, &digest::SHA512)
+    hex_digest(args, &digest::SHA512)
 }
 
 /// The UUID of a name in a namespace: `dns`, `url`, `oid`, `x500`, or a UUID.
@@ -79,7 +79,7 @@ pub(super) fn uuidv5(args: &CallArguments<'_>) -> Result {
     id.copy_from_slice(&hash.as_ref()[..16]);
     id[6] = (id[6] & 0x0f) | 0x50;
     id[8] = (id[8] & 0x3f) | 0x80;
-    let HclValue::Text(text) = hexadecimal(&id) else {
+    let HclValue::Text(text) = hex_text(&id) else {
         return Err("no text".to_owned());
     };
     let parts = [
@@ -214,7 +214,7 @@ pub(super) fn yamlencode(args: &CallArguments<'_>) -> Result {
 /// Parses each row as an object, with the first row as the keys.
 pub(super) fn csvdecode(args: &CallArguments<'_>) -> Result {
     let text = args.text(0)?;
-    let mut rows = rows(&text)?.into_iter();
+    let mut rows = parse_csv_rows(&text)?.into_iter();
     let names = rows
         .next()
         .ok_or_else(|| "the header line is missing".to_owned())?;
@@ -237,7 +237,7 @@ pub(super) fn csvdecode(args: &CallArguments<'_>) -> Result {
         .map(HclValue::List)
 }
 
-fn rows(text: &str) -> Result<Vec<Vec<String>>> {
+fn parse_csv_rows(text: &str) -> Result<Vec<Vec<String>>> {
     let mut rows = Vec::new();
     let mut row = Vec::new();
     let mut field = String::new();

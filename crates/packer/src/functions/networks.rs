@@ -56,7 +56,7 @@ impl IpNetwork {
     }
 }
 
-pub(super) fn host(args: &CallArguments<'_>) -> Result {
+pub(super) fn cidrhost(args: &CallArguments<'_>) -> Result {
     let network = IpNetwork::parse(&args.text(0)?)?;
     let number = args.integer(1)?;
     let size = network.size(network.length).unwrap_or(u128::MAX);
@@ -72,7 +72,7 @@ pub(super) fn host(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(network.address(network.first + place)))
 }
 
-pub(super) fn netmask(args: &CallArguments<'_>) -> Result {
+pub(super) fn cidrnetmask(args: &CallArguments<'_>) -> Result {
     let network = IpNetwork::parse(&args.text(0)?)?;
     let all = if network.bits == 32 {
         u128::from(u32::MAX)
@@ -85,7 +85,7 @@ pub(super) fn netmask(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(network.address(all & !host)))
 }
 
-pub(super) fn subnet(args: &CallArguments<'_>) -> Result {
+pub(super) fn cidrsubnet(args: &CallArguments<'_>) -> Result {
     let network = IpNetwork::parse(&args.text(0)?)?;
     let longer = u32::try_from(args.integer(1)?)
         .ok()
@@ -113,7 +113,7 @@ pub(super) fn subnet(args: &CallArguments<'_>) -> Result {
 }
 
 /// Consecutive subnets of the given lengths.
-pub(super) fn subnets(args: &CallArguments<'_>) -> Result {
+pub(super) fn cidrsubnets(args: &CallArguments<'_>) -> Result {
     let network = IpNetwork::parse(&args.text(0)?)?;
     let full = || format!("{} has no room for these subnets", network.cidr_notation());
     let end = network

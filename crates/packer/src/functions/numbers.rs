@@ -6,22 +6,22 @@ use crate::value::{HclNumber, HclValue};
 /// Maximum length of a `range`, as in Packer.
 const RANGE_MAX: usize = 1024;
 
-fn finite(float: f64) -> Result {
+fn finite_number(float: f64) -> Result {
     let number =
         HclNumber::from_float(float).ok_or_else(|| "the result is not a number".to_owned());
     number.map(HclValue::Number)
 }
 
 pub(super) fn abs(args: &CallArguments<'_>) -> Result {
-    finite(args.number(0)?.float().abs())
+    finite_number(args.number(0)?.float().abs())
 }
 
 pub(super) fn ceil(args: &CallArguments<'_>) -> Result {
-    finite(args.number(0)?.float().ceil())
+    finite_number(args.number(0)?.float().ceil())
 }
 
 pub(super) fn floor(args: &CallArguments<'_>) -> Result {
-    finite(args.number(0)?.float().floor())
+    finite_number(args.number(0)?.float().floor())
 }
 
 pub(super) fn signum(args: &CallArguments<'_>) -> Result {
@@ -32,14 +32,14 @@ pub(super) fn signum(args: &CallArguments<'_>) -> Result {
 }
 
 pub(super) fn log(args: &CallArguments<'_>) -> Result {
-    finite(args.number(0)?.float().ln() / args.number(1)?.float().ln())
+    finite_number(args.number(0)?.float().ln() / args.number(1)?.float().ln())
 }
 
 pub(super) fn pow(args: &CallArguments<'_>) -> Result {
-    finite(args.number(0)?.float().powf(args.number(1)?.float()))
+    finite_number(args.number(0)?.float().powf(args.number(1)?.float()))
 }
 
-fn folded(args: &CallArguments<'_>, better: fn(f64, f64) -> bool) -> Result {
+fn best_argument(args: &CallArguments<'_>, better: fn(f64, f64) -> bool) -> Result {
     let mut best = args.number(0)?;
     for at in 1..args.0.len() {
         let next = args.number(at)?;
@@ -51,18 +51,18 @@ fn folded(args: &CallArguments<'_>, better: fn(f64, f64) -> bool) -> Result {
 }
 
 pub(super) fn max(args: &CallArguments<'_>) -> Result {
-    folded(args, |next, best| next > best)
+    best_argument(args, |next, best| next > best)
 }
 
 pub(super) fn min(args: &CallArguments<'_>) -> Result {
-    folded(args, |next, best| next < best)
+    best_argument(args, |next, best| next < best)
 }
 
 pub(super) fn sum(args: &CallArguments<'_>) -> Result {
     let items = args.list(0)?;
     let within = CallArguments(items, args.1);
     let numbers = (0..items.len()).map(|at| within.number(at).map(HclNumber::float));
-    finite(numbers.sum::<Result<f64>>()?)
+    finite_number(numbers.sum::<Result<f64>>()?)
 }
 
 pub(super) fn parseint(args: &CallArguments<'_>) -> Result {
@@ -98,7 +98,7 @@ pub(super) fn range(args: &CallArguments<'_>) -> Result {
         if items.len() >= RANGE_MAX {
             return Err(format!("more than {RANGE_MAX} numbers"));
         }
-        items.push(finite(next)?);
+        items.push(finite_number(next)?);
         next += step;
     }
     Ok(HclValue::List(items))

@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{CallArguments, Result, read, read_text};
-use crate::environment::path;
+use super::{CallArguments, Result, read_file, read_text};
+use crate::environment::resolve_file_path;
 use crate::files::FileKind;
 use crate::value::{DeferredReference, DeferredValue, HclValue};
 
@@ -62,12 +62,12 @@ pub(super) fn file(args: &CallArguments<'_>) -> Result {
 }
 
 pub(super) fn filebase64(args: &CallArguments<'_>) -> Result {
-    let bytes = read(args.1, &args.text(0)?)?;
+    let bytes = read_file(args.1, &args.text(0)?)?;
     Ok(HclValue::Text(STANDARD.encode(bytes)))
 }
 
 pub(super) fn fileexists(args: &CallArguments<'_>) -> Result {
-    let resolved_path = path(args.1, &args.text(0)?);
+    let resolved_path = resolve_file_path(args.1, &args.text(0)?);
     let kind = resolved_path
         .ok()
         .and_then(|resolved_path| args.1.files.kind(&resolved_path));
@@ -76,7 +76,7 @@ pub(super) fn fileexists(args: &CallArguments<'_>) -> Result {
 
 /// The files below a directory that match a pattern, relative to that directory.
 pub(super) fn fileset(args: &CallArguments<'_>) -> Result {
-    let folder = path(args.1, &args.text(0)?)?;
+    let folder = resolve_file_path(args.1, &args.text(0)?)?;
     let pattern = args.text(1)?;
     let inside = if folder.is_empty() {
         0

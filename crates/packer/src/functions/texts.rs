@@ -98,11 +98,11 @@ pub(super) fn strcontains(args: &CallArguments<'_>) -> Result {
 
 /// Restricts a string to the characters allowed in an Azure resource name.
 pub(super) fn clean_resource_name(args: &CallArguments<'_>) -> Result {
-    map_text(args, clean)
+    map_text(args, sanitize_name)
 }
 
 /// Everything but letters, digits, `-`, `_` and `.` becomes `-`.
-pub fn clean(text: &str) -> String {
+pub fn sanitize_name(text: &str) -> String {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     text.chars()
         .map(|c| if allowed(c) { c } else { '-' })
@@ -179,10 +179,10 @@ pub(super) fn replace(args: &CallArguments<'_>) -> Result {
 }
 
 pub(super) fn regex_replace(args: &CallArguments<'_>) -> Result {
-    replaced(&args.text(0)?, &args.text(1)?, &args.text(2)?)
+    replace_matches(&args.text(0)?, &args.text(1)?, &args.text(2)?)
 }
 
-fn replaced(text: &str, pattern: &str, new: &str) -> Result {
+fn replace_matches(text: &str, pattern: &str, new: &str) -> Result {
     let regex = compile_regex(pattern)?;
     let match_count = regex.find_iter(text).count();
     // A group reference in the replacement expands to at most the whole input.
@@ -233,7 +233,7 @@ pub fn compile_regex(pattern: &str) -> Result<Regex> {
 }
 
 /// Named groups as an object, numbered ones as a list, else the whole match.
-fn groups(regex: &Regex, captures: &::regex::Captures<'_>) -> HclValue {
+fn capture_groups(regex: &Regex, captures: &::regex::Captures<'_>) -> HclValue {
     let text = |group: Option<::regex::Match<'_>>| {
         group.map_or(HclValue::Null, |group| group.as_str().into())
     };
@@ -259,8 +259,13 @@ pub(super) fn regex(args: &CallArguments<'_>) -> Result {
     let regex = compile_regex(&pattern)?;
     let value = regex
         .captures(&text)
-        .map(|captures| groups(&regex, &captures));
-    value.ok_or_else(|| format!("nothing in {:?} matches {pattern:?}", shortened(&text)))
+        .map(|captures| capture_groups(&regex, &captures));
+    value.ok_or_else(|| {
+        format!(
+            "nothing in {:?} matches {pattern:?}",
+            truncate_for_message(&text)
+        )
+    })
 }
 
 pub(super) fn regexall(args: &CallArguments<'_>) -> Result {
@@ -268,16 +273,16 @@ pub(super) fn regexall(args: &CallArguments<'_>) -> Result {
     let regex = compile_regex(&pattern)?;
     let all = regex
         .captures_iter(&text)
-        .map(|captures| groups(&regex, &captures));
+        .map(|captures| capture_groups(&regex, &captures));
     Ok(HclValue::List(all.collect()))
 }
 
-fn shortened(text: &str) -> String {
+fn truncate_for_message(text: &str) -> String {
     text.chars().take(60).collect()
 }
 
 pub(super) fn format(args: &CallArguments<'_>) -> Result {
-    formatted(&args.text(0)?, &args.0[1..]).map(HclValue::Text)
+    apply_format(&args.text(0)?, &args.0[1..]).map(HclValue::Text)
 }
 
 /// `format` for each item of the lists among the arguments.
@@ -298,7 +303,7 @@ pub(super) fn formatlist(args: &CallArguments<'_>) -> Result {
             HclValue::List(items) => items[at].clone(),
             single => single.clone(),
         });
-        formatted(&pattern, &row.collect::<Vec<_>>()).map(HclValue::Text)
+        apply_format(&pattern, &row.collect::<Vec<_>>()).map(HclValue::Text)
     });
     each.collect::<Result<Vec<_>>>().map(HclValue::List)
 }
@@ -315,7 +320,7 @@ struct FormatField {
     precision: Option<usize>,
 }
 
-fn formatted(pattern: &str, arguments: &[HclValue]) -> Result<String> {
+fn apply_format(pattern: &str, arguments: &[HclValue]) -> Result<String> {
     let mut text = String::new();
     let mut signs = pattern.chars().peekable();
     let mut next = 0;
@@ -375,7 +380,7 @@ fn formatted(pattern: &str, arguments: &[HclValue]) -> Result<String> {
         let argument = argument.ok_or_else(|| format!("there is no argument for `%{verb}`"))?;
         next += 1;
         used = used.max(next);
-        text.push_str(&padded(&field, &format_verb(&field, verb, argument)?));
+        text.push_str(&pad_to_width(&field, &format_verb(&field, verb, argument)?));
         check_length(text.len())?;
     }
     if used < arguments.len() {
@@ -448,7 +453,7 @@ fn format_verb(field: &FormatField, verb: char, value: &HclValue) -> Result<Stri
             Ok(signed(format!("{:.precision$}", number()?.float())))
         }
         'e' | 'E' => {
-            let text = exponent(number()?, field.precision.unwrap_or(6));
+            let text = format_scientific(number()?, field.precision.unwrap_or(6));
             Ok(signed(if verb == 'E' {
                 text.to_uppercase()
             } else {
@@ -461,7 +466,7 @@ fn format_verb(field: &FormatField, verb: char, value: &HclValue) -> Result<Stri
 }
 
 /// `1.500000e+03`
-fn exponent(number: HclNumber, precision: usize) -> String {
+fn format_scientific(number: HclNumber, precision: usize) -> String {
     let text = format!("{:.precision$e}", number.float());
     match text.split_once('e') {
         Some((digits, power)) => match power.strip_prefix('-') {
@@ -472,7 +477,7 @@ fn exponent(number: HclNumber, precision: usize) -> String {
     }
 }
 
-fn padded(field: &FormatField, text: &str) -> String {
+fn pad_to_width(field: &FormatField, text: &str) -> String {
     let missing = field.width.saturating_sub(text.chars().count());
     if missing == 0 {
         return text.to_owned();

@@ -33,27 +33,27 @@ const DAYS: [&str; 7] = [
     "Sunday",
 ];
 
-fn month(time: &Zoned) -> &'static str {
+fn month_name(time: &Zoned) -> &'static str {
     MONTHS[usize::try_from(time.month() - 1).unwrap_or(0).min(11)]
 }
 
-fn day(weekday: Weekday) -> &'static str {
+fn weekday_name(weekday: Weekday) -> &'static str {
     DAYS[usize::try_from(weekday.to_monday_zero_offset())
         .unwrap_or(0)
         .min(6)]
 }
 
 /// `2026-01-02T03:04:05Z`
-pub fn rfc3339(now: Timestamp) -> String {
+pub fn format_rfc3339(now: Timestamp) -> String {
     format_go_layout(&now.to_zoned(TimeZone::UTC), "2006-01-02T15:04:05Z07:00")
 }
 
 pub(super) fn timestamp(args: &CallArguments<'_>) -> Result {
-    Ok(HclValue::Text(rfc3339(args.1.now)))
+    Ok(HclValue::Text(format_rfc3339(args.1.now)))
 }
 
 /// Parses a time and keeps its zone offset.
-fn parse(text: &str) -> Result<Zoned> {
+fn parse_time(text: &str) -> Result<Zoned> {
     let wrong = || format!("{text:?} is not a timestamp such as 2026-01-02T03:04:05Z");
     let time: Timestamp = text.parse().map_err(|_| wrong())?;
     let zone = match text.get(text.len().saturating_sub(6)..) {
@@ -73,10 +73,10 @@ fn parse(text: &str) -> Result<Zoned> {
 }
 
 pub(super) fn timeadd(args: &CallArguments<'_>) -> Result {
-    let time = parse(&args.text(0)?)?;
+    let time = parse_time(&args.text(0)?)?;
     let length = args.text(1)?;
-    let length =
-        duration(&length).ok_or_else(|| format!("{length:?} is not a duration such as 1h30m"))?;
+    let length = parse_go_duration(&length)
+        .ok_or_else(|| format!("{length:?} is not a duration such as 1h30m"))?;
     let sum = time
         .checked_add(length)
         .map_err(|_| "the result is not a valid timestamp".to_owned())?;
@@ -87,7 +87,7 @@ pub(super) fn timeadd(args: &CallArguments<'_>) -> Result {
 }
 
 /// Parses a Go duration: `1h30m`, `-10s`, `1.5h`, `250ms`.
-pub fn duration(text: &str) -> Option<SignedDuration> {
+pub fn parse_go_duration(text: &str) -> Option<SignedDuration> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -124,7 +124,7 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
 /// Packer's `formatdate`, with formats such as `YYYY-MM-DD` and literal text in quotes.
 pub(super) fn formatdate(args: &CallArguments<'_>) -> Result {
     let form = args.text(0)?;
-    let time = parse(&args.text(1)?)?;
+    let time = parse_time(&args.text(1)?)?;
     let hour12 = (time.hour() + 11) % 12 + 1;
     let mut text = String::new();
     let mut rest = form.as_ref();
@@ -152,14 +152,14 @@ pub(super) fn formatdate(args: &CallArguments<'_>) -> Result {
         let _ = match token {
             "YYYY" => write!(text, "{:04}", time.year()),
             "YY" => write!(text, "{:02}", time.year().rem_euclid(100)),
-            "MMMM" => write!(text, "{}", month(&time)),
-            "MMM" => write!(text, "{}", &month(&time)[..3]),
+            "MMMM" => write!(text, "{}", month_name(&time)),
+            "MMM" => write!(text, "{}", &month_name(&time)[..3]),
             "MM" => write!(text, "{:02}", time.month()),
             "M" => write!(text, "{}", time.month()),
             "DD" => write!(text, "{:02}", time.day()),
             "D" => write!(text, "{}", time.day()),
-            "EEEE" => write!(text, "{}", day(time.weekday())),
-            "EEE" => write!(text, "{}", &day(time.weekday())[..3]),
+            "EEEE" => write!(text, "{}", weekday_name(time.weekday())),
+            "EEE" => write!(text, "{}", &weekday_name(time.weekday())[..3]),
             "hh" => write!(text, "{:02}", time.hour()),
             "h" => write!(text, "{}", time.hour()),
             "HH" => write!(text, "{hour12:02}"),
@@ -170,12 +170,12 @@ pub(super) fn formatdate(args: &CallArguments<'_>) -> Result {
             "m" => write!(text, "{}", time.minute()),
             "ss" => write!(text, "{:02}", time.second()),
             "s" => write!(text, "{}", time.second()),
-            "ZZZZZ" => write!(text, "{}", zone(&time, ":")),
-            "ZZZZ" => write!(text, "{}", zone(&time, "")),
+            "ZZZZZ" => write!(text, "{}", format_zone_offset(&time, ":")),
+            "ZZZZ" => write!(text, "{}", format_zone_offset(&time, "")),
             "ZZZ" if time.offset() == Offset::UTC => write!(text, "UTC"),
-            "ZZZ" => write!(text, "{}", zone(&time, "")),
+            "ZZZ" => write!(text, "{}", format_zone_offset(&time, "")),
             "Z" if time.offset() == Offset::UTC => write!(text, "Z"),
-            "Z" => write!(text, "{}", zone(&time, ":")),
+            "Z" => write!(text, "{}", format_zone_offset(&time, ":")),
             _ if c.is_ascii_alphabetic() => {
                 return Err(format!(
                     "`{token}` is not a date format specifier; put literal letters in quotes: '...'"
@@ -188,7 +188,7 @@ pub(super) fn formatdate(args: &CallArguments<'_>) -> Result {
 }
 
 /// `+0200`, `+02:00`
-fn zone(time: &Zoned, between: &str) -> String {
+fn format_zone_offset(time: &Zoned, between: &str) -> String {
     let seconds = time.offset().seconds();
     let sign = if seconds < 0 { '-' } else { '+' };
     let minutes = seconds.unsigned_abs() / 60;
@@ -229,17 +229,17 @@ pub fn format_go_layout(time: &Zoned, form: &str) -> String {
         };
         rest = &rest[token.len()..];
         let _ = match token {
-            "January" => write!(text, "{}", month(time)),
-            "Jan" => write!(text, "{}", &month(time)[..3]),
-            "Monday" => write!(text, "{}", day(time.weekday())),
-            "Mon" => write!(text, "{}", &day(time.weekday())[..3]),
+            "January" => write!(text, "{}", month_name(time)),
+            "Jan" => write!(text, "{}", &month_name(time)[..3]),
+            "Monday" => write!(text, "{}", weekday_name(time.weekday())),
+            "Mon" => write!(text, "{}", &weekday_name(time.weekday())[..3]),
             "MST" => write!(text, "UTC"),
             "2006" => write!(text, "{:04}", time.year()),
-            "-07:00" => write!(text, "{}", zone(time, ":")),
-            "-0700" => write!(text, "{}", zone(time, "")),
+            "-07:00" => write!(text, "{}", format_zone_offset(time, ":")),
+            "-0700" => write!(text, "{}", format_zone_offset(time, "")),
             "Z07:00" | "Z0700" if time.offset() == Offset::UTC => write!(text, "Z"),
-            "Z07:00" => write!(text, "{}", zone(time, ":")),
-            "Z0700" => write!(text, "{}", zone(time, "")),
+            "Z07:00" => write!(text, "{}", format_zone_offset(time, ":")),
+            "Z0700" => write!(text, "{}", format_zone_offset(time, "")),
             "002" => write!(text, "{:03}", time.day_of_year()),
             "01" => write!(text, "{:02}", time.month()),
             "02" => write!(text, "{:02}", time.day()),

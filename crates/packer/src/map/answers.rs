@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use oast_model::document::{DiagnosticCode, DiagnosticSeverity, TextSpan, YamlNode, YamlValue};
 use oast_model::pipeline::{RunStep, StepAction};
 
-use super::command::quoted;
+use super::command::shell_quote;
 use super::mapper::{BuildMapper, MapResult, PATIENCE};
 use super::seed::SeedFile;
 use super::{PartOutcome, TemplatePart, kernel, python};
@@ -157,7 +157,7 @@ pub(super) fn text_of(
 }
 
 /// Completes a locale: `en_US` becomes `en_US.UTF-8`. A language alone is ignored.
-pub(super) fn locale(raw_locale: &str) -> Option<String> {
+pub(super) fn complete_locale(raw_locale: &str) -> Option<String> {
     if is_builtin_locale(raw_locale) {
         return Some(raw_locale.to_owned());
     }
@@ -174,9 +174,9 @@ fn is_builtin_locale(name: &str) -> bool {
 }
 
 /// The strings of a list, or a single string in its place.
-pub(super) fn texts(node: &YamlNode) -> Vec<String> {
+pub(super) fn string_list(node: &YamlNode) -> Vec<String> {
     match &node.value {
-        YamlValue::List(items) => items.iter().flat_map(texts).collect(),
+        YamlValue::List(items) => items.iter().flat_map(string_list).collect(),
         _ => node.scalar().map(str::to_owned).into_iter().collect(),
     }
 }
@@ -294,7 +294,7 @@ impl InstallerAnswers {
 
     /// Reads a `locale`. `false` keeps the system's own.
     pub(super) fn read_locale(&mut self, node: &YamlNode) {
-        self.locale = node.scalar().and_then(locale);
+        self.locale = node.scalar().and_then(complete_locale);
         if self.locale.is_none() && !node.is_null() && yaml_bool(node) != Some(false) {
             let message = "`locale` is ignored, because it is not a locale name";
             self.warn_with_hint(node, message, "write it as `de_DE.UTF-8`");
@@ -337,7 +337,7 @@ impl InstallerAnswers {
                 }
                 YamlValue::List(words) => {
                     let words = words.iter().filter_map(|word| {
-                        let text = word.scalar().map(quoted);
+                        let text = word.scalar().map(shell_quote);
                         match text {
                             Some(_) => self.warn_if_retyped(word),
                             None => self.not_a_command(name, word),
@@ -361,7 +361,7 @@ impl InstallerAnswers {
             YamlValue::Map(entries) => match entries.first() {
                 Some((key, _)) => format!(
                     "a string that contains `: ` needs quotes: '{}: ...'",
-                    oast_model::document::reader::shorten(&key.text)
+                    oast_model::document::reader::shorten_for_message(&key.text)
                 ),
                 None => "write the command".to_owned(),
             },
@@ -372,7 +372,7 @@ impl InstallerAnswers {
 
     /// Warns if Python would read the scalar as different text.
     fn warn_if_retyped(&mut self, node: &YamlNode) {
-        if let Some(printed) = python::reprinted(node) {
+        if let Some(printed) = python::reprinted_text(node) {
             let text = node.scalar().unwrap_or_default();
             let message = format!("without quotes, `{text}` is read as {printed}");
             self.warn_at(node, message);
@@ -401,7 +401,7 @@ impl InstallerAnswers {
             }
         }
         let script = self.script();
-        kernel::warn(mapper, span, &self.commands.join("\n"), file);
+        kernel::warn_about_kernel_use(mapper, span, &self.commands.join("\n"), file);
         if has_placeholder(&script) && !mapper.is_open {
             self.refuse(UNKNOWN);
         } else if has_placeholder(&seed.text) && !has_placeholder(&script) {
@@ -453,7 +453,7 @@ impl InstallerAnswers {
         self.install(&mut text);
         if let Some(locale) = &self.locale {
             let is_builtin = is_builtin_locale(locale);
-            let locale = quoted(locale);
+            let locale = shell_quote(locale);
             let generate = match is_builtin {
                 true => String::new(),
                 false => format!(
@@ -466,7 +466,7 @@ impl InstallerAnswers {
             );
         }
         if let Some(zone) = &self.zone {
-            let zone = quoted(zone);
+            let zone = shell_quote(zone);
             let _ = writeln!(
                 text,
                 "test -e /usr/share/zoneinfo/{zone}\nln -sf /usr/share/zoneinfo/{zone} /etc/localtime\nprintf '%s\\n' {zone} > /etc/timezone"
@@ -496,7 +496,7 @@ impl InstallerAnswers {
         }
         let list = |names: &[&str]| {
             let own = self.packages.iter().map(String::as_str);
-            let all = own.chain(names.iter().copied()).map(quoted);
+            let all = own.chain(names.iter().copied()).map(shell_quote);
             all.collect::<Vec<String>>().join(" ")
         };
         // The tools needed to apply the answers.
@@ -526,7 +526,7 @@ impl InstallerAnswers {
         let _ = writeln!(text, "  {other}\nfi");
         if !self.tasks.is_empty() {
             let tasks = self.tasks.iter();
-            let tasks = tasks.map(|task| format!("--task-packages={}", quoted(task)));
+            let tasks = tasks.map(|task| format!("--task-packages={}", shell_quote(task)));
             let tasks = tasks.collect::<Vec<String>>().join(" ");
             let _ = writeln!(text, "apt-get install -y $(tasksel {tasks})");
         }
@@ -552,7 +552,7 @@ impl InstallerAnswers {
             text.push_str("ln -sfn / /target\n");
         }
         for command in &self.commands {
-            let _ = writeln!(text, "sh -c {}", quoted(command));
+            let _ = writeln!(text, "sh -c {}", shell_quote(command));
         }
         if uses("/target") {
             text.push_str("rm /target\n");
@@ -566,12 +566,12 @@ impl InstallerAnswers {
 impl UserAccount {
     /// Appends the shell commands that create the account.
     pub(super) fn script(&self, text: &mut String) {
-        let name = quoted(&self.name);
+        let name = shell_quote(&self.name);
         if self.name != "root" {
             let _ = writeln!(
                 text,
                 "id {name} > /dev/null 2>&1 || useradd --create-home --shell /bin/bash --comment {} {name}",
-                quoted(&self.full_name)
+                shell_quote(&self.full_name)
             );
         }
         if !self.usual.is_empty() {
@@ -582,12 +582,12 @@ impl UserAccount {
             );
         }
         if !self.groups.is_empty() {
-            let groups: Vec<String> = self.groups.iter().map(|group| quoted(group)).collect();
+            let groups: Vec<String> = self.groups.iter().map(|group| shell_quote(group)).collect();
             let _ = writeln!(
                 text,
                 "for group in {}; do groupadd --force $group; done\nusermod --append --groups {} {name}",
                 groups.join(" "),
-                quoted(&self.groups.join(","))
+                shell_quote(&self.groups.join(","))
             );
         }
         let password = match &self.password {
@@ -596,18 +596,18 @@ impl UserAccount {
             None => None,
         };
         if let Some((password, how)) = password {
-            let entry = quoted(&format!("{}:{password}", self.name));
+            let entry = shell_quote(&format!("{}:{password}", self.name));
             let _ = writeln!(text, "printf '%s\\n' {entry} | chpasswd{how}");
         }
         if !self.keys.is_empty() {
-            let keys = quoted(&self.keys.join("\n"));
+            let keys = shell_quote(&self.keys.join("\n"));
             let _ = writeln!(
                 text,
                 "home=$(getent passwd {name} | cut -d: -f6)\nmkdir -p \"$home/.ssh\"\nprintf '%s\\n' {keys} >> \"$home/.ssh/authorized_keys\"\nchmod 700 \"$home/.ssh\"\nchmod 600 \"$home/.ssh/authorized_keys\"\nchown -R {name}: \"$home/.ssh\""
             );
         }
         for rule in &self.sudo {
-            let rule = quoted(&format!("{} {rule}", self.name));
+            let rule = shell_quote(&format!("{} {rule}", self.name));
             let file = "/etc/sudoers.d/90-cloud-init-users";
             let _ = writeln!(text, "printf '%s\\n' {rule} >> {file}\nchmod 440 {file}");
         }
@@ -616,12 +616,14 @@ impl UserAccount {
 
 impl WrittenFile {
     fn script(&self, text: &mut String) {
-        let path = quoted(&self.path);
+        let path = shell_quote(&self.path);
         let how = if self.is_appended { ">>" } else { ">" };
         let script_text = std::str::from_utf8(&self.content);
         let script_text = script_text.ok().filter(|text| !text.contains('\0'));
         let content = match script_text {
-            Some(script_text) if !self.is_gzip => format!("printf '%s' {}", quoted(script_text)),
+            Some(script_text) if !self.is_gzip => {
+                format!("printf '%s' {}", shell_quote(script_text))
+            }
             _ => {
                 let unpack = if self.is_gzip { " | gzip -d" } else { "" };
                 let content = BASE64.encode(&self.content);
@@ -633,10 +635,10 @@ impl WrittenFile {
             "mkdir -p \"$(dirname {path})\"\n{content} {how} {path}"
         );
         if let Some(mode) = &self.mode {
-            let _ = writeln!(text, "chmod {} {path}", quoted(mode));
+            let _ = writeln!(text, "chmod {} {path}", shell_quote(mode));
         }
         if let Some(owner) = &self.owner {
-            let _ = writeln!(text, "chown {} {path}", quoted(owner));
+            let _ = writeln!(text, "chown {} {path}", shell_quote(owner));
         }
     }
 }

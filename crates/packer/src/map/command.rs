@@ -31,26 +31,30 @@ pub struct ExecuteCommand {
 }
 
 /// Quotes a text as one shell word.
-pub fn quoted(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
 /// Parses a command, or explains which part is unsupported.
 pub fn parse_command(command: &str) -> Result<ExecuteCommand, String> {
     let mut execution = ExecuteCommand::default();
-    if walk(command, &mut execution, 0)? {
+    if parse_nested_command(command, &mut execution, 0)? {
         return Ok(execution);
     }
     Err("the script's path `{{ .Path }}` is not run".to_owned())
 }
 
 /// Parses a nested command and returns whether it runs the script.
-fn walk(command: &str, execution: &mut ExecuteCommand, depth: usize) -> Result<bool, String> {
+fn parse_nested_command(
+    command: &str,
+    execution: &mut ExecuteCommand,
+    depth: usize,
+) -> Result<bool, String> {
     if depth > DEPTH_MAX {
         return Err("commands are nested too deeply".to_owned());
     }
     let mut has_script = false;
-    for single in commands(command)? {
+    for single in split_commands(command)? {
         let mut stages = single.split(|token| *token == ShellToken::Pipe);
         let last = stages.next_back().unwrap_or_default();
         for stage in stages {
@@ -78,13 +82,17 @@ fn walk(command: &str, execution: &mut ExecuteCommand, depth: usize) -> Result<b
             | ["sleep", _]
             | ["." | "source", FILE] => {}
             words if has_script => return Err(format!("`{}` comes after the script", words[0])),
-            words => has_script = run(words, execution, depth)?,
+            words => has_script = parse_simple_command(words, execution, depth)?,
         }
     }
     Ok(has_script)
 }
 
-fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<bool, String> {
+fn parse_simple_command(
+    words: &[&str],
+    execution: &mut ExecuteCommand,
+    depth: usize,
+) -> Result<bool, String> {
     let mut words = words.iter().copied().peekable();
     while let Some(word) = words.next() {
         match word {
@@ -118,7 +126,7 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
                     }
                 }
                 let inner = inner.ok_or("`su` needs `-c`")?;
-                return walk(inner, execution, depth + 1);
+                return parse_nested_command(inner, execution, depth + 1);
             }
             PATH => {
                 execution.arguments = words.map(str::to_owned).collect();
@@ -132,14 +140,14 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
                 };
             }
             shell if is_shell(shell) => {
-                let mut program = program(shell);
+                let mut program = shell_program(shell);
                 while let Some(option) = words.next_if(|word| word.starts_with(['-', '+'])) {
                     let short = option
                         .strip_prefix('-')
                         .filter(|short| !short.starts_with('-'));
                     if short.is_some_and(|short| short.ends_with('c')) {
                         let inner = words.next().ok_or("`-c` has no command")?;
-                        return walk(inner, execution, depth + 1);
+                        return parse_nested_command(inner, execution, depth + 1);
                     }
                     // A login shell would get a different environment, but there is no login here.
                     if !matches!(option, "-l" | "--login" | "-i") {
@@ -155,7 +163,7 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
                 }
             }
             other if OTHERS.contains(&program_name(other)) => {
-                let mut program = program(other);
+                let mut program = shell_program(other);
                 while let Some(option) = words.next_if(|word| word.starts_with('-')) {
                     program = format!("{program} {option}");
                 }
@@ -186,7 +194,7 @@ fn is_shell(word: &str) -> bool {
     matches!(name, "sh" | "bash" | "dash" | "ksh" | "zsh" | "ash")
 }
 
-fn program(shell: &str) -> String {
+fn shell_program(shell: &str) -> String {
     match shell {
         path if path.starts_with('/') => path.to_owned(),
         "sh" | "bash" | "dash" => format!("/bin/{shell}"),
@@ -207,7 +215,7 @@ enum ShellToken {
 }
 
 /// The words of each command, as a shell would see them.
-fn commands(text: &str) -> Result<Vec<Vec<ShellToken>>, String> {
+fn split_commands(text: &str) -> Result<Vec<Vec<ShellToken>>, String> {
     let mut all = vec![Vec::new()];
     let mut word: Option<String> = None;
     let mut signs = text.chars().peekable();

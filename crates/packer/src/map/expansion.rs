@@ -49,7 +49,7 @@ impl JsonExpansion<'_> {
             build: None,
             leaves_fields: true,
         };
-        match engine::fill(text, context) {
+        match engine::expand_template_string(text, context) {
             Ok(HclValue::Text(expanded)) => expanded,
             _ => text.to_owned(),
         }

@@ -5,7 +5,7 @@ use oast_model::pipeline::{BaseDistribution, BaseImage};
 
 use super::answers::{autoinstall, preseed, text_of};
 use super::mapper::{BuildMapper, MapResult};
-use super::source::release;
+use super::source::marketplace_release;
 use super::{PartOutcome, TemplatePart, iso, seed};
 use crate::settings::BlockSettings;
 
@@ -20,19 +20,20 @@ fn installed_release(url: &str) -> Option<(BaseDistribution, &'static str)> {
     if words.contains("desktop") || words.contains("live") {
         return None;
     }
-    release("canonical", &words, "").or_else(|| release("debian", &words, ""))
+    marketplace_release("canonical", &words, "")
+        .or_else(|| marketplace_release("debian", &words, ""))
 }
 
 /// Maps a source with an installer ISO to the same release, and stores the part for its answers in
 /// `first`.
-pub(super) fn map(
+pub(super) fn map_installer_source(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     urls: &[String],
     first: &mut Option<TemplatePart>,
 ) -> MapResult<BaseImage> {
     let Some((distribution, release)) = urls.iter().find_map(|url| installed_release(url)) else {
-        return iso::map(mapper, settings, urls);
+        return iso::map_iso_source(mapper, settings, urls);
     };
     let typed = boot_command_text(mapper, settings)?;
     let usual = match distribution {
@@ -41,7 +42,7 @@ pub(super) fn map(
     };
     let (folder, name) = answer_file_location(&typed, SERVER).unwrap_or_default();
     let name = if name.is_empty() { usual } else { name };
-    let Some(seed) = seed::find(mapper, settings, name, Some(folder))? else {
+    let Some(seed) = seed::find_seed_file(mapper, settings, name, Some(folder))? else {
         let message = format!(
             "this source sends keystrokes to an installer, and its answers (`{name}`) are not in the repository"
         );
@@ -54,8 +55,8 @@ pub(super) fn map(
     let answers = match distribution {
         BaseDistribution::Ubuntu => seed
             .document(mapper)
-            .map(|document| autoinstall::read(document.as_ref())),
-        _ => Ok(preseed::read(&seed.text, &words(&typed))),
+            .map(|document| autoinstall::read_autoinstall(document.as_ref())),
+        _ => Ok(preseed::read_preseed(&seed.text, &split_words(&typed))),
     };
     *first = Some(match answers {
         Ok(mut answers) => {
@@ -99,7 +100,7 @@ pub(super) fn without_keys(lines: &str) -> String {
 }
 
 /// Splits a line into words and removes the grouping quotes.
-fn words(typed: &str) -> Vec<String> {
+fn split_words(typed: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quote = None;
     for c in typed.chars() {

@@ -20,9 +20,9 @@ use oast_model::units::{ByteSize, TimeSpan};
 use super::installer::{answer_file_location, without_keys};
 use super::mapper::{BuildMapper, MapResult};
 use super::seed;
-use super::source::{FROM, arch, checksum_of, local};
-use crate::files::{FileKind, folder_of, join, normalize_path};
-use crate::functions::times::duration;
+use super::source::{FROM, checksum_of, infer_arch, map_local_file};
+use crate::files::{FileKind, folder_of, join_path, normalize_path};
+use crate::functions::times::parse_go_duration;
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
 use crate::syntax::HclSpan;
@@ -45,13 +45,13 @@ const LABEL_MAX: usize = 11;
 const TEXT_MAX: usize = 256 << 10;
 
 /// Maps the source to a disk that its installer creates.
-pub(super) fn map(
+pub(super) fn map_iso_source(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     urls: &[String],
 ) -> MapResult<BaseImage> {
     check_supported(mapper, settings)?;
-    let disc = disc(mapper, settings, urls)?;
+    let disc = iso_location(mapper, settings, urls)?;
     let mut keys = Vec::new();
     for line in mapper.list(settings, "boot_command")? {
         let text = mapper.text_of(&line.value, line.span, &FIELDS)?;
@@ -67,24 +67,27 @@ pub(super) fn map(
     }
     let typed = without_keys(&keys.concat());
     let answers = match typed.contains(SERVER) {
-        true => folder(mapper, settings)?,
+        true => http_directory(mapper, settings)?,
         false => None,
     };
-    let mut texts = contents(mapper, settings, "http_content")?;
+    let mut texts = inline_files(mapper, settings, "http_content")?;
     let on_disk = small_disk(mapper, settings)?;
     let label = match on_disk.is_empty() {
         true => None,
-        false => Some(label(mapper, settings)?),
+        false => Some(cd_label(mapper, settings)?),
     };
     texts.extend(on_disk);
     let served = answer_file(mapper, settings, &typed)?;
     let all_texts = served.iter().map(|(_, text)| text).chain(texts.values());
-    if !all_texts.chain([&typed]).any(|text| restarts(text)) {
+    if !all_texts
+        .chain([&typed])
+        .any(|text| ends_with_shutdown(text))
+    {
         let message = "neither the boot command nor the served files reboot the VM after installation, so the provisioners would run in the ISO's live system";
         let hint = "end the installation with `reboot`, or set another base with `from:` next to `packer:`";
         return Err(mapper.refuse(settings.span, message, hint));
     }
-    let drive = arguments::drive(mapper, settings)?;
+    let drive = arguments::drive_interface(mapper, settings)?;
     let target = InstallerTarget {
         disc: urls.first().map_or("", String::as_str),
         disk: match drive {
@@ -96,14 +99,14 @@ pub(super) fn map(
     let installation = IsoInstallation {
         disc,
         keys,
-        wait: length(mapper, settings, "boot_wait")?.unwrap_or(INSTALLER_WAIT),
+        wait: read_duration(mapper, settings, "boot_wait")?.unwrap_or(INSTALLER_WAIT),
         answers,
         texts,
         label,
-        firmware: arguments::firmware(mapper, settings),
+        firmware: arguments::vm_firmware(mapper, settings),
         drive,
-        memory: memory(mapper, settings)?,
-        timeout: timeout(mapper, settings)?,
+        memory: vm_memory(mapper, settings)?,
+        timeout: login_timeout(mapper, settings)?,
     };
     Ok(BaseImage::File(BaseFile {
         format: FileFormat::Disk,
@@ -118,7 +121,7 @@ fn check_supported(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> Ma
             "this source runs a Windows installer, but Windows images can be baked only on Azure";
         return Err(mapper.refuse(settings.span, message, FROM));
     }
-    if arch(settings) == Arch::Arm64 {
+    if infer_arch(settings) == Arch::Arm64 {
         let message = "this source runs an arm64 installer, but installer VMs are amd64";
         return Err(mapper.refuse(settings.span, message, FROM));
     }
@@ -134,7 +137,7 @@ fn check_supported(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> Ma
     arguments::check_supported(mapper, settings)
 }
 
-fn disc(
+fn iso_location(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     urls: &[String],
@@ -158,11 +161,14 @@ fn disc(
     let Some(raw_text) = urls.first() else {
         return Err(mapper.refuse(settings.span, "this source has no `iso_url`", FROM));
     };
-    local(mapper, raw_text, span)
+    map_local_file(mapper, raw_text, span)
 }
 
 /// The directory of the commit that Packer's HTTP server serves.
-fn folder(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<Option<String>> {
+fn http_directory(
+    mapper: &mut BuildMapper<'_>,
+    settings: &BlockSettings,
+) -> MapResult<Option<String>> {
     let Some(raw_path) = mapper.text(settings, "http_directory")? else {
         return Ok(None);
     };
@@ -177,7 +183,7 @@ fn folder(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<O
 }
 
 /// Files whose contents are inline in the template.
-fn contents(
+fn inline_files(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     name: &str,
@@ -205,7 +211,7 @@ fn small_disk(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
 ) -> MapResult<BTreeMap<String, String>> {
-    let mut texts = contents(mapper, settings, "cd_content")?;
+    let mut texts = inline_files(mapper, settings, "cd_content")?;
     for file in mapper.list(settings, "cd_files")? {
         let raw_path = mapper.text_of(&file.value, file.span, &[])?;
         let (path, inside) = match raw_path.strip_suffix("/*") {
@@ -243,7 +249,7 @@ fn small_text(mapper: &mut BuildMapper<'_>, path: &str, span: HclSpan) -> MapRes
     })
 }
 
-fn label(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<String> {
+fn cd_label(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<String> {
     let label = mapper.text(settings, "cd_label")?;
     let label = label.unwrap_or_else(|| LABEL.to_owned());
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
@@ -271,10 +277,10 @@ fn answer_file(
     let Some((folder, name)) = found.filter(|(_, name)| !name.is_empty()) else {
         return Ok(None);
     };
-    let found = seed::find(mapper, settings, name, Some(folder))?;
+    let found = seed::find_seed_file(mapper, settings, name, Some(folder))?;
     match found {
         Some(seed) => {
-            let path = join(folder.trim_start_matches('/'), name);
+            let path = join_path(folder.trim_start_matches('/'), name);
             Ok(Some((path, seed.text)))
         }
         None if mapper.is_open => Ok(None),
@@ -327,29 +333,29 @@ fn ensure_layout(
 
 /// Whether the installation ends with a reboot or shutdown. Debian's and Ubuntu's installers always
 /// do; other answer files must request it.
-fn restarts(text: &str) -> bool {
+fn ends_with_shutdown(text: &str) -> bool {
     let words = ["reboot", "poweroff", "shutdown", "\nd-i ", "autoinstall:"];
     text.starts_with("d-i ") || words.iter().any(|word| text.contains(word))
 }
 
 /// The VM's memory. Giving it more than the template requests is harmless.
-fn memory(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<ByteSize> {
+fn vm_memory(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<ByteSize> {
     let mebibytes = mapper.number(settings, "memory")?.unwrap_or_default();
     let size = ByteSize::from_bytes(u64::from(mebibytes) << 20);
     Ok(size.max(INSTALLER_MEMORY))
 }
 
 /// How long Packer would wait for a login.
-fn timeout(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<TimeSpan> {
+fn login_timeout(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<TimeSpan> {
     let mut longest = INSTALLER_TIMEOUT;
     for name in ["ssh_timeout", "ssh_wait_timeout", "shutdown_timeout"] {
-        longest = longest.max(length(mapper, settings, name)?.unwrap_or(longest));
+        longest = longest.max(read_duration(mapper, settings, name)?.unwrap_or(longest));
     }
     Ok(longest)
 }
 
 /// Reads a duration. A negative one, which makes Packer skip the wait, counts as zero.
-fn length(
+fn read_duration(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     name: &str,
@@ -360,7 +366,7 @@ fn length(
     if text.starts_with('-') {
         return Ok(Some(TimeSpan::from_millis(0)));
     }
-    if let Some(length) = duration(&text) {
+    if let Some(length) = parse_go_duration(&text) {
         let milliseconds = u64::try_from(length.as_millis()).unwrap_or_default();
         return Ok(Some(TimeSpan::from_millis(milliseconds)));
     }
@@ -377,8 +383,10 @@ mod tests {
 
     #[test]
     fn an_installation_says_that_it_ends() {
-        assert!(restarts("d-i debian-installer/locale string en_US\n"));
-        assert!(restarts("lang en_US\nreboot --eject\n"));
-        assert!(!restarts("systemctl start sshd<enter>"));
+        assert!(ends_with_shutdown(
+            "d-i debian-installer/locale string en_US\n"
+        ));
+        assert!(ends_with_shutdown("lang en_US\nreboot --eject\n"));
+        assert!(!ends_with_shutdown("systemctl start sshd<enter>"));
     }
 }

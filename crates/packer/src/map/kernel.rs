@@ -6,7 +6,7 @@
 use oast_model::pipeline::KernelOperationKind;
 
 use super::mapper::BuildMapper;
-use super::script::commands;
+use super::script::simple_commands;
 use crate::problem::TemplateProblem;
 use crate::syntax::HclSpan;
 
@@ -37,7 +37,12 @@ const UNREAD_PATHS: [(&str, &str); 2] = [
 
 /// Warns about each kind of kernel operation in a script, and about boot configuration that would
 /// have no effect. `owner` names the script.
-pub(super) fn warn(mapper: &mut BuildMapper<'_>, span: HclSpan, script: &str, owner: &str) {
+pub(super) fn warn_about_kernel_use(
+    mapper: &mut BuildMapper<'_>,
+    span: HclSpan,
+    script: &str,
+    owner: &str,
+) {
     if mapper.on_azure {
         return;
     }
@@ -51,7 +56,7 @@ pub(super) fn warn(mapper: &mut BuildMapper<'_>, span: HclSpan, script: &str, ow
         let problem = TemplateProblem::refused(span, message).hint(*hint);
         mapper.problems.push(problem.warning());
     }
-    for (program, kind) in operations(script) {
+    for (program, kind) in kernel_operations(script) {
         let message = match kind {
             KernelOperationKind::Firewall => format!(
                 "`{program}` in {owner} needs a firewall of its own, so it fails the step unless the worker can boot the image and its kernel has the modules"
@@ -71,9 +76,9 @@ pub(super) fn warn(mapper: &mut BuildMapper<'_>, span: HclSpan, script: &str, ow
 }
 
 /// The first program of each kind of operation that the script does not also configure for the boot.
-fn operations(script: &str) -> Vec<(&str, KernelOperationKind)> {
+fn kernel_operations(script: &str) -> Vec<(&str, KernelOperationKind)> {
     let mut operations: Vec<(&str, KernelOperationKind)> = Vec::new();
-    for (program, arguments) in commands(script) {
+    for (program, arguments) in simple_commands(script) {
         if let Some(kind) = kind_of(program, &arguments)
             && !is_configured(script, kind)
             && operations.iter().all(|(_, known)| *known != kind)
@@ -146,7 +151,7 @@ mod tests {
     use super::*;
 
     fn found(script: &str) -> String {
-        let all = operations(script).into_iter();
+        let all = kernel_operations(script).into_iter();
         let all = all.map(|(program, kind)| format!("{program} {}", kind.as_str()));
         all.collect::<Vec<String>>().join(", ")
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::command::{ExecuteCommand, FILE, PATH, VARIABLES, quoted};
+use super::command::{ExecuteCommand, FILE, PATH, VARIABLES, shell_quote};
 use super::mapper::{BuildMapper, MapResult};
 use crate::settings::BlockSettings;
 
@@ -39,12 +39,12 @@ pub(super) fn keeping_environment(execution: &ExecuteCommand) -> String {
     let user = execution.user.as_deref().unwrap_or("root");
     let mut command = format!("{VARIABLES} sudo -E -H -u {user} env");
     for (name, value) in &execution.env {
-        let _ = write!(command, " {name}={}", quoted(value));
+        let _ = write!(command, " {name}={}", shell_quote(value));
     }
     let interpreter = execution.interpreter.as_deref().unwrap_or_default();
     let _ = write!(command, " {interpreter} {PATH}");
     for argument in &execution.arguments {
-        let _ = write!(command, " {}", quoted(argument));
+        let _ = write!(command, " {}", shell_quote(argument));
     }
     command
 }
@@ -83,7 +83,7 @@ impl ScriptLauncher {
             true => "export %s='%s'\n",
             false => "%s='%s' ",
         };
-        let variables = flatten(variables, &setting("env_var_format", usual_format)?);
+        let variables = format_variables(variables, &setting("env_var_format", usual_format)?);
         let file = match has_file {
             true => format!("{folder}/{VARIABLES_NAME}"),
             false => String::new(),
@@ -99,11 +99,11 @@ impl ScriptLauncher {
 
     /// The launcher of one step. `shebang` is the interpreter of commands without a `#!` line.
     pub(super) fn text(&self, shebang: Option<&str>) -> String {
-        let path = word(&self.path);
+        let path = quote_path(&self.path);
         let mut text = String::new();
         if !self.keeps_files {
             let file = self.variables_file.as_ref();
-            let file = file.map_or_else(String::new, |(file, _)| word(file));
+            let file = file.map_or_else(String::new, |(file, _)| quote_path(file));
             // A reboot ends the launcher with a signal.
             let _ = writeln!(
                 text,
@@ -111,32 +111,32 @@ impl ScriptLauncher {
             );
         }
         if let Some((file, content)) = &self.variables_file {
-            let (file, content) = (word(file), quoted(content));
+            let (file, content) = (quote_path(file), shell_quote(content));
             let _ = writeln!(text, "(umask 077; printf %s {content} > {file}) || exit");
         }
         let first_line = shebang.map_or_else(String::new, |line| {
-            format!("printf '#!%s\\n' {}; ", quoted(line))
+            format!("printf '#!%s\\n' {}; ", shell_quote(line))
         });
         let _ = writeln!(
             text,
             "{{ {first_line}cat \"$1\"; }} > {path} && chmod 755 {path} || exit\n\
              set -- \"${{SHELL:-/bin/bash}}\"\n[ -x \"$1\" ] || set -- /bin/sh\n\"$1\" -c {}",
-            quoted(&self.command)
+            shell_quote(&self.command)
         );
         text
     }
 }
 
 /// A path as one shell word, in which `~/` stands for the home directory.
-pub(super) fn word(path: &str) -> String {
+pub(super) fn quote_path(path: &str) -> String {
     match path.strip_prefix("~/") {
-        Some(inner) => format!("\"$HOME\"/{}", quoted(inner)),
-        None => quoted(path),
+        Some(inner) => format!("\"$HOME\"/{}", shell_quote(inner)),
+        None => shell_quote(path),
     }
 }
 
 /// Prints each variable with `env_var_format`, whose two `%s` are the name and the value.
-fn flatten(variables: &BTreeMap<String, String>, format: &str) -> String {
+fn format_variables(variables: &BTreeMap<String, String>, format: &str) -> String {
     let mut pieces = format.splitn(3, "%s");
     let [before, between, after] = [(); 3].map(|()| pieces.next().unwrap_or_default());
     let mut text = String::new();

@@ -4,7 +4,7 @@
 use oast_model::pipeline::{BakeStep, OsFamily, RunStep, StepAction, StepNetwork, is_login_name};
 
 use super::answers::UserAccount;
-use super::command::quoted;
+use super::command::shell_quote;
 use super::mapper::BuildMapper;
 use super::{PartOutcome, TemplatePart};
 use crate::problem::TemplateProblem;
@@ -44,7 +44,7 @@ pub(super) struct LoginAccount {
 
 /// Finds the login account, and records who runs the provisioners. `chosen` is the pipeline's
 /// `user`.
-pub(super) fn choose(
+pub(super) fn choose_login_account(
     mapper: &mut BuildMapper<'_>,
     source: &BlockSettings,
     chosen: Option<&str>,
@@ -105,7 +105,7 @@ pub(super) fn warn_about_root(
         return;
     }
     for part in provisioners {
-        let texts: Vec<String> = steps(part)
+        let texts: Vec<String> = part_steps(part)
             .iter()
             .flat_map(|step| step_texts(mapper, step))
             .collect();
@@ -145,16 +145,22 @@ pub(super) fn add_parts(
         }
     };
     if let Some(LoginAccount { name, span }) = account.filter(|account| account.name != "root") {
-        let word = quoted(&name);
-        let is_there = parts[..first].iter().flat_map(steps).any(|step| {
+        let word = shell_quote(&name);
+        let is_there = parts[..first].iter().flat_map(part_steps).any(|step| {
             matches!(&step.action, StepAction::Run(run) if run.command.contains("useradd") && run.command.contains(&word))
         });
-        let mut provisioning = parts[first..].iter().flat_map(steps);
+        let mut provisioning = parts[first..].iter().flat_map(part_steps);
         let is_needed =
             provisioning.any(|step| mapper.login.is_some() || is_used(mapper, step, &name));
         if is_needed && !is_there {
             let title = format!("create the account {name}");
-            let mut account_part = part("account", &name, span, title, creation(mapper, &name));
+            let mut account_part = part(
+                "account",
+                &name,
+                span,
+                title,
+                create_account_script(mapper, &name),
+            );
             account_part.notes.push(match mapper.login {
                 Some(_) => "provisioners run as this user".to_owned(),
                 None => "Packer logs in as this user, and a step uses the account".to_owned(),
@@ -187,7 +193,7 @@ pub(super) fn add_parts(
 }
 
 /// The commands that create the account. An account of the base stays as it is.
-fn creation(mapper: &BuildMapper<'_>, name: &str) -> String {
+fn create_account_script(mapper: &BuildMapper<'_>, name: &str) -> String {
     let account = UserAccount {
         name: name.to_owned(),
         usual: &GROUPS,
@@ -195,13 +201,16 @@ fn creation(mapper: &BuildMapper<'_>, name: &str) -> String {
     };
     let mut command = String::new();
     if mapper.login.is_some() {
-        command = format!("if id {} > /dev/null 2>&1; then exit; fi\n", quoted(name));
+        command = format!(
+            "if id {} > /dev/null 2>&1; then exit; fi\n",
+            shell_quote(name)
+        );
     }
     account.script(&mut command);
     command
 }
 
-fn steps(part: &TemplatePart) -> &[BakeStep] {
+fn part_steps(part: &TemplatePart) -> &[BakeStep] {
     match &part.fate {
         PartOutcome::Steps(steps) => steps,
         _ => &[],
@@ -235,14 +244,16 @@ fn is_used(mapper: &BuildMapper<'_>, step: &BakeStep, name: &str) -> bool {
                 .iter()
                 .filter(|path| ends.iter().any(|end| path.ends_with(end)));
             read.take(FILES_MAX)
-                .any(|path| uses(&file_text(mapper, path), name))
+                .any(|path| uses_account(&file_text(mapper, path), name))
         }
-        _ => step_texts(mapper, step).iter().any(|text| uses(text, name)),
+        _ => step_texts(mapper, step)
+            .iter()
+            .any(|text| uses_account(text, name)),
     }
 }
 
 /// Whether a text uses an account.
-fn uses(text: &str, name: &str) -> bool {
+fn uses_account(text: &str, name: &str) -> bool {
     let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     text.lines().any(|line| {
         let mut words = line.split(|c| !is_word(c));
@@ -265,7 +276,7 @@ mod tests {
             "  become_user: ubuntu",
             "usermod -aG docker ubuntu",
         ] {
-            assert!(uses(line, "ubuntu"), "{line}");
+            assert!(uses_account(line, "ubuntu"), "{line}");
         }
         for line in [
             "echo ubuntu",
@@ -274,7 +285,7 @@ mod tests {
             "chown www-data: /srv/ubuntu-24.04",
             "id ubuntu",
         ] {
-            assert!(!uses(line, "ubuntu"), "{line}");
+            assert!(!uses_account(line, "ubuntu"), "{line}");
         }
     }
 }

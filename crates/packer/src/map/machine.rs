@@ -13,7 +13,7 @@ pub fn skip_reason(line: &str, on_azure: bool) -> Option<&'static str> {
             false => "a reboot would end the commands that follow it",
         });
     }
-    let parts: Vec<&str> = commands(line).collect();
+    let parts: Vec<&str> = split_commands(line).collect();
     let deprovisions = |part: &str| part.contains("waagent") && part.contains("-deprovision");
     let ends = |part: &&str| {
         deprovisions(part) || matches!(*part, "sync" | "export HISTSIZE=0" | "HISTSIZE=0")
@@ -26,7 +26,7 @@ pub fn skip_reason(line: &str, on_azure: bool) -> Option<&'static str> {
 
 /// Whether a line only reboots the machine.
 pub fn is_reboot(line: &str) -> bool {
-    commands(line.trim().trim_end_matches(';')).all(is_restart)
+    split_commands(line.trim().trim_end_matches(';')).all(is_restart)
 }
 
 /// Whether a shell line must be followed by a command.
@@ -35,7 +35,7 @@ pub fn opens_block(line: Option<&str>) -> bool {
     last.is_some_and(|word| matches!(word.rsplit(';').next(), Some("then" | "else" | "do" | "{")))
 }
 
-fn commands(line: &str) -> impl Iterator<Item = &str> {
+fn split_commands(line: &str) -> impl Iterator<Item = &str> {
     line.split("&&").map(|part| without_sudo(part.trim()))
 }
 

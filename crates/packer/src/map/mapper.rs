@@ -10,8 +10,8 @@ use oast_model::units::TimeSpan;
 
 use crate::engine::{self, ActionContext};
 use crate::environment::EvalEnvironment;
-use crate::files::{FileKind, find};
-use crate::functions::times::duration;
+use crate::files::{FileKind, resolve_template_path};
+use crate::functions::times::parse_go_duration;
 use crate::problem::{ErrorReported, SourceFiles, TemplateProblem, TemplateProblems};
 use crate::read::ParsedTemplate;
 use crate::settings::{BlockSetting, BlockSettings};
@@ -158,7 +158,7 @@ impl BuildMapper<'_> {
                 build: Some((self.name, self.kind)),
                 leaves_fields: false,
             };
-            engine::fill(text, context)
+            engine::expand_template_string(text, context)
         };
         let filled = match value {
             HclValue::Text(text) => fill(text),
@@ -384,7 +384,8 @@ impl BuildMapper<'_> {
         let span = settings
             .get("timeout")
             .map_or(settings.span, |setting| setting.span);
-        let seconds = duration(&text).and_then(|length| u64::try_from(length.as_secs()).ok());
+        let seconds =
+            parse_go_duration(&text).and_then(|length| u64::try_from(length.as_secs()).ok());
         let seconds =
             seconds.filter(|seconds| (1..=PATIENCE_MAX.duration().as_secs()).contains(seconds));
         match seconds {
@@ -403,7 +404,7 @@ impl BuildMapper<'_> {
         if self.is_open && raw_path.contains("${") {
             return Ok((raw_path.to_owned(), FileKind::File));
         }
-        let resolved_path = find(self.around.files, self.around.folder, raw_path);
+        let resolved_path = resolve_template_path(self.around.files, self.around.folder, raw_path);
         let resolved_path = resolved_path.and_then(|path| {
             let kind = self.around.files.kind(&path);
             kind.map(|kind| (path, kind))
@@ -431,7 +432,7 @@ impl BuildMapper<'_> {
     /// The text of a file for another program that accepts only UTF-8.
     pub(super) fn utf8(&mut self, path: &str, span: HclSpan) -> MapResult<String> {
         let bytes = self.read(path, span)?;
-        text::utf8(bytes).map_err(|why| {
+        text::decode_utf8(bytes).map_err(|why| {
             let message = format!("{path} cannot be read: {why}");
             self.problems
                 .push(TemplateProblem::reference(span, message))

@@ -7,12 +7,12 @@ use oast_model::document::yaml::YamlDialect;
 use oast_model::document::{YamlNode, YamlValue};
 use oast_model::pipeline::{AnsibleStep, BakeStep, CopyFiles, RunStep, StepAction, StepNetwork};
 
-use super::answers::texts;
-use super::command::quoted;
+use super::answers::string_list;
+use super::command::shell_quote;
 use super::inventory::PlayInventory;
 use super::mapper::{BuildMapper, MapResult};
 use super::python::{self, ScalarKind};
-use crate::files::{FileKind, find, folder_of, join, normalize_path};
+use crate::files::{FileKind, folder_of, join_path, normalize_path, resolve_template_path};
 use crate::problem::{ErrorReported, TemplateProblem};
 use crate::settings::BlockSettings;
 use crate::syntax::HclSpan;
@@ -153,7 +153,7 @@ const QUIET: [&str; 26] = [
     "no_proxy=",
 ];
 
-pub(super) fn map(
+pub(super) fn map_ansible(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     notes: &mut Vec<String>,
@@ -177,11 +177,11 @@ pub(super) fn map(
                 }),
                 // The Ansible in the VM reads it.
                 "inventory_file" if mapper.on_azure => {
-                    let raw_text = text(settings, name);
+                    let raw_text = setting_text(settings, name);
                     let file = raw_text.rsplit('/').next().unwrap_or_default();
                     is_beside(mapper, settings, &raw_text, file)
                 }
-                _ => is_beside(mapper, settings, &text(settings, name), usual),
+                _ => is_beside(mapper, settings, &setting_text(settings, name), usual),
             };
             if is_usual {
                 continue;
@@ -250,10 +250,10 @@ pub(super) fn map(
             let hint = "put it beside the playbook, or name a `playbook_dir` that has both";
             wrong = Some(mapper.refuse(span, message, hint));
         }
-        load(mapper, &file, span)?;
+        load_json_or_yaml(mapper, &file, span)?;
         play.requirements = Some(file);
     }
-    arguments(mapper, settings, &mut play)?;
+    map_extra_arguments(mapper, settings, &mut play)?;
     match wrong {
         Some(noted) => Err(noted),
         None if mapper.on_azure => Ok(in_machine(mapper, settings, &play)),
@@ -297,16 +297,16 @@ fn in_machine(
     let folder = folder.unwrap_or_else(|| folder_of(&play.playbook));
     let inner = |path: &str| {
         let path = path.strip_prefix(folder).unwrap_or(path);
-        quoted(path.trim_start_matches('/'))
+        shell_quote(path.trim_start_matches('/'))
     };
     let mut tags = String::new();
     for (option, wanted) in [("--tags", &play.tags), ("--skip-tags", &play.skip_tags)] {
         if !wanted.is_empty() {
-            let _ = write!(tags, " {option} {}", quoted(&wanted.join(",")));
+            let _ = write!(tags, " {option} {}", shell_quote(&wanted.join(",")));
         }
     }
     for argument in &play.arguments {
-        let _ = write!(tags, " {}", quoted(argument));
+        let _ = write!(tags, " {}", shell_quote(argument));
     }
     // Install them next to the playbook, so that they are removed with it.
     let fetch = play.requirements.as_deref().map(|file| {
@@ -330,24 +330,24 @@ fn in_machine(
         false => Default::default(),
     };
     let variables = serde_json::json!(variables).to_string();
-    let inventory = text(settings, "inventory_file");
+    let inventory = setting_text(settings, "inventory_file");
     let (write, inventory) = match inventory.rsplit('/').next().unwrap_or_default() {
         "" => {
             let print = match &play.inventory {
-                Some(text) => format!("printf %s {}", quoted(text)),
+                Some(text) => format!("printf %s {}", shell_quote(text)),
                 // Packer calls its machine `default`.
                 None => "printf '[default]\\nlocalhost\\n'".to_owned(),
             };
             (format!("{print} > {INVENTORY}\n"), INVENTORY.to_owned())
         }
-        file => (String::new(), quoted(file)),
+        file => (String::new(), shell_quote(file)),
     };
     let mut run = RunStep::new(format!(
         "{bring}cd {PLAY}\n{fetch}{write}playbook={} sources={PLAY}\n\
          set -- ansible-playbook -c local -i {inventory} -e {}{tags} \"./$playbook\"\n\
          {CHECK_PLAYS}\"$@\"\ncd /\nrm -rf {PLAY} {INVENTORY}{tool}\n",
         inner(&play.playbook),
-        quoted(&variables),
+        shell_quote(&variables),
     ));
     run.machine = true;
     run.timeout = play.timeout;
@@ -386,24 +386,29 @@ fn is_beside(
     raw_path: &str,
     usual: &str,
 ) -> bool {
-    let place = |path: &str| find(mapper.around.files, mapper.around.folder, path).ok();
-    let playbook = text(settings, "playbook_file");
+    let place =
+        |path: &str| resolve_template_path(mapper.around.files, mapper.around.folder, path).ok();
+    let playbook = setting_text(settings, "playbook_file");
     let folder = place(&playbook).map(|path| folder_of(&path).to_owned());
-    let expected_path = folder.map(|folder| join(&folder, usual));
+    let expected_path = folder.map(|folder| join_path(&folder, usual));
     !raw_path.is_empty()
         && !usual.is_empty()
         && expected_path.is_some()
         && place(raw_path) == expected_path
 }
 
-fn text(settings: &BlockSettings, name: &str) -> String {
+fn setting_text(settings: &BlockSettings, name: &str) -> String {
     let setting = settings.get(name);
     let text = setting.and_then(|setting| setting.value.to_text());
     text.unwrap_or_default()
 }
 
 /// Loads a file as Ansible does, which tries JSON first.
-fn load(mapper: &mut BuildMapper<'_>, path: &str, span: HclSpan) -> MapResult<Option<YamlNode>> {
+fn load_json_or_yaml(
+    mapper: &mut BuildMapper<'_>,
+    path: &str,
+    span: HclSpan,
+) -> MapResult<Option<YamlNode>> {
     let text = mapper.utf8(path, span)?;
     if text.starts_with("$ANSIBLE_VAULT") {
         let message =
@@ -442,7 +447,7 @@ fn check_hosts(
         if mapper.is_open && path.contains("${") {
             continue;
         }
-        let document = load(mapper, &path, span)?;
+        let document = load_json_or_yaml(mapper, &path, span)?;
         let Some(YamlValue::List(plays)) = document.map(|document| document.value) else {
             let message = format!("{path} is not a playbook: it has no list of plays");
             let hint = "a play begins with `- hosts: all`";
@@ -452,7 +457,8 @@ fn check_hosts(
             let import = ["import_playbook", "ansible.builtin.import_playbook"];
             let import = import.iter().find_map(|key| play.get(key)?.scalar());
             // Leave an import to Ansible if it is missing or has a variable in its name.
-            let import = import.and_then(|import| normalize_path(&join(folder_of(&path), import)));
+            let import =
+                import.and_then(|import| normalize_path(&join_path(folder_of(&path), import)));
             if let Some(import) = import
                 && mapper.around.files.kind(&import) == Some(FileKind::File)
                 && !paths.contains(&import)
@@ -463,7 +469,7 @@ fn check_hosts(
             let Some(hosts) = play.get("hosts") else {
                 continue;
             };
-            let names = texts(hosts).join(",");
+            let names = string_list(hosts).join(",");
             // `default` is Packer's name for its VM.
             let local_hosts = ["all", "*", "localhost", "127.0.0.1", "default"];
             let mut patterns = names.split([',', ':']).map(str::trim);
@@ -511,7 +517,7 @@ fn creates_groups(node: &YamlNode) -> bool {
     }
 }
 
-fn arguments(
+fn map_extra_arguments(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     play: &mut AnsibleStep,
@@ -537,7 +543,7 @@ fn arguments(
         };
         let mut value = || own.clone().or_else(|| arguments.next()).unwrap_or_default();
         match name.as_str() {
-            "--extra-vars" | "-e" => variables(mapper, &value(), span, play)?,
+            "--extra-vars" | "-e" => map_extra_vars(mapper, &value(), span, play)?,
             "--tags" | "-t" => play
                 .tags
                 .extend(value().split(',').map(|tag| tag.trim().to_owned())),
@@ -576,7 +582,7 @@ fn arguments(
 }
 
 /// `a=b c='d e'`, or JSON.
-fn variables(
+fn map_extra_vars(
     mapper: &mut BuildMapper<'_>,
     text: &str,
     span: HclSpan,
@@ -588,7 +594,7 @@ fn variables(
     let text = ['"', '\''].into_iter().find_map(unquoted).unwrap_or(text);
     if let Some(raw_path) = text.strip_prefix('@') {
         let (path, _) = mapper.path(raw_path, span)?;
-        let document = load(mapper, &path, span)?;
+        let document = load_json_or_yaml(mapper, &path, span)?;
         let Some(YamlValue::Map(entries)) = document.as_ref().map(|document| &document.value)
         else {
             let message = format!("{path} has no variables");
@@ -598,7 +604,7 @@ fn variables(
         };
         let entries = entries
             .iter()
-            .map(|(key, node)| (key.text.clone(), variable_text(&json(node))));
+            .map(|(key, node)| (key.text.clone(), variable_text(&yaml_to_json(node))));
         play.variables.extend(entries);
         return Ok(());
     }
@@ -606,7 +612,7 @@ fn variables(
         let object: Option<BTreeMap<String, serde_json::Value>> = serde_json::from_str(text)
             .ok()
             .or_else(|| match mapper.yaml(EXTRA, text, YamlDialect::Ansible) {
-                Ok(Some(node)) => serde_json::from_value(json(&node)).ok(),
+                Ok(Some(node)) => serde_json::from_value(yaml_to_json(&node)).ok(),
                 _ => None,
             });
         let Some(object) = object else {
@@ -620,7 +626,7 @@ fn variables(
         play.variables.extend(entries);
         return Ok(());
     }
-    let pairs = pairs(text).map_err(|problem| {
+    let pairs = split_assignments(text).map_err(|problem| {
         let message = format!("`--extra-vars` {problem}");
         mapper
             .problems
@@ -631,7 +637,7 @@ fn variables(
 }
 
 /// Splits `a=b c='d e'` as Ansible does: whitespace ends a pair, except inside quotes.
-fn pairs(text: &str) -> Result<Vec<(String, String)>, String> {
+fn split_assignments(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut words = vec![String::new()];
     let (mut quote, mut previous) = (None, ' ');
     for c in text.chars() {
@@ -677,15 +683,15 @@ fn variable_text(value: &serde_json::Value) -> String {
 }
 
 /// Converts a YAML value as Ansible would read it.
-fn json(node: &YamlNode) -> serde_json::Value {
+fn yaml_to_json(node: &YamlNode) -> serde_json::Value {
     match &node.value {
-        YamlValue::List(items) => items.iter().map(json).collect(),
+        YamlValue::List(items) => items.iter().map(yaml_to_json).collect(),
         YamlValue::Map(entries) => entries
             .iter()
-            .map(|(key, node)| (key.text.clone(), json(node)))
+            .map(|(key, node)| (key.text.clone(), yaml_to_json(node)))
             .collect(),
         YamlValue::Binary(text) => text.as_str().into(),
-        YamlValue::Scalar { text, .. } => match python::scalar(node) {
+        YamlValue::Scalar { text, .. } => match python::classify_scalar(node) {
             ScalarKind::Null => serde_json::Value::Null,
             ScalarKind::Bool(is_true) => is_true.into(),
             ScalarKind::Int(number) => number.into(),

@@ -1,6 +1,6 @@
 //! Post-processors and other third-party plugins.
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use super::mapper::{BuildMapper, MapResult};
 use super::unused;
@@ -34,12 +34,12 @@ const PROCESSORS: [&str; 6] = [
 ];
 
 /// Reports a type that is almost one of `known_names`.
-fn misspelled(
+fn report_misspelled_type(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     known_names: &[&str],
 ) -> Option<ErrorReported> {
-    let near = nearest(&settings.label, known_names.iter().copied())?;
+    let near = nearest_match(&settings.label, known_names.iter().copied())?;
     let message = format!("unknown {} `{}`", settings.kind, settings.label);
     Some(mapper.refuse(settings.span, message, format!("did you mean `{near}`?")))
 }
@@ -70,7 +70,7 @@ pub(super) fn refuse_provisioner(
         }
         "" => ErrorReported,
         _ => {
-            if let Some(reported) = misspelled(mapper, settings, &PROVISIONERS) {
+            if let Some(reported) = report_misspelled_type(mapper, settings, &PROVISIONERS) {
                 return reported;
             }
             let message = format!("the provisioner `{label}` is a plugin that is not supported");
@@ -80,7 +80,7 @@ pub(super) fn refuse_provisioner(
 }
 
 /// Notes the farm's equivalent of a post-processor, or rejects it.
-pub(super) fn map(
+pub(super) fn map_post_processor(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     notes: &mut Vec<String>,
@@ -106,7 +106,7 @@ pub(super) fn map(
         }
         "" => return Err(ErrorReported),
         _ => {
-            if let Some(reported) = misspelled(mapper, settings, &PROCESSORS) {
+            if let Some(reported) = report_misspelled_type(mapper, settings, &PROCESSORS) {
                 return Err(reported);
             }
             let message = format!("the post-processor `{label}` is a plugin that is not supported");

@@ -15,7 +15,7 @@ pub(super) enum ScalarKind {
 }
 
 /// The type and value that Python gives a scalar.
-pub(super) fn scalar(node: &YamlNode) -> ScalarKind {
+pub(super) fn classify_scalar(node: &YamlNode) -> ScalarKind {
     let YamlValue::Scalar { text, plain: true } = &node.value else {
         return ScalarKind::Text;
     };
@@ -26,15 +26,15 @@ pub(super) fn scalar(node: &YamlNode) -> ScalarKind {
     if let Some(is_true) = parse_bool(text).filter(|_| text.len() > 1) {
         return ScalarKind::Bool(is_true);
     }
-    match int(text) {
+    match parse_int(text) {
         Some(number) => ScalarKind::Int(number),
-        None => float(text).map_or(ScalarKind::Text, ScalarKind::Float),
+        None => parse_float(text).map_or(ScalarKind::Text, ScalarKind::Float),
     }
 }
 
 /// How Python prints a scalar, if that differs from the source text.
-pub(super) fn reprinted(node: &YamlNode) -> Option<String> {
-    let printed = match scalar(node) {
+pub(super) fn reprinted_text(node: &YamlNode) -> Option<String> {
+    let printed = match classify_scalar(node) {
         ScalarKind::Null => "None".to_owned(),
         ScalarKind::Bool(true) => "True".to_owned(),
         ScalarKind::Bool(false) => "False".to_owned(),
@@ -45,7 +45,7 @@ pub(super) fn reprinted(node: &YamlNode) -> Option<String> {
     Some(printed).filter(|printed| node.scalar() != Some(printed))
 }
 
-fn int(text: &str) -> Option<i64> {
+fn parse_int(text: &str) -> Option<i64> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -63,7 +63,7 @@ fn int(text: &str) -> Option<i64> {
     } else if let Some(hex) = digits.strip_prefix("0x") {
         radix(hex, 16)
     } else if digits.contains(':') {
-        sexagesimal(&digits)
+        parse_sexagesimal(&digits)
     } else if digits.len() > 1 && digits.starts_with('0') {
         radix(&digits, 8)
     } else {
@@ -73,7 +73,7 @@ fn int(text: &str) -> Option<i64> {
 }
 
 /// Parses a base-60 integer: `1:30` is 90.
-fn sexagesimal(digits: &str) -> Option<i64> {
+fn parse_sexagesimal(digits: &str) -> Option<i64> {
     let mut parts = digits.split(':');
     let first = parts.next().filter(|first| !first.starts_with('0'))?;
     parts.try_fold(first.parse::<i64>().ok()?, |sum, part| {
@@ -83,7 +83,7 @@ fn sexagesimal(digits: &str) -> Option<i64> {
     })
 }
 
-fn float(text: &str) -> Option<f64> {
+fn parse_float(text: &str) -> Option<f64> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     // An exponent needs a preceding point and a sign, so `1e3` is a string.
     let exponent = digits.find(['e', 'E']).map(|at| &digits[at + 1..]);
@@ -110,7 +110,7 @@ mod tests {
                 text: text.to_owned(),
                 plain: true,
             };
-            scalar(&YamlNode {
+            classify_scalar(&YamlNode {
                 value,
                 place: Default::default(),
             })

@@ -10,7 +10,7 @@ const PREFIXES: [&str; 11] = [
 pub(super) type ShellCommand<'s> = (&'s str, Vec<&'s str>);
 
 /// The simple commands of a script, without comments and here-documents. Quotes are not parsed.
-pub(super) fn commands(script: &str) -> Vec<ShellCommand<'_>> {
+pub(super) fn simple_commands(script: &str) -> Vec<ShellCommand<'_>> {
     let mut commands = Vec::new();
     let mut document_end: Option<&str> = None;
     let mut is_continued = false;
@@ -28,14 +28,18 @@ pub(super) fn commands(script: &str) -> Vec<ShellCommand<'_>> {
         document_end = marker.map(|word| word.trim_matches(['"', '\'']));
         // A continued line begins with arguments, such as the names of packages.
         let parts = line.split([';', '&', '|', '(', '{']);
-        commands.extend(parts.skip(usize::from(is_continued)).filter_map(command));
+        commands.extend(
+            parts
+                .skip(usize::from(is_continued))
+                .filter_map(parse_simple_command),
+        );
         let continued = line.strip_suffix('\\').map(str::trim_end);
         is_continued = continued.is_some_and(|rest| !rest.ends_with([';', '&', '|']));
     }
     commands
 }
 
-fn command(text: &str) -> Option<ShellCommand<'_>> {
+fn parse_simple_command(text: &str) -> Option<ShellCommand<'_>> {
     let mut words = text.split_whitespace().map(|word| word.trim_matches('\''));
     let program = loop {
         match words.next()? {
@@ -71,7 +75,10 @@ mod tests {
                 &["cat", "id"],
             ),
         ] {
-            let programs: Vec<&str> = commands(script).into_iter().map(|(name, _)| name).collect();
+            let programs: Vec<&str> = simple_commands(script)
+                .into_iter()
+                .map(|(name, _)| name)
+                .collect();
             assert_eq!(programs, wanted, "{script}");
         }
     }

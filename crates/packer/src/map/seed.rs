@@ -9,7 +9,7 @@ use oast_model::pipeline::{RunStep, StepAction};
 use super::answers::{InstallerAnswers, UNKNOWN, cloud, has_placeholder, text_of};
 use super::mapper::{BuildMapper, MapResult, PATIENCE};
 use super::{PartOutcome, TemplatePart, kernel, machine, shell};
-use crate::files::{FileKind, find as place, join, normalize_path};
+use crate::files::{FileKind, join_path, normalize_path, resolve_template_path as place};
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
 use crate::syntax::HclSpan;
@@ -65,7 +65,7 @@ impl SeedFile {
 /// Finds the file with this name. Logins are irrelevant, so a key or password in it may be unknown.
 /// `served` is its directory below `http_directory`, if the VM fetches it from Packer's HTTP
 /// server.
-pub(super) fn find(
+pub(super) fn find_seed_file(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     name: &str,
@@ -114,7 +114,7 @@ pub(super) fn find(
     for setting in ["cd_files", "floppy_files"] {
         for file in mapper.list(settings, setting)? {
             let raw_path = mapper.text_of(&file.value, file.span, &[])?;
-            let seed_file = read(mapper, &raw_path, name, file.span)?;
+            let seed_file = read_seed_file(mapper, &raw_path, name, file.span)?;
             if seed_file.is_some() {
                 return Ok(seed_file);
             }
@@ -126,11 +126,11 @@ pub(super) fn find(
     let setting = settings.get("http_directory");
     let span = setting.map_or(settings.span, |setting| setting.span);
     let folder = format!("{folder}/{}", below.trim_start_matches('/'));
-    read(mapper, &folder, name, span)
+    read_seed_file(mapper, &folder, name, span)
 }
 
 /// Reads the file if a setting names it, its directory or a matching pattern.
-fn read(
+fn read_seed_file(
     mapper: &mut BuildMapper<'_>,
     raw_path: &str,
     name: &str,
@@ -161,7 +161,7 @@ fn read(
 
 /// Maps the cloud-init data for a disk's first boot. `is_fresh` means that the system is built from
 /// the newest packages.
-pub(super) fn map(
+pub(super) fn map_cloud_init(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     is_fresh: bool,
@@ -174,19 +174,19 @@ pub(super) fn map(
     let is_served = words.contains("seedfrom") || words.contains("ds=nocloud");
     let folder = served_folder(&words).filter(|_| is_served);
     let served = folder.or_else(|| is_served.then_some(""));
-    let seed = find(mapper, settings, "user-data", served)?;
+    let seed = find_seed_file(mapper, settings, "user-data", served)?;
     let span = arguments.map_or(settings.span, |setting| setting.span);
     if let (None, Some(folder)) = (&seed, folder)
         && !(mapper.is_open && has_unset_variable(settings))
     {
-        let path = join(folder, "user-data");
+        let path = join_path(folder, "user-data");
         let message = format!(
             "`qemuargs` makes cloud-init fetch `/{path}`, which this source does not serve"
         );
         let hint = "put the file into `http_directory` or `http_content`";
         return Err(mapper.refuse(span, message, hint));
     }
-    if let Some(vendor) = find(mapper, settings, "vendor-data", served)? {
+    if let Some(vendor) = find_seed_file(mapper, settings, "vendor-data", served)? {
         warn_about_vendor_data(mapper, &vendor);
     }
     if ["-cdrom", "-fda", ".iso"]
@@ -195,14 +195,14 @@ pub(super) fn map(
     {
         let message =
             "the ISO image in `qemuargs` is not read: its first-boot settings are not in the image";
-        warn(mapper, span, message);
+        push_seed_warning(mapper, span, message);
     }
     if let Some(typed) = settings.get("boot_command").cloned()
         && types_text(&typed.value)
     {
         let message =
             "the keystrokes of `boot_command` do not affect the image, because no VM boots";
-        warn(mapper, typed.span, message);
+        push_seed_warning(mapper, typed.span, message);
     }
     let Some(seed) = seed else {
         return Ok(None);
@@ -213,10 +213,10 @@ pub(super) fn map(
         length: seed.text.lines().next().map_or(0, str::len),
         ..TextSpan::default()
     };
-    match cloud::kind(&seed.text) {
+    match cloud::user_data_kind(&seed.text) {
         cloud::UserDataKind::Config | cloud::UserDataKind::Unmarked => {}
         cloud::UserDataKind::Script => {
-            let fate = match script(mapper, settings, &seed) {
+            let fate = match map_user_data_script(mapper, settings, &seed) {
                 Ok(fate) => fate,
                 Err(_) => PartOutcome::Refused,
             };
@@ -236,7 +236,7 @@ pub(super) fn map(
     let Some(document) = document else {
         return Ok(None);
     };
-    if cloud::kind(&seed.text) == cloud::UserDataKind::Unmarked {
+    if cloud::user_data_kind(&seed.text) == cloud::UserDataKind::Unmarked {
         let message = "this does not begin with `#cloud-config`, so cloud-init would ignore it; Oast reads it anyway";
         let span = mapper.span_in(&seed.name, &seed.text, begins);
         let problem =
@@ -244,7 +244,7 @@ pub(super) fn map(
         mapper.problems.push(problem.warning());
     }
     let mut answers = InstallerAnswers::default();
-    cloud::read(&document, &mut answers);
+    cloud::read_cloud_config(&document, &mut answers);
     answers.is_updated &= !is_fresh;
     if answers == InstallerAnswers::default() {
         return Ok(None);
@@ -273,7 +273,10 @@ fn has_unset_variable(source: &BlockSettings) -> bool {
 
 /// Cloud-init merges vendor data into user data. Oast does not, and warns unless the file is empty.
 fn warn_about_vendor_data(mapper: &mut BuildMapper<'_>, vendor: &SeedFile) {
-    let is_include = matches!(cloud::kind(&vendor.text), cloud::UserDataKind::Other(_));
+    let is_include = matches!(
+        cloud::user_data_kind(&vendor.text),
+        cloud::UserDataKind::Other(_)
+    );
     let mut offset = 0;
     for (number, line) in (1..).zip(vendor.text.split_inclusive('\n')) {
         let content = line.trim_start_matches('\u{feff}').trim();
@@ -296,7 +299,7 @@ fn warn_about_vendor_data(mapper: &mut BuildMapper<'_>, vendor: &SeedFile) {
 
 /// Maps user data that is a script. cloud-init runs it with the interpreter that it names, and with
 /// Unix line endings.
-fn script(
+fn map_user_data_script(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     seed: &SeedFile,
@@ -323,8 +326,8 @@ fn script(
         );
         return Err(mapper.refuse(seed.span, message, hint));
     }
-    kernel::warn(mapper, seed.span, &text, &seed.name);
-    let interpreter = shell::interpreter(&text).map(str::to_owned);
+    kernel::warn_about_kernel_use(mapper, seed.span, &text, &seed.name);
+    let interpreter = shell::shebang_interpreter(&text).map(str::to_owned);
     let mut run = RunStep::new(text);
     run.shell = interpreter.unwrap_or(run.shell);
     run.machine = true;
@@ -337,7 +340,7 @@ fn script(
     )]))
 }
 
-fn warn(mapper: &mut BuildMapper<'_>, span: HclSpan, message: &str) {
+fn push_seed_warning(mapper: &mut BuildMapper<'_>, span: HclSpan, message: &str) {
     let hint = "this is harmless if it only configures logins";
     let problem = TemplateProblem::refused(span, message).hint(hint).warning();
     mapper.problems.push(problem);

@@ -61,7 +61,7 @@ impl ShellSettings {
     }
 }
 
-pub(super) fn map(
+pub(super) fn map_shell_provisioner(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     notes: &mut Vec<String>,
@@ -93,7 +93,7 @@ pub(super) fn map(
     if !inline.is_empty() {
         let text = to_unix_line_endings(inline.join("\n"), is_binary);
         // The text's own `#!` line selects the interpreter, unless the template does.
-        let own = interpreter(&text).filter(|_| shebang.is_none());
+        let own = shebang_interpreter(&text).filter(|_| shebang.is_none());
         let is_shell = own.is_none_or(is_shell);
         if is_shell {
             mapper.note_deprovisioning(&text, settings.span);
@@ -114,7 +114,7 @@ pub(super) fn map(
             };
             ends_idle = idle.is_some() || (ends_idle && line.trim().is_empty());
             match idle {
-                Some(why) => notes.push(format!("`{}` is skipped: {why}", short(line))),
+                Some(why) => notes.push(format!("`{}` is skipped: {why}", shorten_line(line))),
                 None => lines.push(line),
             }
             // The line may have been the only one of a block, which must not be empty.
@@ -128,7 +128,7 @@ pub(super) fn map(
         }
         // The `#!` line is not a useful title.
         let title = own.and_then(|_| lines.iter().skip(1).find(|line| !line.trim().is_empty()));
-        let title = title.map(|line| format!("run {}", short(line)));
+        let title = title.map(|line| format!("run {}", shorten_line(line)));
         let shell = own.map(str::to_owned).or(shebang);
         let mut text = lines.join("\n");
         if !mapper.on_azure {
@@ -139,7 +139,7 @@ pub(super) fn map(
         }
         if !text.trim().is_empty() {
             if is_shell {
-                kernel::warn(mapper, settings.span, &text, "this provisioner");
+                kernel::warn_about_kernel_use(mapper, settings.span, &text, "this provisioner");
             }
             warn_about_http_server(mapper, settings.span, &text);
             let shell = shell.unwrap_or_else(|| SHELL.to_owned());
@@ -170,7 +170,7 @@ pub(super) fn map(
         if mapper.has_logins {
             mapper.note_deprovisioning(&text, script.span);
         }
-        let own = interpreter(&text);
+        let own = shebang_interpreter(&text);
         run.shell = match (&common.execution.interpreter, own) {
             (Some(interpreter), _) => interpreter.clone(),
             (None, Some(_)) => SHELL.to_owned(),
@@ -190,7 +190,7 @@ pub(super) fn map(
             ));
         }
         if own.is_none_or(is_shell) {
-            kernel::warn(mapper, script.span, &text, &path);
+            kernel::warn_about_kernel_use(mapper, script.span, &text, &path);
         }
         warn_about_http_server(mapper, script.span, &text);
         // Workers convert script files but run inline commands unchanged.
@@ -255,7 +255,7 @@ fn warn_about_http_server(mapper: &mut BuildMapper<'_>, span: HclSpan, script: &
 }
 
 /// The program that a script names in its first line, with its options.
-pub(super) fn interpreter(text: &str) -> Option<&str> {
+pub(super) fn shebang_interpreter(text: &str) -> Option<&str> {
     let line = text.strip_prefix("#!")?.lines().next()?.trim();
     (!line.is_empty()).then_some(line)
 }
@@ -288,7 +288,7 @@ pub(super) fn refuse_endless_wait(
     mapper.refuse(settings.span, message, hint)
 }
 
-pub(super) fn short(line: &str) -> String {
+pub(super) fn shorten_line(line: &str) -> String {
     let line = line.trim();
     match line.char_indices().nth(48) {
         Some((end, _)) => format!("{}...", &line[..end]),
@@ -370,19 +370,19 @@ pub(super) fn base_run_step(
             }
         }
     }
-    (run.env, run.secrets) = environment(mapper, settings, run.env)?;
+    (run.env, run.secrets) = merge_environment(mapper, settings, run.env)?;
     Ok(run)
 }
 
 /// Merges `environment_vars` and `env` over the existing variables.
-fn environment(
+fn merge_environment(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     mut plain: BTreeMap<String, String>,
 ) -> MapResult<(BTreeMap<String, String>, Vec<SecretUse>)> {
     let mut pairs = Vec::new();
     for item in mapper.list(settings, "environment_vars")? {
-        let Some((name, value)) = pair(&item.value) else {
+        let Some((name, value)) = split_assignment(&item.value) else {
             let message = "write a variable as `NAME=value`";
             return Err(mapper
                 .problems
@@ -401,7 +401,7 @@ fn environment(
     }
     let mut secrets = Vec::new();
     for (name, value, span) in pairs {
-        if let Err(wrong) = oast_model::pipeline::rules::variable(&name) {
+        if let Err(wrong) = oast_model::pipeline::rules::check_variable_name(&name) {
             let message = format!("the variable `{name}` {wrong}");
             return Err(mapper
                 .problems
@@ -429,7 +429,7 @@ fn is_name(user: &str) -> bool {
 }
 
 /// Splits `NAME=value`, where the value may be deferred.
-fn pair(item: &HclValue) -> Option<(String, HclValue)> {
+fn split_assignment(item: &HclValue) -> Option<(String, HclValue)> {
     use crate::value::{DeferredPiece, DeferredValue};
     match item {
         HclValue::Later(later) => {

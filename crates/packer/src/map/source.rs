@@ -4,7 +4,7 @@
 //! Settings that would change the image are supported or rejected here, or reported by
 //! [`super::unused`].
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 use oast_model::pipeline::cloud_base::marketplace_packages;
 use oast_model::pipeline::{
     Arch, AzureImage, AzureImageId, BaseDistribution, BaseFile, BaseImage, Checksum, DiskSpec,
@@ -15,7 +15,7 @@ use oast_model::units::ByteSize;
 use super::mapper::{BuildMapper, MapResult};
 use super::{TemplatePart, installer, seed};
 use crate::TemplateRequest;
-use crate::files::{FileKind, find};
+use crate::files::{FileKind, resolve_template_path};
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
 use crate::syntax::{HclBlock, HclSpan};
@@ -74,7 +74,7 @@ pub(super) struct BuildStart {
 }
 
 /// Maps a source, unless the request has a base that overrides it.
-pub(super) fn map(
+pub(super) fn map_source(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     request: &TemplateRequest,
@@ -85,7 +85,7 @@ pub(super) fn map(
     if settings.is_broken {
         return build_start;
     }
-    build_start.destination = destination(mapper, settings);
+    build_start.destination = image_destination(mapper, settings);
     let os = mapper.text(settings, "os_type").ok().flatten();
     let os = os.filter(|os| !os.is_empty() && !os.contains("${"));
     let login = settings
@@ -106,13 +106,13 @@ pub(super) fn map(
             Ok(base.clone())
         }
         None => match settings.label.as_str() {
-            "azure-arm" => azure(mapper, settings, request.wants_azure_vm),
-            "azure-chroot" => chroot(mapper, settings, request.wants_azure_vm),
-            "qemu" => qemu(mapper, settings, &mut build_start.told),
+            "azure-arm" => map_azure_source(mapper, settings, request.wants_azure_vm),
+            "azure-chroot" => map_chroot_source(mapper, settings, request.wants_azure_vm),
+            "qemu" => map_qemu_source(mapper, settings, &mut build_start.told),
             other => Err(refuse_source(mapper, settings, other)),
         },
     };
-    build_start.disk = disk(mapper, settings);
+    build_start.disk = disk_spec(mapper, settings);
     if let Ok(base_image) = base_image {
         if let BaseImage::File(BaseFile {
             place: FilePlace::Installer(_),
@@ -142,7 +142,7 @@ pub(super) fn map(
             mapper.on_azure = true;
         }
         if base.is_none() {
-            build_start.arch = arch(settings);
+            build_start.arch = infer_arch(settings);
         }
         build_start.base = Some(base_image);
     }
@@ -185,7 +185,7 @@ fn refuse_source(
         "file" => "a `file` source creates a file, not an image".to_owned(),
         other => format!("images of the source `{other}` are not available here"),
     };
-    let hint = match nearest(kind, ["azure-arm", "azure-chroot", "qemu"]) {
+    let hint = match nearest_match(kind, ["azure-arm", "azure-chroot", "qemu"]) {
         Some(near) if kind != "azure-dtl" => format!("did you mean `{near}`?"),
         _ => FROM.to_owned(),
     };
@@ -193,7 +193,7 @@ fn refuse_source(
 }
 
 /// The release of a Marketplace image, if the engine can bootstrap a system from the same packages.
-pub(super) fn release(
+pub(super) fn marketplace_release(
     publisher: &str,
     offer: &str,
     sku: &str,
@@ -235,13 +235,13 @@ pub(super) fn release(
     release_entry.map(|(.., distribution, release)| (distribution, release))
 }
 
-fn distribution(
+fn map_distribution_base(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     names: [&str; 3],
 ) -> MapResult<BaseImage> {
     let [publisher, offer, sku] = names;
-    if let Some((distribution, release)) = release(publisher, offer, sku) {
+    if let Some((distribution, release)) = marketplace_release(publisher, offer, sku) {
         let release = release.to_owned();
         return Ok(BaseImage::Distribution {
             distribution,
@@ -249,10 +249,10 @@ fn distribution(
         });
     }
     // The farm cannot bootstrap it from packages, so it is baked where the image is available.
-    market(mapper, settings, names)
+    map_marketplace_image(mapper, settings, names)
 }
 
-fn market(
+fn map_marketplace_image(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     names: [&str; 3],
@@ -314,7 +314,7 @@ fn custom_image(
     })))
 }
 
-fn azure(
+fn map_azure_source(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     wants_vm: bool,
@@ -350,8 +350,8 @@ fn azure(
     if let [publisher, offer, sku] = names.as_slice() {
         let names = [publisher.as_str(), offer, sku];
         return match mapper.os {
-            OsFamily::Linux if !wants_vm => distribution(mapper, settings, names),
-            OsFamily::Linux | OsFamily::Windows => market(mapper, settings, names),
+            OsFamily::Linux if !wants_vm => map_distribution_base(mapper, settings, names),
+            OsFamily::Linux | OsFamily::Windows => map_marketplace_image(mapper, settings, names),
         };
     }
     if let Some(own) = custom_image(mapper, settings)? {
@@ -373,7 +373,7 @@ fn azure(
     Err(mapper.refuse(settings.span, message, FROM))
 }
 
-fn chroot(
+fn map_chroot_source(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     wants_vm: bool,
@@ -405,8 +405,8 @@ fn chroot(
     let parts: Vec<&str> = source.split(':').collect();
     if let [publisher, offer, sku, ..] = parts.as_slice() {
         return match wants_vm {
-            true => market(mapper, settings, [publisher, offer, sku]),
-            false => distribution(mapper, settings, [publisher, offer, sku]),
+            true => map_marketplace_image(mapper, settings, [publisher, offer, sku]),
+            false => map_distribution_base(mapper, settings, [publisher, offer, sku]),
         };
     }
     if source.starts_with("/subscriptions/") || source.contains("${") {
@@ -437,10 +437,12 @@ fn latest_cloud_release(url: &str) -> Option<(BaseDistribution, &'static str)> {
     };
     let moves = ["current", "latest", "release"];
     let is_newest = path.split('/').any(|folder| moves.contains(&folder));
-    is_newest.then(|| release(publisher, path, "")).flatten()
+    is_newest
+        .then(|| marketplace_release(publisher, path, ""))
+        .flatten()
 }
 
-fn qemu(
+fn map_qemu_source(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     first: &mut Option<TemplatePart>,
@@ -451,10 +453,10 @@ fn qemu(
     let url = urls.first().cloned().unwrap_or_default();
     let is_disc = url.to_lowercase().ends_with(".iso");
     if is_disc || !mapper.is_true(settings, "disk_image") {
-        return installer::map(mapper, settings, &urls, first);
+        return installer::map_installer_source(mapper, settings, &urls, first);
     }
     let fresh = latest_cloud_release(&url);
-    *first = seed::map(mapper, settings, fresh.is_some())?;
+    *first = seed::map_cloud_init(mapper, settings, fresh.is_some())?;
     let span = settings
         .get("iso_url")
         .map_or(settings.span, |setting| setting.span);
@@ -468,7 +470,7 @@ fn qemu(
         return file(place.clone());
     }
     if !url.contains("://") && !url.is_empty() {
-        return file(local(mapper, &url, span)?);
+        return file(map_local_file(mapper, &url, span)?);
     }
     if !url.starts_with("https://") && !url.starts_with("http://") && !url.contains("${") {
         let message = format!("`iso_url` is {url:?}, which is not an HTTP(S) URL");
@@ -490,12 +492,12 @@ fn qemu(
 
 /// Maps an ISO or disk that is not a URL: either a repository file, or a file on the Packer user's
 /// machine that the pipeline must replace.
-pub(super) fn local(
+pub(super) fn map_local_file(
     mapper: &mut BuildMapper<'_>,
     raw_path: &str,
     span: HclSpan,
 ) -> MapResult<FilePlace> {
-    let resolved_path = find(mapper.around.files, mapper.around.folder, raw_path);
+    let resolved_path = resolve_template_path(mapper.around.files, mapper.around.folder, raw_path);
     let kind = |path: &String| mapper.around.files.kind(path);
     match resolved_path.as_ref().ok().and_then(kind) {
         Some(FileKind::File) => Ok(FilePlace::Path(resolved_path.unwrap_or_default())),
@@ -515,7 +517,7 @@ pub(super) fn local(
                 format!("`{raw_path}` is not in the repository, and workers do not have it");
             let hint = format!(
                 "add a download URL next to `template`: {}",
-                download(raw_path)
+                download_entry(raw_path)
             );
             let problem = TemplateProblem::reference(span, message).hint(hint);
             Err(mapper.problems.push(problem))
@@ -524,7 +526,7 @@ pub(super) fn local(
 }
 
 /// The pipeline entry that tells workers where to download a file.
-pub(crate) fn download(raw_url: &str) -> String {
+pub(crate) fn download_entry(raw_url: &str) -> String {
     let url = match raw_url.contains("://") {
         true => raw_url,
         false => "https://...",
@@ -577,14 +579,14 @@ pub(super) fn checksum_of(
         let message = format!("`iso_checksum` is {raw_checksum:?}; a remote disk needs one here");
         let hint = format!(
             "`curl -L URL | sha256sum` prints it; add it next to `template`: {}",
-            download(url)
+            download_entry(url)
         );
         mapper.refuse(span, message, hint)
     })
 }
 
 /// Infers the architecture from the source's names.
-pub(super) fn arch(settings: &BlockSettings) -> Arch {
+pub(super) fn infer_arch(settings: &BlockSettings) -> Arch {
     let names = ["image_sku", "source", "iso_url", "iso_urls", "qemu_binary"];
     let texts = names.iter().filter_map(|name| settings.get(name));
     let is_arm = texts.map(|setting| setting.value.to_json().to_string());
@@ -596,7 +598,7 @@ pub(super) fn arch(settings: &BlockSettings) -> Arch {
 }
 
 /// The disk size that the template specifies, if any.
-fn disk(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> DiskSpec {
+fn disk_spec(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> DiskSpec {
     let gibibytes = mapper.text(settings, "os_disk_size_gb").ok().flatten();
     let size_text = match gibibytes {
         Some(number) => Some(format!("{number}G")),
@@ -633,7 +635,7 @@ fn disk(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> DiskSpec {
     }
 }
 
-fn destination(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> ImageDestination {
+fn image_destination(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> ImageDestination {
     // This is only a suggestion for a pipeline file, so missing or invalid values do not matter.
     let saved_problems = mapper.problems.clone();
     let was_open = std::mem::replace(&mut mapper.is_open, true);

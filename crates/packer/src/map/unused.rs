@@ -1,6 +1,6 @@
 //! Reports the settings of a source that nothing has read, so that none is dropped silently.
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use super::mapper::BuildMapper;
 use super::{PartOutcome, TemplatePart};
@@ -56,14 +56,18 @@ const LASTING: [(&str, &str, &str); 7] = [
 
 /// Warns about unread settings that are misspelled or would change the image. Returns a part that
 /// names the others.
-pub(super) fn report(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Option<TemplatePart> {
+pub(super) fn report_unused_settings(
+    mapper: &mut BuildMapper<'_>,
+    source: &BlockSettings,
+) -> Option<TemplatePart> {
     let known_names = known_settings(&source.label);
     let mut harmless: Vec<String> = Vec::new();
     for (name, span) in source.unknown() {
         let is_unknown = !known_names.is_empty() && !known_names.contains(&name.as_str());
         let problem = match is_unknown {
-            true => Some(unknown(source, &name, span, &known_names)),
-            false => misspelled_login(source, &name, span).or_else(|| lasting(source, &name, span)),
+            true => Some(unknown_setting_problem(source, &name, span, &known_names)),
+            false => misspelled_login(source, &name, span)
+                .or_else(|| lasting_effect_problem(source, &name, span)),
         };
         match problem {
             Some(problem) => _ = mapper.problems.push(problem.warning()),
@@ -95,7 +99,7 @@ pub(super) fn warn_about_unknown(mapper: &mut BuildMapper<'_>, block: &BlockSett
     let known_names = known_settings(kind);
     for (name, span) in block.unknown() {
         if !known_names.is_empty() && !known_names.contains(&name.as_str()) {
-            let near = nearest(&name, known_names.iter().copied());
+            let near = nearest_match(&name, known_names.iter().copied());
             let problem = TemplateProblem::unknown_key(span, &name, &format!("`{kind}`"), near);
             mapper.problems.push(problem.warning());
         }
@@ -111,7 +115,7 @@ fn known_settings(kind: &str) -> Vec<&'static str> {
         .collect()
 }
 
-fn unknown(
+fn unknown_setting_problem(
     source: &BlockSettings,
     name: &str,
     span: HclSpan,
@@ -122,15 +126,16 @@ fn unknown(
         span,
         name,
         &owner,
-        nearest(name, known_names.iter().copied()),
+        nearest_match(name, known_names.iter().copied()),
     )
 }
 
 /// The settings of most sources are not known, but a mistake in this one changes who runs the steps.
 fn misspelled_login(source: &BlockSettings, name: &str, span: HclSpan) -> Option<TemplateProblem> {
     const LOGIN: &str = "ssh_username";
-    let is_near = name.starts_with("ssh") && nearest(name, [LOGIN]).is_some();
-    (is_near && source.get(LOGIN).is_none()).then(|| unknown(source, name, span, &[LOGIN]))
+    let is_near = name.starts_with("ssh") && nearest_match(name, [LOGIN]).is_some();
+    (is_near && source.get(LOGIN).is_none())
+        .then(|| unknown_setting_problem(source, name, span, &[LOGIN]))
 }
 
 /// Warns if a provisioner's `only` or `except` names none of the template's `builds`.
@@ -151,7 +156,7 @@ pub(super) fn warn_about_filters(
             if !builds.iter().any(|it| *it == name || it.ends_with(&ending)) {
                 let message = format!("`{key}` names `{name}`, but no build has that source");
                 let mut problem = TemplateProblem::reference(setting.span, message);
-                if let Some(near) = nearest(&name, builds.iter().map(String::as_str)) {
+                if let Some(near) = nearest_match(&name, builds.iter().map(String::as_str)) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 mapper.problems.push(problem.warning());
@@ -160,7 +165,11 @@ pub(super) fn warn_about_filters(
     }
 }
 
-fn lasting(source: &BlockSettings, name: &str, span: HclSpan) -> Option<TemplateProblem> {
+fn lasting_effect_problem(
+    source: &BlockSettings,
+    name: &str,
+    span: HclSpan,
+) -> Option<TemplateProblem> {
     let mut rules = LASTING.iter();
     let (_, consequence, hint) =
         rules.find(|(names, ..)| names.split(' ').any(|known| known == name))?;
@@ -169,14 +178,14 @@ fn lasting(source: &BlockSettings, name: &str, span: HclSpan) -> Option<Template
         None => source.blocks(name).next().is_none(),
         Some(HclValue::List(items)) => items.is_empty(),
         Some(HclValue::Object(items)) => items.is_empty(),
-        Some(value) if name == "shutdown_command" => only_shuts_down(&text(value)),
-        Some(value) => matches!(text(value).as_str(), "" | "false"),
+        Some(value) if name == "shutdown_command" => only_shuts_down(&display_text(value)),
+        Some(value) => matches!(display_text(value).as_str(), "" | "false"),
     };
     let message = format!("`{name}` is ignored: {consequence}");
     (!is_idle).then(|| TemplateProblem::refused(span, message).hint(*hint))
 }
 
-fn text(value: &HclValue) -> String {
+fn display_text(value: &HclValue) -> String {
     match value {
         HclValue::Later(later) => later.to_string(),
         value => value.to_text().unwrap_or_default(),

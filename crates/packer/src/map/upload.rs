@@ -2,15 +2,15 @@
 
 use oast_model::pipeline::{BakeStep, CopyFiles, OsFamily, RunStep, StepAction};
 
-use super::command::quoted;
-use super::launcher::word;
+use super::command::shell_quote;
+use super::launcher::quote_path;
 use super::mapper::{BuildMapper, MapResult};
 use super::sysprep;
 use crate::files::FileKind;
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
 
-pub(super) fn map(
+pub(super) fn map_file_provisioner(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     notes: &mut Vec<String>,
@@ -38,7 +38,7 @@ pub(super) fn map(
         notes.push(note.to_owned());
         return Ok(Vec::new());
     }
-    let mut to = target(mapper, settings, &to)?;
+    let mut to = target_path(mapper, settings, &to)?;
     let is_on_d = to.to_lowercase().starts_with("d:") && is_temporary(&to);
     if mapper.on_azure && mapper.os == OsFamily::Windows && is_on_d {
         let note = format!(
@@ -74,7 +74,7 @@ pub(super) fn map(
     if let Some(content) = mapper.text(settings, "content")? {
         // Packer uploads a temporary file, which only its owner can read.
         let umask = mapper.login.as_ref().map_or("", |_| "umask 077\n");
-        let (content, file) = (quoted(&content), word(&to));
+        let (content, file) = (shell_quote(&content), quote_path(&to));
         let mut run = RunStep::new(format!("{umask}printf '%s' {content} > {file}\n"));
         run.login.clone_from(&mapper.login);
         run.machine = true;
@@ -110,7 +110,7 @@ pub(super) fn map(
             }
         }
         if mapper.has_logins && mapper.os == OsFamily::Linux {
-            let copy = upload(mapper, &from, &raw_path, to);
+            let copy = upload_copy(mapper, &from, &raw_path, to);
             steps.push(mapper.step(settings, None, StepAction::Copy(copy)));
             continue;
         }
@@ -121,7 +121,7 @@ pub(super) fn map(
         let is_there = mapper.os == OsFamily::Windows || THERE.contains(&to.trim_end_matches('/'));
         let (to, then) = match is_named {
             true if is_there => (inside, None),
-            true => (MEANWHILE.to_owned(), Some(put(to, &inside))),
+            true => (MEANWHILE.to_owned(), Some(copy_directory_step(to, &inside))),
             false => (to.clone(), None),
         };
         let copy = CopyFiles::new(if from.is_empty() { "." } else { &from }, to);
@@ -136,7 +136,7 @@ pub(super) fn map(
 }
 
 /// The upload of the repository's path `from`, which the template names as `raw_path`.
-fn upload(mapper: &BuildMapper<'_>, from: &str, raw_path: &str, to: &str) -> CopyFiles {
+fn upload_copy(mapper: &BuildMapper<'_>, from: &str, raw_path: &str, to: &str) -> CopyFiles {
     // `folder/` and `folder/.` mean the directory's content, and the top directory has no name.
     let is_content = raw_path.ends_with('/') || raw_path.rsplit('/').next() == Some(".");
     let from = match from {
@@ -187,11 +187,11 @@ const THERE: [&str; 15] = [
 const MEANWHILE: &str = "/var/tmp/oast-upload";
 
 /// Copies the directory into its target, or to the target's path if that does not exist.
-fn put(to: &str, inside: &str) -> RunStep {
+fn copy_directory_step(to: &str, inside: &str) -> RunStep {
     let mut run = RunStep::new(format!(
         "to={}\nif [ -d \"$to\" ]; then to={}; fi\nmkdir -p \"$to\"\ncp -a {MEANWHILE}/. \"$to/\"\nrm -rf {MEANWHILE}\n",
-        quoted(to),
-        quoted(inside),
+        shell_quote(to),
+        shell_quote(inside),
     ));
     run.machine = true;
     run.network = oast_model::pipeline::StepNetwork::None;
@@ -199,7 +199,11 @@ fn put(to: &str, inside: &str) -> RunStep {
 }
 
 /// The path in the image. A relative path is in the home directory, which is `~` for a login.
-fn target(mapper: &mut BuildMapper<'_>, settings: &BlockSettings, to: &str) -> MapResult<String> {
+fn target_path(
+    mapper: &mut BuildMapper<'_>,
+    settings: &BlockSettings,
+    to: &str,
+) -> MapResult<String> {
     if mapper.os == OsFamily::Windows {
         return Ok(to.to_owned());
     }

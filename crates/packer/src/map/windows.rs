@@ -50,7 +50,7 @@ const KNOWN: [&str; 22] = [
 ];
 
 /// `powershell` and `windows-shell`.
-pub(super) fn scripts(
+pub(super) fn map_script_provisioner(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
     notes: &mut Vec<String>,
@@ -81,7 +81,7 @@ pub(super) fn scripts(
         Err(line) => {
             let message = format!(
                 "`{}` is combined with Sysprep, which the farm runs itself when all steps are done",
-                shell::short(line)
+                shell::shorten_line(line)
             );
             let hint = "do it earlier, in a provisioner without Sysprep";
             return Err(mapper.refuse(settings.span, message, hint));
@@ -94,14 +94,18 @@ pub(super) fn scripts(
     if !inline.is_empty() {
         let mut run = common.clone();
         let command = match is_batch {
-            true => batch(&inline),
+            true => batch_file_script(&inline),
             false => format!("{}\n", inline.join("\n")),
         };
         run.command = match names_temporary(mapper, &text) {
             true => temp_disk_copy_command() + &command,
             false => command,
         };
-        steps.push(mapper.step(settings, Some(first(&inline)), StepAction::Run(run)));
+        steps.push(mapper.step(
+            settings,
+            Some(title_from_first_line(&inline)),
+            StepAction::Run(run),
+        ));
     }
     for file in files {
         let raw_path = mapper.text_of(&file.value, file.span, &[])?;
@@ -159,7 +163,7 @@ fn refuse_sysprep(mapper: &mut BuildMapper<'_>, script: &str, span: HclSpan) -> 
     mapper.refuse(span, message, hint)
 }
 
-fn first(lines: &[String]) -> String {
+fn title_from_first_line(lines: &[String]) -> String {
     let line = lines
         .iter()
         .map(|line| line.trim())
@@ -168,7 +172,7 @@ fn first(lines: &[String]) -> String {
 }
 
 /// Runs `cmd` commands through a batch file.
-fn batch(lines: &[String]) -> String {
+fn batch_file_script(lines: &[String]) -> String {
     // A here-string ends only at its own terminator line, and nothing in it is expanded.
     format!(
         "$file = Join-Path $env:TEMP 'oast-step.cmd'\n@'\n@echo off\n{}\n'@ | Set-Content -Encoding Ascii $file\n\
@@ -178,7 +182,7 @@ fn batch(lines: &[String]) -> String {
 }
 
 /// Maps `windows-update`: the search, and the filters that include or exclude updates.
-pub(super) fn updates(
+pub(super) fn map_windows_update(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
 ) -> MapResult<Vec<BakeStep>> {

@@ -1,9 +1,10 @@
 //! Templates in HCL.
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
 use super::{
-    BuildBlock, BuildSource, LocalValue, ParsedTemplate, ValidationRule, VariableBlock, reference,
+    BuildBlock, BuildSource, LocalValue, ParsedTemplate, ValidationRule, VariableBlock,
+    normalize_source_ref,
 };
 use crate::evaluate::kind;
 use crate::problem::{TemplateProblem, TemplateProblems};
@@ -25,7 +26,7 @@ const BLOCKS: [&str; 9] = [
 ];
 
 /// Adds what a file declares.
-pub(super) fn read(
+pub(super) fn read_declarations(
     text: &str,
     file: u16,
     template: &mut ParsedTemplate,
@@ -42,12 +43,12 @@ pub(super) fn read(
     }
     for block in body.blocks {
         match (block.kind.as_str(), block.labels.len()) {
-            ("variable", 1) => variable(block, template, problems),
+            ("variable", 1) => read_variable_block(block, template, problems),
             ("variables", 0) => {
                 for attribute in block.body.attributes {
                     let name = attribute.name;
                     let default = Some(attribute.value);
-                    declare(
+                    declare_variable(
                         template,
                         problems,
                         untyped_variable(name, attribute.span, default),
@@ -56,7 +57,7 @@ pub(super) fn read(
             }
             ("locals", 0) => {
                 for attribute in block.body.attributes {
-                    local(
+                    declare_local(
                         template,
                         problems,
                         attribute.name,
@@ -78,7 +79,7 @@ pub(super) fn read(
                 match expression {
                     Some(found) => {
                         let value = found.value.clone();
-                        local(template, problems, name, block.span, value, sensitive);
+                        declare_local(template, problems, name, block.span, value, sensitive);
                     }
                     None => {
                         let message = format!("local `{name}` has no `expression`");
@@ -89,7 +90,7 @@ pub(super) fn read(
             ("data", 2) => declare_block(block, &mut template.data, problems),
             ("source", 2) => declare_block(block, &mut template.sources, problems),
             ("build", 0) => {
-                let build = build(block, problems);
+                let build = read_build_block(block, problems);
                 template.builds.push(build);
             }
             ("packer", 0) => {
@@ -122,7 +123,7 @@ pub(super) fn read(
             (other, _) => {
                 let mut problem =
                     TemplateProblem::syntax(block.span, format!("unknown block `{other}`"));
-                problem = match (nearest(other, BLOCKS), other) {
+                problem = match (nearest_match(other, BLOCKS), other) {
                     (_, "provisioner" | "post-processor") => {
                         problem.hint("it belongs in `build { ... }`")
                     }
@@ -151,7 +152,7 @@ pub(super) fn untyped_variable(
     }
 }
 
-pub(super) fn declare(
+pub(super) fn declare_variable(
     template: &mut ParsedTemplate,
     problems: &mut TemplateProblems,
     variable: VariableBlock,
@@ -168,7 +169,7 @@ pub(super) fn declare(
     template.variables.push(variable);
 }
 
-fn local(
+fn declare_local(
     template: &mut ParsedTemplate,
     problems: &mut TemplateProblems,
     name: String,
@@ -212,7 +213,11 @@ fn is_true(body: &HclBody, name: &str) -> bool {
     matches!(kind, Some(ExprKind::Bool(true)))
 }
 
-fn variable(block: HclBlock, template: &mut ParsedTemplate, problems: &mut TemplateProblems) {
+fn read_variable_block(
+    block: HclBlock,
+    template: &mut ParsedTemplate,
+    problems: &mut TemplateProblems,
+) {
     let mut found = untyped_variable(block.labels[0].0.clone(), block.span, None);
     found.is_sensitive = is_true(&block.body, "sensitive");
     for attribute in block.body.attributes {
@@ -229,7 +234,7 @@ fn variable(block: HclBlock, template: &mut ParsedTemplate, problems: &mut Templ
                 let message = format!("unknown key `{other}` in a variable");
                 let known_keys = ["type", "default", "description", "sensitive", "validation"];
                 let mut problem = TemplateProblem::syntax(attribute.span, message);
-                if let Some(near) = nearest(other, known_keys) {
+                if let Some(near) = nearest_match(other, known_keys) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 problems.push(problem);
@@ -259,7 +264,7 @@ fn variable(block: HclBlock, template: &mut ParsedTemplate, problems: &mut Templ
             }
         }
     }
-    declare(template, problems, found);
+    declare_variable(template, problems, found);
 }
 
 /// Whether an item of `sources` uses a variable or a local.
@@ -276,7 +281,7 @@ fn check_keys(block: &HclBlock, known_keys: &[&str], problems: &mut TemplateProb
         if !known_keys.contains(&name) {
             let (owner, near) = (
                 format!("`{}`", block.kind),
-                nearest(name, known_keys.iter().copied()),
+                nearest_match(name, known_keys.iter().copied()),
             );
             problems
                 .push(TemplateProblem::unknown_key(attribute.span, name, &owner, near).warning());
@@ -290,7 +295,7 @@ fn warn_about_registry(span: HclSpan, problems: &mut TemplateProblems) {
     problems.push(TemplateProblem::refused(span, message).hint(hint).warning());
 }
 
-fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
+fn read_build_block(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
     let mut build = BuildBlock {
         span: block.span,
         ..BuildBlock::default()
@@ -321,7 +326,7 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                     };
                     match source_reference {
                         Some(source_reference) => build.sources.push(BuildSource {
-                            reference: reference(&source_reference),
+                            reference: normalize_source_ref(&source_reference),
                             span: item.span,
                             body: HclBody::default(),
                             item: None,
@@ -338,7 +343,7 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                 let message = format!("unknown key `{other}` in a build");
                 let known_keys = ["name", "description", "sources"];
                 let mut problem = TemplateProblem::syntax(attribute.span, message);
-                if let Some(near) = nearest(other, known_keys) {
+                if let Some(near) = nearest_match(other, known_keys) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 problems.push(problem);
@@ -355,7 +360,7 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                     .map(|(label, _)| label.as_str())
                     .collect();
                 build.sources.push(BuildSource {
-                    reference: reference(&labels.join(".")),
+                    reference: normalize_source_ref(&labels.join(".")),
                     span: inner.span,
                     body: inner.body,
                     item: None,
@@ -374,7 +379,7 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                     inner.span,
                     format!("unknown block `{other}` in a build"),
                 );
-                if let Some(near) = nearest(other, known_keys) {
+                if let Some(near) = nearest_match(other, known_keys) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 problems.push(problem);

@@ -3,9 +3,9 @@
 //! `{{user "x"}}` stays in the strings. As for HCL, the engine expands it when a plugin's settings
 //! are read.
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 
-use super::hcl::{declare, untyped_variable};
+use super::hcl::{declare_variable, untyped_variable};
 use super::{BuildBlock, BuildSource, ParsedTemplate};
 use crate::problem::{TemplateProblem, TemplateProblems};
 use crate::syntax::json::{JsonKind, JsonNode, parse};
@@ -32,7 +32,7 @@ fn check_keys(json: &JsonNode, problems: &mut TemplateProblems) {
         if KEYS.contains(&name.as_str()) || name.starts_with('_') {
             continue;
         }
-        let near = nearest(name, KEYS);
+        let near = nearest_match(name, KEYS);
         let problem = TemplateProblem::unknown_key(*span, name, "the template", near);
         problems.push(match near {
             Some("description" | "min_packer_version" | "push") | None => problem.warning(),
@@ -42,7 +42,7 @@ fn check_keys(json: &JsonNode, problems: &mut TemplateProblems) {
 }
 
 /// Adds what a template declares.
-pub(super) fn read(
+pub(super) fn read_declarations(
     text: &str,
     file: u16,
     template: &mut ParsedTemplate,
@@ -64,10 +64,10 @@ pub(super) fn read(
         .unwrap_or_default()
     {
         // `null` means that a value is required.
-        let default = (value.kind != JsonKind::Null).then(|| expr(value));
+        let default = (value.kind != JsonKind::Null).then(|| json_to_expr(value));
         let mut variable = untyped_variable(name.clone(), *span, default);
         variable.is_sensitive = secret.contains(&name.as_str());
-        declare(template, problems, variable);
+        declare_variable(template, problems, variable);
     }
     let mut build = BuildBlock {
         span: json.span,
@@ -78,7 +78,7 @@ pub(super) fn read(
         .map(JsonNode::items)
         .unwrap_or_default()
     {
-        let Some(block) = block(builder, "source", problems) else {
+        let Some(block) = json_to_block(builder, "source", problems) else {
             continue;
         };
         let kind = block.labels[0].0.clone();
@@ -112,11 +112,11 @@ pub(super) fn read(
     {
         build
             .provisioners
-            .extend(block(provisioner, "provisioner", problems));
+            .extend(json_to_block(provisioner, "provisioner", problems));
     }
     build.cleanup.extend(
         json.get("error-cleanup-provisioner")
-            .and_then(|one| block(one, "error-cleanup-provisioner", problems)),
+            .and_then(|one| json_to_block(one, "error-cleanup-provisioner", problems)),
     );
     for row in json
         .get("post-processors")
@@ -131,14 +131,14 @@ pub(super) fn read(
         };
         let row = row
             .iter()
-            .filter_map(|one| block(one, "post-processor", problems));
+            .filter_map(|one| json_to_block(one, "post-processor", problems));
         build.processors.push(row.collect());
     }
     template.builds.push(build);
 }
 
 /// `{"type": "shell", ...}`; a post-processor may be its type alone.
-fn block(json: &JsonNode, word: &str, problems: &mut TemplateProblems) -> Option<HclBlock> {
+fn json_to_block(json: &JsonNode, word: &str, problems: &mut TemplateProblems) -> Option<HclBlock> {
     let kind = json.get("type").unwrap_or(json);
     let Some(kind) = kind.text() else {
         let message = format!("a {word} needs a `type`");
@@ -149,7 +149,7 @@ fn block(json: &JsonNode, word: &str, problems: &mut TemplateProblems) -> Option
     let attributes = entries.map(|(name, span, value)| HclAttribute {
         name: name.clone(),
         span: *span,
-        value: expr(value),
+        value: json_to_expr(value),
     });
     let mut body = HclBody {
         attributes: attributes.collect(),
@@ -169,7 +169,7 @@ fn block(json: &JsonNode, word: &str, problems: &mut TemplateProblems) -> Option
                 .map(|(name, span, value)| HclAttribute {
                     name: name.clone(),
                     span: *span,
-                    value: expr(value),
+                    value: json_to_expr(value),
                 });
             body.blocks.push(HclBlock {
                 kind: inner.name,
@@ -202,7 +202,7 @@ const BLOCKS: [&str; 5] = [
     "target_region",
 ];
 
-fn expr(json: &JsonNode) -> HclExpr {
+fn json_to_expr(json: &JsonNode) -> HclExpr {
     let kind = match &json.kind {
         JsonKind::Null => ExprKind::Null,
         JsonKind::Bool(truth) => ExprKind::Bool(*truth),
@@ -210,11 +210,13 @@ fn expr(json: &JsonNode) -> HclExpr {
             HclNumber::parse(number).map_or(ExprKind::Null, ExprKind::Number)
         }
         JsonKind::Text(text) => return HclExpr::text(text.as_str(), json.span),
-        JsonKind::List(items) => ExprKind::List(items.iter().map(expr).collect()),
+        JsonKind::List(items) => ExprKind::List(items.iter().map(json_to_expr).collect()),
         JsonKind::Map(entries) => ExprKind::Object(
             entries
                 .iter()
-                .map(|(name, span, value)| (HclExpr::text(name.as_str(), *span), expr(value)))
+                .map(|(name, span, value)| {
+                    (HclExpr::text(name.as_str(), *span), json_to_expr(value))
+                })
                 .collect(),
         ),
     };
@@ -222,7 +224,11 @@ fn expr(json: &JsonNode) -> HclExpr {
 }
 
 /// Parses a JSON variable file.
-pub(super) fn values(text: &str, file: u16, problems: &mut TemplateProblems) -> HclBody {
+pub(super) fn parse_variable_file(
+    text: &str,
+    file: u16,
+    problems: &mut TemplateProblems,
+) -> HclBody {
     let Some(json) = problems.take(parse(text, file)) else {
         return HclBody::default();
     };
@@ -232,7 +238,7 @@ pub(super) fn values(text: &str, file: u16, problems: &mut TemplateProblems) -> 
         .map(|(name, span, value)| HclAttribute {
             name: name.clone(),
             span: *span,
-            value: expr(value),
+            value: json_to_expr(value),
         });
     HclBody {
         attributes: attributes.collect(),

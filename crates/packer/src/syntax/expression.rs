@@ -50,7 +50,7 @@ impl HclParser<'_> {
         let mut left = self.unary()?;
         loop {
             self.skip_whitespace();
-            let Some((token, operator, strength)) = operator(self.rest()) else {
+            let Some((token, operator, strength)) = leading_operator(self.rest()) else {
                 return Ok(left);
             };
             if strength < least {
@@ -216,11 +216,11 @@ impl HclParser<'_> {
                 self.within(false, |parser| parser.object(start))
             }
             Some(b'"') => {
-                let parts = text::quoted(self)?;
+                let parts = text::parse_quoted_string(self)?;
                 self.finish_expr(ExprKind::Template(parts), start)
             }
             Some(b'<') if self.rest().starts_with("<<") => {
-                let parts = text::heredoc(self)?;
+                let parts = text::parse_heredoc(self)?;
                 self.finish_expr(ExprKind::Template(parts), start)
             }
             Some(b'0'..=b'9') => self.number(),
@@ -453,7 +453,7 @@ impl HclParser<'_> {
 }
 
 /// The operator at the start of a text, and its precedence.
-fn operator(rest: &str) -> Option<(&'static str, BinaryOperator, u8)> {
+fn leading_operator(rest: &str) -> Option<(&'static str, BinaryOperator, u8)> {
     const OPERATORS: [(&str, BinaryOperator, u8); 13] = [
         ("||", BinaryOperator::Or, 0),
         ("&&", BinaryOperator::And, 1),

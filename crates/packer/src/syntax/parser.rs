@@ -57,7 +57,7 @@ impl<'a> HclParser<'a> {
     /// Reads a text that is a template, such as a file that `templatefile` fills in.
     pub fn template_alone(mut self) -> Result<HclExpr, ErrorReported> {
         let start = self.at;
-        let parts = text::template(&mut self)?;
+        let parts = text::parse_template(&mut self)?;
         self.finish_expr(ExprKind::Template(parts), start)
     }
 
@@ -273,7 +273,7 @@ impl<'a> HclParser<'a> {
         while self.peek() != Some(b'{') {
             let start = self.at;
             let label = match self.peek() {
-                Some(b'"') => text::label(self)?,
+                Some(b'"') => text::parse_label(self)?,
                 _ => match self.identifier() {
                     Some(label) => label.to_owned(),
                     None => return Err(self.unexpected("`=` or `{`")),

@@ -30,9 +30,9 @@ enum DirectiveEnd<'a> {
 }
 
 /// Parses a block label: a quoted string without interpolations.
-pub(super) fn label(parser: &mut HclParser<'_>) -> Result<String, ErrorReported> {
+pub(super) fn parse_label(parser: &mut HclParser<'_>) -> Result<String, ErrorReported> {
     let start = parser.at;
-    let parts = quoted(parser)?;
+    let parts = parse_quoted_string(parser)?;
     match parts.as_slice() {
         [] => Ok(String::new()),
         [StringPart::Text(text)] => Ok(text.clone()),
@@ -41,21 +41,23 @@ pub(super) fn label(parser: &mut HclParser<'_>) -> Result<String, ErrorReported>
 }
 
 /// `"..."`
-pub(super) fn quoted(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, ErrorReported> {
+pub(super) fn parse_quoted_string(
+    parser: &mut HclParser<'_>,
+) -> Result<Vec<StringPart>, ErrorReported> {
     parser.at += 1;
-    let pieces = parser.within(false, |parser| pieces(parser, DirectiveEnd::Quote))?;
+    let pieces = parser.within(false, |parser| parse_pieces(parser, DirectiveEnd::Quote))?;
     parser.at += 1;
     nest_directives(parser, pieces)
 }
 
 /// Parses the whole input as a template.
-pub(super) fn template(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, ErrorReported> {
-    let pieces = pieces(parser, DirectiveEnd::File)?;
+pub(super) fn parse_template(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, ErrorReported> {
+    let pieces = parse_pieces(parser, DirectiveEnd::File)?;
     nest_directives(parser, pieces)
 }
 
 /// `<<MARKER` and `<<-MARKER`
-pub(super) fn heredoc(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, ErrorReported> {
+pub(super) fn parse_heredoc(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, ErrorReported> {
     let start = parser.at;
     parser.at += 2;
     let flush = parser.take("-");
@@ -69,18 +71,20 @@ pub(super) fn heredoc(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, Err
     if !line_ends {
         return Err(parser.syntax_error(start, "nothing can follow the heredoc marker on its line"));
     }
-    let mut pieces = parser.within(false, |parser| pieces(parser, DirectiveEnd::Marker(marker)))?;
+    let mut pieces = parser.within(false, |parser| {
+        parse_pieces(parser, DirectiveEnd::Marker(marker))
+    })?;
     // Stop after the marker; the newline belongs to the enclosing construct.
     let blanks = parser.rest().len() - parser.rest().trim_start().len();
     parser.at += blanks + marker.len();
     if flush {
-        unindent(&mut pieces);
+        unindent_heredoc(&mut pieces);
     }
     nest_directives(parser, pieces)
 }
 
 /// Parses pieces up to the terminator, without consuming it.
-fn pieces(
+fn parse_pieces(
     parser: &mut HclParser<'_>,
     end: DirectiveEnd<'_>,
 ) -> Result<Vec<TextPiece>, ErrorReported> {
@@ -127,7 +131,7 @@ fn pieces(
                 let message = "a quoted string cannot span lines";
                 return Err(parser.syntax_error_with_hint(start, message, Some(hint)));
             }
-            '\\' if end == DirectiveEnd::Quote => escape(parser, &mut text)?,
+            '\\' if end == DirectiveEnd::Quote => parse_escape(parser, &mut text)?,
             '$' | '%' => {
                 let mut doubled = [0; 3];
                 doubled[0] = c as u8;
@@ -235,7 +239,7 @@ fn parse_sequence(
     Ok(piece)
 }
 
-fn escape(parser: &mut HclParser<'_>, text: &mut String) -> Result<(), ErrorReported> {
+fn parse_escape(parser: &mut HclParser<'_>, text: &mut String) -> Result<(), ErrorReported> {
     let start = parser.at;
     let sign = parser.rest().chars().nth(1);
     parser.at += 1 + sign.map_or(0, char::len_utf8);
@@ -272,7 +276,7 @@ fn escape(parser: &mut HclParser<'_>, text: &mut String) -> Result<(), ErrorRepo
 }
 
 /// Strips the common indentation of a `<<-` heredoc.
-fn unindent(pieces: &mut [TextPiece]) {
+fn unindent_heredoc(pieces: &mut [TextPiece]) {
     let mut least = usize::MAX;
     let mut begins = true;
     let mut first_of_line = Vec::new();

@@ -195,11 +195,11 @@ fn pack(entries: &[TestEntry]) -> Vec<u8> {
 }
 
 fn blob_path(blobs: &Path, digest: &str) -> PathBuf {
-    blobs.join(digest::digits(digest).expect("a digest of ours"))
+    blobs.join(digest::hex_digits(digest).expect("a digest of ours"))
 }
 
 fn write_blob(blobs: &Path, kind: &str, bytes: &[u8]) -> Value {
-    let digest = digest::of(bytes);
+    let digest = digest::sha256_of(bytes);
     fs::write(blob_path(blobs, &digest), bytes).expect("a writable folder");
     json!({ "mediaType": kind, "digest": digest, "size": bytes.len() })
 }

@@ -71,7 +71,7 @@ impl TestImage {
         let folder = Path::new("/var/tmp").join(format!("oast-stand-ins-{user}"));
         fs::create_dir_all(&folder).expect("a writable folder");
         let packages = packages.join(",");
-        let digest = digest::of(packages.as_bytes());
+        let digest = digest::sha256_of(packages.as_bytes());
         let name = format!("debian-12-{}", &digest[digest.len() - 12..]);
         let archive = folder.join(format!("{name}.tar"));
         // Tests in other processes wait for the first one.

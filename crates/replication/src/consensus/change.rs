@@ -5,7 +5,7 @@
 //! committed: GroupChange --validate_committed--> applied or skipped             (all members)
 //! ```
 //!
-//! [`plan`] uses leader-only knowledge: which members responded recently and how far each has
+//! [`plan_change`] uses leader-only knowledge: which members responded recently and how far each has
 //! replicated. [`validate_committed`] uses only replicated state, so all members reach the same
 //! verdict. It catches changes between proposal and commit, and guarantees that ids are never
 //! reused. Both functions are pure.
@@ -175,7 +175,7 @@ impl ChangeContext<'_> {
     }
 }
 
-fn single(kind: ConfChangeType, member: u64) -> ConfChangeSingle {
+fn single_conf_change(kind: ConfChangeType, member: u64) -> ConfChangeSingle {
     ConfChangeSingle {
         node_id: member,
         change_type: kind,
@@ -184,7 +184,11 @@ fn single(kind: ConfChangeType, member: u64) -> ConfChangeSingle {
 }
 
 /// Voter changes always use joint consensus, so there is only one path to test.
-fn configure(changes: Vec<ConfChangeSingle>, voters: bool, context: Vec<u8>) -> ConfChangeV2 {
+fn build_conf_change(
+    changes: Vec<ConfChangeSingle>,
+    voters: bool,
+    context: Vec<u8>,
+) -> ConfChangeV2 {
     ConfChangeV2 {
         transition: if voters {
             ConfChangeTransition::Implicit
@@ -198,7 +202,7 @@ fn configure(changes: Vec<ConfChangeSingle>, voters: bool, context: Vec<u8>) -> 
 }
 
 /// Encodes a [`wire::GroupChange`].
-pub(crate) fn context(request_id: &str, change: Wire) -> Vec<u8> {
+pub(crate) fn encode_group_change(request_id: &str, change: Wire) -> Vec<u8> {
     wire::GroupChange {
         request_id: request_id.to_owned(),
         change: Some(change),
@@ -207,7 +211,7 @@ pub(crate) fn context(request_id: &str, change: Wire) -> Vec<u8> {
 }
 
 /// Plans a membership change. Rejections suggest a fix.
-pub(crate) fn plan(
+pub(crate) fn plan_change(
     change: &MembershipChange,
     request_id: &str,
     change_context: &ChangeContext<'_>,
@@ -220,19 +224,19 @@ pub(crate) fn plan(
         }));
     }
     match change {
-        MembershipChange::AddLearners(addresses) => add(addresses, request_id, change_context),
+        MembershipChange::AddLearners(addresses) => plan_add(addresses, request_id, change_context),
         MembershipChange::Promote {
             member,
             replaces,
             disk_lost,
         } => {
             let replaces = replaces.map(|old| (old, *disk_lost));
-            promote(*member, replaces, request_id, change_context)
+            plan_promote(*member, replaces, request_id, change_context)
         }
         MembershipChange::Remove { member, disk_lost } => {
-            remove(*member, *disk_lost, request_id, change_context)
+            plan_remove(*member, *disk_lost, request_id, change_context)
         }
-        MembershipChange::Join { address, stamp } => join(address, *stamp, change_context),
+        MembershipChange::Join { address, stamp } => plan_join(address, *stamp, change_context),
         MembershipChange::Bind {
             member,
             stamp,
@@ -250,10 +254,10 @@ pub(crate) fn plan(
                         member: other,
                     })
                 }
-                _ => Ok(bind(*member, *stamp, &address)),
+                _ => Ok(plan_bind(*member, *stamp, &address)),
             }
         }
-        MembershipChange::Transfer(to) => transfer(*to, change_context),
+        MembershipChange::Transfer(to) => plan_leader_transfer(*to, change_context),
     }
 }
 
@@ -269,7 +273,7 @@ pub fn is_address(text: &str) -> bool {
         })
 }
 
-fn add(
+fn plan_add(
     addresses: &[String],
     request_id: &str,
     change_context: &ChangeContext<'_>,
@@ -295,18 +299,18 @@ fn add(
     let members: Vec<u64> = new.iter().map(|member| member.member).collect();
     let changes = members
         .iter()
-        .map(|member| single(ConfChangeType::AddLearnerNode, *member));
-    let context = context(
+        .map(|member| single_conf_change(ConfChangeType::AddLearnerNode, *member));
+    let context = encode_group_change(
         request_id,
         Wire::AddLearners(wire::AddLearners { members: new }),
     );
     Ok(ChangePlan::Configure(
-        configure(changes.collect(), false, context),
+        build_conf_change(changes.collect(), false, context),
         ChangeOutcome { members },
     ))
 }
 
-fn promote(
+fn plan_promote(
     member: u64,
     replaces: Option<(u64, bool)>,
     request_id: &str,
@@ -338,7 +342,7 @@ fn promote(
         });
     }
     voters.insert(member);
-    let mut changes = vec![single(ConfChangeType::AddNode, member)];
+    let mut changes = vec![single_conf_change(ConfChangeType::AddNode, member)];
     if let Some((old, disk_lost)) = replaces {
         change_context.check_member(old)?;
         if !voters.remove(&old) {
@@ -352,11 +356,11 @@ fn promote(
             return Ok(ChangePlan::HandOverFirst(to));
         }
         change_context.check_history(old, disk_lost)?;
-        changes.push(single(ConfChangeType::RemoveNode, old));
+        changes.push(single_conf_change(ConfChangeType::RemoveNode, old));
         members.push(old);
     }
     change_context.check_quorum(&voters)?;
-    let context = context(
+    let context = encode_group_change(
         request_id,
         Wire::Promote(wire::PromoteMember {
             member,
@@ -364,12 +368,12 @@ fn promote(
         }),
     );
     Ok(ChangePlan::Configure(
-        configure(changes, true, context),
+        build_conf_change(changes, true, context),
         ChangeOutcome { members },
     ))
 }
 
-fn remove(
+fn plan_remove(
     member: u64,
     disk_lost: bool,
     request_id: &str,
@@ -389,17 +393,17 @@ fn remove(
         }
     }
     change_context.check_history(member, disk_lost)?;
-    let context = context(request_id, Wire::Remove(wire::RemoveMember { member }));
-    let changes = vec![single(ConfChangeType::RemoveNode, member)];
+    let context = encode_group_change(request_id, Wire::Remove(wire::RemoveMember { member }));
+    let changes = vec![single_conf_change(ConfChangeType::RemoveNode, member)];
     let members = vec![member];
     Ok(ChangePlan::Configure(
-        configure(changes, votes, context),
+        build_conf_change(changes, votes, context),
         ChangeOutcome { members },
     ))
 }
 
-fn bind(member: u64, stamp: u64, address: &str) -> ChangePlan {
-    let context = context(
+fn plan_bind(member: u64, stamp: u64, address: &str) -> ChangePlan {
+    let context = encode_group_change(
         "",
         Wire::Bind(wire::BindMember {
             member,
@@ -411,7 +415,7 @@ fn bind(member: u64, stamp: u64, address: &str) -> ChangePlan {
     ChangePlan::Note(context, ChangeOutcome { members })
 }
 
-fn join(
+fn plan_join(
     address: &str,
     stamp: u64,
     change_context: &ChangeContext<'_>,
@@ -436,10 +440,10 @@ fn join(
         let address = address.to_owned();
         return Err(ChangeError::AnotherDirectory { address, member });
     }
-    Ok(bind(member, stamp, address))
+    Ok(plan_bind(member, stamp, address))
 }
 
-fn transfer(
+fn plan_leader_transfer(
     to: Option<u64>,
     change_context: &ChangeContext<'_>,
 ) -> Result<ChangePlan, ChangeError> {
@@ -475,7 +479,7 @@ fn transfer(
 ///
 /// # Errors
 /// The bytes are not a valid change, or were written by a newer binary.
-pub fn read(context: &[u8]) -> Result<wire::GroupChange, String> {
+pub fn decode_group_change(context: &[u8]) -> Result<wire::GroupChange, String> {
     let read = wire::GroupChange::decode(context).map_err(|error| error.to_string())?;
     match read.change {
         Some(_) => Ok(read),

@@ -197,7 +197,7 @@ impl<L: LogStore> RaftCore<L> {
         let node = RawNode::new(
             &config,
             RaftStorage::new(log, offer),
-            &logger::logger(member),
+            &logger::raft_logger(member),
         )
         .map_err(CoreError::Start)?;
         let mut core = RaftCore {
@@ -220,7 +220,7 @@ impl<L: LogStore> RaftCore<L> {
         voters.sort_unstable();
         let count = voters.len().max(1) as u64;
         let rank = voters.iter().position(|id| *id == raft.id).unwrap_or(0) as u64;
-        let slot = (rank + mix(self.seed ^ raft.term)) % count;
+        let slot = (rank + mix_bits(self.seed ^ raft.term)) % count;
         let spread = slot * self.election_ticks as u64 / count;
         let timeout = if self.barred {
             // The largest timeout that raft-rs accepts; `tick` stops short of it.
@@ -439,7 +439,7 @@ impl<L: LogStore> RaftCore<L> {
             return Ok(());
         };
         change(&mut meta);
-        persist(
+        persist_log_write(
             log,
             LogWrite {
                 meta: Some(meta),
@@ -537,7 +537,7 @@ impl<L: LogStore> RaftCore<L> {
         if write.reset || !write.entries.is_empty() || write.hard_state.is_some() {
             let began = write.sync.then(|| self.counters.start_timer()).flatten();
             let store = self.node.mut_store();
-            persist(&mut store.log, write)?;
+            persist_log_write(&mut store.log, write)?;
             self.counters.stop_timer(TimedOperation::Fsync, began);
             if installed.is_some() {
                 store.offer = installed;
@@ -644,8 +644,8 @@ impl<L: LogStore> RaftCore<L> {
         index: u64,
         context: &[u8],
     ) -> Result<Result<MemberTable, String>, CoreError> {
-        let change =
-            change::read(context).map_err(|problem| CoreError::Group { index, problem })?;
+        let change = change::decode_group_change(context)
+            .map_err(|problem| CoreError::Group { index, problem })?;
         let meta = self.meta().ok_or_else(|| CoreError::Group {
             index,
             problem: "this member has no configuration".to_owned(),
@@ -665,7 +665,7 @@ impl<L: LogStore> RaftCore<L> {
         position: LogPosition,
     ) -> Result<Option<DigestVerdict>, CoreError> {
         let index = entry.index;
-        let read = change::read(&entry.context);
+        let read = change::decode_group_change(&entry.context);
         let read = read.map_err(|problem| CoreError::Group { index, problem })?;
         if let Some(change::Wire::Verdict(verdict)) = read.change {
             return Ok(Some(verdict));
@@ -870,12 +870,12 @@ impl<L: LogStore> RaftCore<L> {
 }
 
 /// The only path for log writes. It also attaches operator advice to any panic in the store.
-fn persist<L: LogStore>(log: &mut L, write: LogWrite) -> Result<(), CoreError> {
+fn persist_log_write<L: LogStore>(log: &mut L, write: LogWrite) -> Result<(), CoreError> {
     with_panic_advice(DISK_FAILED, || log.write(write)).map_err(CoreError::Log)
 }
 
 /// SplitMix64's finaliser: spreads neighbouring inputs over the whole range.
-pub(crate) fn mix(value: u64) -> u64 {
+pub(crate) fn mix_bits(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -78,12 +78,12 @@ counters! {
 }
 
 /// Adds to a counter.
-pub(crate) fn count(counter: &AtomicU64, by: u64) {
+pub(crate) fn add_to_counter(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Ordering::Relaxed);
 }
 
 /// Sets a gauge value.
-pub(crate) fn set(value: &AtomicU64, to: u64) {
+pub(crate) fn set_gauge(value: &AtomicU64, to: u64) {
     value.store(to, Ordering::Relaxed);
 }
 

@@ -26,9 +26,9 @@ use raft::eraftpb::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::chain;
 use super::change::{ChangeError, ChangeOutcome, is_address};
-use super::counters::{RaftCounters, count};
+use super::counters::{RaftCounters, add_to_counter};
+use super::format_error_chain;
 use super::halt::HaltPolicy;
 use super::handle::{
     BatchedOutcome, DriverEvent, HandleState, HistoryHolder, ProposeReply, PublishedState,
@@ -51,7 +51,7 @@ use crate::store::state::{StateRoot, StateStore};
 mod fetch;
 
 use fetch::{FetchedSnapshot, SnapshotFetcher};
-pub use fetch::{make_snapshot, prepare};
+pub use fetch::{make_snapshot, prepare_snapshot};
 
 /// Events handled before the replica gets its turn.
 const MAX_EVENTS_PER_TURN: usize = 1024;
@@ -135,7 +135,7 @@ pub type DiskMember<M> =
 ///
 /// # Errors
 /// A [`MemberOpenError`], which suggests a fix.
-pub fn open<M: StateMachine>(setup: MemberSetup) -> Result<DiskMember<M>, MemberOpenError> {
+pub fn open_member<M: StateMachine>(setup: MemberSetup) -> Result<DiskMember<M>, MemberOpenError> {
     let stores = open::open_stores(&setup.directory, &setup.membership, &setup.stores)?;
     open_with(setup, stores)
 }
@@ -166,7 +166,7 @@ pub fn open_with<M: StateMachine, L: LogStore, R: StateRoot>(
         stores.identity.clone(),
     );
     let incarnation = oast_daemon::random::number();
-    let replica: RaftReplica<M, L, R> = open::replica(
+    let replica: RaftReplica<M, L, R> = open::open_replica(
         stores,
         &options,
         (incarnation, &membership.address),
@@ -362,7 +362,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
                     .map(String::as_str)
                     .or_else(|| panic.downcast_ref::<&str>().copied())
                     .unwrap_or("unknown panic");
-                let reason = match oast_daemon::panic::advice() {
+                let reason = match oast_daemon::panic::panic_advice() {
                     Some(advice) => format!("{advice} ({message})"),
                     None => format!("an invariant was violated: {message}"),
                 };
@@ -413,7 +413,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
                     None
                 };
             }
-            self.collect().map_err(|error| chain(&error))?;
+            self.collect().map_err(|error| format_error_chain(&error))?;
             self.propose();
             // Tick after handling messages, so that a queued heartbeat counts before a timeout.
             next_tick = self.pass_ticks(next_tick);
@@ -421,7 +421,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
             if self.tell_at.take_if(|at| *at <= ready).is_some() {
                 self.replica.broadcast_commit();
             }
-            self.turn().map_err(|error| chain(&error))?;
+            self.turn().map_err(|error| format_error_chain(&error))?;
             let turned = self.clock.monotonic();
             self.tell_at = match self.replica.commit_unsent() {
                 true => self.tell_at.or(Some(turned + self.options.tell_after)),
@@ -508,13 +508,13 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
                 for message in messages {
                     self.replica
                         .receive(message)
-                        .map_err(|error| chain(&error))?;
+                        .map_err(|error| format_error_chain(&error))?;
                 }
             }
             DriverEvent::LearnStamps(stamps) => {
                 self.replica
                     .learn_stamps(&stamps)
-                    .map_err(|error| chain(&error))?;
+                    .map_err(|error| format_error_chain(&error))?;
                 self.shared.roster.learn(&stamps);
             }
             DriverEvent::Unreachable(member) => self.replica.unreachable(member),
@@ -652,7 +652,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
                     let inbox = self.inbox.clone();
                     self.spawn("history", move || {
                         let first = gap.after.last + 1;
-                        let records = fetch::history(transport.as_ref(), letter, gap);
+                        let records = fetch::fetch_history(transport.as_ref(), letter, gap);
                         inbox.put(BackgroundResult::History { first, records });
                     });
                 }
@@ -712,7 +712,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
     /// Removes snapshot files superseded by the newest local one.
     fn sweep_snapshots(&self, ours: LogPosition) {
         if let Err(error) = self.shared.snapshot_store.sweep(ours) {
-            let error = chain(&error);
+            let error = format_error_chain(&error);
             tracing::warn!(error, "Failed to remove old snapshot files.");
         }
     }
@@ -727,7 +727,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
         if !self.replica.snapshot_in_progress()
             && let Err(error) = self.root.sweep(self.replica.state_dir())
         {
-            let error = chain(&error);
+            let error = format_error_chain(&error);
             tracing::warn!(
                 error,
                 "Failed to remove an old state directory; will retry at the next start."
@@ -762,7 +762,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
         {
             Ok(thread) => self.background.push(thread),
             Err(error) => {
-                count(&self.shared.counters.snapshots_failed, 1);
+                add_to_counter(&self.shared.counters.snapshots_failed, 1);
                 tracing::error!(%error, name, "Failed to spawn a thread.");
             }
         }

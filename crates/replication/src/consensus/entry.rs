@@ -54,7 +54,7 @@ pub fn encode(now_ms: u64, commands: Vec<EncodedCommand>) -> Vec<u8> {
 }
 
 /// Encodes an entry that carries nothing but its context.
-pub(crate) fn note(now_ms: u64) -> Vec<u8> {
+pub(crate) fn encode_without_commands(now_ms: u64) -> Vec<u8> {
     LogEntry {
         version: NOTE,
         now_ms,

@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::change::{ChangeError, ChangeOutcome, MembershipChange};
-use super::counters::{RaftCounters, count};
+use super::counters::{RaftCounters, add_to_counter};
 use super::machine::{EncodedCommand, StateMachine};
 use super::replica::{
     AppliedProposal, GossipMessage, LeadershipStatus, ProposeError, RaftRole, ReplicaReadError,
@@ -217,7 +217,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
         command: EncodedCommand,
     ) -> Result<AppliedProposal<M::Answer>, ProposeError> {
         if self.shared.roster.space() != SpaceLevel::Room {
-            count(&self.shared.counters.proposals_refused, 1);
+            add_to_counter(&self.shared.counters.proposals_refused, 1);
             return Err(ProposeError::NoSpace);
         }
         let (reply, answer) = oneshot::channel();
@@ -225,7 +225,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
         match self.shared.queue.try_send(event) {
             Ok(()) => answer.await.unwrap_or(Err(ProposeError::Stopped)),
             Err(TrySendError::Full(_)) => {
-                count(&self.shared.counters.proposals_overloaded, 1);
+                add_to_counter(&self.shared.counters.proposals_overloaded, 1);
                 Err(ProposeError::Overloaded)
             }
             Err(TrySendError::Disconnected(_)) => Err(ProposeError::Stopped),
@@ -250,7 +250,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
         };
         if self.shared.roster.space() != SpaceLevel::Room {
             let refused = many.commands.len() as u64;
-            count(&self.shared.counters.proposals_refused, refused);
+            add_to_counter(&self.shared.counters.proposals_refused, refused);
             many.refuse(ProposeError::NoSpace);
             return;
         }
@@ -259,7 +259,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
             self.shared.queue.try_send(DriverEvent::ProposeMany(many))
         {
             let refused = many.commands.len() as u64;
-            count(&self.shared.counters.proposals_overloaded, refused);
+            add_to_counter(&self.shared.counters.proposals_overloaded, refused);
             many.refuse(ProposeError::Overloaded);
         }
     }
@@ -456,7 +456,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
         match self.shared.queue.try_send(DriverEvent::Receive(messages)) {
             Ok(()) => Ok(()),
             Err(TrySendError::Full(_)) => {
-                count(&self.shared.counters.messages_dropped, count_of);
+                add_to_counter(&self.shared.counters.messages_dropped, count_of);
                 Ok(())
             }
             Err(TrySendError::Disconnected(_)) => Err(ReceiveError::Stopped),
@@ -480,7 +480,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
                 Ok(())
             }
             Err(stranger) => {
-                count(&self.shared.counters.batches_refused, 1);
+                add_to_counter(&self.shared.counters.batches_refused, 1);
                 if matches!(stranger, PeerRejection::WeAreRemade { .. }) {
                     self.send_event(DriverEvent::Halt(stranger.to_string()));
                 }
@@ -511,7 +511,7 @@ impl<M: StateMachine> ReplicaHandle<M> {
             .map_err(ServeError::Snapshot)?
             .inspect(|piece| {
                 let bytes = piece.len() as u64;
-                count(&self.shared.counters.snapshot_bytes_sent, bytes);
+                add_to_counter(&self.shared.counters.snapshot_bytes_sent, bytes);
             })
             .ok_or(ServeError::Gone)
     }

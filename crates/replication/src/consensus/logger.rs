@@ -23,6 +23,6 @@ impl Drain for ToTracing {
     }
 }
 
-pub(crate) fn logger(member: u64) -> Logger {
+pub(crate) fn raft_logger(member: u64) -> Logger {
     Logger::root(ToTracing { member }.fuse(), o!())
 }

@@ -21,9 +21,9 @@ use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, HardState};
 
-use super::chain;
 use super::core::{CoreError, RaftCore};
 use super::counters::RaftCounters;
+use super::format_error_chain;
 use super::machine::{StateLoadError, StateMachine, StateView as _};
 use super::options::{OptionsError, RaftOptions};
 use super::replica::{OpenedReplica, RaftReplica};
@@ -292,7 +292,7 @@ pub fn initialize_member<L: LogStore, R: StateRoot>(
             problem: "it is not among the initial members; leave that list empty to join a group",
         });
     }
-    log::validate(&stores.log).map_err(MemberOpenError::Log)?;
+    log::validate_log(&stores.log).map_err(MemberOpenError::Log)?;
     if let Some(meta) = stores.log.meta().cloned() {
         if meta.members.retired(member) && !meta.conf_state.voters_outgoing.contains(&member) {
             return Err(MemberOpenError::Removed { member });
@@ -385,7 +385,7 @@ fn fill_member_addresses<L: LogStore, R: StateRoot>(
 ///
 /// # Errors
 /// [`MemberOpenError`].
-pub fn replica<M: StateMachine, L: LogStore, R: StateRoot>(
+pub fn open_replica<M: StateMachine, L: LogStore, R: StateRoot>(
     stores: MemberStores<L, R>,
     options: &RaftOptions,
     (incarnation, address): (u64, &str),
@@ -398,7 +398,7 @@ pub fn replica<M: StateMachine, L: LogStore, R: StateRoot>(
         snapshot_store,
         identity,
     } = stores;
-    log::validate(&log).map_err(MemberOpenError::Log)?;
+    log::validate_log(&log).map_err(MemberOpenError::Log)?;
     let meta = log
         .meta()
         .cloned()
@@ -493,7 +493,7 @@ pub fn open_or_rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
                 problem,
                 "Rebuilding the state from a snapshot file and the log."
             );
-            rebuild(log, &meta, root, newest)
+            rebuild_state(log, &meta, root, newest)
         }
     }
 }
@@ -514,7 +514,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
                 source,
             });
         }
-        Err(error) => return Ok(Err(chain(&error))),
+        Err(error) => return Ok(Err(format_error_chain(&error))),
     };
     let applied = state.mark().position;
     if applied.index < meta.truncated.index {
@@ -540,10 +540,14 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
             )));
         }
     }
-    let loaded = M::load(&mut state.records().map(|record| record.map_err(|e| chain(&e))));
+    let loaded = M::load(
+        &mut state
+            .records()
+            .map(|record| record.map_err(|e| format_error_chain(&e))),
+    );
     let machine = match loaded {
         Ok(machine) => machine,
-        Err(error) => return Ok(Err(chain(&error))),
+        Err(error) => return Ok(Err(format_error_chain(&error))),
     };
     let expected_digest = state.digest();
     if expected_digest.is_some_and(|expected_digest| machine.view().digest() != expected_digest) {
@@ -552,7 +556,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
     Ok(Ok((state, machine)))
 }
 
-fn rebuild<M: StateMachine, L: LogStore, R: StateRoot>(
+fn rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
     log: &mut L,
     meta: &LogMeta,
     root: &R,
@@ -564,8 +568,12 @@ fn rebuild<M: StateMachine, L: LogStore, R: StateRoot>(
     };
     let state_dir = next_name(&meta.state_dir);
     let mut state = match newest {
-        Some(file) => restore(root, &state_dir, file)
-            .map_err(|error| lost(format!("the state cannot be rebuilt ({})", chain(&error))))?,
+        Some(file) => restore_state_store(root, &state_dir, file).map_err(|error| {
+            lost(format!(
+                "the state cannot be rebuilt ({})",
+                format_error_chain(&error)
+            ))
+        })?,
         None if [GENESIS, NOTHING].contains(&meta.truncated) => root
             .create(
                 &state_dir,
@@ -584,10 +592,14 @@ fn rebuild<M: StateMachine, L: LogStore, R: StateRoot>(
             )));
         }
     };
-    let machine = M::load(&mut state.records().map(|record| record.map_err(|e| chain(&e))))
-        .map_err(MemberOpenError::Load)?;
+    let machine = M::load(
+        &mut state
+            .records()
+            .map(|record| record.map_err(|e| format_error_chain(&e))),
+    )
+    .map_err(MemberOpenError::Load)?;
     if let Err(error) = root.salvage(&mut state, &meta.state_dir) {
-        let error = chain(&error);
+        let error = format_error_chain(&error);
         tracing::warn!(
             error,
             "The history of the old state is unusable; the other members have a copy."
@@ -607,17 +619,17 @@ fn rebuild<M: StateMachine, L: LogStore, R: StateRoot>(
 }
 
 /// Restores a state store from a verified snapshot file.
-pub fn restore<R: StateRoot>(
+pub fn restore_state_store<R: StateRoot>(
     root: &R,
     state_dir: &str,
     file: &SnapshotFile,
 ) -> Result<R::Store, StateRestoreError> {
-    let records = snapshot::records(file).map_err(StateRestoreError::Read)?;
+    let records = snapshot::open_records(file).map_err(StateRestoreError::Read)?;
     root.create(
         state_dir,
         file.header.mark,
         file.header.history,
-        &mut records.map(|record| record.map_err(|error| chain(&error))),
+        &mut records.map(|record| record.map_err(|error| format_error_chain(&error))),
     )
     .map_err(StateRestoreError::Write)
 }

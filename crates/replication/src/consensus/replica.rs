@@ -27,7 +27,7 @@ use std::sync::Arc;
 use raft::eraftpb::{Message, MessageType};
 
 use super::core::RaftCore;
-use super::counters::{RaftCounters, TimedOperation, count};
+use super::counters::{RaftCounters, TimedOperation, add_to_counter};
 use super::machine::StateMachine;
 use super::options::RaftOptions;
 use super::time::LedgerTime;
@@ -193,7 +193,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     /// # Errors
     /// [`ReplicaError::Core`] if this member lost what it acknowledged.
     pub fn receive(&mut self, message: Message) -> Result<(), ReplicaError> {
-        count(&self.counters.messages_received, 1);
+        add_to_counter(&self.counters.messages_received, 1);
         self.heard.insert(message.from, self.ticks);
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.handle_offer(message)
@@ -291,14 +291,14 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
             side.mark.position.index,
             &mut side.outputs,
         );
-        count(&self.counters.reads_served, served);
+        add_to_counter(&self.counters.reads_served, served);
         for peer in side.snapshots_sent.drain(..) {
             self.snapshot
                 .offered
                 .insert(peer, self.ticks + self.options.snapshot_retry_ticks);
         }
         if let Some(position) = side.installed.take() {
-            count(&self.counters.snapshots_installed, 1);
+            add_to_counter(&self.counters.snapshots_installed, 1);
             self.snapshot.newest = Some(position);
             self.snapshot.begun_at = position.index;
             self.snapshot.kept = false;
@@ -311,17 +311,17 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         let now = (self.core.leads(), self.core.leader(), self.core.term());
         if now != self.seen {
             if now.0 && !self.seen.0 {
-                count(&self.counters.elections_won, 1);
+                add_to_counter(&self.counters.elections_won, 1);
             }
             if self.seen.0 && (!now.0 || now.2 != self.seen.2) {
                 // Leader => Follower: other members may or may not commit the entries in flight.
                 let lost = side.fail_pending();
-                count(&self.counters.proposals_unknown, lost);
+                add_to_counter(&self.counters.proposals_unknown, lost);
                 self.fail_pending_changes();
             }
             // A brief period without a leader is part of the same leader change.
             if now.1.is_some() && self.led_by != now.1 {
-                count(&self.counters.leader_changes, 1);
+                add_to_counter(&self.counters.leader_changes, 1);
                 self.led_by = now.1;
             }
             self.seen = now;

@@ -157,7 +157,8 @@ impl MemberIdentity {
             "{FORMAT}\ncluster {}\nmember {}\nstamp {:016x}\n",
             self.cluster, self.member, self.stamp
         );
-        disk::replace(&directory.join(FILE), text.as_bytes()).map_err(MemberIdentityError::Disk)
+        disk::replace_file(&directory.join(FILE), text.as_bytes())
+            .map_err(MemberIdentityError::Disk)
     }
 
     /// Refuses a directory of another member or farm. A bare farm name stands for whichever

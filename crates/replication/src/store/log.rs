@@ -180,7 +180,7 @@ pub trait LogStore: Send + 'static {
 ///
 /// # Errors
 /// [`RaftLogError::Inconsistent`], describing the inconsistency.
-pub fn validate(log: &impl LogStore) -> Result<(), RaftLogError> {
+pub fn validate_log(log: &impl LogStore) -> Result<(), RaftLogError> {
     let inconsistent = |problem: String| RaftLogError::Inconsistent {
         place: log.place().to_owned(),
         problem,

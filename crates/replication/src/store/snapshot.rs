@@ -21,7 +21,7 @@ use protobuf::Message as _;
 use raft::eraftpb::ConfState;
 
 use super::disk::{self, FileIoError};
-use super::fault::point;
+use super::fault::crash_point;
 use super::framing::{
     BUFFER, CHECKSUM_LEN, END, HashingStream, read_bytes, read_count, read_number, read_record,
     truncated_message, write_number, write_record,
@@ -253,7 +253,7 @@ impl SnapshotStore {
         let path = self.place.path("received.part".to_owned());
         self.place
             .write(&path, |file| file.write_all(bytes))
-            .map_err(disk::at("write", &path))
+            .map_err(disk::io_error_at("write", &path))
             .map_err(SnapshotError::Disk)?;
         Ok(path)
     }
@@ -293,10 +293,12 @@ impl SnapshotStore {
         if let Err(error) = write_result {
             // The disk is probably full, and a partial file would keep it full.
             let _ = self.place.remove(&temporary);
-            return Err(SnapshotError::Disk(disk::at("write", &temporary)(error)));
+            return Err(SnapshotError::Disk(disk::io_error_at("write", &temporary)(
+                error,
+            )));
         }
         // Read back through the file system: this file is about to replace part of the log.
-        let (header, length, checksum) = verify(&self.place, &temporary)?;
+        let (header, length, checksum) = verify_file(&self.place, &temporary)?;
         self.put(&temporary, &path)?;
         Ok(SnapshotFile {
             place: self.place.clone(),
@@ -316,9 +318,12 @@ impl SnapshotStore {
         fetched: &Path,
         offer: &SnapshotOffer,
     ) -> Result<SnapshotFile, SnapshotError> {
-        let (header, length, checksum) = verify(&self.place, fetched)?;
+        let (header, length, checksum) = verify_file(&self.place, fetched)?;
         if checksum != offer.checksum || header.mark.position != offer.position {
-            return Err(damaged(fetched, "it is not the file that was announced"));
+            return Err(damaged_error(
+                fetched,
+                "it is not the file that was announced",
+            ));
         }
         let path = self.path(header.mark.position);
         self.put(fetched, &path)?;
@@ -332,9 +337,9 @@ impl SnapshotStore {
     }
 
     fn put(&self, from: &Path, to: &Path) -> Result<(), SnapshotError> {
-        point("a snapshot file is verified");
+        crash_point("a snapshot file is verified");
         self.place.rename(from, to).map_err(SnapshotError::Disk)?;
-        point("a snapshot file is in the snapshot directory");
+        crash_point("a snapshot file is in the snapshot directory");
         Ok(())
     }
 
@@ -350,7 +355,7 @@ impl SnapshotStore {
             if !fits(position) {
                 continue;
             }
-            match verify(&self.place, &path) {
+            match verify_file(&self.place, &path) {
                 Ok((header, length, checksum)) => {
                     return Ok(Some(SnapshotFile {
                         place: self.place.clone(),
@@ -363,7 +368,7 @@ impl SnapshotStore {
                 Err(error) => {
                     tracing::error!(
                         path = %path.display(),
-                        error = %oast_daemon::telemetry::chain(&error),
+                        error = %oast_daemon::telemetry::error_chain(&error),
                         "Skipping a damaged snapshot file."
                     );
                 }
@@ -418,12 +423,16 @@ impl SnapshotStore {
         let mut file = match self.place.open(&path) {
             Ok((file, _)) => file,
             Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(SnapshotError::Disk(disk::at("open", &path)(source))),
+            Err(source) => {
+                return Err(SnapshotError::Disk(disk::io_error_at("open", &path)(
+                    source,
+                )));
+            }
         };
         let mut bytes = Vec::new();
         file.seek(offset)
             .and_then(|()| file.take(max as u64).read_to_end(&mut bytes))
-            .map_err(disk::at("read", &path))
+            .map_err(disk::io_error_at("read", &path))
             .map_err(SnapshotError::Disk)?;
         Ok(Some(bytes))
     }
@@ -462,13 +471,13 @@ pub struct SnapshotRecords {
 ///
 /// # Errors
 /// [`SnapshotError`].
-pub fn records(file: &SnapshotFile) -> Result<SnapshotRecords, SnapshotError> {
+pub fn open_records(file: &SnapshotFile) -> Result<SnapshotRecords, SnapshotError> {
     let (mut reader, _) = file
         .place
         .open(&file.path)
-        .map_err(disk::at("open", &file.path))
+        .map_err(disk::io_error_at("open", &file.path))
         .map_err(SnapshotError::Disk)?;
-    read_header(&mut reader).map_err(|problem| damaged(&file.path, problem))?;
+    read_header(&mut reader).map_err(|problem| damaged_error(&file.path, problem))?;
     Ok(SnapshotRecords {
         reader,
         path: file.path.clone(),
@@ -491,13 +500,13 @@ impl Iterator for SnapshotRecords {
             }
             Err(problem) => {
                 self.done = true;
-                Some(Err(damaged(&self.path, problem)))
+                Some(Err(damaged_error(&self.path, problem)))
             }
         }
     }
 }
 
-fn damaged(path: &Path, problem: impl Into<String>) -> SnapshotError {
+fn damaged_error(path: &Path, problem: impl Into<String>) -> SnapshotError {
     SnapshotError::Damaged {
         path: path.to_owned(),
         problem: problem.into(),
@@ -547,20 +556,24 @@ fn read_header(reader: &mut impl Read) -> Result<SnapshotHeader, String> {
 }
 
 /// Reads a whole file and checks structure, count, length and checksum.
-fn verify(
+fn verify_file(
     place: &SnapshotBackend,
     path: &Path,
 ) -> Result<(SnapshotHeader, u64, [u8; 32]), SnapshotError> {
     let (file, length) = place
         .open(path)
-        .map_err(disk::at("open", path))
+        .map_err(disk::io_error_at("open", path))
         .map_err(SnapshotError::Disk)?;
-    let (header, checksum) = check(file, length).map_err(|problem| damaged(path, problem))?;
+    let (header, checksum) =
+        verify_stream(file, length).map_err(|problem| damaged_error(path, problem))?;
     Ok((header, length, checksum))
 }
 
-/// [`verify`] for a stream that should have `length` bytes.
-pub fn check(mut input: impl Read, length: u64) -> Result<(SnapshotHeader, [u8; 32]), String> {
+/// [`verify_file`] for a stream that should have `length` bytes.
+pub fn verify_stream(
+    mut input: impl Read,
+    length: u64,
+) -> Result<(SnapshotHeader, [u8; 32]), String> {
     let content = input.by_ref().take(length.saturating_sub(CHECKSUM_LEN));
     let mut reader = BufReader::with_capacity(BUFFER, HashingStream::new(content));
     let header = read_header(&mut reader)?;

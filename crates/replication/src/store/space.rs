@@ -32,7 +32,7 @@ impl SpaceLevel {
     /// Returns the next level, given `free` bytes. The thresholds have hysteresis, so that the
     /// level does not flap when the disk is near one.
     pub fn after(self, free: u64, reserve: u64) -> SpaceLevel {
-        let critical = critical(reserve);
+        let critical = critical_free_bytes(reserve);
         let low = match self {
             SpaceLevel::Room => reserve,
             SpaceLevel::Low | SpaceLevel::Full => reserve + reserve / 4,
@@ -52,7 +52,7 @@ impl SpaceLevel {
 }
 
 /// Below this many free bytes nothing is written.
-pub fn critical(reserve: u64) -> u64 {
+pub fn critical_free_bytes(reserve: u64) -> u64 {
     reserve / CRITICAL_SHARE
 }
 

@@ -60,7 +60,7 @@ const TOMBSTONE: u8 = 0xc1;
 
 /// The tombstone of a pruned record: its hash, so that the chain can still be verified.
 #[must_use]
-pub fn tombstone(record: &[u8]) -> Vec<u8> {
+pub fn tombstone_of(record: &[u8]) -> Vec<u8> {
     let mut left = vec![TOMBSTONE];
     left.extend_from_slice(&record_hash(record));
     left

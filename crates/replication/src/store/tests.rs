@@ -7,12 +7,12 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 use super::identity::MemberIdentity;
 use super::log::engine::{EngineLog, EngineLogOptions};
 use super::log::memory::{MemoryDisk, MemoryLog};
-use super::log::{LogMeta, LogPosition, LogStore, LogWrite, validate};
+use super::log::{LogMeta, LogPosition, LogStore, LogWrite, validate_log};
 use super::members::MemberTable;
-use super::snapshot::{SnapshotHeader, SnapshotStore, records};
+use super::snapshot::{SnapshotHeader, SnapshotStore, open_records};
 use super::state::memory::MemoryRoot;
 use super::state::tree::{TreeOptions, TreeRoot};
-use super::state::{AppliedMark, HistoryTail, StateChanges, StateRoot, StateStore, tombstone};
+use super::state::{AppliedMark, HistoryTail, StateChanges, StateRoot, StateStore, tombstone_of};
 
 fn meta(truncated: LogPosition, state_dir: &str) -> LogMeta {
     LogMeta {
@@ -63,7 +63,7 @@ fn log_conformance<L: LogStore>(mut reopen: impl FnMut() -> L) {
     let origin = LogPosition { index: 1, term: 1 };
     let mut log = reopen();
     assert!(log.meta().is_none() && log.last_index() == 0);
-    validate(&log).unwrap();
+    validate_log(&log).unwrap();
     let first = LogWrite {
         hard_state: hard_state(1, 1),
         meta: Some(meta(origin, "state-000001")),
@@ -87,7 +87,7 @@ fn log_conformance<L: LogStore>(mut reopen: impl FnMut() -> L) {
     drop(log);
 
     let mut log = reopen();
-    validate(&log).unwrap();
+    validate_log(&log).unwrap();
     assert_eq!(terms(&log), expected);
     assert_eq!(log.hard_state(), &hard_state(2, 5).unwrap());
     assert_eq!(log.meta(), Some(&meta(origin, "state-000001")));
@@ -114,7 +114,7 @@ fn log_conformance<L: LogStore>(mut reopen: impl FnMut() -> L) {
     log.purge().unwrap();
     drop(log);
     let mut log = reopen();
-    validate(&log).unwrap();
+    validate_log(&log).unwrap();
     assert_eq!(terms(&log), [(7, 1), (8, 2), (9, 2)]);
     assert_eq!(log.term(6).unwrap(), Some(1));
 
@@ -134,7 +134,7 @@ fn log_conformance<L: LogStore>(mut reopen: impl FnMut() -> L) {
     assert_eq!(terms(&log), [(101, 5), (102, 5)]);
     drop(log);
     let log = reopen();
-    validate(&log).unwrap();
+    validate_log(&log).unwrap();
     assert_eq!(terms(&log), [(101, 5), (102, 5)]);
     assert_eq!(log.meta(), Some(&meta(far, "state-000002")));
     assert_eq!(log.hard_state(), &hard_state(5, 100).unwrap());
@@ -165,7 +165,7 @@ fn a_commit_index_outside_the_log_is_refused_with_a_reason() {
         ..LogWrite::default()
     })
     .unwrap();
-    let error = validate(&log).unwrap_err().to_string();
+    let error = validate_log(&log).unwrap_err().to_string();
     assert!(
         error.contains("commit index 9 lies outside 1..=1"),
         "{error}"
@@ -295,7 +295,7 @@ fn state_conformance(root: &impl StateRoot) {
     assert_eq!(kept[0], b"one");
     assert_eq!(
         (&kept[1], &kept[6]),
-        (&tombstone(b"two"), &tombstone(b"seven"))
+        (&tombstone_of(b"two"), &tombstone_of(b"seven"))
     );
     // Somebody else can still check the chain with it.
     let mut other = root
@@ -304,7 +304,7 @@ fn state_conformance(root: &impl StateRoot) {
     other.fill(1, kept.clone()).unwrap();
     assert_eq!(other.gap(), None);
     let mut forged = kept;
-    forged[1] = tombstone(b"another two");
+    forged[1] = tombstone_of(b"another two");
     let mut third = root
         .create("state-000004", mark(11), end, &mut std::iter::empty())
         .unwrap();
@@ -351,7 +351,7 @@ fn a_snapshot_file_with_any_damaged_byte_is_refused() {
         snapshot_store.newest(|_| true).unwrap(),
         Some(newer.clone())
     );
-    let read: Vec<_> = records(&newer).unwrap().map(Result::unwrap).collect();
+    let read: Vec<_> = open_records(&newer).unwrap().map(Result::unwrap).collect();
     assert_eq!(read, content);
 
     let good = std::fs::read(&newer.path).unwrap();

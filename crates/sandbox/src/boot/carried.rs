@@ -52,7 +52,7 @@ pub(super) struct CarriedState {
     pub transient: BTreeMap<String, String>,
     /// The names of the processes that ran outside any unit.
     pub ended: Vec<String>,
-    /// See [`listeners`].
+    /// See [`listening_sockets`].
     pub listeners: BTreeSet<String>,
 }
 
@@ -65,11 +65,11 @@ impl CarriedState {
     ) -> CarriedState {
         let mut state = CarriedState::parse(show_output);
         let root = Path::new("/");
-        state.enabled = units::enabled(root);
+        state.enabled = units::enabled_units(root);
         state
             .shutdown_hooks
             .retain(|unit| !units::is_packaged(root, unit));
-        state.listeners = listeners();
+        state.listeners = listening_sockets();
         state.ended = ended_processes;
         for unit in state.active.clone() {
             let Ok(text) = fs::read_to_string(root.join(units::TRANSIENT).join(&unit)) else {
@@ -77,7 +77,7 @@ impl CarriedState {
             };
             if has_secrets {
                 // Its command or environment could hold a secret, and any listener could be its own.
-                super::note(&format!(
+                super::print_note(&format!(
                     "{unit} is stopped at the end of the step, because the step has secrets"
                 ));
                 state.active.remove(&unit);
@@ -111,7 +111,7 @@ impl CarriedState {
 }
 
 /// The TCP ports and the sockets in `/run` on which services listen.
-pub(super) fn listeners() -> BTreeSet<String> {
+pub(super) fn listening_sockets() -> BTreeSet<String> {
     let table =
         |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
     let mut listeners = parse_listeners(&(table("tcp") + &table("tcp6")), &table("unix"));
@@ -148,11 +148,11 @@ fn is_carried(path: &Path) -> bool {
 
 /// The entries below `/run` that can outlast a step.
 pub(super) fn runtime_files() -> BTreeSet<PathBuf> {
-    list(Path::new(RUN))
+    list_carriable_paths(Path::new(RUN))
 }
 
 /// The relative paths of the entries that can be carried. Other file systems are left out.
-fn list(root: &Path) -> BTreeSet<PathBuf> {
+fn list_carriable_paths(root: &Path) -> BTreeSet<PathBuf> {
     let device = fs::metadata(root).map(|metadata| metadata.dev()).ok();
     let (mut paths, mut folders) = (BTreeSet::new(), vec![PathBuf::new()]);
     while let Some(folder) = folders.pop() {
@@ -219,7 +219,7 @@ impl CarriedStore {
     /// Copies the stored files to `/run`.
     pub fn restore(&self) -> io::Result<()> {
         let files = self.folder.join(FILES_FOLDER);
-        let mut paths = list(&files).into_iter();
+        let mut paths = list_carriable_paths(&files).into_iter();
         paths.try_for_each(|path| copy_entry(&files.join(&path), &self.run.join(&path)))
     }
 
@@ -240,7 +240,7 @@ impl CarriedStore {
                 || path.starts_with(HOOK_FOLDER)
                 || fs::read(now).ok() == fs::read(files.join(path)).ok()
         };
-        let present = list(&self.run);
+        let present = list_carriable_paths(&self.run);
         let new = present.difference(of_boot).filter(|_| state.is_some());
         let public_paths: Vec<&PathBuf> = new.filter(is_public).collect();
         if self.folder.exists() {
@@ -304,7 +304,7 @@ mod tests {
         fs::remove_dir_all(&store.run).unwrap();
         store.restore().unwrap();
         assert_eq!(
-            Vec::from_iter(list(&store.run)),
+            Vec::from_iter(list_carriable_paths(&store.run)),
             ["app", "app/note"].map(PathBuf::from)
         );
         assert_eq!(store.state(), Some(state));

@@ -80,13 +80,13 @@ pub(super) struct Supervisor<'a> {
 
 impl<'a> Supervisor<'a> {
     pub fn new(spec: &'a SandboxSpec) -> Result<Supervisor<'a>, SyscallError> {
-        let (console, name) = mounting::terminal()?;
-        mounting::attach(&mounting::clone_tree(&name)?, Path::new(CONSOLE), false)?;
+        let (console, name) = mounting::open_terminal()?;
+        mounting::attach_mount(&mounting::clone_tree(&name)?, Path::new(CONSOLE), false)?;
         let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
         Ok(Supervisor {
             spec,
             is_out_of_memory: false,
-            signals: proc::signals(&[libc::SIGCHLD])?,
+            signals: proc::open_signal_fd(&[libc::SIGCHLD])?,
             meter: spec.memory.map(MemoryMeter::new),
             console,
             console_device: rustix::fs::open(CONSOLE, flags, Mode::empty()).at("open", CONSOLE)?,
@@ -146,7 +146,7 @@ impl<'a> Supervisor<'a> {
             "--show-status=false",
         ];
         let env = [("container", "oast"), ("NOTIFY_SOCKET", NOTIFY)];
-        exec(&command, &env)
+        exec_command(&command, &env)
     }
 
     /// Gives process 1 of a boot its own view of processes and control groups.
@@ -164,12 +164,12 @@ impl<'a> Supervisor<'a> {
             | MountAttrFlags::MOUNT_ATTR_NOEXEC;
         for (kind, place) in [("cgroup2", CGROUPS), ("proc", "/proc")] {
             // The kernel creates a `proc` only while another is visible.
-            let own = mounting::detached(kind, plain)?;
+            let own = mounting::create_detached_mount(kind, plain)?;
             rustix::mount::unmount(place, UnmountFlags::DETACH).at("umount", place)?;
-            mounting::attach(&own, Path::new(place), true)?;
+            mounting::attach_mount(&own, Path::new(place), true)?;
         }
         for (path, cover) in &covers {
-            mounting::attach(cover, path, false)?;
+            mounting::attach_mount(cover, path, false)?;
         }
         // The kernel does not mount an unlinked file a second time.
         for placed in &self.spec.placed {
@@ -198,14 +198,15 @@ impl<'a> Supervisor<'a> {
         };
         let own = rustix::process::pidfd_open(rustix::process::getpid(), PidfdFlags::empty());
         let own = own.named("pidfd_open")?;
-        enter(&system.handle, libc::CLONE_NEWPID)?;
+        enter_namespaces(&system.handle, libc::CLONE_NEWPID)?;
         let side = proc::fork(0);
         if side != Ok(ForkSide::Child) {
-            enter(&own, libc::CLONE_NEWPID)?;
+            enter_namespaces(&own, libc::CLONE_NEWPID)?;
             return side;
         }
-        let entered = join_group(&self.group().join(SESSION_GROUP))
-            .and_then(|()| enter(&system.handle, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP));
+        let entered = join_group(&self.group().join(SESSION_GROUP)).and_then(|()| {
+            enter_namespaces(&system.handle, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)
+        });
         if let Err(fault) = entered {
             let _ = rustix::io::write(&self.console_device, format!("{fault}\n").as_bytes());
             proc::exit(1);
@@ -224,7 +225,7 @@ impl<'a> Supervisor<'a> {
                     .and_then(|()| proc::put_at(&self.console_device, 2))
                     .and_then(|()| self.confine());
                 if prepared.is_ok() {
-                    exec(command, &[("PATH", DEFAULT_PATH)]);
+                    exec_command(command, &[("PATH", DEFAULT_PATH)]);
                 }
                 proc::exit(127)
             }
@@ -369,7 +370,7 @@ fn join_group(group: &Path) -> Result<(), SyscallError> {
 }
 
 /// Enters some namespaces of a process.
-fn enter(process: &OwnedFd, namespaces: i32) -> Result<(), SyscallError> {
+fn enter_namespaces(process: &OwnedFd, namespaces: i32) -> Result<(), SyscallError> {
     // SAFETY: a plain call. This process has one thread, and no flag touches the descriptor table.
     match unsafe { libc::setns(process.as_raw_fd(), namespaces) } {
         0 => Ok(()),
@@ -377,7 +378,7 @@ fn enter(process: &OwnedFd, namespaces: i32) -> Result<(), SyscallError> {
     }
 }
 
-fn exec(command: &[&str], env: &[(&str, &str)]) -> SyscallError {
+fn exec_command(command: &[&str], env: &[(&str, &str)]) -> SyscallError {
     let program = init::find_in_path(command[0], DEFAULT_PATH);
     let command: Vec<String> = command.iter().map(ToString::to_string).collect();
     let env = env

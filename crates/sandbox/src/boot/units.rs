@@ -162,7 +162,7 @@ pub(super) struct StartList {
 
 impl StartList {
     pub fn of(root: &Path, kind: BootKind<'_>) -> StartList {
-        let mut units = enabled(root);
+        let mut units = enabled_units(root);
         units.retain(|unit| {
             let is_packaged = is_packaged(root, unit);
             let is_due = match kind {
@@ -182,7 +182,7 @@ impl StartList {
                 units.extend(state.active.iter().filter(|it| is_carried(it)).cloned());
                 finished = &state.finished & &units;
             }
-            _ if !names(&root.join("var/lib/systemd/linger")).is_empty() => {
+            _ if !entry_names(&root.join("var/lib/systemd/linger")).is_empty() => {
                 units.insert("systemd-logind.service".to_owned());
             }
             _ => {}
@@ -209,7 +209,7 @@ pub(super) fn is_carried(unit: &str) -> bool {
         && !NEVER.contains(&unit)
 }
 
-fn names(folder: &Path) -> Vec<String> {
+fn entry_names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -223,13 +223,13 @@ fn dependency_folders(targets: &[&str]) -> Vec<String> {
 }
 
 /// The units that an ordinary boot starts because they are enabled.
-pub(super) fn enabled(root: &Path) -> BTreeSet<String> {
+pub(super) fn enabled_units(root: &Path) -> BTreeSet<String> {
     let folders = dependency_folders(&[&EARLY_TARGETS[..], &LATE_TARGETS[..]].concat());
     let mut units: BTreeSet<String> = folders
         .iter()
-        .flat_map(|folder| names(&root.join(LOCAL).join(folder)))
+        .flat_map(|folder| entry_names(&root.join(LOCAL).join(folder)))
         .collect();
-    for link in names(&root.join("etc/rc3.d")) {
+    for link in entry_names(&root.join("etc/rc3.d")) {
         let script = link.strip_prefix('S').and_then(|rest| rest.get(2..));
         let unit = script.map(|script| format!("{}.service", script.trim_end_matches(".sh")));
         // A unit of the same name replaces an init script.
@@ -271,7 +271,7 @@ pub(super) fn is_packaged(root: &Path, unit: &str) -> bool {
 }
 
 /// Writes the configuration of one boot. `env` is the environment of all services.
-pub(super) fn configure(
+pub(super) fn write_boot_config(
     root: &Path,
     kind: BootKind<'_>,
     start: &StartList,
@@ -312,7 +312,7 @@ pub(super) fn configure(
     // A link to /dev/null in such a directory cancels the dependency, and leaves the unit usable.
     for folder in dependency_folders(&EARLY_TARGETS) {
         for place in [LOCAL, PACKAGED[0], PACKAGED[1]] {
-            for unit in names(&root.join(place).join(&folder)) {
+            for unit in entry_names(&root.join(place).join(&folder)) {
                 if !CORE.contains(&unit.as_str()) {
                     mask(format!("{OVERRIDES}/{folder}/{unit}"))?;
                 }
@@ -427,7 +427,7 @@ mod tests {
 
         let mut state = CarriedState {
             active: ["manual.service".to_owned()].into(),
-            enabled: enabled(image.path()),
+            enabled: enabled_units(image.path()),
             ..CarriedState::default()
         };
         assert_eq!(started(BootKind::Resumed(&state)), ["manual.service"]);

@@ -29,7 +29,7 @@ const DAEMON_GROUP: &str = "oast.daemon";
 /// and removed after it exits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cgroup {
-    /// The farm's name, which determines the parent directory that [`sweep`] clears.
+    /// The farm's name, which determines the parent directory that [`remove_farm_groups`] clears.
     pub farm: String,
     pub name: String,
     /// The memory limit of all its processes, in bytes.
@@ -42,7 +42,7 @@ const REMOVE_TRIES: u32 = 200;
 const REMOVE_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// The mount point of the v2 hierarchy, either alone or alongside v1.
-pub fn hierarchy() -> Result<PathBuf, SyscallError> {
+pub fn v2_mount_point() -> Result<PathBuf, SyscallError> {
     let mounts = fs::read_to_string("/proc/self/mounts").at("read", "/proc/self/mounts")?;
     mounts
         .lines()
@@ -77,7 +77,7 @@ fn own_group(groups: &str, controller: &str) -> Option<PathBuf> {
 
 /// The group that holds the directories of farms.
 fn parent_folder() -> Result<PathBuf, SyscallError> {
-    let root = hierarchy()?;
+    let root = v2_mount_point()?;
     if is_writable(&root) {
         return Ok(root);
     }
@@ -88,12 +88,12 @@ fn parent_folder() -> Result<PathBuf, SyscallError> {
 
 /// Whether this process can create groups only below its own.
 pub fn is_delegated() -> bool {
-    parent_folder().ok() != hierarchy().ok()
+    parent_folder().ok() != v2_mount_point().ok()
 }
 
 /// Checks that instances can have control groups here, which an image's own init needs in order to
 /// run as process 1.
-pub fn available() -> Result<(), SyscallError> {
+pub fn check_available() -> Result<(), SyscallError> {
     // Several workers can share a process.
     let probe = format!("oast-probe-{}", rustix::thread::gettid().as_raw_nonzero());
     let probe = parent_folder()?.join(probe);
@@ -106,7 +106,7 @@ fn farm_folder(farm: &str) -> Result<PathBuf, SyscallError> {
     Ok(parent_folder()?.join(format!("oast-{farm}")))
 }
 
-fn folder(group: &Cgroup) -> Result<PathBuf, SyscallError> {
+fn group_directory(group: &Cgroup) -> Result<PathBuf, SyscallError> {
     check_group_name(&group.name)?;
     Ok(farm_folder(&group.farm)?.join(&group.name))
 }
@@ -124,12 +124,12 @@ fn check_group_name(name: &str) -> Result<(), SyscallError> {
 }
 
 /// Creates the group, makes the sandbox's root its owner, and moves the process into it.
-pub fn make(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), SyscallError> {
-    let folder = folder(group)?;
+pub fn create_group(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), SyscallError> {
+    let folder = group_directory(group)?;
     // An existing group with this name can only be left over from a dead instance.
-    remove(group)?;
+    remove_group(group)?;
     make_folder(&folder)?;
-    memory::limit(group, &folder, pid)?;
+    memory::apply_limit(group, &folder, pid)?;
     let root = Some(idmap.host_id(0));
     for name in [
         "",
@@ -158,9 +158,12 @@ fn make_folder(folder: &Path) -> Result<(), SyscallError> {
 }
 
 /// Kills the group's processes and removes it with all its descendants.
-pub fn remove(group: &Cgroup) -> Result<(), SyscallError> {
+pub fn remove_group(group: &Cgroup) -> Result<(), SyscallError> {
     // The unified group comes first, because only it can kill.
-    for folder in [folder(group)?].into_iter().chain(v1_memory_folder(group)) {
+    for folder in [group_directory(group)?]
+        .into_iter()
+        .chain(v1_memory_folder(group))
+    {
         remove_tree(&folder)?;
         if let Some(farm) = folder.parent() {
             // This fails while other groups remain. The last one removes the directory.
@@ -172,16 +175,16 @@ pub fn remove(group: &Cgroup) -> Result<(), SyscallError> {
 
 /// Removes every group of a farm, killing what is left in them. Used to clean up after a killed
 /// farm.
-pub fn sweep(farm: &str) -> Result<(), SyscallError> {
+pub fn remove_farm_groups(farm: &str) -> Result<(), SyscallError> {
     check_group_name(farm)?;
     // Without a hierarchy there is nothing to clean up.
     let mut parents = parent_folder().into_iter().chain(memory::v1_parent());
     parents.try_for_each(|parent| remove_tree(&parent.join(format!("oast-{farm}"))))
 }
 
-/// Like [`sweep`], but also removes the groups of the farm's parts, which are named `FARM.PART`.
+/// Like [`remove_farm_groups`], but also removes the groups of the farm's parts, which are named `FARM.PART`.
 pub fn sweep_all(farm: &str) -> Result<(), SyscallError> {
-    sweep(farm)?;
+    remove_farm_groups(farm)?;
     let Ok(root) = parent_folder() else {
         return Ok(());
     };
@@ -206,7 +209,7 @@ fn remove_tree(folder: &Path) -> Result<(), SyscallError> {
     for _ in 0..REMOVE_TRIES {
         last = remove_folders(folder);
         match &last {
-            Err(error) if error.raw_os_error() == Some(libc::EBUSY) => pause(),
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) => pause_before_retry(),
             _ => break,
         }
     }
@@ -220,7 +223,7 @@ fn remove_tree(folder: &Path) -> Result<(), SyscallError> {
     clippy::disallowed_methods,
     reason = "waits for the kernel, in helpers that have no clock to hand"
 )]
-fn pause() {
+fn pause_before_retry() {
     std::thread::sleep(REMOVE_PAUSE);
 }
 

@@ -3,7 +3,7 @@
 //! It is a user and mount namespace with a full id map, written by `newuidmap` and `newgidmap`: 0
 //! is the caller, and the ids from 1 on are its subordinate ids. The process keeps its pid and
 //! files, but sees itself as uid 0. Outside, the files that it writes belong to the caller. Real
-//! root needs none of this, so [`enter`] leaves it unchanged.
+//! root needs none of this, so [`enter_farm_namespace`] leaves it unchanged.
 
 use std::ffi::CStr;
 use std::fs;
@@ -16,14 +16,14 @@ use rustix::mount::MountPropagationFlags;
 use rustix::thread::UnshareFlags;
 
 use super::fault::{SyscallContext, SyscallError};
-use super::idmap::{ID_COUNT, ID_MAX, IdMap, IdMapError, subordinate};
+use super::idmap::{ID_COUNT, ID_MAX, IdMap, IdMapError, subordinate_ranges};
 use super::proc::{self, ForkSide};
 use super::wire;
 
 /// Where distributions put the setuid helpers, besides `PATH`.
 const HELPER_FOLDERS: [&str; 4] = ["/usr/bin", "/bin", "/usr/local/bin", "/usr/sbin"];
 
-/// What [`enter`] did.
+/// What [`enter_farm_namespace`] did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EnterOutcome {
     /// Nothing: the process is already root with enough ids.
@@ -50,7 +50,7 @@ pub struct CallerIds {
 ///
 /// # Errors
 /// The failing call. [`crate::preflight`] suggests a fix for it.
-pub fn enter() -> Result<EnterOutcome, SyscallError> {
+pub fn enter_farm_namespace() -> Result<EnterOutcome, SyscallError> {
     match IdMap::detect() {
         Ok(_) => return Ok(EnterOutcome::AlreadyRoot),
         Err(IdMapError::NotRoot) => {}
@@ -63,8 +63,11 @@ pub fn enter() -> Result<EnterOutcome, SyscallError> {
         }
     }
     let caller = CallerIds::current()?;
-    let helpers = [helper("newuidmap")?, helper("newgidmap")?];
-    let (ours, theirs) = wire::pair().named("socketpair")?;
+    let helpers = [
+        find_uidmap_helper("newuidmap")?,
+        find_uidmap_helper("newgidmap")?,
+    ];
+    let (ours, theirs) = wire::socket_pair().named("socketpair")?;
     let pid = rustix::process::getpid().as_raw_nonzero().get();
     // The helpers must run outside the namespace whose maps they write, so fork a child before
     // creating it.
@@ -129,7 +132,7 @@ impl CallerIds {
         let gid = rustix::process::getgid().as_raw();
         let name = user_name(uid).unwrap_or_else(|| uid.to_string());
         let range = |file: &str| {
-            subordinate(Path::new(file), &name, uid)
+            subordinate_ranges(Path::new(file), &name, uid)
                 .into_iter()
                 .find(|(_, count)| *count >= ID_COUNT - 1)
                 .ok_or_else(|| {
@@ -174,7 +177,7 @@ pub fn user_name(uid: u32) -> Option<String> {
 ///
 /// # Errors
 /// It is not installed.
-pub fn helper(name: &str) -> Result<PathBuf, SyscallError> {
+pub fn find_uidmap_helper(name: &str) -> Result<PathBuf, SyscallError> {
     HELPER_FOLDERS
         .iter()
         .map(|folder| Path::new(folder).join(name))
@@ -202,7 +205,7 @@ fn write_maps(pid: i32, caller: &CallerIds, helpers: &[PathBuf; 2]) -> Result<()
 /// The entry point of `oast internal farm-remove FOLDER`. Removes a directory that may hold files
 /// owned by subordinate ids, which the user cannot remove from outside the namespace.
 pub fn remove_entry(folder: &Path) -> ! {
-    let result = enter().and_then(|_| match fs::remove_dir_all(folder) {
+    let result = enter_farm_namespace().and_then(|_| match fs::remove_dir_all(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         other => other.at("remove", folder),
     });

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::unix::AsyncFd;
 
 use super::cgroup;
-use super::enter::{EnterOutcome, enter, private_mounts};
+use super::enter::{EnterOutcome, enter_farm_namespace, private_mounts};
 use super::fault::{SyscallContext, SyscallError};
 use super::proc::{self, ForkSide};
 use super::wire;
@@ -129,7 +129,7 @@ impl FarmNamespace {
             exe: spec.exe.clone(),
             source,
         };
-        let (ours, theirs) = wire::pair().map_err(start)?;
+        let (ours, theirs) = wire::socket_pair().map_err(start)?;
         rustix::io::ioctl_fionbio(&ours, true).map_err(|errno| start(errno.into()))?;
         let begin = InitRequest::Begin {
             farm: spec.farm.clone(),
@@ -231,8 +231,8 @@ impl FarmEvents {
 }
 
 /// The entry point of `oast internal farm-init`. Call it before any thread exists.
-pub fn entry() -> ! {
-    let code = match outer() {
+pub fn farm_init_main() -> ! {
+    let code = match run_outer_process() {
         Ok(()) => 0,
         Err(fault) => {
             use std::io::Write;
@@ -243,7 +243,7 @@ pub fn entry() -> ! {
     proc::exit(code)
 }
 
-fn outer() -> Result<(), SyscallError> {
+fn run_outer_process() -> Result<(), SyscallError> {
     let socket = proc::take_stdin()?;
     proc::close_on_exec_from(3)?;
     let _ = rustix::process::setsid();
@@ -253,7 +253,7 @@ fn outer() -> Result<(), SyscallError> {
     };
     match create_namespaces(&farm, &socket) {
         Ok(init) => {
-            let watched = watch(init, &socket);
+            let watched = watch_init(init, &socket);
             // Harmless when it is dead already; it has not been reaped yet.
             let _ = rustix::process::kill_process(init, Signal::KILL);
             proc::wait_for(init)?;
@@ -275,13 +275,13 @@ fn outer() -> Result<(), SyscallError> {
 
 /// Creates the namespaces and starts init.
 fn create_namespaces(farm: &str, socket: &OwnedFd) -> Result<Pid, SyscallError> {
-    let entered = enter()?;
+    let entered = enter_farm_namespace()?;
     if entered == EnterOutcome::AlreadyRoot {
         // Remove groups left by a farm of the same name whose outer process was also killed.
         cgroup::sweep_all(farm)?;
     }
     // Lets init detect that we died before it could set its parent-death signal.
-    let (life, its_life) = wire::pair().named("socketpair")?;
+    let (life, its_life) = wire::socket_pair().named("socketpair")?;
     // Init also gets its own mount namespace, because its /proc must not hide ours, which cleanup
     // needs.
     match proc::fork(libc::CLONE_NEWPID | libc::CLONE_NEWNS)? {
@@ -293,7 +293,7 @@ fn create_namespaces(farm: &str, socket: &OwnedFd) -> Result<Pid, SyscallError> 
         ForkSide::Child => {
             drop(life);
             let root = entered == EnterOutcome::AlreadyRoot;
-            if let Err(fault) = init(root, socket, &its_life) {
+            if let Err(fault) = run_init(root, socket, &its_life) {
                 let _ = wire::send(socket, &FarmEvent::Failed(fault), &[]);
             }
             proc::exit(1)
@@ -302,7 +302,7 @@ fn create_namespaces(farm: &str, socket: &OwnedFd) -> Result<Pid, SyscallError> 
 }
 
 /// Returns when init is dead or quickstart is gone.
-fn watch(init: Pid, socket: &OwnedFd) -> Result<(), SyscallError> {
+fn watch_init(init: Pid, socket: &OwnedFd) -> Result<(), SyscallError> {
     let alive = rustix::process::pidfd_open(init, PidfdFlags::empty()).named("pidfd_open")?;
     loop {
         // Request no events: init reads the messages, and this process only needs the hang-up.
@@ -333,14 +333,14 @@ struct KnownChild {
 }
 
 /// Process 1 of the farm.
-fn init(root: bool, socket: &OwnedFd, life: &OwnedFd) -> Result<(), SyscallError> {
+fn run_init(root: bool, socket: &OwnedFd, life: &OwnedFd) -> Result<(), SyscallError> {
     proc::die_with_parent()?;
     private_mounts()?;
     let flags = rustix::mount::MountFlags::NOSUID
         | rustix::mount::MountFlags::NODEV
         | rustix::mount::MountFlags::NOEXEC;
     rustix::mount::mount("proc", "/proc", "proc", flags, None).at("mount proc", "/proc")?;
-    let signals = proc::signals(&[libc::SIGCHLD])?;
+    let signals = proc::open_signal_fd(&[libc::SIGCHLD])?;
     wire::send(socket, &FarmEvent::Ready { root }, &[]).named("send to quickstart")?;
     let mut init = NamespaceInit {
         socket,
@@ -439,7 +439,7 @@ impl NamespaceInit<'_> {
 
     fn start(&mut self, spec: ChildSpec) {
         let name = spec.name.clone();
-        let started = start(&spec);
+        let started = spawn_child(&spec);
         let pid = started.as_ref().ok().copied();
         self.known.insert(
             name.clone(),
@@ -493,7 +493,7 @@ impl NamespaceInit<'_> {
 
 /// Forks and executes one child. A failed exec is reported as an error rather than as an
 /// unexplained exit code.
-fn start(spec: &ChildSpec) -> Result<Pid, SyscallError> {
+fn spawn_child(spec: &ChildSpec) -> Result<Pid, SyscallError> {
     let program = spec
         .argv
         .first()
@@ -507,7 +507,7 @@ fn start(spec: &ChildSpec) -> Result<Pid, SyscallError> {
         .mode(0o644)
         .open(&spec.log)
         .at("open log", &spec.log)?;
-    let (ours, theirs) = wire::pair().named("socketpair")?;
+    let (ours, theirs) = wire::socket_pair().named("socketpair")?;
     match proc::fork(0)? {
         ForkSide::Parent { child } => {
             drop(theirs);
@@ -520,7 +520,7 @@ fn start(spec: &ChildSpec) -> Result<Pid, SyscallError> {
             }
         }
         ForkSide::Child => {
-            let fault = match streams(&log) {
+            let fault = match redirect_streams(&log) {
                 Ok(()) => {
                     proc::default_signals();
                     let env: Vec<_> = spec.env.clone().into_iter().collect();
@@ -534,7 +534,7 @@ fn start(spec: &ChildSpec) -> Result<Pid, SyscallError> {
     }
 }
 
-fn streams(log: &fs::File) -> Result<(), SyscallError> {
+fn redirect_streams(log: &fs::File) -> Result<(), SyscallError> {
     rustix::process::setsid().named("setsid")?;
     proc::put_at(proc::open_null(OFlags::RDONLY)?, 0)?;
     proc::put_at(log.as_fd(), 1)?;

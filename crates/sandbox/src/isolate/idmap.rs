@@ -1,7 +1,7 @@
 //! How the ids inside a sandbox map to ids outside.
 //!
 //! A process of the farm is either real root or root of the *farm namespace* (see
-//! [`super::enter`]). Under farm root, ids pass through unchanged, as far as that namespace has
+//! [`super::enter_farm_namespace`]). Under farm root, ids pass through unchanged, as far as that namespace has
 //! them. Under real root they are shifted, so that nothing in a sandbox runs as an account of the
 //! machine:
 //!
@@ -125,7 +125,11 @@ impl IdMap {
             ("gid_map", "/proc/self/gid_map"),
         ] {
             let own = fs::read_to_string(own).at("read", own)?;
-            let lines = render(&child_map(self.host_base, self.highest_id(), &parse(&own)));
+            let lines = format_extents(&child_map(
+                self.host_base,
+                self.highest_id(),
+                &parse_extents(&own),
+            ));
             let path = format!("/proc/{pid}/{kind}");
             fs::write(&path, lines).at("write id map", &path)?;
         }
@@ -187,7 +191,7 @@ pub fn image_id(host_base: u32, host: u32) -> Option<u32> {
 
 fn own_map(path: &'static str) -> Result<Vec<IdExtent>, IdMapError> {
     fs::read_to_string(path)
-        .map(|text| parse(&text))
+        .map(|text| parse_extents(&text))
         .map_err(|source| IdMapError::Read { path, source })
 }
 
@@ -240,14 +244,14 @@ fn extents_of(host_base: u32, count: u32, own: &[IdExtent]) -> Vec<IdExtent> {
     extents
 }
 
-fn render(extents: &[IdExtent]) -> String {
+fn format_extents(extents: &[IdExtent]) -> String {
     extents
         .iter()
         .map(|extent| format!("{} {} {}\n", extent.inside, extent.outside, extent.count))
         .collect()
 }
 
-fn parse(text: &str) -> Vec<IdExtent> {
+fn parse_extents(text: &str) -> Vec<IdExtent> {
     text.lines()
         .filter_map(|line| {
             let mut words = line.split_whitespace().map(str::parse);
@@ -265,8 +269,8 @@ fn parse(text: &str) -> Vec<IdExtent> {
 
 /// A range that `/etc/subuid` and `/etc/subgid` both give to root.
 fn root_range() -> Option<u32> {
-    let uids = subordinate(Path::new(SUBUID), "root", 0);
-    let gids = subordinate(Path::new(SUBGID), "root", 0);
+    let uids = subordinate_ranges(Path::new(SUBUID), "root", 0);
+    let gids = subordinate_ranges(Path::new(SUBGID), "root", 0);
     uids.into_iter()
         .find(|(start, count)| {
             *start >= ID_COUNT && *count >= ID_COUNT && gids.contains(&(*start, *count))
@@ -276,7 +280,7 @@ fn root_range() -> Option<u32> {
 
 /// The ranges `(start, count)` that a file like `/etc/subuid` gives to a user, by name or by
 /// number.
-pub fn subordinate(file: &Path, name: &str, id: u32) -> Vec<(u32, u32)> {
+pub fn subordinate_ranges(file: &Path, name: &str, id: u32) -> Vec<(u32, u32)> {
     let text = fs::read_to_string(file).unwrap_or_default();
     text.lines()
         .filter_map(|line| {
@@ -294,15 +298,15 @@ mod tests {
     use super::*;
 
     fn map_of(host_base: u32, own: &str) -> String {
-        let own = parse(own);
+        let own = parse_extents(own);
         let highest = highest_within(host_base, contiguous_ids(&own));
-        render(&child_map(host_base, highest, &own))
+        format_extents(&child_map(host_base, highest, &own))
     }
 
     #[test]
     fn real_root_maps_two_ranges_that_no_account_of_the_machine_has() {
         let own = "         0          0 4294967295\n";
-        assert!(is_initial_namespace_map(&parse(own)));
+        assert!(is_initial_namespace_map(&parse_extents(own)));
         assert_eq!(
             map_of(ROOT_HOST_BASE, own),
             format!("0 {ROOT_HOST_BASE} 65536\n65536 2147549184 2147418111\n")

@@ -113,7 +113,7 @@ pub fn wait_for(child: Pid) -> Result<WaitStatus, SyscallError> {
 }
 
 /// Blocks all signals and returns a descriptor that reads them.
-pub fn signals(signals: &[i32]) -> Result<OwnedFd, SyscallError> {
+pub fn open_signal_fd(signals: &[i32]) -> Result<OwnedFd, SyscallError> {
     // SAFETY: the set lives on our stack and is initialised by sigemptyset before any use; the
     // returned descriptor is new and ours.
     unsafe {

@@ -24,7 +24,7 @@ const MAX_MESSAGE: usize = 64 * 1024;
 const MAX_FDS: usize = 8;
 
 /// A connected pair, closed on exec.
-pub fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
+pub fn socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(rustix::net::socketpair(
         AddressFamily::UNIX,
         SocketType::SEQPACKET,
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn messages_keep_their_bounds_and_carry_files() {
-        let (a, b) = pair().expect("socketpair");
+        let (a, b) = socket_pair().expect("socketpair");
         let file = memory_file("test", &vec!["x"; 100_000]).expect("memfd");
         send(&a, &"one", &[]).expect("send");
         send(&a, &"two", &[file.as_fd()]).expect("send");
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn an_oversized_message_is_refused_before_it_is_sent() {
-        let (a, _b) = pair().expect("socketpair");
+        let (a, _b) = socket_pair().expect("socketpair");
         assert!(send(&a, &"x".repeat(MAX_MESSAGE), &[]).is_err());
     }
 }

@@ -45,7 +45,7 @@ impl HostFacts {
 }
 
 /// The fix for a fault of the named check.
-pub fn fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> String {
+pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> String {
     let denied = matches!(fault.errno, libc::EPERM | libc::EACCES);
     if machine.no_user_namespaces || fault.errno == libc::ENOSPC && check == "namespaces" {
         return "sudo sysctl -w user.max_user_namespaces=15000".into();
@@ -64,8 +64,8 @@ pub fn fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> String {
             "the data directory is on {}, which cannot hold an overlay; choose ext4, xfs or btrfs with --data-dir DIR",
             machine.file_system
         ),
-        _ if machine.container => container(machine.root),
-        _ if denied && machine.apparmor_restricts && !machine.root => apparmor(&machine.exe),
+        _ if machine.container => container_fix(machine.root),
+        _ if denied && machine.apparmor_restricts && !machine.root => apparmor_fix(&machine.exe),
         "id map" if machine.root => {
             "give the container or user namespace 65,536 ids (for example podman run --userns=host)".into()
         }
@@ -77,7 +77,7 @@ pub fn fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> String {
 
 /// On Ubuntu 24.04 and later, the user namespaces of unconfined programs have no capabilities. A
 /// profile grants them to this binary only.
-fn apparmor(exe: &str) -> String {
+fn apparmor_fix(exe: &str) -> String {
     format!(
         "AppArmor forbids user namespaces to programs without a profile. Either run\n  \
          sudo {exe} quickstart\n\
@@ -94,7 +94,7 @@ fn apparmor(exe: &str) -> String {
     )
 }
 
-fn container(root: bool) -> String {
+fn container_fix(root: bool) -> String {
     let flags = "--security-opt seccomp=unconfined --security-opt apparmor=unconfined \
                  --security-opt systempaths=unconfined";
     if root {
@@ -151,19 +151,22 @@ mod tests {
     fn each_known_obstacle_has_its_own_fix() {
         let plain = machine();
         assert_eq!(
-            fix(&plain, "newuidmap", &fault(0)),
+            suggest_fix(&plain, "newuidmap", &fault(0)),
             "sudo apt install uidmap"
         );
-        assert!(fix(&plain, "subordinate ids", &fault(0)).ends_with("100000-165535 ana"));
-        assert!(fix(&plain, "namespaces", &fault(libc::ENOSPC)).contains("max_user_namespaces"));
+        assert!(suggest_fix(&plain, "subordinate ids", &fault(0)).ends_with("100000-165535 ana"));
         assert!(
-            fix(&plain, "namespaces", &fault(libc::EPERM)).contains("sudo /opt/oast quickstart")
+            suggest_fix(&plain, "namespaces", &fault(libc::ENOSPC)).contains("max_user_namespaces")
+        );
+        assert!(
+            suggest_fix(&plain, "namespaces", &fault(libc::EPERM))
+                .contains("sudo /opt/oast quickstart")
         );
         let fat = HostFacts {
             file_system: "vfat".into(),
             ..machine()
         };
-        assert!(fix(&fat, "overlay", &fault(libc::EINVAL)).contains("vfat"));
+        assert!(suggest_fix(&fat, "overlay", &fault(libc::EINVAL)).contains("vfat"));
     }
 
     #[test]
@@ -172,7 +175,7 @@ mod tests {
             apparmor_restricts: true,
             ..machine()
         };
-        let text = fix(&ubuntu, "root", &fault(libc::EACCES));
+        let text = suggest_fix(&ubuntu, "root", &fault(libc::EACCES));
         assert!(
             text.contains("profile oast \"/opt/oast\" flags=(unconfined) {\n  userns,"),
             "{text}"
@@ -181,7 +184,7 @@ mod tests {
             root: true,
             ..ubuntu
         };
-        assert!(!fix(&root, "root", &fault(libc::EACCES)).contains("AppArmor"));
+        assert!(!suggest_fix(&root, "root", &fault(libc::EACCES)).contains("AppArmor"));
     }
 
     #[test]
@@ -191,7 +194,7 @@ mod tests {
             root: true,
             ..machine()
         };
-        let text = fix(&docker, "proc", &fault(libc::EPERM));
+        let text = suggest_fix(&docker, "proc", &fault(libc::EPERM));
         assert!(
             text.contains("--cap-add SYS_ADMIN") && text.contains("systempaths=unconfined"),
             "{text}"

@@ -10,7 +10,7 @@ use rustix::fs::{CWD, Gid, Mode, OFlags, Uid};
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use rustix::thread::UnshareFlags;
 
-use super::fix::{HostFacts, fix};
+use super::fix::{HostFacts, suggest_fix};
 use super::{PreflightFinding, PreflightOutcome, PreflightRequest};
 use crate::isolate::enter::{self, CallerIds, EnterOutcome};
 use crate::isolate::proc::{self, ForkSide};
@@ -42,12 +42,12 @@ const CHECKS: [(&str, &str); 12] = [
 const STAGE: &str = "/tmp";
 
 /// The entry point of `oast internal preflight REQUEST`. Call it before any thread exists.
-pub fn entry() -> ! {
+pub fn preflight_main() -> ! {
     // The request is the last argument, wherever the command line put it.
     let request = std::env::args().next_back().unwrap_or_default();
     let code = match serde_json::from_str(&request) {
         Ok(request) => {
-            let answer = serde_json::to_string(&findings(&request)).unwrap_or_default();
+            let answer = serde_json::to_string(&collect_findings(&request)).unwrap_or_default();
             let mut stdout = std::io::stdout();
             let write_result = stdout
                 .write_all(answer.as_bytes())
@@ -65,13 +65,13 @@ struct ProbeFailure {
     fault: SyscallError,
 }
 
-fn findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
+fn collect_findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
     let uid = rustix::process::getuid();
     let user = enter::user_name(uid.as_raw()).unwrap_or_else(|| uid.as_raw().to_string());
     let machine = HostFacts::read(user, uid.is_root(), &request.data);
     // Check this first, because inside our own farm namespace the result would be too optimistic.
     let groups = if uid.is_root() || cgroup::is_delegated() {
-        cgroup::available()
+        cgroup::check_available()
     } else {
         Err(SyscallError::refused(
             "use control groups",
@@ -82,7 +82,7 @@ fn findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
     let folder = request
         .data
         .join(format!(".preflight-{}", std::process::id()));
-    let stopped = sequence(request, &folder, uid.is_root()).err();
+    let stopped = run_checks(request, &folder, uid.is_root()).err();
     let removed = match fs::remove_dir_all(&folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         other => other.at("remove", &folder),
@@ -104,7 +104,11 @@ fn findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
             },
             Some(stopped) if stopped.check == *name => {
                 past = true;
-                PreflightFinding::failed(name, &stopped.fault, fix(&machine, name, &stopped.fault))
+                PreflightFinding::failed(
+                    name,
+                    &stopped.fault,
+                    suggest_fix(&machine, name, &stopped.fault),
+                )
             }
             _ if *name == "control groups" => match &groups {
                 Ok(()) => PreflightFinding::passed(name, *passes),
@@ -121,29 +125,32 @@ fn findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
         .collect()
 }
 
-fn during<T>(check: &'static str, result: Result<T, SyscallError>) -> Result<T, ProbeFailure> {
+fn attribute_to_check<T>(
+    check: &'static str,
+    result: Result<T, SyscallError>,
+) -> Result<T, ProbeFailure> {
     result.map_err(|fault| ProbeFailure { check, fault })
 }
 
-fn sequence(request: &PreflightRequest, folder: &Path, root: bool) -> Result<(), ProbeFailure> {
-    during(
+fn run_checks(request: &PreflightRequest, folder: &Path, root: bool) -> Result<(), ProbeFailure> {
+    attribute_to_check(
         "data folder",
         fs::DirBuilder::new()
             .mode(0o711)
             .create(folder)
             .at("mkdir", folder),
     )?;
-    during("disk", check_free_space(request))?;
+    attribute_to_check("disk", check_free_space(request))?;
     if !root {
-        during(
+        attribute_to_check(
             "newuidmap",
-            enter::helper("newuidmap")
-                .and_then(|_| enter::helper("newgidmap"))
+            enter::find_uidmap_helper("newuidmap")
+                .and_then(|_| enter::find_uidmap_helper("newgidmap"))
                 .map(drop),
         )?;
-        during("subordinate ids", CallerIds::current().map(drop))?;
+        attribute_to_check("subordinate ids", CallerIds::current().map(drop))?;
     }
-    let entered = enter::enter().map_err(|fault| {
+    let entered = enter::enter_farm_namespace().map_err(|fault| {
         let check = if fault.call.contains("id map") {
             "id map"
         } else {
@@ -154,7 +161,7 @@ fn sequence(request: &PreflightRequest, folder: &Path, root: bool) -> Result<(),
     if entered == EnterOutcome::AlreadyRoot {
         // SAFETY: CLONE_NEWNS does not touch the descriptor table.
         let unshared = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) };
-        during(
+        attribute_to_check(
             "namespaces",
             unshared
                 .named("unshare CLONE_NEWNS")
@@ -164,31 +171,31 @@ fn sequence(request: &PreflightRequest, folder: &Path, root: bool) -> Result<(),
     let idmap = IdMap::detect().map_err(|error| {
         SyscallError::refused("check id map", "/proc/self/uid_map", error.to_string())
     });
-    let idmap = during("id map", idmap)?;
-    during("chown", folders(folder, idmap))?;
-    let (ours, theirs) = during("namespaces", wire::pair().named("socketpair"))?;
-    match during(
+    let idmap = attribute_to_check("id map", idmap)?;
+    attribute_to_check("chown", create_overlay_dirs(folder, idmap))?;
+    let (ours, theirs) = attribute_to_check("namespaces", wire::socket_pair().named("socketpair"))?;
+    match attribute_to_check(
         "namespaces",
         proc::fork(libc::CLONE_NEWUSER | libc::CLONE_NEWPID),
     )? {
         ForkSide::Parent { child } => {
             drop(theirs);
-            let result = during("id map", idmap.write(child.as_raw_nonzero().get()))
-                .and_then(|()| during("overlay", stage(folder)))
+            let result = attribute_to_check("id map", idmap.write(child.as_raw_nonzero().get()))
+                .and_then(|()| attribute_to_check("overlay", stage_directory(folder)))
                 .and_then(|()| {
-                    during(
+                    attribute_to_check(
                         "namespaces",
                         wire::send(&ours, &(), &[]).named("send to the child"),
                     )
                 })
                 .and_then(|()| {
-                    during(
+                    attribute_to_check(
                         "namespaces",
                         wire::recv::<Option<(String, SyscallError)>>(&ours).named("receive"),
                     )
                 });
             let _ = rustix::process::kill_process(child, rustix::process::Signal::KILL);
-            during("namespaces", proc::wait_for(child))?;
+            attribute_to_check("namespaces", proc::wait_for(child))?;
             // The child's staging mount is also visible here, and must be unmounted before the
             // directory can be removed.
             let _ = rustix::mount::unmount(STAGE, UnmountFlags::DETACH);
@@ -216,7 +223,7 @@ fn sequence(request: &PreflightRequest, folder: &Path, root: bool) -> Result<(),
         ForkSide::Child => {
             drop(ours);
             let met = match wire::recv::<()>(&theirs) {
-                Ok(Some(_)) => inside().err(),
+                Ok(Some(_)) => check_as_mapped_root().err(),
                 _ => proc::exit(1),
             };
             let _ = wire::send(
@@ -248,7 +255,7 @@ fn check_free_space(request: &PreflightRequest) -> Result<(), SyscallError> {
     ))
 }
 
-fn folders(folder: &Path, idmap: IdMap) -> Result<(), SyscallError> {
+fn create_overlay_dirs(folder: &Path, idmap: IdMap) -> Result<(), SyscallError> {
     let root = Some(idmap.host_id(0));
     for name in ["lower", "upper", "work", "lower/proc"] {
         let directory = folder.join(name);
@@ -265,7 +272,7 @@ fn folders(folder: &Path, idmap: IdMap) -> Result<(), SyscallError> {
 }
 
 /// Mounts the directory where the mapped root can access it.
-fn stage(folder: &Path) -> Result<(), SyscallError> {
+fn stage_directory(folder: &Path) -> Result<(), SyscallError> {
     let tree = clone_tree(folder)?;
     rustix::mount::mount(
         "tmpfs",
@@ -282,30 +289,30 @@ fn stage(folder: &Path) -> Result<(), SyscallError> {
             .create(&directory)
             .at("mkdir", &directory)?;
     }
-    attach(&tree, &Path::new(STAGE).join("up"))
+    attach_mount(&tree, &Path::new(STAGE).join("up"))
 }
 
 /// The checks that run as the mapped root.
-fn inside() -> Result<(), ProbeFailure> {
-    during("id map", become_root())?;
+fn check_as_mapped_root() -> Result<(), ProbeFailure> {
+    attribute_to_check("id map", become_root())?;
     let namespaces = UnshareFlags::NEWNS | UnshareFlags::NEWUTS | UnshareFlags::NEWIPC;
     // SAFETY: neither call's flags touch the descriptor table.
     let unshared = unsafe { rustix::thread::unshare_unsafe(namespaces) };
-    during(
+    attribute_to_check(
         "namespaces",
         unshared.named("unshare mount, UTS and IPC namespaces"),
     )?;
     // SAFETY: as above.
     let unshared = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) };
-    during("network", unshared.named("unshare CLONE_NEWNET"))?;
+    attribute_to_check("network", unshared.named("unshare CLONE_NEWNET"))?;
     let root = Path::new(STAGE).join("root");
-    during("overlay", overlay(&root))?;
-    during(
+    attribute_to_check("overlay", mount_overlay(&root))?;
+    attribute_to_check(
         "proc",
         rustix::mount::mount("proc", root.join("proc"), "proc", MountFlags::empty(), None)
             .named("mount proc"),
     )?;
-    during("root", pivot(&root))
+    attribute_to_check("root", pivot_into_root(&root))
 }
 
 fn become_root() -> Result<(), SyscallError> {
@@ -314,7 +321,7 @@ fn become_root() -> Result<(), SyscallError> {
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT).named("setresuid 0")
 }
 
-fn overlay(root: &Path) -> Result<(), SyscallError> {
+fn mount_overlay(root: &Path) -> Result<(), SyscallError> {
     rustix::process::chdir(STAGE).at("chdir", STAGE)?;
     let options = c"userxattr,lowerdir=up/lower,upperdir=up/upper,workdir=up/work";
     rustix::mount::mount("overlay", root, "overlay", MountFlags::empty(), options)
@@ -327,7 +334,7 @@ fn overlay(root: &Path) -> Result<(), SyscallError> {
     fs::create_dir(&over).at("mkdir in the overlay", &over)
 }
 
-fn pivot(root: &Path) -> Result<(), SyscallError> {
+fn pivot_into_root(root: &Path) -> Result<(), SyscallError> {
     rustix::process::chdir(root).at("chdir", root)?;
     let old =
         rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).at("open", "/")?;
@@ -342,7 +349,7 @@ fn clone_tree(path: &Path) -> Result<OwnedFd, SyscallError> {
     rustix::mount::open_tree(CWD, path, flags).at("open_tree", path)
 }
 
-fn attach(tree: &OwnedFd, place: &PathBuf) -> Result<(), SyscallError> {
+fn attach_mount(tree: &OwnedFd, place: &PathBuf) -> Result<(), SyscallError> {
     rustix::mount::move_mount(
         tree.as_fd(),
         "",

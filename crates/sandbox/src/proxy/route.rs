@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use http::StatusCode;
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_http::{HttpDialError, HttpDialer, HttpStream, ProxyServer, ProxySettings, TrustStore};
 use tokio::net::{TcpStream, lookup_host};
 
@@ -154,7 +154,7 @@ impl ProxyState {
 
     async fn resolve(&self, destination: &ProxyDestination) -> Result<Vec<SocketAddr>, DialError> {
         let lookup = lookup_host((destination.host.as_str(), destination.port));
-        match timeout(&*self.clock, DIAL_TIMEOUT, lookup).await {
+        match with_timeout(&*self.clock, DIAL_TIMEOUT, lookup).await {
             Ok(Ok(addresses)) => Ok(addresses.collect()),
             Ok(Err(error)) => Err(DialError::Resolve(destination.clone(), error)),
             Err(_) => Err(DialError::Silent(destination.clone())),
@@ -166,7 +166,7 @@ impl ProxyState {
         destination: &ProxyDestination,
         addresses: &[SocketAddr],
     ) -> Result<HttpStream, DialError> {
-        let stream = timeout(&*self.clock, DIAL_TIMEOUT, TcpStream::connect(addresses))
+        let stream = with_timeout(&*self.clock, DIAL_TIMEOUT, TcpStream::connect(addresses))
             .await
             .map_err(|_| DialError::Silent(destination.clone()))?
             .map_err(|error| DialError::Connect(destination.clone(), error))?;

@@ -46,13 +46,13 @@ pub(super) struct BootConfiguration {
 
 impl BootConfiguration {
     pub fn read(root: &Path) -> BootConfiguration {
-        let sysctl = lines(root, &SYSCTL).join("\n");
-        let settings = settings::assignments(&sysctl).map(|(path, _)| path);
+        let sysctl = read_config_lines(root, &SYSCTL).join("\n");
+        let settings = settings::sysctl_assignments(&sysctl).map(|(path, _)| path);
         BootConfiguration {
-            modules: lines(root, &MODULES),
+            modules: read_config_lines(root, &MODULES),
             settings: settings.collect(),
-            fstab: lines(root, &["etc/fstab"]),
-            startup: lines(root, &STARTUP),
+            fstab: read_config_lines(root, &["etc/fstab"]),
+            startup: read_config_lines(root, &STARTUP),
         }
     }
 
@@ -94,7 +94,7 @@ fn is_match(pattern: &Path, path: &Path) -> bool {
     pattern.iter().count() == path.iter().count() && pattern.iter().zip(path).all(is_equal)
 }
 
-fn lines(root: &Path, places: &[&str]) -> Vec<String> {
+fn read_config_lines(root: &Path, places: &[&str]) -> Vec<String> {
     let mut all = Vec::new();
     for place in places {
         let path = root.join(place);

@@ -83,7 +83,7 @@ fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelecto
     calls
 }
 
-fn filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
+fn build_filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
     let one = |code, k, jt, jf| libc::sock_filter { code, jt, jf, k };
     let load = |argument: u32| one(LOAD, ARGUMENTS + 8 * argument, 0, 0);
     let allow = one(RETURN, libc::SECCOMP_RET_ALLOW, 0, 0);
@@ -135,7 +135,7 @@ fn filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
 /// Sends this process's and its descendants' system calls to the returned listener, which another
 /// process must read.
 pub(crate) fn install_listener(guard: Option<&KernelGuard>) -> io::Result<OwnedFd> {
-    let mut filter = filter(guard);
+    let mut filter = build_filter(guard);
     let program = libc::sock_fprog {
         len: u16::try_from(filter.len()).unwrap_or_default(),
         filter: filter.as_mut_ptr(),
@@ -175,7 +175,7 @@ mod tests {
 
     /// Whether the kernel would send a call to the watch, by the rules of its filters.
     fn is_sent(guard: Option<&KernelGuard>, number: libc::c_long, arguments: [i32; 3]) -> bool {
-        let filter = filter(guard);
+        let filter = build_filter(guard);
         let (mut place, mut value) = (0, 0);
         loop {
             let step = &filter[place];

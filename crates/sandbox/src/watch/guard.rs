@@ -83,24 +83,32 @@ impl OperationWatch {
                 identity::limit_zero_fill(thread, first, self.guard.disk);
                 return None;
             }
-            libc::SYS_openat => return self.on_open(thread, int(first), second, int(third)),
+            libc::SYS_openat => {
+                return self.on_open(thread, int_argument(first), second, int_argument(third));
+            }
             #[cfg(target_arch = "x86_64")]
-            libc::SYS_open => return self.on_open(thread, libc::AT_FDCWD, first, int(second)),
+            libc::SYS_open => {
+                return self.on_open(thread, libc::AT_FDCWD, first, int_argument(second));
+            }
             libc::SYS_init_module => return Some(self.on_module(thread, None)),
-            libc::SYS_finit_module => return Some(self.on_module(thread, Some(int(first)))),
+            libc::SYS_finit_module => {
+                return Some(self.on_module(thread, Some(int_argument(first))));
+            }
             // The image's kernel has loaded nothing and has no swap space.
             libc::SYS_delete_module => return Some(SyscallReply::Succeed),
-            libc::SYS_swapoff => return root(thread).map(|_| SyscallReply::Succeed),
+            libc::SYS_swapoff => return root_process(thread).map(|_| SyscallReply::Succeed),
             libc::SYS_swapon => return self.on_swap(thread, first),
             libc::SYS_mount => return self.on_mount(thread, third, fourth),
             libc::SYS_fsopen => return self.on_mount(thread, first, 0),
-            libc::SYS_ioctl if int(second).cast_unsigned() == TRIM => {
+            libc::SYS_ioctl if int_argument(second).cast_unsigned() == TRIM => {
                 return on_trim(thread, third);
             }
             libc::SYS_ioctl => return self.on_file_flags(thread, third),
             libc::SYS_unshare | libc::SYS_pivot_root => KernelFacility::Containers,
-            libc::SYS_socket if int(first) == libc::AF_NETLINK => KernelFacility::Firewall,
-            libc::SYS_getsockopt if [libc::SOL_IP, libc::SOL_IPV6].contains(&int(second)) => {
+            libc::SYS_socket if int_argument(first) == libc::AF_NETLINK => KernelFacility::Firewall,
+            libc::SYS_getsockopt
+                if [libc::SOL_IP, libc::SOL_IPV6].contains(&int_argument(second)) =>
+            {
                 KernelFacility::Firewall
             }
             libc::SYS_mknodat => KernelFacility::Devices,
@@ -146,7 +154,7 @@ impl OperationWatch {
             return !process.belongs_to_installer();
         }
         if process.is_root && process.name == "sysctl" {
-            let refused = settings::refused(process, &words);
+            let refused = settings::refused_settings(process, &words);
             let subjects = refused.iter().map(|path| Some(path.display().to_string()));
             return self.record_failure(process, KernelFacility::Sysctl, subjects.collect());
         }
@@ -166,7 +174,7 @@ impl OperationWatch {
             {
                 return false;
             }
-            KernelFacility::Mounts => programs::remounted(&words),
+            KernelFacility::Mounts => programs::remount_target(&words),
             _ => None,
         };
         self.record_failure(process, facility, vec![subject])
@@ -210,7 +218,7 @@ impl OperationWatch {
         self.operations.truncate(REPORTED_MAX);
         let notes = self.guard.stand_in_notes.as_deref().and_then(read_notes);
         for line in notes.iter().flat_map(|notes| notes.lines()) {
-            self.note_unsupported(process::shortened(line.split(' ')));
+            self.note_unsupported(process::shorten_command(line.split(' ')));
         }
         (self.operations, self.unsupported)
     }
@@ -228,7 +236,7 @@ impl OperationWatch {
         }
         let creates = flags & libc::O_CREAT != 0;
         if programs::is_missing_device(&path.to_string_lossy()) {
-            let process = root(thread)?;
+            let process = root_process(thread)?;
             // Otherwise the program would write to a new regular file.
             if creates {
                 let device = Some(path.display().to_string());
@@ -242,7 +250,7 @@ impl OperationWatch {
     }
 
     fn on_setting(&mut self, thread: u32, path: &Path) -> Option<SyscallReply> {
-        let process = root(thread)?;
+        let process = root_process(thread)?;
         if settings::is_action(path) {
             return Some(SyscallReply::OpenNull);
         }
@@ -252,7 +260,7 @@ impl OperationWatch {
         }
         let subject = Some(path.display().to_string());
         self.record(&process, KernelFacility::Sysctl, subject);
-        let is_writable = is_covered || settings::cover(thread, path).is_ok();
+        let is_writable = is_covered || settings::cover_setting(thread, path).is_ok();
         (!is_writable).then_some(SyscallReply::OpenNull)
     }
 
@@ -282,7 +290,7 @@ impl OperationWatch {
     }
 
     fn on_swap(&mut self, thread: u32, path: u64) -> Option<SyscallReply> {
-        let process = root(thread)?;
+        let process = root_process(thread)?;
         let path = process::read_path(thread, path)?;
         let path = process::absolute_path(thread, libc::AT_FDCWD, path)?;
         let exists = process::seen_by(thread, &path).exists();
@@ -292,7 +300,8 @@ impl OperationWatch {
     }
 
     fn on_mount(&mut self, thread: u32, kind: u64, flags: u64) -> Option<SyscallReply> {
-        let process = root(thread).filter(|process| !programs::confines_itself(&process.name))?;
+        let process =
+            root_process(thread).filter(|process| !programs::confines_itself(&process.name))?;
         self.attempt(&process, KernelFacility::Mounts);
         let is_mountable = |kind: PathBuf| MOUNTABLE.iter().any(|one| kind == Path::new(one));
         let is_possible = process.has_capability(CAP_SYS_ADMIN)
@@ -308,7 +317,7 @@ impl OperationWatch {
         let mut flags = [0; 4];
         process::read_memory(thread, address, &mut flags)?;
         if u32::from_ne_bytes(flags) & PROTECTED != 0 {
-            let process = root(thread)?;
+            let process = root_process(thread)?;
             self.attempt(&process, KernelFacility::Attributes);
             self.record(&process, KernelFacility::Attributes, None);
         }
@@ -383,7 +392,8 @@ impl OperationWatch {
             },
             command: process.command(),
             caller: process.caller(),
-            subject: subject.map(|subject| process::shortened([subject.as_str()].into_iter())),
+            subject: subject
+                .map(|subject| process::shorten_command([subject.as_str()].into_iter())),
         };
         if self.operations.len() >= RECORDS_MAX {
             // Without a subject it cannot be excused, so no operation is lost unnoticed.
@@ -401,19 +411,19 @@ impl OperationWatch {
 
 /// Answers `fstrim` with no discarded bytes. Free blocks are in no layer.
 fn on_trim(thread: u32, range: u64) -> Option<SyscallReply> {
-    root(thread)?;
+    root_process(thread)?;
     // The length follows the start.
     process::write_memory(thread, range.checked_add(8)?, &0_u64)?;
     Some(SyscallReply::Succeed)
 }
 
 /// An argument of the C type `int`, whose upper half is undefined.
-const fn int(argument: u64) -> i32 {
+const fn int_argument(argument: u64) -> i32 {
     argument as i32
 }
 
 /// The thread's process, if it runs as root.
-fn root(thread: u32) -> Option<WatchedProcess> {
+fn root_process(thread: u32) -> Option<WatchedProcess> {
     WatchedProcess::of_thread(thread).filter(|process| process.is_root)
 }
 

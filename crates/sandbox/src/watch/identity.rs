@@ -94,14 +94,14 @@ fn requested_bytes(words: &[String]) -> Option<u64> {
         return Some(u64::MAX);
     };
     if words.iter().any(|word| word.contains("count_bytes")) {
-        return amount(count);
+        return parse_amount(count);
     }
-    let block = operand("bs=").map_or(Some(512), amount)?;
-    Some(amount(count)?.saturating_mul(block))
+    let block = operand("bs=").map_or(Some(512), parse_amount)?;
+    Some(parse_amount(count)?.saturating_mul(block))
 }
 
 /// A number with an optional unit, such as `4M`.
-fn amount(text: &str) -> Option<u64> {
+fn parse_amount(text: &str) -> Option<u64> {
     let number = text.trim_end_matches(char::is_alphabetic);
     let shift = match text[number.len()..].chars().next() {
         None => 0,

@@ -46,7 +46,7 @@ pub(super) fn is_probe(process: u32) -> bool {
 }
 
 /// The ports that have a listener now.
-pub(super) fn listening() -> BTreeSet<u16> {
+pub(super) fn listening_ports() -> BTreeSet<u16> {
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
     let tables = tables.map(|table| fs::read_to_string(table).unwrap_or_default());
     let ports = tables

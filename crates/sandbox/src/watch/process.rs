@@ -110,7 +110,7 @@ impl WatchedProcess {
         let words = self.words();
         // BusyBox runs some programs in a copy of its shell, whose arguments stay.
         match words.iter().any(|word| word.contains(&self.name)) {
-            true => shortened(words.iter().map(String::as_str)),
+            true => shorten_command(words.iter().map(String::as_str)),
             false => self.name.clone(),
         }
     }
@@ -164,7 +164,7 @@ fn with_assignments<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
 }
 
 /// Joins the first words of a command. A word is never cut, because half of a secret is not masked.
-pub(super) fn shortened<'a>(words: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn shorten_command<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut command = String::new();
     for word in words {
         if command.len() + word.len() > COMMAND_BYTES || word.contains(char::is_control) {
@@ -274,10 +274,16 @@ mod tests {
     fn a_long_command_loses_whole_words() {
         let long = "x".repeat(COMMAND_BYTES);
         assert_eq!(
-            shortened(["mount", "-o", &long].into_iter()),
+            shorten_command(["mount", "-o", &long].into_iter()),
             "mount -o ..."
         );
-        assert_eq!(shortened(["sh", "-c", "a\nb"].into_iter()), "sh -c ...");
-        assert_eq!(shortened(["swapon", "/swap"].into_iter()), "swapon /swap");
+        assert_eq!(
+            shorten_command(["sh", "-c", "a\nb"].into_iter()),
+            "sh -c ..."
+        );
+        assert_eq!(
+            shorten_command(["swapon", "/swap"].into_iter()),
+            "swapon /swap"
+        );
     }
 }

@@ -131,7 +131,7 @@ const NEEDS_SYSTEMD: [&str; 7] = [
     "is-system-running",
 ];
 
-fn operands(words: &[String]) -> impl Iterator<Item = &str> {
+fn command_operands(words: &[String]) -> impl Iterator<Item = &str> {
     let words = words.iter().skip(1).map(String::as_str);
     words.filter(|word| !word.starts_with('-'))
 }
@@ -173,25 +173,27 @@ pub(super) fn is_systemd_client(name: &str) -> bool {
 
 /// Whether the words are those of a `systemctl` command that needs a running systemd.
 pub(super) fn needs_systemd(words: &[String]) -> bool {
-    let verb = operands(words).next();
+    let verb = command_operands(words).next();
     verb.is_some_and(|verb| NEEDS_SYSTEMD.contains(&verb))
 }
 
 /// Whether a `systemctl` command enables a unit and also starts it.
 pub(super) fn enables_now(words: &[String]) -> bool {
-    operands(words).next() == Some("enable") && has_word(words, &["--now"])
+    command_operands(words).next() == Some("enable") && has_word(words, &["--now"])
 }
 
 /// The modules that `modprobe` is asked for. It loads their dependencies too.
 pub(super) fn requested_modules(words: &[String]) -> Vec<String> {
-    let names = operands(words).filter(|word| !word.contains(['=', '/']));
+    let names = command_operands(words).filter(|word| !word.contains(['=', '/']));
     names.map(str::to_owned).collect()
 }
 
 /// The mount point of a `mount` command that only changes options.
-pub(super) fn remounted(words: &[String]) -> Option<String> {
+pub(super) fn remount_target(words: &[String]) -> Option<String> {
     let is_remount = words.iter().any(|word| word.contains("remount"));
-    let target = operands(words).filter(|word| word.starts_with('/')).last();
+    let target = command_operands(words)
+        .filter(|word| word.starts_with('/'))
+        .last();
     target.filter(|_| is_remount).map(str::to_owned)
 }
 
@@ -209,7 +211,7 @@ pub(super) fn facility_of_failed(name: &str, words: &[String]) -> Option<KernelF
         "mount" | "systemd-mount" => Some(KernelFacility::Mounts),
         "systemctl" => (needs_systemd(words)
             && !has_word(words, &["is-active"])
-            && operands(words).any(is_unit))
+            && command_operands(words).any(is_unit))
         .then_some(KernelFacility::Mounts),
         "swapon" => Some(KernelFacility::Swap),
         _ if DISK_TOOLS.contains(&name) => Some(KernelFacility::Devices),
@@ -225,10 +227,10 @@ pub(super) fn facility_of_failed(name: &str, words: &[String]) -> Option<KernelF
         "podman" | "buildah" | "runc" | "crun" | "systemd-nspawn" => {
             (!is_engine_query(words)).then_some(KernelFacility::Containers)
         }
-        "tee" if operands(words).any(|word| word.starts_with("/proc/sys/")) => {
+        "tee" if command_operands(words).any(|word| word.starts_with("/proc/sys/")) => {
             Some(KernelFacility::Sysctl)
         }
-        _ => operands(words)
+        _ => command_operands(words)
             .any(is_missing_device)
             .then_some(KernelFacility::Devices),
     }
@@ -293,8 +295,8 @@ mod tests {
     fn subjects_come_from_the_arguments() {
         let modules = requested_modules(&words("modprobe -a ip_vs bonding mode=1"));
         assert_eq!(modules, ["ip_vs", "bonding"]);
-        let target = remounted(&words("mount -o remount,ro /dev/sda1 /srv"));
+        let target = remount_target(&words("mount -o remount,ro /dev/sda1 /srv"));
         assert_eq!(target.as_deref(), Some("/srv"));
-        assert_eq!(remounted(&words("mount /dev/sda1 /srv")), None);
+        assert_eq!(remount_target(&words("mount /dev/sda1 /srv")), None);
     }
 }

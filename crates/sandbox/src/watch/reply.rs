@@ -34,12 +34,12 @@ impl SyscallReply {
             Self::Succeed => Some(0),
             Self::OpenNull => add_null(listener, call.id),
         };
-        respond(listener, call.id, value.map(Ok));
+        respond_to_call(listener, call.id, value.map(Ok));
     }
 }
 
 /// Ends a call with a value or an error number. Without a result, the kernel carries it out.
-fn respond(listener: BorrowedFd<'_>, id: u64, result: Option<Result<i32, i32>>) {
+fn respond_to_call(listener: BorrowedFd<'_>, id: u64, result: Option<Result<i32, i32>>) {
     // SAFETY: the structure contains only integers.
     let mut answer = unsafe { mem::zeroed::<libc::seccomp_notif_resp>() };
     answer.id = id;
@@ -91,7 +91,7 @@ fn exit_with_zero(listener: BorrowedFd<'_>, call: &libc::seccomp_notif) -> Optio
             return None;
         }
         libc::ptrace(libc::PTRACE_INTERRUPT, thread, none, none);
-        respond(listener, call.id, Some(Err(RESTART)));
+        respond_to_call(listener, call.id, Some(Err(RESTART)));
         // The status of a process that was killed meanwhile stays for the reaper.
         let events = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT | libc::__WALL;
         let mut event = mem::zeroed::<libc::siginfo_t>();

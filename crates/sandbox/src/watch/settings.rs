@@ -62,23 +62,23 @@ pub(super) fn cover_shared() {
         let metadata = entry.metadata();
         if metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().readonly()) {
             // Without its cover, the setting only stays read-only.
-            let _ = cover(std::process::id(), &entry.path());
+            let _ = cover_setting(std::process::id(), &entry.path());
         }
     }
 }
 
 /// Mounts a file in memory over a setting, where the thread sees it.
-pub(super) fn cover(thread: u32, path: &Path) -> io::Result<()> {
+pub(super) fn cover_setting(thread: u32, path: &Path) -> io::Result<()> {
     let draft = Path::new("/dev/shm/.oast-setting");
     // Some settings can only be written.
     let value = fs::read(process::seen_by(thread, path)).unwrap_or_default();
     io::Write::write_all(&mut fs::File::create_new(draft)?, &value)?;
-    let attached = attach(draft, thread, path);
+    let attached = bind_file_over(draft, thread, path);
     fs::remove_file(draft)?;
     attached
 }
 
-fn attach(file: &Path, thread: u32, target: &Path) -> io::Result<()> {
+fn bind_file_over(file: &Path, thread: u32, target: &Path) -> io::Result<()> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let mount: OwnedFd = rustix::mount::open_tree(CWD, file, flags)?;
     let ours = fs::File::open("/proc/self/ns/mnt")?;
@@ -103,7 +103,7 @@ pub(super) fn path_of_key(key: &str) -> PathBuf {
 }
 
 /// The files and values in a text of the format of `sysctl.conf`.
-pub(super) fn assignments(text: &str) -> impl Iterator<Item = (PathBuf, &str)> {
+pub(super) fn sysctl_assignments(text: &str) -> impl Iterator<Item = (PathBuf, &str)> {
     let lines = text.lines().map(str::trim);
     let lines = lines.filter(|line| !line.starts_with(['#', ';']));
     lines.filter_map(|line| {
@@ -114,7 +114,7 @@ pub(super) fn assignments(text: &str) -> impl Iterator<Item = (PathBuf, &str)> {
 
 /// The settings that a failed `sysctl` did not make. It gives up before any write if the worker's
 /// kernel lacks a key, or hides it from namespaces.
-pub(super) fn refused(process: &WatchedProcess, words: &[String]) -> Vec<PathBuf> {
+pub(super) fn refused_settings(process: &WatchedProcess, words: &[String]) -> Vec<PathBuf> {
     let thread = process.id.id;
     let read = |path: PathBuf| {
         let path = process::absolute_path(thread, libc::AT_FDCWD, path)?;
@@ -129,7 +129,7 @@ pub(super) fn refused(process: &WatchedProcess, words: &[String]) -> Vec<PathBuf
             .filter_map(|file| read(file.into()))
             .collect(),
     };
-    let settings = texts.iter().flat_map(|text| assignments(text));
+    let settings = texts.iter().flat_map(|text| sysctl_assignments(text));
     let differing = settings.filter(|(path, value)| {
         let now = read(path.clone());
         now.is_none_or(|now| !now.split_whitespace().eq(value.split_whitespace()))
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn keys_are_read_with_dots_or_slashes() {
         let text = "# vm.a = 1\n-vm.swappiness = 10\nnet.ipv4.conf.eth0/7.rp_filter=2\nnet/ipv4/conf/eth0.8/x=a b\n";
-        let found: Vec<String> = assignments(text)
+        let found: Vec<String> = sysctl_assignments(text)
             .map(|(path, value)| format!("{} {value}", path.display()))
             .collect();
         let wanted = [

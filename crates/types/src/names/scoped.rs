@@ -17,7 +17,7 @@ const HASH_MARK: &str = "-t";
 const HASH_DIGITS: usize = 12;
 
 /// Splits `TEAM/NAME`. A bare name has no team.
-pub fn split(text: &str) -> (Option<&str>, &str) {
+pub fn split_team(text: &str) -> (Option<&str>, &str) {
     match text.split_once('/') {
         Some((team, name)) => (Some(team), name),
         None => (None, text),
@@ -25,13 +25,13 @@ pub fn split(text: &str) -> (Option<&str>, &str) {
 }
 
 /// The name without its team.
-pub fn bare(text: &str) -> &str {
-    split(text).1
+pub fn strip_team(text: &str) -> &str {
+    split_team(text).1
 }
 
 /// Checks that a text is `NAME` or `TEAM/NAME`.
 pub fn check_scoped(text: &str) -> Result<(), NameError> {
-    let (team, name) = split(text);
+    let (team, name) = split_team(text);
     team.into_iter().chain([name]).try_for_each(check)
 }
 
@@ -72,15 +72,15 @@ pub enum NameLookup {
 ///
 /// A caller with a farm-wide role has no team of its own, so its bare names mean only bare keys.
 /// Otherwise a script that deletes `web` twice would delete a second team's object.
-pub fn resolve<'a>(
+pub fn resolve_name<'a>(
     text: &str,
     visible: impl IntoIterator<Item = (&'a str, &'a str)>,
     is_farm_wide: bool,
 ) -> NameLookup {
-    let (team, name) = split(text);
+    let (team, name) = split_team(text);
     let mut keys: Vec<&str> = visible
         .into_iter()
-        .filter(|(key, owner)| bare(key) == name && team.is_none_or(|team| team == *owner))
+        .filter(|(key, owner)| strip_team(key) == name && team.is_none_or(|team| team == *owner))
         .map(|(key, _)| key)
         .collect();
     keys.sort_unstable();
@@ -111,14 +111,14 @@ macro_rules! scoped_names {
             /// The name without its team.
             pub fn bare(&self) -> Self {
                 match self.is_qualified() {
-                    true => Self(bare(&self.0).into()),
+                    true => Self(strip_team(&self.0).into()),
                     false => self.clone(),
                 }
             }
 
             /// The name as `TEAM/NAME`.
             pub fn qualified(&self, team: &TeamName) -> Self {
-                Self(format!("{team}/{}", bare(&self.0)).into())
+                Self(format!("{team}/{}", strip_team(&self.0)).into())
             }
 
             /// Whether it has the form `TEAM/NAME`.

@@ -193,7 +193,7 @@ impl SimulatedWorker {
                 ..
             } => {
                 let text = documents::pipeline(team.as_str(), &path);
-                let parsed = pipeline::parse(&path, &text).into_result();
+                let parsed = pipeline::parse_pipeline(&path, &text).into_result();
                 WorkOutput::Source(Box::new(SourceOutput {
                     tree,
                     pipeline: parsed.map_err(|problems| anyhow!("{problems:?}"))?,

@@ -31,7 +31,7 @@ impl Grants {
         let (task, team) = (assignment.task, &assignment.team);
         let named = assignment.work.named_images().iter();
         let forbidden = named.map(|named| &named.version).find(|version| {
-            let (owner, _) = scoped::split(version.image.as_str());
+            let (owner, _) = scoped::split_team(version.image.as_str());
             let until = self.0.get(&(version.image.clone(), team.clone()));
             owner.is_some_and(|owner| owner != team.as_str())
                 && until.is_none_or(|until| until.as_u64() < assignment.token.as_u64())

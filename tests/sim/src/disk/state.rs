@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use oast_replication::store::state::{
     AppliedMark, HistoryGap, HistoryReader, HistoryTail, StateChanges, StateError, StateRecord,
-    StateRoot, StateStore, StateSyncer, check_fill, tombstone,
+    StateRoot, StateStore, StateSyncer, check_fill, tombstone_of,
 };
 
 use super::Crash;
@@ -43,7 +43,7 @@ enum Write {
 fn prune(history: &mut BTreeMap<u64, Arc<Vec<u8>>>, pruned: &[u64]) {
     for number in pruned {
         if let Some(record) = history.get_mut(number) {
-            *record = Arc::new(tombstone(record));
+            *record = Arc::new(tombstone_of(record));
         }
     }
 }

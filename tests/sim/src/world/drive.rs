@@ -11,7 +11,7 @@ use oast_coordinator::leader::reconciler::{
 use oast_model::ledger::{AppliedCommand, CommandRequest};
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;
-use oast_replication::consensus::driver::{make_snapshot, prepare};
+use oast_replication::consensus::driver::{make_snapshot, prepare_snapshot};
 use oast_replication::consensus::machine::{EncodedCommand, StateMachine as _};
 use oast_replication::consensus::replica::{
     AppliedProposal, CallerTicket, ClockReading, ProposeError, RaftRole, ReplicaError,
@@ -431,7 +431,7 @@ impl World {
                     let member = self.member(id);
                     let part = member.snapshot_store.receive(&bytes).ok()?;
                     let file = member.snapshot_store.adopt(&part, &offer).ok()?;
-                    prepare(member.root.as_ref(), CLUSTER, file, &state_dir).ok()
+                    prepare_snapshot(member.root.as_ref(), CLUSTER, file, &state_dir).ok()
                 });
                 self.trace.log(
                     self.now,

@@ -4,7 +4,7 @@
 
 use oast_coordinator::leader::reconciler::ProposalKey;
 use oast_coordinator::operations::space::best_successor;
-use oast_coordinator::operations::version::reachable;
+use oast_coordinator::operations::version::highest_common_version;
 use oast_model::ledger::{Command, CommandRequest};
 use oast_model::principal::Principal;
 use oast_replication::consensus::replica::ProposeError;
@@ -58,7 +58,7 @@ impl World {
         let members = members.map(|member| (*member, heard.get(member).copied()));
         let to = match planted(Bug::VersionGuessed) {
             true => supports,
-            false => reachable(&members.collect()).min(supports),
+            false => highest_common_version(&members.collect()).min(supports),
         };
         if !farm.name.is_empty() && !farm.version_held && to > farm.version {
             let request = CommandRequest {

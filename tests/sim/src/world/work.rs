@@ -781,7 +781,7 @@ fn layer_key(assignment: &TaskAssignment, step: usize) -> Digest {
             limited: &BTreeMap::new(),
             notes: None,
         };
-        return key::run(
+        return key::for_run_step(
             scope,
             Digest::of(b"debian"),
             &fetch_step(),

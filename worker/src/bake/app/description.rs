@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use oast_guest_protocol::app::{
-    ImageApp, ImageCommand, ImageContainer, ImageHealthCheck, ImageService, shell, signal_number,
+    ImageApp, ImageCommand, ImageContainer, ImageHealthCheck, ImageService, shell_argv,
+    signal_number,
 };
 use oast_model::container::ContainerConfig;
 use oast_model::pipeline::AppSpec;
@@ -18,10 +19,13 @@ const CHECK_RETRIES: u32 = 3;
 pub(super) type ContainerConfigs<'a> = BTreeMap<&'a str, &'a ContainerConfig>;
 
 /// Describes an app, or says why one of its containers cannot run.
-pub(super) fn describe(app: &AppSpec, configs: &ContainerConfigs<'_>) -> Result<ImageApp, String> {
+pub(super) fn describe_app(
+    app: &AppSpec,
+    configs: &ContainerConfigs<'_>,
+) -> Result<ImageApp, String> {
     let argv = |key: String, command: Option<&str>, stage: Option<&str>, args: &[String]| {
         let argv = match (command, stage.and_then(|stage| configs.get(stage))) {
-            (Some(command), _) => shell(command),
+            (Some(command), _) => shell_argv(command),
             (None, Some(config)) if args.is_empty() => config.command(),
             (None, Some(config)) => [&config.entrypoint[..], args].concat(),
             (None, None) => Vec::new(),
@@ -44,7 +48,7 @@ pub(super) fn describe(app: &AppSpec, configs: &ContainerConfigs<'_>) -> Result<
             argv: argv(format!("services.{name}"), command, stage, &service.args)?,
             unit: service.unit.clone(),
             workdir: None,
-            stop_timeout_ms: Some(millis(service.stop_timeout)),
+            stop_timeout_ms: Some(saturating_millis(service.stop_timeout)),
             standby: service.standby,
             container: service.stage.clone(),
             is_checked: service.has_container_defaults(name),
@@ -62,13 +66,13 @@ pub(super) fn describe(app: &AppSpec, configs: &ContainerConfigs<'_>) -> Result<
         image.commands.insert(name.clone(), described);
     }
     for (name, config) in configs {
-        let described = container(name, config)?;
+        let described = describe_container(name, config)?;
         image.containers.insert((*name).to_owned(), described);
     }
     Ok(image)
 }
 
-fn container(name: &str, config: &ContainerConfig) -> Result<ImageContainer, String> {
+fn describe_container(name: &str, config: &ContainerConfig) -> Result<ImageContainer, String> {
     let stop_signal = config.stop_signal.as_deref();
     let stop_signal = stop_signal.filter(|text| !text.is_empty()).map(|text| {
         signal_number(text).ok_or_else(|| {
@@ -91,14 +95,14 @@ pub(in crate::bake) fn health_check(config: &ContainerConfig) -> Option<ImageHea
     let check = config.health_check.as_ref()?;
     let argv = match &check.test[..] {
         [form, argv @ ..] if form == "CMD" && !argv.is_empty() => argv.to_vec(),
-        [form, line, ..] if form == "CMD-SHELL" && config.shell.is_empty() => shell(line),
+        [form, line, ..] if form == "CMD-SHELL" && config.shell.is_empty() => shell_argv(line),
         [form, line, ..] if form == "CMD-SHELL" => {
             config.shell.iter().chain([line]).cloned().collect()
         }
         _ => return None,
     };
     // In an image's configuration, zero also means the default.
-    let positive_millis = |span: Option<TimeSpan>| span.map(millis).filter(|ms| *ms > 0);
+    let positive_millis = |span: Option<TimeSpan>| span.map(saturating_millis).filter(|ms| *ms > 0);
     let retries = check.retries.filter(|count| *count > 0);
     Some(ImageHealthCheck {
         argv,
@@ -108,7 +112,7 @@ pub(in crate::bake) fn health_check(config: &ContainerConfig) -> Option<ImageHea
     })
 }
 
-fn millis(span: TimeSpan) -> u64 {
+fn saturating_millis(span: TimeSpan) -> u64 {
     u64::try_from(span.duration().as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -128,7 +132,7 @@ mod tests {
             services: [("till".to_owned(), service)].into(),
             ..AppSpec::default()
         };
-        describe(&app, &[("site", config)].into())
+        describe_app(&app, &[("site", config)].into())
     }
 
     #[test]
@@ -151,7 +155,7 @@ mod tests {
         for (service, argv, is_checked) in [
             (own.clone(), words("/enter -- till serve"), true),
             (with_args, words("/enter -- till work"), false),
-            (with_command, shell("till work"), false),
+            (with_command, shell_argv("till work"), false),
         ] {
             let app = described(service, &config).unwrap();
             let (service, site) = (&app.services["till"], &app.containers["site"]);
@@ -192,7 +196,10 @@ mod tests {
             retries: 3,
         };
         assert_eq!(read("CMD probe -q", ""), Some(expected));
-        assert_eq!(read("CMD-SHELL probe", "").unwrap().argv, shell("probe"));
+        assert_eq!(
+            read("CMD-SHELL probe", "").unwrap().argv,
+            shell_argv("probe")
+        );
         let with_bash = read("CMD-SHELL probe", "bash -ec").unwrap();
         assert_eq!(with_bash.argv, words("bash -ec probe"));
         assert_eq!((read("NONE", ""), read("", "")), (None, None));

@@ -12,7 +12,10 @@ pub(in crate::bake) fn lower_app_layer(chain: &mut DiskInputs, place: usize) {
     let Some((app, passed)) = chain.layers.get(place..).and_then(<[_]>::split_last) else {
         return;
     };
-    if !passed.iter().all(|layer| commute(&app.index, &layer.index)) {
+    if !passed
+        .iter()
+        .all(|layer| layers_commute(&app.index, &layer.index))
+    {
         return;
     }
     chain.layers[place..].rotate_right(1);
@@ -24,7 +27,7 @@ pub(in crate::bake) fn lower_app_layer(chain: &mut DiskInputs, place: usize) {
 }
 
 /// Whether two layers have only identical directories in common, apart from their times.
-fn commute(one: &LayerIndex, other: &LayerIndex) -> bool {
+fn layers_commute(one: &LayerIndex, other: &LayerIndex) -> bool {
     let is_folder = |entry: &LayerEntry| entry.node == LayerNode::Folder { opaque: false };
     one.entries().iter().all(|own| {
         other.get(&own.path).is_none_or(|theirs| {
@@ -65,7 +68,11 @@ mod tests {
             ([("usr", folder(false), 7), ("usr/till", file(), 0)], false),
             ([("usr", folder(true), 0), ("usr/till", file(), 0)], false),
         ] {
-            assert_eq!(commute(&app, &index(&entries)), expected, "{entries:?}");
+            assert_eq!(
+                layers_commute(&app, &index(&entries)),
+                expected,
+                "{entries:?}"
+            );
         }
     }
 }

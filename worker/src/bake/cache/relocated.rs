@@ -11,7 +11,7 @@ use oast_artifacts::Digest;
 use oast_disk::layer::manifest::{self, LayerManifestError};
 use oast_disk::layer::{LayerIndex, LayerRecord, UnpackedLayer, relocate};
 
-use super::{CacheError, LayerCache, at};
+use super::{CacheError, LayerCache, io_error_at};
 
 /// The moved forms of cached layers, by the source's manifest and the directory.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl LayerCache {
         let (cache, layer) = (self.clone(), self.get(source).await?);
         let work = move || {
             let moved = cache.relocation(source, &layer.index, &directory)?;
-            link(&layer.root, &view.join(&directory))?;
+            create_link(&layer.root, &view.join(&directory))?;
             let layer = UnpackedLayer {
                 key: moved.record.key,
                 content: moved.record.content(),
@@ -75,11 +75,11 @@ impl LayerCache {
         }
         // Two layers of a stage may have equal content, and an overlay rejects a repeated layer.
         let key = Digest::of(format!("oast layer {source} moved to {directory}").as_bytes());
-        let record = manifest::get(&self.store, source)?;
+        let record = manifest::read_record(&self.store, source)?;
         let (record, index) = relocate(&self.store, key, &record, index, directory)
             .map_err(LayerManifestError::from)?;
         let moved = Relocation {
-            manifest: manifest::put(&self.store, &record)?,
+            manifest: manifest::store_record(&self.store, &record)?,
             record,
             index: index.into(),
         };
@@ -90,9 +90,9 @@ impl LayerCache {
     }
 }
 
-fn link(target: &Utf8Path, path: &Utf8Path) -> Result<(), CacheError> {
-    let target = fs::canonicalize(target).map_err(at("find", target))?;
+fn create_link(target: &Utf8Path, path: &Utf8Path) -> Result<(), CacheError> {
+    let target = fs::canonicalize(target).map_err(io_error_at("find", target))?;
     let parent = path.parent().unwrap_or(path);
-    fs::create_dir_all(parent).map_err(at("make", parent))?;
-    symlink(target, path).map_err(at("link", path))
+    fs::create_dir_all(parent).map_err(io_error_at("make", parent))?;
+    symlink(target, path).map_err(io_error_at("link", path))
 }

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
-use oast_daemon::staging::{StagedPath, remove};
+use oast_daemon::staging::{StagedPath, remove_if_exists};
 use oast_disk::image::{
     self, DiskError, DiskPurpose, LayerUndo, ParentDisk, WrittenRanges, is_too_large_to_undo,
     touches_boot,
@@ -24,7 +24,8 @@ use oast_disk::sparse_copy::copy_with_holes;
 
 use super::history::{DiskHistory, extend_history, history_path};
 use super::{
-    BootOrigin, DiskCache, DiskInputs, MakeError, at, has_expected_size, kept_bytes, read_values,
+    BootOrigin, DiskCache, DiskInputs, MakeError, has_expected_size, io_error_at, kept_bytes,
+    read_values,
 };
 
 /// A cached disk that has, or can be returned to, the lowest layers of a chain.
@@ -82,7 +83,7 @@ impl DiskCache {
         };
         let (all, mut known_content) = (keys.len(), KnownContent::NOTHING);
         while origin.path != self.path(keys[all - 1]) {
-            if oast_daemon::task::stop().is_cancelled() {
+            if oast_daemon::task::current_stop_token().is_cancelled() {
                 return Err(MakeError::Stopped);
             }
             let separate = separate_prefix(chain).filter(|layers| *layers > origin.layers);
@@ -111,7 +112,8 @@ impl DiskCache {
             }),
         };
         let path = self.path(keys[layers - 1]);
-        remove(&history_path(&path)).map_err(at("remove the history of", &path))?;
+        remove_if_exists(&history_path(&path))
+            .map_err(io_error_at("remove the history of", &path))?;
         match &chain.boot {
             BootOrigin::Made(tools) => {
                 say(format!("writing the disk from {layers} of {all} layers"));
@@ -120,7 +122,7 @@ impl DiskCache {
                     false => purpose,
                 };
                 let lowest = &chain.layers[..layers];
-                image::build(lowest, tools, &chain.options(), purpose, &path)?;
+                image::build_disk(lowest, tools, &chain.options(), purpose, &path)?;
             }
             BootOrigin::Kept(base) => {
                 say("fetching the base disk".to_owned());
@@ -129,11 +131,11 @@ impl DiskCache {
                 self.store.materialize(base.blob, draft.path())?;
                 let size = kept_bytes(chain, base);
                 if size > base.size {
-                    image::grow_disk(draft.path(), size).map_err(at("extend", &path))?;
+                    image::grow_disk(draft.path(), size).map_err(io_error_at("extend", &path))?;
                 }
                 let whole = draft.verify(|disk| image::check_imported(disk, &base.kept).map(drop));
                 let mut whole = whole.map_err(DiskError::from)?;
-                whole.place().map_err(at("rename to", &path))?;
+                whole.place().map_err(io_error_at("rename to", &path))?;
             }
         }
         let pin = self.lru.put(CacheEntryKind::Disk, &path);
@@ -153,7 +155,7 @@ impl DiskCache {
         let split = DiskHistory::of(&origin.path).split(&origin.path, keys[origin.layers - 1]);
         let (kept_bytes, undone) = split
             .inspect_err(|_| self.lru.discard(&origin.path))
-            .map_err(at("read the history of", &origin.path))?;
+            .map_err(io_error_at("read the history of", &origin.path))?;
 
         let history = StagedPath::of(&history_path(&path));
         let may_take = layers[origin.layers..].iter().all(is_undoable);
@@ -178,10 +180,11 @@ impl DiskCache {
             copy: &obtain,
         };
         // A history of an earlier disk with this key must not outlive a crash.
-        remove(&history_path(&path)).map_err(at("remove the history of", &path))?;
+        remove_if_exists(&history_path(&path))
+            .map_err(io_error_at("remove the history of", &path))?;
         let changes = match &chain.boot {
             BootOrigin::Made(tools) => {
-                image::patch(parent, layers, tools, &chain.options(), &path)?.changes
+                image::patch_disk(parent, layers, tools, &chain.options(), &path)?.changes
             }
             BootOrigin::Kept(base) => image::patch_imported(parent, &base.kept, layers, &path)?,
         };
@@ -194,7 +197,7 @@ impl DiskCache {
         history
             .verify(|file| extend_history(file, kept_bytes, records))
             .and_then(|mut whole| whole.place())
-            .map_err(at("write the history of", &path))?;
+            .map_err(io_error_at("write the history of", &path))?;
 
         let mut written_ranges = changes.written;
         if let Some(written_ranges) = &mut written_ranges {

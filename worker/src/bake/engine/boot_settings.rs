@@ -73,7 +73,7 @@ impl SandboxBackend<'_> {
     }
 
     async fn grub_arguments(&self, layers: &[UnpackedLayer]) -> Result<Vec<String>, AttemptError> {
-        if stack::visible(layers, GRUB_FILE).is_none()
+        if stack::visible_entry(layers, GRUB_FILE).is_none()
             && stack::files_inside(layers, GRUB_FOLDER).is_empty()
         {
             return Ok(Vec::new());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use camino::Utf8Path;
 use oast_artifacts::Digest;
-use oast_daemon::task::{JobHandle, TaskRegistry, holding};
+use oast_daemon::task::{JobHandle, TaskRegistry, run_holding};
 use oast_disk::layer::manifest;
 use oast_disk::layer::{BaseDisk, UnpackedLayer};
 use oast_model::pipeline::StepAction;
@@ -52,7 +52,7 @@ impl SandboxBackend<'_> {
         let (disks, tasks) = (self.engine.disks.clone(), self.engine.tasks.clone());
         Ok(self.engine.tasks.job("prepare-disk", async move {
             let turn = locks.take(address).await;
-            holding(turn, prepare(&disks, &tasks, chain)).await;
+            run_holding(turn, build_intermediate_disk(&disks, &tasks, chain)).await;
         }))
     }
 
@@ -74,8 +74,8 @@ impl SandboxBackend<'_> {
         let boot = BootOrigin::Made(self.tools(context, &layers).await?);
         let turn = self.engine.locks.take(lowest.address).await;
         let chain = self.chain_of(layers, boot);
-        let preparing = prepare(&self.engine.disks, &self.engine.tasks, chain);
-        holding(turn, preparing).await;
+        let preparing = build_intermediate_disk(&self.engine.disks, &self.engine.tasks, chain);
+        run_holding(turn, preparing).await;
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl SandboxBackend<'_> {
                 arguments: self.kernel_args(),
                 uses_image_initrd: false,
             },
-            hostname: oast_model::names::scoped::bare(&self.request.image).to_owned(),
+            hostname: oast_model::names::scoped::strip_team(&self.request.image).to_owned(),
             base: self.request.bake.from.to_string(),
             arch: self.request.bake.arch,
             copied: Vec::new(),
@@ -152,9 +152,9 @@ impl SandboxBackend<'_> {
         let turn = self.engine.locks.take(self.lowest()).await;
         let making = move || disks.make(&chain, &|text| log.engine(last, text));
         let making = self.engine.tasks.blocking("make-disk", making);
-        let built_disk = holding(turn, making).await?;
+        let built_disk = run_holding(turn, making).await?;
         let built_disk = built_disk.map_err(|err| {
-            let text = oast_daemon::telemetry::chain(&err).to_string();
+            let text = oast_daemon::telemetry::error_chain(&err).to_string();
             if err.is_user_error() {
                 AttemptError::failed(text)
             } else {
@@ -217,7 +217,7 @@ impl SandboxBackend<'_> {
             if !matches!(step.action, StepAction::Copy(_)) || !step.action.stages().is_empty() {
                 continue;
             }
-            let record = manifest::get(&self.engine.store, layer.manifest);
+            let record = manifest::read_record(&self.engine.store, layer.manifest);
             let record = record.map_err(|err| AttemptError::error(&err))?;
             let place = layers.iter().position(|distinct| distinct.key == layer.key);
             copied.extend(place.map(|place| (place, record.data)));
@@ -230,7 +230,7 @@ impl SandboxBackend<'_> {
         let layers = self.distinct();
         let base = layers.first();
         let base = base.ok_or_else(|| AttemptError::errored("a bake has a base"))?;
-        let record = manifest::get(&self.engine.store, base.manifest);
+        let record = manifest::read_record(&self.engine.store, base.manifest);
         let disk = record.map_err(|err| AttemptError::error(&err))?.disk;
         if let (Some(disk), Some(size)) = (&disk, self.request.bake.disk.size)
             && size.bytes() < disk.size
@@ -251,7 +251,7 @@ impl SandboxBackend<'_> {
 }
 
 /// Builds an intermediate disk. Errors are reported later, when the image's own disk is built.
-async fn prepare(disks: &Arc<DiskCache>, tasks: &TaskRegistry, chain: DiskInputs) {
+async fn build_intermediate_disk(disks: &Arc<DiskCache>, tasks: &TaskRegistry, chain: DiskInputs) {
     let disks = disks.clone();
     let making = move || {
         if let Err(error) = disks.prepare(&chain) {

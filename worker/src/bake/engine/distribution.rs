@@ -66,7 +66,7 @@ impl SandboxBackend<'_> {
         context: &BaseContext,
     ) -> Result<StoredLayer, AttemptError> {
         let facts = LayerFacts {
-            key: key::unpacked(key),
+            key: key::for_unpacked_base(key),
             below: None,
             inputs: BTreeMap::new(),
             parts: BTreeMap::new(),

@@ -11,7 +11,7 @@ use oast_disk::layer::{BaseDisk, LayerIndex, LayerRecord, PackOptions, pack, tim
 use oast_model::pipeline::StepAction;
 
 use super::SandboxBackend;
-use super::packages::named;
+use super::packages::attribute_to_step;
 use crate::bake::backend::BuiltLayer;
 use crate::bake::inherit;
 use crate::bake::key::StepEnvironment;
@@ -59,7 +59,7 @@ impl SandboxBackend<'_> {
     /// Builds the base or runs a step, and stores its layer durably.
     pub(super) async fn make(&self, place: usize, key: Digest) -> Result<BuiltLayer, AttemptError> {
         let context = &self.base_context;
-        let began = time::now(&self.path("")).map_err(|err| {
+        let began = time::file_system_now(&self.path("")).map_err(|err| {
             AttemptError::errored(format!("write in {}: {err}", self.engine.work_folder))
         })?;
         let upper = match place.checked_sub(1) {
@@ -89,7 +89,7 @@ impl SandboxBackend<'_> {
         };
         let stored = self.store(&upper.folder, facts).await;
         let stored = stored.map_err(|err| match place.checked_sub(1) {
-            Some(step) => named(&self.bake.label(step), err),
+            Some(step) => attribute_to_step(&self.bake.label(step), err),
             None => err,
         })?;
         if let Some(step) = place.checked_sub(1) {
@@ -139,7 +139,8 @@ impl SandboxBackend<'_> {
             record.parts = facts.parts;
             record.disk = facts.disk;
             // Make the chunks durable first, then the manifest, and report only after both.
-            let address = manifest::put(store, &record).map_err(|err| AttemptError::error(&err))?;
+            let address =
+                manifest::store_record(store, &record).map_err(|err| AttemptError::error(&err))?;
             Ok(StoredLayer {
                 record,
                 index: index.into(),

@@ -20,7 +20,7 @@ const SHIMS: &[&str] = &[
 const GRUBS: &[&str] = &["usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed"];
 
 /// Packages with the programs of the boot partition.
-pub(super) fn packages(chain: BootChain) -> Vec<String> {
+pub(super) fn boot_packages(chain: BootChain) -> Vec<String> {
     let names: &[&str] = match chain {
         BootChain::Signed => &["shim-signed", "grub-efi-amd64-signed", "busybox-static"],
         BootChain::Unified => &["systemd-boot-efi", "busybox-static"],
@@ -48,8 +48,8 @@ impl SandboxBackend<'_> {
             self.attempt.log.engine(last, text);
             chain = BootChain::Unified;
         }
-        let packages = packages(chain);
-        let folder = oast_debian::tools(&request, context, &packages)
+        let packages = boot_packages(chain);
+        let folder = oast_debian::unpack_tools(&request, context, &packages)
             .await
             .map_err(|err| self.base_error(&err))?;
         let find = |places: &[&str]| -> Result<Utf8PathBuf, AttemptError> {

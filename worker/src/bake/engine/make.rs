@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::task::in_place;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseContext;
 use oast_disk::layer::UnpackedLayer;
 use oast_model::pipeline::{
@@ -120,7 +120,7 @@ impl SandboxBackend<'_> {
             }
             StepAction::App(spec) => {
                 let (layer, files) = (self.bake.app_layer(spec)?, self.path("app"));
-                let writing = move || app::command(layer, &files);
+                let writing = move || app::prepare_step_command(layer, &files);
                 let write_result = self.engine.tasks.blocking("write-app", writing).await?;
                 let (run, mounts) = write_result.map_err(|err| step_error(&label, &err, false))?;
                 let state = StepEnvironment::fresh();
@@ -231,7 +231,9 @@ impl SandboxBackend<'_> {
         let normalized_path = normal_path(path).to_owned();
         let reading = move || store.read_file(&tree, &normalized_path, bytes_max);
         let read = self.engine.tasks.blocking("read-file", reading).await?;
-        read.map_err(|err| AttemptError::failed(format!("{label} reads {path}: {}", chain(&err))))
+        read.map_err(|err| {
+            AttemptError::failed(format!("{label} reads {path}: {}", error_chain(&err)))
+        })
     }
 
     async fn units(
@@ -243,7 +245,7 @@ impl SandboxBackend<'_> {
         for path in &units.install {
             texts.push(self.file(label, path, systemd::UNIT_BYTES_MAX).await?);
         }
-        Ok(systemd::command(units, texts))
+        Ok(systemd::step_command(units, texts))
     }
 
     /// Gives each bind mount a private copy of its files, so that the step can change no layer.
@@ -318,7 +320,7 @@ impl SandboxBackend<'_> {
         let host_base = self.engine.step_context.launcher.idmap().host_base();
         let upper_path = upper.clone();
         let copying = move || {
-            copy::make(copy::CopyRequest {
+            copy::build_upper_directory(copy::CopyRequest {
                 copy: &copy,
                 tree: &tree,
                 store: &store,
@@ -341,7 +343,7 @@ impl SandboxBackend<'_> {
         digits: &str,
     ) -> Result<Utf8PathBuf, AttemptError> {
         let engine = self.engine;
-        let transfer = download::get(
+        let transfer = download::fetch_cached(
             &engine.step_context.proxy,
             &engine.tasks,
             &engine.download_folder,
@@ -359,7 +361,7 @@ fn step_error(
     err: &(dyn std::error::Error + 'static),
     recipe: bool,
 ) -> AttemptError {
-    let text = format!("{label}: {}", chain(err));
+    let text = format!("{label}: {}", error_chain(err));
     if recipe {
         AttemptError::failed(text)
     } else {

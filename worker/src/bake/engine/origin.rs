@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseContext;
 use oast_disk::import::{BaseImport, TarLimits};
 use oast_disk::layer::manifest;
@@ -85,7 +85,7 @@ impl DiskEngine {
         )
         .await;
         let text = text.map_err(|err| {
-            let text = format!("bake.from: {}", chain(&err));
+            let text = format!("bake.from: {}", error_chain(&err));
             match err.is_user_error() {
                 true => AttemptError::failed(text),
                 false => AttemptError::errored(text),
@@ -107,7 +107,7 @@ impl SandboxBackend<'_> {
     pub(super) async fn base_key(&mut self) -> Result<Digest, AttemptError> {
         match &self.request.bake.from {
             BaseImage::Distribution { .. } => self.distribution_key().await,
-            BaseImage::Scratch => Ok(key::scratch(self.bake.key_scope())),
+            BaseImage::Scratch => Ok(key::for_scratch(self.bake.key_scope())),
             BaseImage::Registry(image) => self.registry_key(image),
             BaseImage::Image { .. } | BaseImage::Stage(_) => {
                 let top = self.parents.last();
@@ -121,13 +121,21 @@ impl SandboxBackend<'_> {
                 if let FilePlace::Packer(_) | FilePlace::Installer(_) = file.place {
                     content = format!("{content} {}", self.bake.freshness());
                 }
-                Ok(key::file(self.bake.key_scope(), file.format, &content))
+                Ok(key::for_base_file(
+                    self.bake.key_scope(),
+                    file.format,
+                    &content,
+                ))
             }
             BaseImage::Template => Err(unresolved_template_error()),
             // Versions are immutable, and a pipeline must name one.
             BaseImage::Azure(azure) => {
                 let content = format!("azure:{}", azure.image);
-                Ok(key::file(self.bake.key_scope(), FileFormat::Disk, &content))
+                Ok(key::for_base_file(
+                    self.bake.key_scope(),
+                    FileFormat::Disk,
+                    &content,
+                ))
             }
         }
     }
@@ -301,7 +309,7 @@ impl SandboxBackend<'_> {
         };
         let imported = self.engine.tasks.blocking("import-base", importing).await?;
         let imported = imported.map_err(|err| {
-            let text = format!("{label}: {}", chain(&err));
+            let text = format!("{label}: {}", error_chain(&err));
             if err.is_user_error() {
                 AttemptError::failed(text)
             } else {
@@ -381,7 +389,7 @@ impl SandboxBackend<'_> {
                 "change the owner of the template's directory: {err}"
             ))
         })?;
-        let (run, mounts) = packer::command(build, &folder);
+        let (run, mounts) = packer::step_command(build, &folder);
         let state = StepEnvironment {
             workdir: packer::FOLDER.to_owned(),
             ..StepEnvironment::fresh()
@@ -389,7 +397,7 @@ impl SandboxBackend<'_> {
         let scratch = self.path("packer-root");
         let cooked = self.run_commands(label, &run, &state, &mounts, &layers, &scratch);
         cooked.await?;
-        packer::disk(build, &folder, &before)
+        packer::find_output_disk(build, &folder, &before)
             .map_err(|why| AttemptError::failed(format!("{label}: Packer succeeded, but {why}")))
     }
 
@@ -423,7 +431,7 @@ impl SandboxBackend<'_> {
 
     /// Loads a layer from its record in the store.
     fn load_layer(&self, manifest: Digest, title: &str) -> Result<CachedLayer, AttemptError> {
-        let record = manifest::get(&self.engine.store, manifest);
+        let record = manifest::read_record(&self.engine.store, manifest);
         let record = record.map_err(|err| AttemptError::error(&err))?;
         Ok(self
             .bake
@@ -442,7 +450,7 @@ impl SandboxBackend<'_> {
         while let Some(layer) = chain.last()
             && let Some(key) = layer.parent
         {
-            let record = manifest::get(&self.engine.store, layer.manifest);
+            let record = manifest::read_record(&self.engine.store, layer.manifest);
             let below = match record.map_err(|err| AttemptError::error(&err))?.below {
                 Some(below) => Some(self.load_layer(below, &title)?),
                 None => {

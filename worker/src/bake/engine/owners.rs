@@ -42,11 +42,11 @@ impl SandboxBackend<'_> {
             let Some(text) = read(index, upper) else {
                 continue;
             };
-            let layer = stack::visible(&below, file).map(|(position, _)| &below[position]);
+            let layer = stack::visible_entry(&below, file).map(|(position, _)| &below[position]);
             let before = layer.and_then(|layer| read(&layer.index, &layer.root));
             for account in large_accounts(&text, &before.unwrap_or_default(), highest) {
                 let home = account.home.trim_matches('/');
-                if index.get(home).is_some() && stack::visible(&below, home).is_none() {
+                if index.get(home).is_some() && stack::visible_entry(&below, home).is_none() {
                     return Err(wrong(home, account.id));
                 }
                 let warning = format!(
@@ -71,7 +71,7 @@ fn lost_owner<'a>(
     let entries = index.entries().iter();
     let mut suspects = entries.filter(|entry| entry.uid == NOBODY || entry.gid == NOBODY);
     suspects.find_map(|entry| {
-        let (_, before) = stack::visible(below, &entry.path)?;
+        let (_, before) = stack::visible_entry(below, &entry.path)?;
         let ids = [(entry.uid, before.uid), (entry.gid, before.gid)];
         let (_, id) = ids
             .into_iter()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_debian::distribution::DistributionRelease;
 use oast_debian::{BaseContext, BaseError, BaseRequest, apt, noise};
 use oast_disk::layer::UnpackedLayer;
@@ -32,7 +32,7 @@ impl SandboxBackend<'_> {
         if let BaseImage::Distribution { .. } = self.request.bake.from {
             return self.base_request().map(Ok);
         }
-        let name = view::distribution(below).map_err(|err| AttemptError::error(&err))?;
+        let name = view::read_distribution(below).map_err(|err| AttemptError::error(&err))?;
         if DistributionRelease::find(&name).is_none() {
             return Ok(Err(name));
         }
@@ -65,9 +65,9 @@ impl SandboxBackend<'_> {
                 release_names.join(", ")
             ))
         })?;
-        let failed = |err| named(label, self.base_error(&err));
+        let failed = |err| attribute_to_step(label, self.base_error(&err));
         let lists = self.path(&format!("apt-{}", label.number));
-        let installed = view::installed(below).map_err(|err| AttemptError::error(&err))?;
+        let installed = view::installed_packages(below).map_err(|err| AttemptError::error(&err))?;
         let names: Vec<String> = packages::bare_names(packages_step)
             .chain(installed)
             .collect();
@@ -75,7 +75,7 @@ impl SandboxBackend<'_> {
         let question = packages::print_uris(packages_step);
         let mut context = context.clone();
         loop {
-            let index = apt::lists(&request, &context, &lists, names.clone())
+            let index = apt::prepare_lists(&request, &context, &lists, names.clone())
                 .await
                 .map_err(failed)?;
             let asking = self.path(&format!("ask-{}", label.number));
@@ -108,10 +108,10 @@ impl SandboxBackend<'_> {
                 format!(
                     "{} packages of {bytes} bytes, from indices {}",
                     files.len(),
-                    short(&index)
+                    short_digest(&index)
                 ),
             );
-            match apt::packages(&request, &context, files, &lists).await {
+            match apt::fetch_packages(&request, &context, files, &lists).await {
                 // The archive replaced a package after it was queried, so retry with its current
                 // contents.
                 Err(BaseError::Fetch(err))
@@ -122,7 +122,7 @@ impl SandboxBackend<'_> {
                 fetched => break fetched.map_err(failed)?,
             }
         }
-        let install = packages::install(packages_step);
+        let install = packages::install_command(packages_step);
         let upper_dir = self
             .run_commands(
                 label,
@@ -136,7 +136,7 @@ impl SandboxBackend<'_> {
         let _ = std::fs::remove_dir_all(&lists);
         let upper_dir = upper_dir?;
         let changes = RootTree::open(&upper_dir, context.host_base);
-        let clean = changes.and_then(|changes| noise::remove(&changes));
+        let clean = changes.and_then(|changes| noise::remove_build_files(&changes));
         clean.map_err(|err| {
             AttemptError::errored(format!("{label}: clean up {upper_dir}: {err}"))
         })?;
@@ -153,31 +153,35 @@ impl SandboxBackend<'_> {
         context: &BaseContext,
     ) -> Result<Utf8PathBuf, AttemptError> {
         let request = self.tools_request(below)?;
-        let tool = oast_debian::toolbox(&request, context, &ansible::PACKAGES).await;
+        let tool = oast_debian::unpack_toolbox(&request, context, &ansible::PACKAGES).await;
         let tool = tool.map_err(|err| {
-            let why = chain(&err).to_string();
+            let why = error_chain(&err).to_string();
             match self.base_error(&err) {
                 AttemptError::Failed { .. } => AttemptError::failed(format!(
                     "{label} needs Ansible from the packages of {}: {why}; give the worker an archive and component that has it (bake.mirrors, such as with the component universe), or install Ansible in the image and call it with `run`",
                     request.distribution
                 )),
-                halt => named(label, halt),
+                halt => attribute_to_step(label, halt),
             }
         })?;
         let collections =
-            match oast_debian::tools(&request, context, &[ansible::COLLECTIONS_PACKAGE]).await {
+            match oast_debian::unpack_tools(&request, context, &[ansible::COLLECTIONS_PACKAGE])
+                .await
+            {
                 Ok(folder) => {
                     Some(folder.join(ansible::COLLECTIONS_FOLDER)).filter(|folder| folder.is_dir())
                 }
                 Err(err) => match self.base_error(&err) {
                     // A mirror may have only `ansible-core`, which is enough for many plays.
                     AttemptError::Failed { .. } => {
-                        let text =
-                            format!("the play has no community collections: {}", chain(&err));
+                        let text = format!(
+                            "the play has no community collections: {}",
+                            error_chain(&err)
+                        );
                         self.attempt.log.engine(label.number, text);
                         None
                     }
-                    halt => return Err(named(label, halt)),
+                    halt => return Err(attribute_to_step(label, halt)),
                 },
             };
         let name = format!("play-{}", label.number);
@@ -212,7 +216,7 @@ impl SandboxBackend<'_> {
             folders,
             has_python: ansible::has_python(below),
         };
-        let (run, mut mounts) = ansible::command(play, setup);
+        let (run, mut mounts) = ansible::step_command(play, setup);
         mounts.kernel = Some(self.kernel_rules());
         let state = StepEnvironment {
             env: StepEnvironment::at(&self.request.bake, at).env,
@@ -247,7 +251,7 @@ async fn with_similar(
         .map(|(_, name)| name.trim().to_owned());
     if let Some(unknown) = unknown {
         // Suggestions are optional, so ignore errors.
-        let similar = oast_debian::similar(request, context, &unknown).await;
+        let similar = oast_debian::similar_package_names(request, context, &unknown).await;
         let similar = similar.unwrap_or_default();
         if !similar.is_empty() {
             details.push(format!("did you mean {}?", similar.join(" or ")));
@@ -258,7 +262,7 @@ async fn with_similar(
 }
 
 /// Attributes a lower-level failure to a step.
-pub(super) fn named(label: &StepLabel, halt: AttemptError) -> AttemptError {
+pub(super) fn attribute_to_step(label: &StepLabel, halt: AttemptError) -> AttemptError {
     match halt {
         AttemptError::Failed { reason, details } => AttemptError::Failed {
             reason: format!("{label}: {reason}"),
@@ -269,6 +273,6 @@ pub(super) fn named(label: &StepLabel, halt: AttemptError) -> AttemptError {
     }
 }
 
-fn short(digest: &str) -> &str {
+fn short_digest(digest: &str) -> &str {
     digest.get(..12).unwrap_or(digest)
 }

@@ -36,8 +36,10 @@ impl SandboxBackend<'_> {
             self.attempt.log.engine(number, text);
         }
         if let Some(module) = paths().find(|path| is_native_module(path))
-            && let (Ok(built_on), Ok(runs_on)) =
-                (view::distribution(&source), view::distribution(&target))
+            && let (Ok(built_on), Ok(runs_on)) = (
+                view::read_distribution(&source),
+                view::read_distribution(&target),
+            )
             && built_on != runs_on
         {
             let text = format!(

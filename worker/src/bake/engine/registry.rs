@@ -2,7 +2,7 @@
 
 use oast_artifacts::Digest;
 use oast_daemon::metrics::Metric;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseContext;
 use oast_disk::import::{ContainerLayer, unpack_container};
 use oast_model::pipeline::{BakeSpec, RegistryImage};
@@ -10,7 +10,7 @@ use oast_model::pipeline::{BakeSpec, RegistryImage};
 use super::keep::UpperFolder;
 use super::{DiskEngine, SandboxBackend};
 use crate::bake::key;
-use crate::bake::registry::{RegistryAccess, describe};
+use crate::bake::registry::{RegistryAccess, describe_image};
 use crate::runner::{AttemptError, TaskAttempt};
 
 impl DiskEngine {
@@ -35,7 +35,7 @@ impl DiskEngine {
 impl SandboxBackend<'_> {
     pub(super) fn registry_key(&self, image: &RegistryImage) -> Result<Digest, AttemptError> {
         let name = self.request.registry.get(image)?.exact_name();
-        Ok(key::registry(self.bake.key_scope(), &name))
+        Ok(key::for_registry_image(self.bake.key_scope(), &name))
     }
 
     /// Pulls an image's layers and unpacks them over each other.
@@ -76,7 +76,11 @@ impl SandboxBackend<'_> {
             .blocking("unpack-image", unpacking)
             .await?;
         let left_out = unpacked.map_err(|err| {
-            let text = format!("cannot unpack {}: {}", describe(image), chain(&err));
+            let text = format!(
+                "cannot unpack {}: {}",
+                describe_image(image),
+                error_chain(&err)
+            );
             match err.is_user_error() {
                 true => AttemptError::failed(text),
                 false => AttemptError::errored(text),

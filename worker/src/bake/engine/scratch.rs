@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{Digest, SourceTree};
-use oast_disk::layer::{LayerIndex, PackOptions, UnpackedLayer, scan};
+use oast_disk::layer::{LayerIndex, PackOptions, UnpackedLayer, scan_directory};
 use oast_model::azure::PublishTargets;
 use oast_model::bake::TrustScope;
 use oast_model::pipeline::{
@@ -48,7 +48,7 @@ impl DiskEngine {
             .map_err(|err| {
                 AttemptError::errored(format!("set the permissions of {folder}: {err}"))
             })?;
-        let request = request(attempt, order.arch);
+        let request = empty_bake_request(attempt, order.arch);
         let bake = ActiveBake {
             context,
             attempt,
@@ -81,7 +81,7 @@ impl DiskEngine {
             let changes = root.clone();
             let index = self
                 .tasks
-                .blocking("list-layer", move || scan(&changes, &options));
+                .blocking("list-layer", move || scan_directory(&changes, &options));
             // An overlay also takes files that no layer could hold.
             let index = index.await?.unwrap_or_else(|_| LayerIndex::new(Vec::new()));
             layers.push(UnpackedLayer {
@@ -123,7 +123,7 @@ impl SandboxBackend<'_> {
 }
 
 /// A bake without steps. Its base is no distribution, so `packages` reads the image's own.
-fn request(attempt: &TaskAttempt, arch: Arch) -> BakeRequest {
+fn empty_bake_request(attempt: &TaskAttempt, arch: Arch) -> BakeRequest {
     BakeRequest {
         bake: BakeSpec {
             from: BaseImage::Template,

@@ -8,8 +8,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use camino::{Utf8Path, Utf8PathBuf};
 use futures_util::future::try_join_all;
 use oast_artifacts::SourceTree;
-use oast_daemon::task::holding;
-use oast_daemon::telemetry::chain;
+use oast_daemon::task::run_holding;
+use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::UnpackedLayer;
 use oast_model::bake::BakedImage;
 use oast_model::container::ContainerConfig;
@@ -63,7 +63,7 @@ impl DiskEngine {
             let count = u16::try_from(stage.steps.len() + 1).unwrap_or(u16::MAX);
             number = number.saturating_add(count);
         }
-        let configs = inherit::lower(&mut bake, &|base| request.base_config(base))?;
+        let configs = inherit::lower_dockerfiles(&mut bake, &|base| request.base_config(base))?;
         request.stages.configs = configs;
         request.bake = bake;
         Ok(())
@@ -114,7 +114,7 @@ impl DiskEngine {
         let cancel = CancellationToken::new();
         let keyring = bake.mirror_keyring()?;
         let mut backend = SandboxBackend::new(self, &bake, keyring, folder, cancel.clone());
-        holding(workspace, async move {
+        run_holding(workspace, async move {
             // Blocking work notices when this future is dropped.
             let _guard = cancel.drop_guard();
             driver::run_steps(backend.bake, &mut backend).await?;
@@ -140,7 +140,7 @@ impl DiskEngine {
         }
         self.prepare(attempt, &mut request).await?;
         let (workspace, folder) = self.workspace(attempt)?;
-        holding(workspace, async move {
+        run_holding(workspace, async move {
             let bake = ActiveBake::open(context, attempt, &request).await?;
             self.beside_stages(&bake, std::future::ready(Ok(())))
                 .await?;
@@ -176,7 +176,7 @@ impl DiskEngine {
             let (store, upper) = (self.store.clone(), export.folder.clone());
             let host_base = self.step_context.launcher.idmap().host_base();
             let copying = move || {
-                copy::make(copy::CopyRequest {
+                copy::build_upper_directory(copy::CopyRequest {
                     copy: &files,
                     tree: &SourceTree::empty(),
                     store: &store,
@@ -188,7 +188,7 @@ impl DiskEngine {
             };
             let copied = self.tasks.blocking("export-copy", copying).await?;
             copied.map_err(|err| {
-                let text = format!("{}: {}", bake.label(index), chain(&err));
+                let text = format!("{}: {}", bake.label(index), error_chain(&err));
                 match err.is_user_error() {
                     true => AttemptError::failed(text),
                     false => AttemptError::errored(text),

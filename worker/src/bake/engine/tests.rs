@@ -238,7 +238,7 @@ impl Ground {
             text("site/index.html", "hello"),
             text("conf/site.conf", "on"),
         ];
-        let parsed = pipeline::parse("oast.yaml", PIPELINE);
+        let parsed = pipeline::parse_pipeline("oast.yaml", PIPELINE);
         assert!(parsed.problems.is_empty(), "{:?}", parsed.problems);
         Ground {
             request: BakeRequest {
@@ -387,7 +387,7 @@ fn disk(root: &Utf8Path) -> Utf8PathBuf {
         start: ROOT.0,
         len: ROOT.1,
     };
-    gpt::write(&disk, 16 * MIB, id("disk"), &[partition]).unwrap();
+    gpt::write_tables(&disk, 16 * MIB, id("disk"), &[partition]).unwrap();
     let tree = root.join("tree");
     for (name, text) in [
         ("etc/os-release", "ID=debian\nVERSION_ID=\"12\"\n"),
@@ -479,7 +479,7 @@ impl Place {
             }
             let address = entry.file_name().parse();
             let address = address.unwrap_or_else(|_| panic!("{at}: {} is left", entry.path()));
-            let record = manifest::get(&self.farm, address).unwrap();
+            let record = manifest::read_record(&self.farm, address).unwrap();
             let index = read_index(&self.farm, record.index).unwrap();
             let whole = verify(entry.path(), &index, base);
             whole.unwrap_or_else(|damage| panic!("{at}: {damage}"));

@@ -1,7 +1,7 @@
 //! Attributes archive errors to the pipeline: unresolvable base packages, and a wrong `mirror`.
 
 use oast_artifacts::{EntryKind, SourceTree};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseError;
 use oast_debian::archive::AptArchiveError;
 use oast_debian::fetch::FetchError;
@@ -24,7 +24,7 @@ impl SandboxBackend<'_> {
     /// archives, so another worker would fail the same way.
     pub(super) fn base_error(&self, err: &BaseError) -> AttemptError {
         match self.request.bake.mirror.is_some() && is_wrong_archive(err) {
-            true => AttemptError::failed(format!("bake.mirror: {}", chain(err))),
+            true => AttemptError::failed(format!("bake.mirror: {}", error_chain(err))),
             false => base_attempt_error(err),
         }
     }
@@ -36,21 +36,23 @@ impl SandboxBackend<'_> {
             return self.base_error(err);
         };
         match self.place_of(name) {
-            Some(place) => AttemptError::failed(format!("{place}: {}", chain(err))),
+            Some(place) => AttemptError::failed(format!("{place}: {}", error_chain(err))),
             None => self.base_error(err),
         }
     }
 
     /// Where the pipeline file names a package: `oast.yaml:6`.
     fn place_of(&self, package: &str) -> Option<String> {
-        files(&self.bake.tree).take(FILES_MAX).find_map(|path| {
-            let text = self.engine.store.read_file(&self.bake.tree, path, FILE_MAX);
-            let text = String::from_utf8(text.ok()?).ok()?;
-            let scope = self.request.bake.scope.as_ref();
-            let stage = scope.map(|scope| scope.name.as_str());
-            let line = line_of(path, &text, (&self.request.image, stage), package)?;
-            Some(format!("{path}:{line}"))
-        })
+        candidate_pipeline_files(&self.bake.tree)
+            .take(FILES_MAX)
+            .find_map(|path| {
+                let text = self.engine.store.read_file(&self.bake.tree, path, FILE_MAX);
+                let text = String::from_utf8(text.ok()?).ok()?;
+                let scope = self.request.bake.scope.as_ref();
+                let stage = scope.map(|scope| scope.name.as_str());
+                let line = line_of(path, &text, (&self.request.image, stage), package)?;
+                Some(format!("{path}:{line}"))
+            })
     }
 }
 
@@ -82,7 +84,7 @@ fn is_wrong_archive(err: &BaseError) -> bool {
 }
 
 /// Candidate pipeline files.
-fn files(tree: &SourceTree) -> impl Iterator<Item = &str> {
+fn candidate_pipeline_files(tree: &SourceTree) -> impl Iterator<Item = &str> {
     let files = tree.entries().iter();
     let files = files.filter(|entry| matches!(entry.kind, EntryKind::File { .. }));
     let paths = files.map(|entry| entry.path.as_str());

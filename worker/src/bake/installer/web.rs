@@ -25,7 +25,7 @@ use crate::runner::TaskAttempt;
 const PORT: u16 = 8000;
 
 /// Serves the files of `folder` until an error occurs.
-pub(super) async fn serve(
+pub(super) async fn serve_directory(
     dialer: &NamespaceDialer,
     tasks: &TaskRegistry,
     attempt: &TaskAttempt,
@@ -64,7 +64,7 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Result<Response<BoxBody<Bytes, io::Error>>, Infallible> {
     let path = request.uri().path();
-    let file = match find(folder, path) {
+    let file = match resolve_url_path(folder, path) {
         Some(file) => tokio::fs::File::open(&file).await.ok(),
         None => None,
     };
@@ -96,7 +96,7 @@ async fn handle_request(
 }
 
 /// Resolves a URL path to a file. Symbolic links that leave the directory count as missing.
-fn find(folder: &Utf8Path, path: &str) -> Option<Utf8PathBuf> {
+fn resolve_url_path(folder: &Utf8Path, path: &str) -> Option<Utf8PathBuf> {
     let file_path = folder.join(path.trim_start_matches('/'));
     let file_path = file_path.canonicalize_utf8().ok()?;
     (file_path.starts_with(folder) && file_path.is_file()).then_some(file_path)
@@ -116,7 +116,7 @@ mod tests {
         std::fs::write(folder.join("debian/preseed.cfg"), "").unwrap();
         std::fs::write(top.join("secret"), "").unwrap();
         std::os::unix::fs::symlink(top.join("secret"), folder.join("link")).unwrap();
-        assert!(find(&folder, "/debian/preseed.cfg").is_some());
+        assert!(resolve_url_path(&folder, "/debian/preseed.cfg").is_some());
         for path in [
             "/",
             "/debian",
@@ -125,7 +125,7 @@ mod tests {
             "/none",
             "//etc/passwd",
         ] {
-            assert_eq!(find(&folder, path), None, "{path}");
+            assert_eq!(resolve_url_path(&folder, path), None, "{path}");
         }
     }
 }

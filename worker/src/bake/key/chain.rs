@@ -71,15 +71,15 @@ impl ActiveBake<'_> {
                     Some(_) => StepEnvironment::fresh(),
                     None => StepEnvironment::at(bake, index),
                 };
-                key::run(scope, parent, run, &state, &files)
+                key::for_run_step(scope, parent, run, &state, &files)
             }
-            StepAction::Systemd(units) => key::systemd(scope, parent, units, &files),
+            StepAction::Systemd(units) => key::for_systemd_step(scope, parent, units, &files),
             StepAction::Copy(copy) if self.is_selective(copy) => {
                 key::selective_copy(scope, parent, copy, &files)
             }
             StepAction::Copy(copy) => {
                 let image = self.copied_image(index)?.map(layers_digest);
-                key::copy(scope, parent, copy, &self.tree, image)
+                key::for_copy_step(scope, parent, copy, &self.tree, image)
                     .ok_or_else(|| self.missing_file_error(index, &copy.from))?
             }
             StepAction::Env(_) | StepAction::Workdir(_) | StepAction::User(_) => parent,
@@ -88,18 +88,20 @@ impl ActiveBake<'_> {
                 return Err(AttemptError::errored(text));
             }
             StepAction::Packages(packages) => {
-                key::packages(scope, parent, packages, &self.freshness())
+                key::for_packages_step(scope, parent, packages, &self.freshness())
             }
             StepAction::Ansible(play) => {
                 let state = StepEnvironment::at(bake, index);
-                key::ansible(scope, parent, play, &state, &files, &self.freshness())
+                key::for_ansible_step(scope, parent, play, &state, &files, &self.freshness())
             }
             StepAction::App(_) if os == OsFamily::Windows => {
                 return Err(AttemptError::failed(
                     "Windows images have no guest daemon, and so no services or commands; keep only `app.needs`",
                 ));
             }
-            StepAction::App(app) => key::app(scope, parent, &self.app_layer(app)?.inputs()),
+            StepAction::App(app) => {
+                key::for_app_step(scope, parent, &self.app_layer(app)?.inputs())
+            }
         })
     }
 

@@ -23,7 +23,7 @@ impl ActiveBake<'_> {
 
     fn host_in(&self, commands: &str) -> Option<&str> {
         let is_named = commands.contains("hostname") || commands.contains("uname -n");
-        is_named.then(|| scoped::bare(&self.request.image))
+        is_named.then(|| scoped::strip_team(&self.request.image))
     }
 
     /// Adds what a step sees of the disk's files to its key.

@@ -38,7 +38,7 @@ impl KeyInputs {
         let extended = Digest::of(format!("{key}\n{name}\n{value}").as_bytes());
         let mut parts = self.parts_of(key);
         if !parts.is_empty() {
-            parts.insert(name.to_owned(), shortened(value));
+            parts.insert(name.to_owned(), shorten_with_hash(value));
             self.keys().insert(extended, parts);
         }
         extended
@@ -60,7 +60,7 @@ impl KeyInputs {
         let mut parts = KeyParts::new();
         let mut part = |name: &str, value: &str| {
             if !value.is_empty() {
-                parts.insert(name.to_owned(), shortened(value));
+                parts.insert(name.to_owned(), shorten_with_hash(value));
             }
         };
         if let Some(parent) = parent {
@@ -85,7 +85,7 @@ impl KeyInputs {
         for (name, digest) in *inputs {
             part(&format!("content.{name}"), &digest.to_string());
         }
-        if size(&parts) <= PARTS_BYTES {
+        if total_size(&parts) <= PARTS_BYTES {
             self.keys().insert(key.digest(), parts);
         }
     }
@@ -102,7 +102,7 @@ impl KeyInputs {
                     let mode = if *executable { ", executable" } else { "" };
                     format!("{}{mode}", digest.short())
                 }
-                EntryKind::Symlink { target } => format!("link to {}", shortened(target)),
+                EntryKind::Symlink { target } => format!("link to {}", shorten_with_hash(target)),
                 EntryKind::EmptyFolder => "empty folder".to_owned(),
             };
             let name = format!("file {}", entry.path);
@@ -118,13 +118,13 @@ impl KeyInputs {
     }
 }
 
-fn size(parts: &KeyParts) -> usize {
+fn total_size(parts: &KeyParts) -> usize {
     let sizes = parts.iter().map(|(name, value)| name.len() + value.len());
     sizes.sum()
 }
 
 /// The start of a long text and a hash of all of it.
-fn shortened(text: &str) -> String {
+fn shorten_with_hash(text: &str) -> String {
     if text.len() <= TEXT_BYTES {
         return text.to_owned();
     }
@@ -143,7 +143,7 @@ mod tests {
     use oast_model::pipeline::{Arch, RunStep};
 
     use super::*;
-    use crate::bake::key::{KeyScope, StepEnvironment, run};
+    use crate::bake::key::{KeyScope, StepEnvironment, for_run_step};
 
     const SILENT: KeyScope<'_> = KeyScope {
         arch: Arch::Amd64,
@@ -158,7 +158,7 @@ mod tests {
             notes: Some(notes),
             ..SILENT
         };
-        run(
+        for_run_step(
             scope,
             Digest::of(b"parent"),
             &RunStep::new(command),
@@ -176,7 +176,7 @@ mod tests {
         let parent = Digest::of(b"parent");
         assert_eq!(
             noted,
-            run(SILENT, parent, &RunStep::new("make"), &state, &[]),
+            for_run_step(SILENT, parent, &RunStep::new("make"), &state, &[]),
             "noting changes nothing"
         );
         let parts = notes.parts_of(noted);

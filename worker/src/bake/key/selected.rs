@@ -1,7 +1,7 @@
 //! The key inputs of steps that select files: copies with lists, globs or a stage, and bind mounts.
 
 use oast_artifacts::{Digest, TreeEntry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::pipeline::{CopyFiles, CopySource, StepAction};
 
 use crate::bake::ActiveBake;
@@ -135,7 +135,7 @@ impl ActiveBake<'_> {
 
     /// The failure of a step whose files cannot be selected.
     pub fn selection_error(&self, index: usize, err: &CopyError) -> AttemptError {
-        let text = format!("{}: {}", self.label(index), chain(err));
+        let text = format!("{}: {}", self.label(index), error_chain(err));
         match err.is_user_error() {
             true => AttemptError::failed(text),
             false => AttemptError::errored(text),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use camino::Utf8Path;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_http::{BlockingHttpClient, HttpOptions, ProxyServer, ProxySettings, TrustStore};
 use oast_model::pipeline::{BakeSpec, ImageReference, RegistryImage, RegistryLogin};
 use oast_registry::{
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::route::{self, LoginSource, RegistryRoute};
-use super::{ResolvedImage, describe};
+use super::{ResolvedImage, describe_image};
 use crate::bake::cloud::CloudBaker;
 use crate::bake::steps::authorities::StepAuthorities;
 use crate::config::{BakeConfig, RegistryConfig};
@@ -85,10 +85,10 @@ impl RegistryAccess<'_> {
     ) -> Result<T, AttemptError> {
         let mut configs = self.config.registries.iter();
         let config = configs.find(|config| config.host == reference.host);
-        let routes = route::routes(reference, config).map_err(|err| {
+        let routes = route::registry_routes(reference, config).map_err(|err| {
             AttemptError::failed(format!(
                 "the image {} has an invalid host: {err}",
-                describe(image)
+                describe_image(image)
             ))
         })?;
         let mut outcome = Err(AttemptError::errored("the image has no registry"));
@@ -121,8 +121,9 @@ impl RegistryAccess<'_> {
             AttemptError::errored(format!("open the proxy for registries: {err}"))
         })?;
         let trust = TrustStore::default().with_authorities(self.authorities.to_pem().as_bytes());
-        let trust = trust
-            .map_err(|err| AttemptError::errored(format!("bake.authorities: {}", chain(&err))))?;
+        let trust = trust.map_err(|err| {
+            AttemptError::errored(format!("bake.authorities: {}", error_chain(&err)))
+        })?;
         let options = HttpOptions {
             proxies: ProxySettings::always(proxy),
             trust,
@@ -235,7 +236,7 @@ fn read_login(path: &Utf8Path) -> Result<RegistryCredentials, AttemptError> {
 impl PullTarget<'_> {
     /// The start of every message about this pull.
     fn cannot_pull(&self) -> String {
-        let image = describe(self.image);
+        let image = describe_image(self.image);
         match self.route.is_mirror {
             true => format!(
                 "cannot pull {image} from the mirror {}",
@@ -258,9 +259,9 @@ impl PullTarget<'_> {
                 refused.destination, refused.why
             ));
         }
-        let text = match route::advice(error, self.reference, login).as_str() {
-            "" => format!("{start}: {}", chain(error)),
-            advice => format!("{start}: {}; {advice}", chain(error)),
+        let text = match route::error_advice(error, self.reference, login).as_str() {
+            "" => format!("{start}: {}", error_chain(error)),
+            advice => format!("{start}: {}; {advice}", error_chain(error)),
         };
         match error.is_transient() || matches!(error, RegistryError::Cache { .. }) {
             true => AttemptError::errored(text),

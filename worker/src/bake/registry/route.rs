@@ -28,7 +28,7 @@ pub(super) enum LoginSource<'a> {
 }
 
 /// The servers to ask, in order.
-pub(super) fn routes(
+pub(super) fn registry_routes(
     reference: &ImageReference,
     config: Option<&RegistryConfig>,
 ) -> Result<Vec<RegistryRoute>, url::ParseError> {
@@ -62,7 +62,7 @@ pub(super) fn routes(
 }
 
 /// How to fix an error. Empty if there is nothing to say.
-pub(super) fn advice(
+pub(super) fn error_advice(
     error: &RegistryError,
     reference: &ImageReference,
     login: &LoginSource<'_>,
@@ -109,7 +109,9 @@ mod tests {
     use super::*;
 
     fn urls(image: &str, config: Option<&RegistryConfig>) -> Vec<String> {
-        let routes = routes(&image.parse().unwrap(), config).unwrap().into_iter();
+        let routes = registry_routes(&image.parse().unwrap(), config)
+            .unwrap()
+            .into_iter();
         routes
             .map(|route| format!("{}{}", route.origin, route.repository))
             .collect()
@@ -132,12 +134,12 @@ mod tests {
             response: String::new(),
         };
         let image = "node:22".parse().unwrap();
-        let anonymous = advice(&error, &image, &LoginSource::Anonymous);
+        let anonymous = error_advice(&error, &image, &LoginSource::Anonymous);
         assert!(
             anonymous.contains(r#"{ "docker.io": { secret: NAME } }"#),
             "{anonymous}"
         );
-        let known = advice(&error, &image, &LoginSource::Worker);
+        let known = error_advice(&error, &image, &LoginSource::Worker);
         assert!(
             known.contains("mirror") && !known.contains("secret"),
             "{known}"

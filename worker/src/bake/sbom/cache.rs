@@ -42,7 +42,7 @@ impl FindingCache {
         let bytes = fs::read(&path).ok();
         if let Some(value) = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
             // Without this, the entry is only removed earlier.
-            let _ = touch(&path);
+            let _ = touch_file(&path);
             return Ok(value);
         }
         let value = compute()?;
@@ -69,7 +69,7 @@ impl FindingCache {
     }
 }
 
-fn touch(path: &Utf8Path) -> io::Result<()> {
+fn touch_file(path: &Utf8Path) -> io::Result<()> {
     let now = Timespec {
         tv_sec: 0,
         tv_nsec: UTIME_NOW,

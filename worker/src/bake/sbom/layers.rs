@@ -16,7 +16,7 @@ use oast_attest::sbom::CopiedFile;
 use oast_disk::layer::{LayerEntry, LayerIndex, LayerNode, UnpackedLayer, manifest};
 
 use super::FindingCache;
-use crate::bake::disk::{DiskInputs, MakeError, at};
+use crate::bake::disk::{DiskInputs, MakeError, io_error_at};
 
 /// The findings of one layer, by path.
 type LayerFindings = Vec<(String, FileFinding)>;
@@ -66,13 +66,13 @@ impl LayerScanner<'_> {
     /// Whether the image shows this layer's file or link at a path.
     fn is_visible(&self, place: usize, path: &str) -> bool {
         let mut above = self.chain.layers[place + 1..].iter();
-        !above.any(|layer| hides(&layer.index, path))
+        !above.any(|layer| hides_path(&layer.index, path))
     }
 
     fn symlink(&self, path: &str) -> Option<&str> {
         let mut layers = self.chain.layers.iter().rev();
-        let layer = layers.find(|layer| hides(&layer.index, path))?;
-        match &inode(&layer.index, layer.index.get(path)?).node {
+        let layer = layers.find(|layer| hides_path(&layer.index, path))?;
+        match &resolve_hard_link(&layer.index, layer.index.get(path)?).node {
             LayerNode::Symlink { target } => Some(target),
             _ => None,
         }
@@ -81,14 +81,14 @@ impl LayerScanner<'_> {
     fn scan(&self, layer: &UnpackedLayer) -> Result<LayerFindings, MakeError> {
         let (mut findings, mut stored) = (LayerFindings::new(), None::<BlobReader>);
         for entry in layer.index.entries() {
-            let content = inode(&layer.index, entry);
+            let content = resolve_hard_link(&layer.index, entry);
             let LayerNode::File { offset, size } = content.node else {
                 continue;
             };
             let Some(kind) = EvidenceKind::of(&entry.path, content.mode, size) else {
                 continue;
             };
-            if oast_daemon::task::stop().is_cancelled() {
+            if oast_daemon::task::current_stop_token().is_cancelled() {
                 return Err(MakeError::Stopped);
             }
             let path = layer.root.join(&content.path);
@@ -100,9 +100,14 @@ impl LayerScanner<'_> {
                 // Files belong to mapped users, so this process cannot open all of them.
                 Err(err) => {
                     if stored.is_none() {
-                        stored = self.stored_content(layer).map_err(at("read", &path))?;
+                        stored = self
+                            .stored_content(layer)
+                            .map_err(io_error_at("read", &path))?;
                     }
-                    let blob = stored.as_mut().ok_or(err).map_err(at("read", &path))?;
+                    let blob = stored
+                        .as_mut()
+                        .ok_or(err)
+                        .map_err(io_error_at("read", &path))?;
                     let mut read = |from: u64, into: &mut [u8]| {
                         blob.seek(SeekFrom::Start(offset + from))?;
                         blob.read_exact(into)
@@ -110,7 +115,7 @@ impl LayerScanner<'_> {
                     kind.read(&entry.path, size, &mut read)
                 }
             };
-            let finding = finding.map_err(at("read", &path))?;
+            let finding = finding.map_err(io_error_at("read", &path))?;
             findings.extend(finding.map(|finding| (entry.path.clone(), finding)));
         }
         Ok(findings)
@@ -119,7 +124,7 @@ impl LayerScanner<'_> {
     /// The blob of a layer's files.
     fn stored_content(&self, layer: &UnpackedLayer) -> io::Result<Option<BlobReader>> {
         for address in &self.chain.manifests {
-            let record = manifest::get(self.store, *address).map_err(io::Error::other)?;
+            let record = manifest::read_record(self.store, *address).map_err(io::Error::other)?;
             if record.content() == layer.content {
                 let blob = self.store.open_blob(record.data);
                 return blob.map(Some).map_err(io::Error::other);
@@ -137,11 +142,11 @@ impl LayerScanner<'_> {
         let mut buffer = vec![0; 64 << 10];
         for entry in layer.index.entries() {
             if let LayerNode::File { offset, size } = entry.node {
-                let hashed = hash(&mut blob, offset, size, &mut buffer);
+                let hashed = hash_blob_range(&mut blob, offset, size, &mut buffer);
                 files.push(CopiedFile {
                     path: entry.path.clone(),
                     size,
-                    hashes: hashed.map_err(at("read", Utf8Path::new(&entry.path)))?,
+                    hashes: hashed.map_err(io_error_at("read", Utf8Path::new(&entry.path)))?,
                 });
             }
         }
@@ -150,7 +155,7 @@ impl LayerScanner<'_> {
 }
 
 /// The entry that has a hard link's content, or else the entry itself.
-fn inode<'i>(index: &'i LayerIndex, entry: &'i LayerEntry) -> &'i LayerEntry {
+fn resolve_hard_link<'i>(index: &'i LayerIndex, entry: &'i LayerEntry) -> &'i LayerEntry {
     match &entry.node {
         LayerNode::HardLink { target } => index.get(target).unwrap_or(entry),
         _ => entry,
@@ -158,7 +163,7 @@ fn inode<'i>(index: &'i LayerIndex, entry: &'i LayerEntry) -> &'i LayerEntry {
 }
 
 /// Whether a layer replaces or removes what lower layers have at a path.
-fn hides(index: &LayerIndex, path: &str) -> bool {
+fn hides_path(index: &LayerIndex, path: &str) -> bool {
     for (end, _) in path.match_indices('/') {
         match index.get(&path[..end]).map(|entry| &entry.node) {
             Some(LayerNode::Folder { opaque: false }) => {}
@@ -170,7 +175,7 @@ fn hides(index: &LayerIndex, path: &str) -> bool {
     index.get(path).is_some()
 }
 
-fn hash(
+fn hash_blob_range(
     blob: &mut BlobReader,
     offset: u64,
     size: u64,

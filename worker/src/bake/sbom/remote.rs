@@ -7,7 +7,7 @@ use std::io;
 use oast_attest::inventory::{EvidenceKind, FileFinding, PackageInventory};
 use oast_disk::inspect::ext4::{Ext4Reader, InodeKind};
 
-pub(super) fn inventory(root: &Ext4Reader) -> io::Result<PackageInventory> {
+pub(super) fn read_inventory(root: &Ext4Reader) -> io::Result<PackageInventory> {
     let mut findings: Vec<(String, FileFinding)> = Vec::new();
     let mut links: BTreeMap<String, String> = BTreeMap::new();
     for (path, inode) in root.walk().map_err(io::Error::other)? {

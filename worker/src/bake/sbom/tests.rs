@@ -67,7 +67,7 @@ impl Image {
             since: None,
         };
         let (record, index) = pack(&self.store, &root, &options).unwrap();
-        let address = manifest::put(&self.store, &record).unwrap();
+        let address = manifest::store_record(&self.store, &record).unwrap();
         self.chain.manifests.push(address);
         self.chain.layers.push(UnpackedLayer {
             key: record.key,
@@ -200,7 +200,7 @@ fn a_rebake_reads_no_unchanged_layer() {
 #[test]
 fn sboms_are_dated_by_the_newest_layer_unless_the_pipeline_fixes_the_date() {
     let text = "apiVersion: oast/v1\nname: web\nteam: shop\nbake: { from: debian-12 }\npublish: { image: web, channel: stable }\n";
-    let mut bake = oast_model::pipeline::parse("oast.yaml", text)
+    let mut bake = oast_model::pipeline::parse_pipeline("oast.yaml", text)
         .value
         .unwrap()
         .bake;

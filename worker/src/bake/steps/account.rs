@@ -36,7 +36,7 @@ pub struct StepAccount {
 ///
 /// # Errors
 /// The image has no such user or group.
-pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyError> {
+pub fn find_account(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyError> {
     let view = LayerView(below);
     let (user, group) = match owner.split_once(':') {
         Some((user, group)) => (user, Some(group)),
@@ -64,7 +64,7 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
             gid: 0,
             home: NO_HOME.to_owned(),
         },
-        (None, None) => return Err(unknown("user", user)),
+        (None, None) => return Err(unknown_account_error("user", user)),
     };
     if let Some(group) = group {
         account.gid = match group.parse() {
@@ -76,7 +76,7 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
                     (fields.next() == Some(group)).then_some(())?;
                     fields.nth(1)?.parse().ok()
                 });
-                group_id.ok_or_else(|| unknown("group", group))?
+                group_id.ok_or_else(|| unknown_account_error("group", group))?
             }
         };
     }
@@ -87,7 +87,7 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
 ///
 /// # Errors
 /// The account files cannot be read.
-pub fn groups(below: &[UnpackedLayer], uid: u32) -> Result<Vec<u32>, CopyError> {
+pub fn supplementary_groups(below: &[UnpackedLayer], uid: u32) -> Result<Vec<u32>, CopyError> {
     let view = LayerView(below);
     let (users, groups) = (view.read("etc/passwd")?, view.read("etc/group")?);
     let name = users.lines().find_map(|line| {
@@ -104,7 +104,7 @@ pub fn groups(below: &[UnpackedLayer], uid: u32) -> Result<Vec<u32>, CopyError> 
     Ok(joined.collect())
 }
 
-fn unknown(kind: &'static str, name: &str) -> CopyError {
+fn unknown_account_error(kind: &'static str, name: &str) -> CopyError {
     CopyError::Account {
         kind,
         name: name.to_owned(),

@@ -16,7 +16,7 @@ use oast_artifacts::{ArtifactStore, Digest, SourceTree};
 use oast_disk::layer::UnpackedLayer;
 use oast_model::pipeline::{AnsibleStep, RunStep};
 use oast_packer::map::CHECK_PLAYS;
-use oast_packer::map::command::quoted;
+use oast_packer::map::command::shell_quote;
 use oast_sandbox::{BindMount, SecretFile, TmpfsMount};
 use serde_json::json;
 
@@ -122,8 +122,8 @@ impl PlaySources {
         });
         let own = normal_path(play.folder());
         let folders = config.iter().flat_map(AnsibleConfig::folders);
-        let outside =
-            folders.filter(|path| within(path, own).is_none() && tree.under(path).next().is_some());
+        let outside = folders
+            .filter(|path| relative_to(path, own).is_none() && tree.under(path).next().is_some());
         PlaySources {
             outside_folders: outside.map(str::to_owned).collect(),
             config,
@@ -168,7 +168,8 @@ impl AnsibleConfig {
     pub fn candidate_paths(play: &AnsibleStep) -> [String; 2] {
         let beside = play.playbook.rsplit_once('/');
         let beside = beside.map_or("", |(folder, _)| folder);
-        [normal_path(play.folder()), normal_path(beside)].map(|folder| join(folder, "ansible.cfg"))
+        [normal_path(play.folder()), normal_path(beside)]
+            .map(|folder| join_path(folder, "ansible.cfg"))
     }
 
     /// Finds and parses the configuration of a step. `read` returns a file of the commit.
@@ -244,8 +245,8 @@ impl ConfiguredPath {
             ConfiguredPath::Image(path) => return Some(path.clone()),
             ConfiguredPath::Commit(path) => path,
         };
-        match within(path, folders.prefix) {
-            Some(inner) => Some(join(PLAY, inner)),
+        match relative_to(path, folders.prefix) {
+            Some(inner) => Some(join_path(PLAY, inner)),
             None => {
                 let place = folders.around.keys().position(|known| known == path)?;
                 Some(format!("{AROUND}/{place}"))
@@ -255,7 +256,7 @@ impl ConfiguredPath {
 }
 
 /// A path relative to a directory; None if it is outside.
-pub fn within<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
+pub fn relative_to<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
     let rest = path.strip_prefix(folder)?;
     match folder.is_empty() || rest.is_empty() {
         true => Some(rest),
@@ -263,7 +264,7 @@ pub fn within<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
     }
 }
 
-fn join(folder: &str, name: &str) -> String {
+fn join_path(folder: &str, name: &str) -> String {
     match (folder, name) {
         ("", name) => name.to_owned(),
         (folder, "") => folder.to_owned(),
@@ -292,7 +293,7 @@ pub fn has_python(layers: &[UnpackedLayer]) -> bool {
 }
 
 /// The step's command and mounts.
-pub fn command(play: &AnsibleStep, setup: PlaySetup<'_>) -> (RunStep, StepMounts) {
+pub fn step_command(play: &AnsibleStep, setup: PlaySetup<'_>) -> (RunStep, StepMounts) {
     let folders = setup.folders;
     let mut binds = vec![
         BindMount::read_only(folders.tool.as_std_path(), TOOL),
@@ -310,8 +311,8 @@ pub fn command(play: &AnsibleStep, setup: PlaySetup<'_>) -> (RunStep, StepMounts
     }));
     let mounts = StepMounts {
         binds,
-        files: files(play, setup),
-        env: environment(setup),
+        files: in_memory_files(play, setup),
+        env: ansible_environment(setup),
         reads: Some(with_hint),
         must_finish: true,
         tmpfs: vec![TmpfsMount {
@@ -329,21 +330,21 @@ pub fn command(play: &AnsibleStep, setup: PlaySetup<'_>) -> (RunStep, StepMounts
         secrets: play.secrets.clone(),
         machine: true,
         login: play.login.clone(),
-        ..RunStep::new(script(play, setup))
+        ..RunStep::new(play_script(play, setup))
     };
     (run, mounts)
 }
 
 /// The commands that run the play. `$1` is the playbook, and `$2` the requirements.
-fn script(play: &AnsibleStep, setup: PlaySetup<'_>) -> String {
+fn play_script(play: &AnsibleStep, setup: PlaySetup<'_>) -> String {
     let mut options = String::new();
     for (option, wanted) in [("--tags", &play.tags), ("--skip-tags", &play.skip_tags)] {
         if !wanted.is_empty() {
-            let _ = write!(options, " {option} {}", quoted(&wanted.join(",")));
+            let _ = write!(options, " {option} {}", shell_quote(&wanted.join(",")));
         }
     }
     for argument in &play.arguments {
-        let _ = write!(options, " {}", quoted(argument));
+        let _ = write!(options, " {}", shell_quote(argument));
     }
     // Only a template's play leaves files in /tmp, as it does under Packer.
     let (list_tmp, clean_tmp) = match play.inventory {
@@ -375,7 +376,7 @@ fn script(play: &AnsibleStep, setup: PlaySetup<'_>) -> String {
 }
 
 /// The files that the play finds in memory.
-fn files(play: &AnsibleStep, setup: PlaySetup<'_>) -> Vec<SecretFile> {
+fn in_memory_files(play: &AnsibleStep, setup: PlaySetup<'_>) -> Vec<SecretFile> {
     let (loader, libraries) = LOADER;
     // `--argv0` gives Python its own location, next to which it finds its modules. The packages
     // have no compiled modules, and every start would compile them again.
@@ -427,7 +428,7 @@ fn files(play: &AnsibleStep, setup: PlaySetup<'_>) -> Vec<SecretFile> {
 }
 
 /// Ansible's settings. They override the user's `ansible.cfg`.
-fn environment(setup: PlaySetup<'_>) -> Vec<(String, String)> {
+fn ansible_environment(setup: PlaySetup<'_>) -> Vec<(String, String)> {
     let env = [
         ("ANSIBLE_NOCOLOR", "1"),
         ("ANSIBLE_LOCALHOST_WARNING", "0"),
@@ -476,8 +477,8 @@ fn environment(setup: PlaySetup<'_>) -> Vec<(String, String)> {
     );
     let config = setup
         .config
-        .and_then(|config| within(&config.file, setup.folders.prefix));
-    env.extend(config.map(|file| ("ANSIBLE_CONFIG".to_owned(), join(PLAY, file))));
+        .and_then(|config| relative_to(&config.file, setup.folders.prefix));
+    env.extend(config.map(|file| ("ANSIBLE_CONFIG".to_owned(), join_path(PLAY, file))));
     env
 }
 
@@ -537,7 +538,7 @@ mod tests {
             folders,
             has_python: false,
         };
-        let (_, found) = command(&play, setup);
+        let (_, found) = step_command(&play, setup);
         let value = |name: &str| {
             let found = found.env.iter().find(|(known, _)| known == name);
             found.map(|(_, value)| value.clone())

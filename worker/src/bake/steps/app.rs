@@ -15,7 +15,10 @@ use crate::bake::app::AppLayer;
 const FILES: &str = "/run/oast-app";
 
 /// Writes the layer's files into a new directory, and returns the step's command and mounts.
-pub fn command(layer: AppLayer, folder: &Utf8Path) -> io::Result<(RunStep, StepMounts)> {
+pub fn prepare_step_command(
+    layer: AppLayer,
+    folder: &Utf8Path,
+) -> io::Result<(RunStep, StepMounts)> {
     // The sandbox's root is another user here, whatever the worker's umask.
     let share = |path: &Utf8Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
     fs::create_dir(folder)?;

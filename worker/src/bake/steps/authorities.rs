@@ -69,7 +69,7 @@ impl StepAuthorities {
     pub fn load(paths: &[Utf8PathBuf]) -> Result<StepAuthorities, StepAuthoritiesError> {
         let mut added = Vec::new();
         for path in paths {
-            collect(path, true, &mut added)?;
+            collect_certificates(path, true, &mut added)?;
         }
         let mut bundles = BUNDLES.iter().filter(|_| !added.is_empty());
         let fallback = bundles.find_map(|path| fs::read_to_string(path).ok());
@@ -86,7 +86,7 @@ impl StepAuthorities {
 
     /// The configured certificates in PEM.
     pub(crate) fn to_pem(&self) -> String {
-        pem(&self.added)
+        encode_pem(&self.added)
     }
 
     /// Adds the files to `folder`, which is in the sandbox's memory, and the variables that the step
@@ -96,14 +96,14 @@ impl StepAuthorities {
             let text = view.read(&view.real_path(path).ok()?).ok()?;
             text.contains(BEGIN).then_some(text)
         });
-        let mut trusted = certificates(own.as_deref().unwrap_or(&self.fallback));
+        let mut trusted = decode_pem(own.as_deref().unwrap_or(&self.fallback));
         trusted.extend(self.added.iter().cloned());
 
         let [bundle, java, apt] = ["authorities.pem", "authorities.jks", "apt.conf"]
             .map(|name| format!("{folder}/{name}"));
         let apt_settings = format!("Acquire::https::CaInfo \"{bundle}\";\n");
         for (path, data) in [
-            (&bundle, pem(&trusted).into_bytes()),
+            (&bundle, encode_pem(&trusted).into_bytes()),
             (&java, java_store(&trusted)),
             (&apt, apt_settings.into_bytes()),
         ] {
@@ -137,7 +137,7 @@ pub(super) fn is_provided(value: &str) -> bool {
 }
 
 /// Adds the certificates at `path`. A file that the operator named must have one.
-fn collect(
+fn collect_certificates(
     path: &Utf8Path,
     is_named: bool,
     all_certificates: &mut Vec<Vec<u8>>,
@@ -157,10 +157,10 @@ fn collect(
         inner.sort();
         return inner
             .iter()
-            .try_for_each(|path| collect(path, false, all_certificates));
+            .try_for_each(|path| collect_certificates(path, false, all_certificates));
     }
     let text = fs::read(path).map_err(unreadable)?;
-    let certificates = certificates(&String::from_utf8_lossy(&text));
+    let certificates = decode_pem(&String::from_utf8_lossy(&text));
     if certificates.is_empty() && is_named {
         return Err(StepAuthoritiesError::NoCertificate(path.to_owned()));
     }
@@ -169,7 +169,7 @@ fn collect(
 }
 
 /// The certificates in a PEM text, in DER.
-fn certificates(text: &str) -> Vec<Vec<u8>> {
+fn decode_pem(text: &str) -> Vec<Vec<u8>> {
     let blocks = text.split(BEGIN).skip(1);
     let decoded = blocks.filter_map(|block| {
         let digits: String = block.split_once(END)?.0.split_whitespace().collect();
@@ -180,7 +180,7 @@ fn certificates(text: &str) -> Vec<Vec<u8>> {
     decoded.filter(|der| !der.is_empty()).collect()
 }
 
-fn pem(certificates: &[Vec<u8>]) -> String {
+fn encode_pem(certificates: &[Vec<u8>]) -> String {
     let mut text = String::new();
     for der in certificates {
         text.push_str(BEGIN);
@@ -241,7 +241,7 @@ mod tests {
     fn steps_get_the_certificates_but_no_key_and_keep_their_own_settings() {
         let der = vec![7; 100];
         let key = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n";
-        let text = pem(std::slice::from_ref(&der)) + key;
+        let text = encode_pem(std::slice::from_ref(&der)) + key;
         let (_folder, root) = folder_with(&[("company.crt", text), ("README", String::new())]);
         let authorities = StepAuthorities::load(&[root]).unwrap();
         let mut spec = SandboxSpec::step(SandboxRoot::Dir("/".into()), ["true"]);
@@ -256,7 +256,7 @@ mod tests {
         authorities.provide(&mut spec, LayerView(&[]), "/dev/oast");
 
         let bundle = String::from_utf8(spec.secrets[0].data.clone()).unwrap();
-        assert_eq!(certificates(&bundle).last(), Some(&der));
+        assert_eq!(decode_pem(&bundle).last(), Some(&der));
         assert!(!bundle.contains("PRIVATE"));
         assert_eq!(spec.env["PIP_CERT"], "/own.pem");
         assert_eq!(spec.env["SSL_CERT_FILE"], "/dev/oast/authorities.pem");

@@ -114,7 +114,7 @@ impl StepCaches {
         let mut mounts_by_name: BTreeMap<String, Vec<&CacheMount<'_>>> = BTreeMap::new();
         for mount in mounts {
             mounts_by_name
-                .entry(name(owner, mount))
+                .entry(cache_name(owner, mount))
                 .or_default()
                 .push(mount);
         }
@@ -213,7 +213,7 @@ impl StepCaches {
     }
 }
 
-fn name(owner: &str, mount: &CacheMount<'_>) -> String {
+fn cache_name(owner: &str, mount: &CacheMount<'_>) -> String {
     let (id, MountAccess { mode, uid, gid }) = (mount.id, mount.access);
     // Another user could not change the files that are already there.
     let text = match mount.access {

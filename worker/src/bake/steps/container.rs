@@ -60,16 +60,16 @@ fn literal_pattern(path: &str) -> String {
 }
 
 /// Replaces the defaults of a step's sandbox by Docker's. Call it before adding variables.
-pub(super) fn configure(
+pub(super) fn apply_docker_defaults(
     spec: &mut SandboxSpec,
     process: &ContainerProcess,
     view: LayerView<'_>,
 ) -> Result<(), CopyError> {
     let user = process.user.as_deref().unwrap_or("0");
-    let account = account::find(view.0, user)?;
+    let account = account::find_account(view.0, user)?;
     // A group after the colon replaces all of the user's groups.
     if !user.contains(':') {
-        spec.groups = account::groups(view.0, account.uid)?;
+        spec.groups = account::supplementary_groups(view.0, account.uid)?;
     }
     (spec.uid, spec.gid) = (account.uid, account.gid);
     let home = match (account.uid, account.home.as_str()) {

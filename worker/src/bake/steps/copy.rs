@@ -35,7 +35,7 @@ use oast_model::pipeline::CopyFiles;
 
 pub use self::digest::{CommitSelection, digest_in_layers, select_from_commit};
 pub use self::select::may_select;
-use self::select::{commit_files, select};
+use self::select::{commit_files, select_files};
 use self::source::SourceFiles;
 use self::transfer::Transfer;
 pub use self::upload::{check_upload, upload_target};
@@ -156,30 +156,30 @@ pub enum CopyOrigin {
 ///
 /// # Errors
 /// See [`CopyError`]. The caller must remove any partial output.
-pub fn make(request: CopyRequest<'_>) -> Result<(), CopyError> {
-    let placed = &upload::placed(request.copy, request.tree, request.below)?;
+pub fn build_upper_directory(request: CopyRequest<'_>) -> Result<(), CopyError> {
+    let placed = &upload::with_resolved_target(request.copy, request.tree, request.below)?;
     let request = CopyRequest {
         copy: placed,
         ..request
     };
-    let mut transfer = Transfer::new(request, owner(request)?)?;
+    let mut transfer = Transfer::new(request, resolve_owner(request)?)?;
     match request.source {
         CopyOrigin::Commit => {
             let files = commit_files(request.copy, request.tree)?;
-            transfer.selection(&select(request.copy, &files)?, &[])?;
+            transfer.selection(&select_files(request.copy, &files)?, &[])?;
         }
         CopyOrigin::Fetched(fetched) => transfer.download(fetched)?,
         CopyOrigin::Image(layers) => {
             let files = SourceFiles::of_layers(layers.iter().map(|layer| &*layer.index));
             let roots: Vec<&Utf8Path> = layers.iter().map(|layer| layer.root.as_path()).collect();
-            transfer.selection(&select(request.copy, &files)?, &roots)?;
+            transfer.selection(&select_files(request.copy, &files)?, &roots)?;
         }
     }
     transfer.writer.finish()
 }
 
 /// The owner that the step names, or root.
-fn owner(request: CopyRequest<'_>) -> Result<Owner, CopyError> {
+fn resolve_owner(request: CopyRequest<'_>) -> Result<Owner, CopyError> {
     let Some(owner) = &request.copy.owner else {
         return Ok((0, 0));
     };
@@ -187,7 +187,7 @@ fn owner(request: CopyRequest<'_>) -> Result<Owner, CopyError> {
         // In Docker, a number alone is also the group.
         Ok(id) if request.copy.docker.is_some() => (id, id),
         _ => {
-            let account = account::find(request.below, owner)?;
+            let account = account::find_account(request.below, owner)?;
             (account.uid, account.gid)
         }
     })

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileTypeExt;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_disk::image::default_files;
-use oast_disk::layer::stack::ancestors;
+use oast_disk::layer::stack::ancestor_directories;
 use oast_disk::layer::{GeneratedEntry, GeneratedNode, LayerNode, UnpackedLayer, scaffold};
 
 use super::view::LayerView;
@@ -82,7 +82,10 @@ impl DiskFiles {
             }
         }
         entries.extend(transient.iter().filter(|it| it.path != HOSTNAME).cloned());
-        entries.extend(hosts(view, name.as_deref().unwrap_or(SHARED_HOST_NAME)));
+        entries.extend(hosts_file_entry(
+            view,
+            name.as_deref().unwrap_or(SHARED_HOST_NAME),
+        ));
         let layer = scaffold(below, &entries, root, host_base);
         let layer = layer.map_err(|err| AttemptError::error(&err))?;
         Ok(DiskFiles { layer, transient })
@@ -95,7 +98,7 @@ impl DiskFiles {
     pub fn remove_from(&self, upper: &Utf8Path) -> io::Result<()> {
         for entry in &self.transient {
             let (Some((path, metadata)), GeneratedNode::File(text)) =
-                (find(upper, &entry.path), &entry.node)
+                (find_upper_entry(upper, &entry.path), &entry.node)
             else {
                 continue;
             };
@@ -108,7 +111,7 @@ impl DiskFiles {
             }
         }
         if self.layer.index.get(HOSTS).is_some()
-            && let Some((path, metadata)) = find(upper, HOSTS)
+            && let Some((path, metadata)) = find_upper_entry(upper, HOSTS)
             && metadata.is_file()
             && metadata.len() <= 256 * HOSTS_BYTES_MAX
         {
@@ -131,7 +134,7 @@ fn is_own_line(line: &[u8]) -> bool {
 
 /// The image's /etc/hosts with an address for the host name, if that needs one. A real machine gets
 /// it from its network.
-fn hosts(view: LayerView<'_>, name: &str) -> Option<GeneratedEntry> {
+fn hosts_file_entry(view: LayerView<'_>, name: &str) -> Option<GeneratedEntry> {
     match view.at(HOSTS).map(|(_, entry)| &entry.node) {
         Some(LayerNode::File { size, .. }) if *size <= HOSTS_BYTES_MAX => {}
         None if view.at("etc").is_some() => {}
@@ -155,9 +158,11 @@ fn hosts(view: LayerView<'_>, name: &str) -> Option<GeneratedEntry> {
 }
 
 /// An entry of an upper directory. The step may have replaced a directory by a link to anywhere.
-fn find(upper: &Utf8Path, path: &str) -> Option<(Utf8PathBuf, fs::Metadata)> {
+fn find_upper_entry(upper: &Utf8Path, path: &str) -> Option<(Utf8PathBuf, fs::Metadata)> {
     let metadata = |path: &str| upper.join(path).symlink_metadata().ok();
-    if !ancestors(path).all(|folder| metadata(folder).is_some_and(|found| found.is_dir())) {
+    if !ancestor_directories(path)
+        .all(|folder| metadata(folder).is_some_and(|found| found.is_dir()))
+    {
         return None;
     }
     Some((upper.join(path), metadata(path)?))

@@ -4,7 +4,7 @@
 //! reach the farm or the instance metadata service.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_daemon::task::{JobLost, TaskRegistry};
 use oast_debian::fetch::{CachingFetcher, ConditionalResponse, FetchError, FetchOptions};
 use oast_sandbox::proxy::{EgressHandle, EgressProxy};
@@ -76,7 +76,7 @@ impl DownloadError {
 ///
 /// # Errors
 /// See [`DownloadError`].
-pub async fn get(
+pub async fn fetch_cached(
     proxy: &EgressProxy,
     tasks: &TaskRegistry,
     folder: &Utf8Path,
@@ -133,13 +133,13 @@ async fn fetch_filtered<T: Send + 'static>(
     let folder = folder.to_owned();
     let fetching = move || fetch(&CachingFetcher::new(&folder, options, cancel)?);
     let fetched = tasks.blocking("download", fetching).await?;
-    fetched.map_err(|err| refusal(&egress, url).unwrap_or(DownloadError::Fetch(err)))
+    fetched.map_err(|err| egress_refusal_error(&egress, url).unwrap_or(DownloadError::Fetch(err)))
 }
 
-fn refusal(egress: &EgressHandle, url: &str) -> Option<DownloadError> {
+fn egress_refusal_error(egress: &EgressHandle, url: &str) -> Option<DownloadError> {
     let refused = egress.refusals().into_iter().next()?;
     Some(DownloadError::Refused {
-        url: redact(url).into_owned(),
+        url: redact_urls(url).into_owned(),
         host: refused.destination.host,
         why: refused.why.to_string(),
     })

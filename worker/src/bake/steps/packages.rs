@@ -18,19 +18,19 @@ const QUIET: &str = "policy=/usr/sbin/policy-rc.d\n\
 
 /// The command that prints which files apt will need.
 pub fn print_uris(packages: &PackagesStep) -> RunStep {
-    let apt = apt(packages);
-    offline(format!(
+    let apt = apt_script(packages);
+    offline_step(format!(
         "{NEEDED}{apt} -qq --print-uris -y install -- {}\n",
-        names(packages)
+        package_arguments(packages)
     ))
 }
 
 /// The command that installs from the fetched files.
-pub fn install(packages: &PackagesStep) -> RunStep {
-    let apt = apt(packages);
-    offline(format!(
+pub fn install_command(packages: &PackagesStep) -> RunStep {
+    let apt = apt_script(packages);
+    offline_step(format!(
         "{QUIET}{apt} -q -y --no-download install -- {}\n",
-        names(packages)
+        package_arguments(packages)
     ))
 }
 
@@ -42,7 +42,7 @@ pub fn apt_mounts(folder: &camino::Utf8Path) -> StepMounts {
     }
 }
 
-fn offline(command: String) -> RunStep {
+fn offline_step(command: String) -> RunStep {
     RunStep {
         network: StepNetwork::None,
         ..RunStep::new(command)
@@ -56,12 +56,12 @@ pub fn bare_names(packages: &PackagesStep) -> impl Iterator<Item = String> {
 }
 
 /// Valid package names contain no shell metacharacters.
-fn names(packages: &PackagesStep) -> String {
+fn package_arguments(packages: &PackagesStep) -> String {
     let quoted = packages.install.iter().map(|name| format!("'{name}'"));
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-fn apt(packages: &PackagesStep) -> String {
+fn apt_script(packages: &PackagesStep) -> String {
     let recommends = packages.recommends;
     let options = [
         format!("Dir::Etc::SourceList={APT}/etc/apt/sources.list"),
@@ -94,7 +94,7 @@ mod tests {
             install: vec!["jq".to_owned(), "curl=7.88.1-10".to_owned()],
             recommends: false,
         };
-        for run in [print_uris(&packages), install(&packages)] {
+        for run in [print_uris(&packages), install_command(&packages)] {
             assert!(run.command.contains("install -- 'jq' 'curl=7.88.1-10'\n"));
             assert!(run.command.contains("-o APT::Install-Recommends=false"));
             assert_eq!(run.network, StepNetwork::None);

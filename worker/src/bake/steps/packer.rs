@@ -31,7 +31,7 @@ exec packer build -machine-readable -color=false "$@" "$template"
 "#;
 
 /// The command, with the template's folder on this machine at `folder`.
-pub fn command(build: &PackerBuild, folder: &Utf8Path) -> (RunStep, StepMounts) {
+pub fn step_command(build: &PackerBuild, folder: &Utf8Path) -> (RunStep, StepMounts) {
     let template = Utf8Path::new(&build.template).file_name();
     let mut args = vec![template.unwrap_or(&build.template).to_owned()];
     for (name, value) in &build.variables {
@@ -97,7 +97,7 @@ pub fn chown_tree(folder: &Utf8Path, owner: u32) -> io::Result<BTreeSet<Utf8Path
 ///
 /// # Errors
 /// A message that there is no disk, or more than one.
-pub fn disk(
+pub fn find_output_disk(
     build: &PackerBuild,
     folder: &Utf8Path,
     before: &BTreeSet<Utf8PathBuf>,
@@ -195,7 +195,7 @@ mod tests {
         let owner = folder.metadata().unwrap().uid();
         let before = chown_tree(&folder, owner).unwrap();
         assert!(
-            disk(&build(None), &folder, &before)
+            find_output_disk(&build(None), &folder, &before)
                 .unwrap_err()
                 .contains("no file")
         );
@@ -203,15 +203,15 @@ mod tests {
         fs::write(folder.join("out/web"), &large).unwrap();
         fs::write(folder.join("out/manifest.json"), "{}").unwrap();
         assert_eq!(
-            disk(&build(None), &folder, &before).unwrap(),
+            find_output_disk(&build(None), &folder, &before).unwrap(),
             folder.join("out/web")
         );
         fs::write(folder.join("out/second"), &large).unwrap();
-        let why = disk(&build(None), &folder, &before).unwrap_err();
+        let why = find_output_disk(&build(None), &folder, &before).unwrap_err();
         assert!(why.contains("out/second, out/web"), "{why}");
-        assert!(disk(&build(Some("out/web")), &folder, &before).is_ok());
-        assert!(disk(&build(Some("out/manifest.json")), &folder, &before).is_err());
-        let (run, _) = command(&build(None), &folder);
+        assert!(find_output_disk(&build(Some("out/web")), &folder, &before).is_ok());
+        assert!(find_output_disk(&build(Some("out/manifest.json")), &folder, &before).is_err());
+        let (run, _) = step_command(&build(None), &folder);
         assert_eq!(run.args, ["web.pkr.hcl", "-var", "size=a b"]);
     }
 }

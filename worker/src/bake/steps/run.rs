@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_daemon::clock::{SharedClock, timeout};
-use oast_daemon::task::holding;
-use oast_daemon::telemetry::chain;
+use oast_daemon::clock::{SharedClock, with_timeout};
+use oast_daemon::task::run_holding;
+use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::UnpackedLayer;
 use oast_model::pipeline::{ContainerMountKind, MountAccess, RunStep, StepNetwork};
 use oast_sandbox::proxy::{self, EgressProxy};
@@ -20,11 +20,12 @@ use oast_sandbox::{
     SandboxSpec, SecretFile, TmpfsMount,
 };
 
-use self::failure::{describe_exit, describe_missing_service, sandbox_failure, succeeded};
+use self::failure::{describe_exit, describe_missing_service, is_accepted_exit, sandbox_failure};
 pub use self::guard::{KernelRules, suggests_kernel_operation};
-use self::output::{OutputTail, follow};
+use self::output::{OutputTail, stream_to_log};
 use self::program::{
-    argv, check_startable, enters_by_shell, has_shell, script_path, script_text, workdir,
+    check_startable, enters_by_shell, has_shell, script_path, script_text, step_argv,
+    working_directory,
 };
 use self::secrets::inject_secret;
 use self::stand_ins::imitate_machine;
@@ -148,7 +149,7 @@ pub struct StepCommand<'a> {
 impl StepCommand<'_> {
     /// The failure of a step that names a path or an account which the image does not allow.
     fn failure(self, err: &CopyError) -> AttemptError {
-        AttemptError::failed(format!("{}: {}", self.label, chain(err)))
+        AttemptError::failed(format!("{}: {}", self.label, error_chain(err)))
     }
 }
 
@@ -165,7 +166,7 @@ impl StepContext {
         let held_caches = held_caches.await.map_err(|err| AttemptError::error(&err))?;
         let binds = held_caches.binds.clone();
         // Release the caches to the next step only once all of this step's processes have exited.
-        holding(held_caches, self.run_with_retries(attempt, order, &binds)).await
+        run_holding(held_caches, self.run_with_retries(attempt, order, &binds)).await
     }
 
     async fn run_with_retries(
@@ -184,7 +185,7 @@ impl StepContext {
             }
             let folder = order.folder.join(nth.to_string());
             let mut spec = self.spec(order, &folder)?;
-            if let Some(warning) = login::warning(&spec, order) {
+            if let Some(warning) = login::root_user_warning(&spec, order) {
                 attempt.log.engine(number, warning);
             }
             for wanted in &order.run.secrets {
@@ -254,7 +255,7 @@ impl StepContext {
             drop(egress);
             finished
         };
-        match timeout(&*self.clock, limit, asking).await {
+        match with_timeout(&*self.clock, limit, asking).await {
             Ok(finished) => finished.map_err(|err| AttemptError::error(&err)),
             Err(_) => {
                 let why = describe_exit(None, limit);
@@ -318,10 +319,10 @@ impl StepContext {
             };
         let mut tail = OutputTail::new(self.failure_lines);
         let limit = order.run.timeout.duration();
-        let outcome = timeout(
+        let outcome = with_timeout(
             &*self.clock,
             limit,
-            follow(attempt, order, &mut sandbox, &mut tail),
+            stream_to_log(attempt, order, &mut sandbox, &mut tail),
         )
         .await;
         let exit = match outcome {
@@ -355,10 +356,11 @@ impl StepContext {
             // In a Dockerfile, only the exit code counts.
             .filter(|_| order.run.container.is_none())
             .map(describe_missing_service)
-            .chain(guard::problems(attempt, order, &sandbox.report))
+            .chain(guard::triage_findings(attempt, order, &sandbox.report))
             .collect();
         let end = match exit {
-            Some(exit) if succeeded(exit, &order.run.exit_codes) => match missed.pop_front() {
+            Some(exit) if is_accepted_exit(exit, &order.run.exit_codes) => match missed.pop_front()
+            {
                 None => return Ok(()),
                 // Its script continued, so the image would lack the program's effect.
                 Some(first) => format!(": {first}"),
@@ -400,7 +402,7 @@ impl StepContext {
             )));
         }
         // A login starts in its home.
-        let place = match workdir(order) {
+        let place = match working_directory(order) {
             "/" => ".",
             place => place,
         };
@@ -419,7 +421,7 @@ impl StepContext {
     /// The sandbox of a step without its secrets, over the layers below.
     fn spec(&self, order: StepCommand<'_>, folder: &Utf8Path) -> Result<SandboxSpec, AttemptError> {
         let overlay = self.overlay(order, folder)?;
-        let mut spec = SandboxSpec::step(SandboxRoot::Overlay(overlay), argv(order));
+        let mut spec = SandboxSpec::step(SandboxRoot::Overlay(overlay), step_argv(order));
         spec.network = match order.run.network {
             StepNetwork::None => oast_sandbox::SandboxNetwork::None,
             StepNetwork::Proxy => oast_sandbox::SandboxNetwork::Proxy,
@@ -427,12 +429,14 @@ impl StepContext {
         };
         let view = LayerView(order.below);
         match &order.run.container {
-            Some(process) => container::configure(&mut spec, process, view),
+            Some(process) => container::apply_docker_defaults(&mut spec, process, view),
             None => apply_settings(&mut spec, order),
         }
         .map_err(|err| order.failure(&err))?;
         let can_boot = order.run.machine && self.launcher.can_boot();
-        let systemd = can_boot.then(|| booted::systemd(order.below)).flatten();
+        let systemd = can_boot
+            .then(|| booted::find_bootable_systemd(order.below))
+            .flatten();
         let is_login = systemd.is_some() || stand_ins::has_login(order);
         if is_login {
             login::log_in(&mut spec, order).map_err(|err| order.failure(&err))?;
@@ -441,7 +445,7 @@ impl StepContext {
         spec.env
             .extend(own.map(|(name, value)| (name.clone(), value.clone())));
         spec.env.extend(order.found.env.iter().cloned());
-        guard::configure(&mut spec, order);
+        guard::configure_guard(&mut spec, order);
         let has_authorities =
             !self.authorities.is_empty() && order.run.network != StepNetwork::None;
         if has_authorities || order.run.container.is_some() {
@@ -455,7 +459,7 @@ impl StepContext {
             self.authorities.provide(&mut spec, view, OWN_FILES);
         }
         if let Some(systemd) = systemd {
-            booted::configure(&mut spec, order, systemd);
+            booted::configure_boot(&mut spec, order, systemd);
             stand_ins::provide_sudo(&mut spec, order);
         } else if order.run.machine {
             imitate_machine(&mut spec, order);
@@ -481,7 +485,7 @@ fn apply_settings(spec: &mut SandboxSpec, order: StepCommand<'_>) -> Result<(), 
         spec.hostname = name;
     }
     if let Some(user) = &order.state.user {
-        let account = account::find(order.below, user)?;
+        let account = account::find_account(order.below, user)?;
         (spec.uid, spec.gid) = (account.uid, account.gid);
         spec.env.insert("HOME".to_owned(), account.home);
     }
@@ -499,7 +503,7 @@ fn cache_mounts(order: StepCommand<'_>) -> Result<Vec<CacheMount<'_>>, CopyError
     if let Some(user) = &order.state.user
         && !order.run.caches.is_empty()
     {
-        let account = account::find(order.below, user)?;
+        let account = account::find_account(order.below, user)?;
         (access.uid, access.gid) = (account.uid, account.gid);
     }
     let declared_caches = order.run.caches.iter().map(|path| CacheMount {

@@ -21,7 +21,7 @@ const NEEDED: &str = "command -v systemctl >/dev/null || \
      { echo 'the image has no systemctl: install systemd in a step before' >&2; exit 1; }\n";
 
 /// The step's command and mounts. `texts` are the contents of the files in `install`, in order.
-pub fn command(units: &SystemdStep, texts: Vec<Vec<u8>>) -> (RunStep, StepMounts) {
+pub fn step_command(units: &SystemdStep, texts: Vec<Vec<u8>>) -> (RunStep, StepMounts) {
     let mut script = NEEDED.to_owned();
     let mut mounts = StepMounts::default();
     for (path, data) in units.install.iter().zip(texts) {
@@ -65,7 +65,7 @@ mod tests {
             mask: vec!["apt-daily.timer".to_owned()],
             ..SystemdStep::default()
         };
-        let (run, found) = command(&units, vec![b"[Unit]\n".to_vec()]);
+        let (run, found) = step_command(&units, vec![b"[Unit]\n".to_vec()]);
         let lines: Vec<&str> = run.command.lines().skip(1).collect();
         assert_eq!(
             lines,

@@ -22,7 +22,7 @@ pub(super) struct LayerView<'a>(pub &'a [UnpackedLayer]);
 impl<'a> LayerView<'a> {
     /// The entry at exactly this path, without following links.
     pub fn at(self, path: &str) -> Option<(&'a UnpackedLayer, &'a LayerEntry)> {
-        stack::visible(self.0, path).map(|(position, entry)| (&self.0[position], entry))
+        stack::visible_entry(self.0, path).map(|(position, entry)| (&self.0[position], entry))
     }
 
     /// The path without symbolic links in its folders.
@@ -43,7 +43,7 @@ impl<'a> LayerView<'a> {
                 }
                 _ => {}
             }
-            let here = join(&resolved_path, &part);
+            let here = join_path(&resolved_path, &part);
             match self.at(&here).map(|(_, entry)| &entry.node) {
                 Some(LayerNode::Symlink { target }) => {
                     links += 1;
@@ -82,14 +82,14 @@ impl<'a> LayerView<'a> {
                 break;
             }
             let folder = self.resolve(folder)?;
-            let here = join(&folder, name);
+            let here = join_path(&folder, name);
             let Some(LayerNode::Symlink { target }) = self.at(&here).map(|(_, entry)| &entry.node)
             else {
                 return Ok(here);
             };
             path = match target.strip_prefix('/') {
                 Some(absolute) => absolute.to_owned(),
-                None => join(&folder, target),
+                None => join_path(&folder, target),
             };
         }
         self.resolve(&path)
@@ -100,7 +100,7 @@ impl<'a> LayerView<'a> {
             return Ok(true);
         }
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let path = join(&self.resolve(folder)?, name);
+        let path = join_path(&self.resolve(folder)?, name);
         Ok(match self.at(&path).map(|(_, entry)| &entry.node) {
             Some(LayerNode::Folder { .. }) => true,
             // A link to a folder is a folder; one to a file makes `resolve` refuse.
@@ -138,7 +138,7 @@ impl<'a> LayerView<'a> {
 ///
 /// # Errors
 /// Its file cannot be read.
-pub fn distribution(below: &[UnpackedLayer]) -> Result<String, CopyError> {
+pub fn read_distribution(below: &[UnpackedLayer]) -> Result<String, CopyError> {
     let view = LayerView(below);
     let mut text = view.read("etc/os-release")?;
     if text.is_empty() {
@@ -187,7 +187,7 @@ pub fn request_relabel(upper: &Utf8Path, owner: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// It cannot be read.
-pub fn installed(below: &[UnpackedLayer]) -> Result<Vec<String>, CopyError> {
+pub fn installed_packages(below: &[UnpackedLayer]) -> Result<Vec<String>, CopyError> {
     let text = LayerView(below).read("var/lib/dpkg/status")?;
     let names = text
         .lines()
@@ -196,7 +196,7 @@ pub fn installed(below: &[UnpackedLayer]) -> Result<Vec<String>, CopyError> {
 }
 
 /// Joins a directory and a name.
-pub(super) fn join(folder: &str, name: &str) -> String {
+pub(super) fn join_path(folder: &str, name: &str) -> String {
     if folder.is_empty() {
         name.to_owned()
     } else {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_guest_protocol::{GuestLogQuery, GuestReply, GuestRequest};
 use oast_model::fleet::ServiceReport;
 use oast_model::release::{ReleaseRef, SettingsRevision};
@@ -13,7 +13,7 @@ use oast_model::task::BatchAction;
 use oast_proto::v1;
 
 use super::InstanceReplacement;
-use crate::diagnosis::{cut, fleet_line};
+use crate::diagnosis::{fleet_line, truncate_with_mark};
 use crate::guest::GuestError;
 use crate::guest::report::{guest_report, one_line};
 use crate::provider::{InstanceObservation, ProvisioningPhase};
@@ -80,7 +80,9 @@ impl InstanceReplacement<'_, '_> {
         let clock = &*self.work.executor.clock;
         let asking = self.work.daemons.ask(observation, &GuestRequest::Status);
         let report = match observation.phase {
-            ProvisioningPhase::Running => flatten(timeout(clock, PATIENCE, asking).await),
+            ProvisioningPhase::Running => {
+                flatten_guest_result(with_timeout(clock, PATIENCE, asking).await)
+            }
             _ => Err("it was not running".to_owned()),
         };
         let report = report.map(|status| guest_report(&status, None, clock.wall()));
@@ -118,7 +120,7 @@ impl InstanceReplacement<'_, '_> {
                 EvidenceCause::Unhealthy => "unhealthy",
             }
             .to_owned(),
-            reason: cut(attempt.log.masked(reason), LINE_BYTES),
+            reason: truncate_with_mark(attempt.log.masked(reason), LINE_BYTES),
             at_ms: clock.wall().as_millis(),
             task: attempt.task.to_string(),
             rollout: failed
@@ -128,9 +130,9 @@ impl InstanceReplacement<'_, '_> {
         };
         let read = match report {
             Ok(report) => {
-                evidence.units = report.services.into_iter().map(unit).collect();
+                evidence.units = report.services.into_iter().map(unit_status).collect();
                 let reading = self.read_lines(observation, &mut evidence.lines);
-                flatten(timeout(clock, PATIENCE, reading).await)
+                flatten_guest_result(with_timeout(clock, PATIENCE, reading).await)
             }
             Err(why) => Err(why),
         };
@@ -161,8 +163,9 @@ impl InstanceReplacement<'_, '_> {
             };
             for mut line in frame {
                 // The daemon has masked the secrets of its own release.
-                line.text = cut(self.work.attempt.log.masked(&line.text), LINE_BYTES);
-                line.unit = cut(line.unit, 64);
+                line.text =
+                    truncate_with_mark(self.work.attempt.log.masked(&line.text), LINE_BYTES);
+                line.unit = truncate_with_mark(line.unit, 64);
                 lines.push(fleet_line("", "", line));
             }
             lines.drain(..lines.len().saturating_sub(LINES as usize));
@@ -170,14 +173,16 @@ impl InstanceReplacement<'_, '_> {
     }
 }
 
-fn flatten<T>(result: Result<Result<T, GuestError>, impl ToString>) -> Result<T, String> {
+fn flatten_guest_result<T>(
+    result: Result<Result<T, GuestError>, impl ToString>,
+) -> Result<T, String> {
     let result = result.map_err(|late| GuestError::Unreachable(late.to_string()));
     result
         .flatten()
         .map_err(|error| one_line(&error.to_string()))
 }
 
-fn unit(service: ServiceReport) -> v1::UnitStatus {
+fn unit_status(service: ServiceReport) -> v1::UnitStatus {
     v1::UnitStatus {
         name: service.name,
         state: service.state.as_str().to_owned(),

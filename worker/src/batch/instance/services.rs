@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_guest_protocol::{GuestMode, GuestRefusalKind, GuestRelease, GuestRequest, GuestStatus};
 use oast_model::fleet::{DaemonVersion, GuestReport};
 use oast_model::resource::HealthProbe;
@@ -110,7 +110,7 @@ impl InstanceReplacement<'_, '_> {
                 break;
             };
             let supervising = self.supervise(&observation, &mut progress);
-            let Ok(result) = timeout(&**clock, left(), supervising).await else {
+            let Ok(result) = with_timeout(&**clock, left(), supervising).await else {
                 break;
             };
             match result {
@@ -246,7 +246,7 @@ impl InstanceReplacement<'_, '_> {
                 return Err(Interruption::OtherRelease);
             }
             (Some(_), _) if status.mode == mode => return Ok(()),
-            (Some(_), _) => (describe(mode), GuestRequest::SetMode { mode }),
+            (Some(_), _) => (describe_mode_change(mode), GuestRequest::SetMode { mode }),
         };
         let permit = self.work.attempt.lease.permit().await;
         permit.map_err(|ended| Interruption::Failure(AttemptError::from(ended).into()))?;
@@ -272,7 +272,7 @@ impl InstanceReplacement<'_, '_> {
             return Ok(());
         };
         if known_daemon.is_some() {
-            self.log(describe(mode));
+            self.log(describe_mode_change(mode));
         }
         let (request, limit) = (
             GuestRequest::SetMode { mode },
@@ -281,7 +281,7 @@ impl InstanceReplacement<'_, '_> {
         let mut tries = 0;
         let error = loop {
             self.work.attempt.lease.permit().await?;
-            let error = match timeout(
+            let error = match with_timeout(
                 &**clock,
                 limit,
                 self.work.daemons.ask(observation, &request),
@@ -310,7 +310,7 @@ impl InstanceReplacement<'_, '_> {
     }
 }
 
-fn describe(mode: GuestMode) -> &'static str {
+fn describe_mode_change(mode: GuestMode) -> &'static str {
     match mode {
         GuestMode::Serving => "resume the services",
         GuestMode::Standby => "stop the services that serve no port",

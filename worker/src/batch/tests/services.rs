@@ -365,7 +365,7 @@ async fn many_streams_share_one_ticket_and_their_figures_are_published_on_reques
     let streams = StatusStreams::new(daemons, app.bench.farm.process.tasks.clone());
     streams.follow(&spec, &seen);
     let view = |refresh: bool| {
-        let mut view = crate::fleet::observation(&app.bench.fleet, &seen);
+        let mut view = crate::fleet::to_observed_fleet(&app.bench.fleet, &seen);
         streams.merge(&mut view);
         streams.throttle_figures(&mut view, refresh);
         let reports = view.instances.into_iter().filter_map(|one| one.guest);

@@ -11,7 +11,7 @@ const PAST_BYTES: usize = 16 << 20;
 pub(super) const SHARED_BYTES: usize = 2 << 20;
 
 /// About the memory that a line takes.
-pub(super) fn cost(line: &FleetLogLine) -> usize {
+pub(super) fn memory_cost(line: &FleetLogLine) -> usize {
     let texts = [&line.instance, &line.release, &line.unit, &line.text];
     size_of::<FleetLogLine>() + texts.iter().map(|text| text.len()).sum::<usize>()
 }
@@ -39,12 +39,12 @@ impl NewestLines {
 
     pub(super) fn push(&mut self, line: FleetLogLine) {
         self.added += 1;
-        self.bytes += cost(&line);
+        self.bytes += memory_cost(&line);
         self.lines.insert((line.at_us, self.added), line);
         while (self.lines.len() > self.count || self.bytes > PAST_BYTES)
             && let Some((_, oldest)) = self.lines.pop_first()
         {
-            self.bytes -= cost(&oldest);
+            self.bytes -= memory_cost(&oldest);
             self.is_short = self.lines.len() < self.count;
         }
     }
@@ -86,9 +86,9 @@ impl LineBuffer {
     }
 
     fn count(&mut self, line: &FleetLogLine) {
-        self.bytes += cost(line);
+        self.bytes += memory_cost(line);
         let own = self.bytes_by_instance.entry(line.instance.clone());
-        *own.or_default() += cost(line);
+        *own.or_default() += memory_cost(line);
     }
 
     /// Removes the lines that have waited since the last call, and newer arrivals that precede one
@@ -116,6 +116,6 @@ impl LineBuffer {
 
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
-        self.lines.iter().map(cost).sum()
+        self.lines.iter().map(memory_cost).sum()
     }
 }

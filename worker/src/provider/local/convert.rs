@@ -18,7 +18,7 @@ pub(super) fn wire_image(image: &ImageRef) -> wire::Image {
     }
 }
 
-fn millis(duration: Duration) -> u32 {
+fn nonzero_millis(duration: Duration) -> u32 {
     // At least 1: zero means "the default" on the wire.
     u32::try_from(duration.as_millis())
         .unwrap_or(u32::MAX)
@@ -42,12 +42,12 @@ pub(super) fn wire_spec(spec: &SetSpec) -> wire::ScaleSetSpec {
             headers: spec.health.options.headers.clone().into_iter().collect(),
             https: spec.health.options.https,
             follow_redirects: spec.health.options.follow_redirects,
-            interval_ms: millis(spec.health.interval),
-            timeout_ms: millis(spec.health.timeout),
+            interval_ms: nonzero_millis(spec.health.interval),
+            timeout_ms: nonzero_millis(spec.health.timeout),
             healthy_after: spec.health.healthy_after.max(1),
             unhealthy_after: spec.health.unhealthy_after.max(1),
         }),
-        drain_timeout_ms: millis(spec.drain_timeout),
+        drain_timeout_ms: nonzero_millis(spec.drain_timeout),
         model: spec.model.as_ref().map(wire_image),
         tags: spec.tags.clone().into_iter().collect(),
         connect: connect.collect(),
@@ -55,7 +55,7 @@ pub(super) fn wire_spec(spec: &SetSpec) -> wire::ScaleSetSpec {
     }
 }
 
-pub(super) fn observation<'a>(
+pub(super) fn fleet_observation<'a>(
     states: impl IntoIterator<Item = &'a wire::SetState>,
 ) -> FleetObservation {
     FleetObservation {
@@ -71,13 +71,13 @@ pub(super) fn set_observation(state: &wire::SetState) -> SetObservation {
         name: spec.name,
         etag: set.etag,
         address: set.address.parse().ok(),
-        model: spec.model.as_ref().map(image),
+        model: spec.model.as_ref().map(image_from_wire),
         problem: Some(set.listen_error).filter(|p| !p.is_empty()),
-        instances: state.instances.iter().map(instance).collect(),
+        instances: state.instances.iter().map(instance_observation).collect(),
     }
 }
 
-fn image(image: &wire::Image) -> ImageRef {
+fn image_from_wire(image: &wire::Image) -> ImageRef {
     ImageRef {
         name: image.name.clone(),
         version: image.version.clone(),
@@ -87,7 +87,7 @@ fn image(image: &wire::Image) -> ImageRef {
     }
 }
 
-pub(super) fn instance(i: &wire::Instance) -> InstanceObservation {
+pub(super) fn instance_observation(i: &wire::Instance) -> InstanceObservation {
     let phase = match i.phase() {
         wire::Phase::Running => ProvisioningPhase::Running,
         wire::Phase::Stopped => ProvisioningPhase::Stopped,
@@ -113,7 +113,7 @@ pub(super) fn instance(i: &wire::Instance) -> InstanceObservation {
         set: i.set.clone(),
         id: i.id.clone(),
         etag: i.etag.clone(),
-        image: image(i.image.as_ref().unwrap_or(&absent)),
+        image: image_from_wire(i.image.as_ref().unwrap_or(&absent)),
         phase,
         health,
         note: if i.reason.is_empty() {

@@ -8,7 +8,7 @@ use oast_proto::localcloud::v1 as wire;
 use tonic::Code;
 
 use super::convert::wire_spec;
-use super::{CALL, LocalProvider, timed};
+use super::{CALL, LocalProvider, request_with_timeout};
 use crate::provider::FleetExamination;
 use crate::provider::sets::set_spec;
 
@@ -16,14 +16,17 @@ use crate::provider::sets::set_spec;
 const VALID_FOR: Duration = Duration::from_secs(10);
 
 /// `None` if the fleet asks for nothing that the cloud could refuse.
-pub(super) async fn fleet(provider: &LocalProvider, fleet: &FleetSpec) -> Option<FleetExamination> {
+pub(super) async fn examine_fleet(
+    provider: &LocalProvider,
+    fleet: &FleetSpec,
+) -> Option<FleetExamination> {
     let is_exposed = fleet.listen.is_some_and(|at| !at.ip().is_loopback());
     if fleet.local.is_none() && !is_exposed {
         return None;
     }
     // The settings in question are the same for all of a fleet's sets.
     let spec = Some(wire_spec(&set_spec(fleet, fleet.sets.first()?, None)));
-    let call = timed(wire::ExamineSetRequest { spec }, CALL);
+    let call = request_with_timeout(wire::ExamineSetRequest { spec }, CALL);
     let findings = match provider.client.clone().examine_set(call).await {
         Ok(answer) => {
             let obstacles = answer.into_inner().obstacles.into_iter();

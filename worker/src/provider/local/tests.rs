@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use futures_util::StreamExt;
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::health::HealthRegistry;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
 use oast_local_cloud::permit::AddressPermits;
-use oast_local_cloud::{LocalCloudConfig, RunningCloud, start};
+use oast_local_cloud::{LocalCloudConfig, RunningCloud, start_local_cloud};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -63,7 +63,7 @@ pub(crate) async fn farm(dir: &Utf8PathBuf) -> Farm {
         ..LocalCloudConfig::default()
     };
     let fake = Fake::new(&tasks);
-    let cloud = start(&config, || Ok(Arc::new(fake.clone())), &process)
+    let cloud = start_local_cloud(&config, || Ok(Arc::new(fake.clone())), &process)
         .await
         .unwrap();
     let provider = LocalProvider::new(
@@ -101,7 +101,7 @@ impl Farm {
             }
             unreachable!("the stream has no end")
         };
-        let found = timeout(&SystemClock, PATIENCE, waiting).await;
+        let found = with_timeout(&SystemClock, PATIENCE, waiting).await;
         found.unwrap_or_else(|_| panic!("not reached, in the end: {newest:#?}"))
     }
 

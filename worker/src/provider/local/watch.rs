@@ -10,11 +10,11 @@ use futures_util::stream::{BoxStream, SelectAll};
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Status};
 
-use oast_daemon::clock::timeout;
+use oast_daemon::clock::with_timeout;
 use oast_proto::localcloud::v1 as wire;
 
 use super::LocalProvider;
-use super::convert::observation;
+use super::convert::fleet_observation;
 use crate::provider::{FleetObservation, ProviderError};
 
 /// Interval between checks for added or removed sets.
@@ -38,7 +38,7 @@ struct WatchRound {
     until: Duration,
 }
 
-pub(super) fn fleet(provider: LocalProvider, fleet: String) -> impl Stream<Item = WatchItem> {
+pub(super) fn watch_fleet(provider: LocalProvider, fleet: String) -> impl Stream<Item = WatchItem> {
     let watch = WatchState {
         provider,
         fleet,
@@ -75,7 +75,7 @@ impl WatchState {
             };
             let clock = &*self.provider.clock;
             let left = round.until.saturating_sub(clock.monotonic());
-            match timeout(clock, left, round.change()).await {
+            match with_timeout(clock, left, round.change()).await {
                 Ok(Ok(())) => {
                     let observation = round.observation();
                     if let Some(observation) = self.if_changed(observation) {
@@ -117,7 +117,7 @@ impl WatchRound {
     }
 
     fn observation(&self) -> FleetObservation {
-        observation(self.known.values())
+        fleet_observation(self.known.values())
     }
 }
 

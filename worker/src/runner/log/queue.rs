@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, LogRecord, LogSegmentError, LogStream, LogWriter};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use tokio::sync::{Semaphore, oneshot};
 use tracing::warn;
 
@@ -87,9 +87,9 @@ impl LogQueue {
             let writer = create();
             let outcome = writer.as_ref().map(drop);
             // A batch does not wait for the outcome.
-            let _ = tell.send(outcome.map_err(|err| chain(err).to_string()));
+            let _ = tell.send(outcome.map_err(|err| error_chain(err).to_string()));
             if let Err(err) = writer.and_then(|writer| queue.drain_into(writer)) {
-                warn!(error = %chain(&err), "The log of an attempt cannot be written; it ends here.");
+                warn!(error = %error_chain(&err), "The log of an attempt cannot be written; it ends here.");
             }
             queue.end();
         };

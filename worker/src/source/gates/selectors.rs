@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use oast_model::pipeline::{INSTANCE_ADDRESSES, INSTANCE_NAMES};
 use serde_json::Value;
 
-use super::ask;
+use super::query_prometheus;
 use crate::probe::{PrometheusServer, QueryLanguage};
 
 /// A matcher such as `up{instance=~"$instances"}`.
@@ -22,7 +22,7 @@ struct InstanceSelector<'q> {
 ///
 /// # Errors
 /// Why the server could not be asked.
-pub(super) async fn check(
+pub(super) async fn check_selectors(
     server: &PrometheusServer,
     query: &str,
     needs_value: bool,
@@ -31,7 +31,7 @@ pub(super) async fn check(
     // With `or vector(0)` or `absent()`, the gate passes without having measured anything.
     let mut words = query.split(|c: char| !c.is_ascii_alphanumeric());
     let has_default = words.any(|word| matches!(word, "or" | "absent" | "unless"));
-    for selector in selectors(query) {
+    for selector in instance_selectors(query) {
         let InstanceSelector { metric, label, .. } = selector;
         if !selector.is_pattern {
             warn(format!(
@@ -39,7 +39,7 @@ pub(super) async fn check(
             ));
         }
         let values = format!("count by ({label}) (last_over_time({metric}[1d]))");
-        let answer = ask(server, &values).await?;
+        let answer = query_prometheus(server, &values).await?;
         let series = answer["data"]["result"].as_array();
         match selector.mismatch(series.map_or(&[], Vec::as_slice)) {
             Some(problem) if needs_value && !has_default => return Ok(Some(problem)),
@@ -91,17 +91,17 @@ fn is_address(value: &str) -> bool {
 }
 
 /// The positive matchers whose whole value is a placeholder.
-fn selectors(query: &str) -> Vec<InstanceSelector<'_>> {
+fn instance_selectors(query: &str) -> Vec<InstanceSelector<'_>> {
     let mut selectors = Vec::new();
     for placeholder in [INSTANCE_ADDRESSES, INSTANCE_NAMES] {
         for (at, _) in query.match_indices(placeholder) {
-            selectors.extend(selector(query, at, placeholder));
+            selectors.extend(selector_at(query, at, placeholder));
         }
     }
     selectors
 }
 
-fn selector<'q>(
+fn selector_at<'q>(
     query: &'q str,
     at: usize,
     placeholder: &'static str,
@@ -141,7 +141,7 @@ mod tests {
         let scripted = ScriptedServer::start(&[("200 OK", &body)]);
         let server = PrometheusServer::select(Some(&scripted.url("")), None).unwrap();
         let mut warnings = Vec::new();
-        let problem = check(&server, query, true, |text| warnings.push(text)).await;
+        let problem = check_selectors(&server, query, true, |text| warnings.push(text)).await;
         (problem.unwrap(), warnings)
     }
 
@@ -172,7 +172,7 @@ mod tests {
             r#"up{url=~"http://$instances/"}"#,
             r#"{instance=~"$instances"}"#,
         ] {
-            assert_eq!(selectors(query), [], "{query}");
+            assert_eq!(instance_selectors(query), [], "{query}");
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::resource::hosted;
+use oast_model::resource::hosted_repository_name;
 
 /// A remote, and how it is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ pub(super) fn web_server(url: &str) -> Option<&str> {
 }
 
 /// Applies a relative URL such as `../theme.git` to a repository's path.
-fn join(path: &str, relative: &str) -> Result<String, String> {
+fn apply_relative_url(path: &str, relative: &str) -> Result<String, String> {
     let mut parts: Vec<&str> = path.trim_end_matches('/').split('/').collect();
     for part in relative.split('/') {
         match part {
@@ -117,7 +117,7 @@ fn join(path: &str, relative: &str) -> Result<String, String> {
 
 /// Resolves `url`, which a commit of `parent` names. `siblings` are the team's hosted repositories.
 /// Without credentials, SSH cannot stand in for a web URL. An error follows "its URL".
-pub(super) fn resolve(
+pub(super) fn resolve_remote(
     parent: &ResolvedRemote,
     url: &str,
     siblings: &BTreeMap<String, String>,
@@ -130,10 +130,15 @@ pub(super) fn resolve(
         url,
         is_foreign: parent.is_foreign,
     };
-    let base = CloneUrl::parse(&parent.url).filter(|_| hosted(&parent.url).is_none());
+    let base =
+        CloneUrl::parse(&parent.url).filter(|_| hosted_repository_name(&parent.url).is_none());
     if url.starts_with("./") || url.starts_with("../") {
         if let Some(base) = base {
-            return Ok(beside(format!("{}{}", base.prefix, join(base.path, url)?)));
+            return Ok(beside(format!(
+                "{}{}",
+                base.prefix,
+                apply_relative_url(base.path, url)?
+            )));
         }
         let name = url.strip_prefix("../").unwrap_or(url);
         let sibling = siblings.get(name.trim_end_matches('/').trim_end_matches(".git"));
@@ -172,7 +177,7 @@ mod tests {
             is_foreign: false,
         };
         let siblings = BTreeMap::from([("lib".to_owned(), "farm:lib".to_owned())]);
-        let remote = resolve(&parent, url, &siblings, has_credentials).ok()?;
+        let remote = resolve_remote(&parent, url, &siblings, has_credentials).ok()?;
         Some((remote.url, remote.is_foreign))
     }
 

@@ -56,7 +56,7 @@ impl CommitFetch<'_> {
             .start(ids.as_bytes())
             .map_err(|err| AttemptError::error(&err))?;
         let tasks = &self.git.tasks;
-        let read = tasks.blocking("read-commit", move || read(&entries, source));
+        let read = tasks.blocking("read-commit", move || read_commit_files(&entries, source));
         let mut files = read.await??;
         // Ignore git's exit status, because each object was read with its announced length.
         drop(reading);
@@ -288,7 +288,10 @@ struct CommitFiles {
     large: tempfile::TempDir,
 }
 
-fn read(entries: &[ListedEntry], source: impl Read) -> Result<CommitFiles, AttemptError> {
+fn read_commit_files(
+    entries: &[ListedEntry],
+    source: impl Read,
+) -> Result<CommitFiles, AttemptError> {
     let mut source = std::io::BufReader::with_capacity(1 << 18, source);
     let errored = |what: &str, err: std::io::Error| AttemptError::errored(format!("{what}: {err}"));
     // This is in the directory that the worker's next start empties.

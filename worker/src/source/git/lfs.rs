@@ -25,9 +25,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::credentials::GitCredentials;
-use oast_daemon::secret::{Secret, redact};
-use oast_daemon::telemetry::chain;
-use oast_debian::fetch::hex;
+use oast_daemon::secret::{Secret, redact_urls};
+use oast_daemon::telemetry::error_chain;
+use oast_debian::fetch::to_hex;
 use oast_http::header;
 use oast_sandbox::proxy::EgressHandle;
 use sha2::{Digest as _, Sha256};
@@ -202,7 +202,7 @@ impl CommitFetch<'_> {
     fn foreign_server(&self, url: Url) -> Result<LfsServer, ObjectFailure> {
         let login = self.listed_login(&url)?;
         let egress = self.git.start_egress_filter().map_err(|err| {
-            let name = redact(url.as_str());
+            let name = redact_urls(url.as_str());
             ObjectFailure::retryable(format!("the filter for {name} cannot be opened: {err}"))
         })?;
         let mut server = HttpServer::own(url, login);
@@ -240,13 +240,13 @@ impl CommitFetch<'_> {
         })?;
         let credentials = GitCredentials::new(value, &listed.url, &[]);
         let login = credentials.map_err(|err| cache_failure(&err))?.login();
-        Ok(login.map(|(user, password)| basic(&user, password.expose())))
+        Ok(login.map(|(user, password)| basic_auth_header(&user, password.expose())))
     }
 
     /// The repository's HTTP credentials, as a header value.
     fn login(&self) -> Option<Secret<String>> {
         let (user, password) = self.secret?.login()?;
-        Some(basic(&user, password.expose()))
+        Some(basic_auth_header(&user, password.expose()))
     }
 
     /// Requests the address and a token from an SSH server.
@@ -255,7 +255,7 @@ impl CommitFetch<'_> {
             let url = format!("https://{}/{}", ssh.host, ssh.path);
             let url = url.parse().map(default_lfs_url);
             url.map_err(|_| {
-                ObjectFailure::permanent(format!("{} names no LFS server", redact(self.url)))
+                ObjectFailure::permanent(format!("{} names no LFS server", redact_urls(self.url)))
             })
         };
         let mut process = GitCommand::new(Utf8Path::new("/bin/sh"), self.git.clock.clone());
@@ -277,7 +277,10 @@ impl CommitFetch<'_> {
         if let Some(port) = &ssh.port {
             process.args(["-p", port]);
         }
-        let command = format!("git-lfs-authenticate {} download", quoted(&ssh.path));
+        let command = format!(
+            "git-lfs-authenticate {} download",
+            quote_if_needed(&ssh.path)
+        );
         process.args(["--", &ssh.user_and_host, &command]);
         let stdout = match process.output(LOCAL_TIMEOUT, LISTING_MAX).await {
             Ok(stdout) => stdout,
@@ -295,7 +298,7 @@ impl CommitFetch<'_> {
                     false => Err(ObjectFailure::retryable(format!(
                         "{} denied access to its LFS server: {}",
                         ssh.host,
-                        redact(&chain(&err).to_string())
+                        redact_urls(&error_chain(&err).to_string())
                     ))),
                 };
             }
@@ -308,7 +311,7 @@ impl CommitFetch<'_> {
         })?;
         let url = match action.href.is_empty() {
             true => guess()?,
-            false => address(&action.href)?,
+            false => parse_http_url(&action.href)?,
         };
         let headers = action.header.into_iter();
         Ok(LfsServer::Http(HttpServer {
@@ -340,9 +343,9 @@ struct HttpServer {
 impl HttpServer {
     fn own(mut url: Url, login: Option<Secret<String>>) -> HttpServer {
         let url_login = (!url.username().is_empty()).then(|| {
-            basic(
-                &decoded(url.username()),
-                &decoded(url.password().unwrap_or_default()),
+            basic_auth_header(
+                &percent_decode(url.username()),
+                &percent_decode(url.password().unwrap_or_default()),
             )
         });
         // This fails only for URLs without a host.
@@ -359,13 +362,13 @@ impl HttpServer {
     }
 }
 
-fn basic(user: &str, password: &str) -> Secret<String> {
+fn basic_auth_header(user: &str, password: &str) -> Secret<String> {
     let pair = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
     Secret::new(format!("Basic {pair}"))
 }
 
 /// Percent-decodes a URL's user information.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
@@ -399,11 +402,11 @@ fn default_lfs_url(mut remote: Url) -> Url {
     remote
 }
 
-fn address(href: &str) -> Result<Url, ObjectFailure> {
+fn parse_http_url(href: &str) -> Result<Url, ObjectFailure> {
     let url = href.parse::<Url>().ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
     url.ok_or_else(|| {
-        ObjectFailure::retryable(format!("its server returned no URL: {}", redact(href)))
+        ObjectFailure::retryable(format!("its server returned no URL: {}", redact_urls(href)))
     })
 }
 
@@ -432,13 +435,13 @@ impl RemoteUrl {
                 "ssh" | "git+ssh" | "ssh+git" => {
                     let host = parsed.host_str().unwrap_or_default().to_owned();
                     return RemoteUrl::Ssh(SshRemote::new(
-                        &decoded(parsed.username()),
+                        &percent_decode(parsed.username()),
                         &host,
                         parsed.port().map(|port| port.to_string()),
                         parsed.path(),
                     ));
                 }
-                "file" => return RemoteUrl::Folder(decoded(parsed.path()).into()),
+                "file" => return RemoteUrl::Folder(percent_decode(parsed.path()).into()),
                 _ => {}
             }
         }
@@ -470,7 +473,7 @@ impl SshRemote {
 
 /// Quotes a word for the remote shell. Most servers have no shell and take it literally, so it is
 /// quoted only if necessary.
-fn quoted(word: &str) -> String {
+fn quote_if_needed(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-~+@%".contains(c);
     match word.chars().all(is_plain) {
         true => word.to_owned(),
@@ -530,7 +533,7 @@ impl ObjectCache {
             part.write_all(&piece[..read])
                 .map_err(|err| cache_failure(&err))?;
         }
-        let actual_oid = hex(&hasher.finalize());
+        let actual_oid = to_hex(&hasher.finalize());
         if size != pointer.size || actual_oid != pointer.oid {
             return Err(ObjectFailure::retryable(format!(
                 "its server returned something other than the object {} of {} bytes",

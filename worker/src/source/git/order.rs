@@ -74,7 +74,8 @@ impl<'a> CommitOrder<'a> {
         let pull = origin.pull_request();
         if let Some(url) = pull.and_then(|pull| pull.fetch_url.as_deref()) {
             let has_credentials = self.credentials.is_some();
-            let remote = address::resolve(&self.remote, url, &self.access.hosted, has_credentials);
+            let remote =
+                address::resolve_remote(&self.remote, url, &self.access.hosted, has_credentials);
             self.remote =
                 remote.map_err(|why| AttemptError::failed(format!("the fork's URL {why}")))?;
             self.credentials = self.credentials.filter(|_| !self.remote.is_foreign);

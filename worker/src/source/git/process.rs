@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::RemoteStoreError;
-use oast_daemon::clock::{SharedClock, timeout};
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::credentials::memory_file;
 use oast_daemon::git::explain_failure;
-use oast_daemon::task::linger;
+use oast_daemon::task::hold_until;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
@@ -125,7 +125,7 @@ impl GitCommand {
         command
             .args(&self.args)
             .env_clear()
-            .envs(oast_daemon::git::environment())
+            .envs(oast_daemon::git::inherited_environment())
             .envs(self.env.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::from(stdin))
             .stdout(Stdio::from(write))
@@ -203,7 +203,7 @@ impl RunningGit {
     ) -> Result<Vec<u8>, ProcessError> {
         let clock = self.clock.clone();
         let verb = self.verb.clone();
-        match timeout(&*clock, limit, self.collect(stdout, bytes_max)).await {
+        match with_timeout(&*clock, limit, self.collect(stdout, bytes_max)).await {
             Ok(done) => done,
             Err(late) => Err(ProcessError::Late {
                 verb,
@@ -262,7 +262,7 @@ impl Drop for RunningGit {
             && child.id().is_some()
         {
             let _ = kill_process_group(group, Signal::KILL);
-            linger(async move {
+            hold_until(async move {
                 let _ = child.wait().await;
             });
         }

@@ -1,6 +1,6 @@
 //! The files that a pull request changes, for path filters.
 
-use oast_daemon::task::holding;
+use oast_daemon::task::run_holding;
 use oast_model::resource::RemoteAccess;
 use oast_model::task::RunOrigin;
 
@@ -44,7 +44,7 @@ impl GitFetcher {
             }
             None
         };
-        holding(turn, compare).await
+        run_holding(turn, compare).await
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use oast_artifacts::SourceTree;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_model::resource::RemoteAccess;
 use oast_model::task::RunOrigin;
 
@@ -96,7 +96,7 @@ impl GitFetcher {
             let (remote, stored) = match fetched {
                 Ok(fetched) => fetched,
                 Err(error) => {
-                    commit.gaps.push(unavailable(module.path, &error));
+                    commit.gaps.push(unavailable_gap(module.path, &error));
                     continue;
                 }
             };
@@ -138,9 +138,10 @@ impl GitFetcher {
         }
         let url = module.settings.get("url");
         let url = url.ok_or_else(|| AttemptError::failed(".gitmodules has no URL for it"))?;
-        let remote = address::resolve(parent, url, &top.access.hosted, top.credentials.is_some());
         let remote =
-            remote.map_err(|why| AttemptError::failed(format!("its URL {} {why}", redact(url))))?;
+            address::resolve_remote(parent, url, &top.access.hosted, top.credentials.is_some());
+        let remote = remote
+            .map_err(|why| AttemptError::failed(format!("its URL {} {why}", redact_urls(url))))?;
         let order = CommitOrder {
             credentials: top.credentials.filter(|_| !remote.is_foreign),
             remote: remote.clone(),
@@ -156,7 +157,7 @@ impl GitFetcher {
     }
 }
 
-fn unavailable(path: String, error: &AttemptError) -> TreeGap {
+fn unavailable_gap(path: String, error: &AttemptError) -> TreeGap {
     let (AttemptError::Failed { reason, .. }
     | AttemptError::Errored { reason }
     | AttemptError::NoFile { reason }

@@ -134,7 +134,7 @@ async fn a_git_that_outlives_its_worker_finds_no_cache_to_write_to() {
     let before = bench.cache();
     let old = bench.root.join("git").join("0123456789ab");
     std::fs::create_dir(&old).unwrap();
-    let renewed = renew(&bench.root.join("git")).unwrap();
+    let renewed = rename_cache_directory(&bench.root.join("git")).unwrap();
     assert!(!before.exists(), "it has this name");
     assert!(!old.exists(), "nobody reads it any more");
     let kept = renewed.join(before.file_name().unwrap()).join("shallow");
@@ -254,16 +254,16 @@ async fn replaced_files_leave_the_cache_and_all_caches_stay_within_their_limit()
         bench.fetch(&number.to_string()).await;
     }
     let first = bench.cache();
-    let bytes = upkeep::size(&first.join("objects"));
+    let bytes = upkeep::directory_size(&first.join("objects"));
     assert!(bytes < 200_000, "{bytes} bytes for files of 50,000");
 
-    let limit = upkeep::size(&first) * 3 / 2;
+    let limit = upkeep::directory_size(&first) * 3 / 2;
     bench.git.config.cache_max = oast_model::units::ByteSize::from_bytes(limit);
     let mark = File::open(first.join(BOOT_FILE)).unwrap();
     mark.set_modified(std::time::UNIX_EPOCH).unwrap();
     bench.attempt.cache_owner = "other".to_owned();
     bench.fetch("another team").await;
     assert!(!first.exists() && bench.cache().exists());
-    upkeep::evict(&bench.git.caches, &bench.git.turns, 1).unwrap();
+    upkeep::evict_caches(&bench.git.caches, &bench.git.turns, 1).unwrap();
     assert!(bench.cache().exists(), "the most recent one stays");
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_daemon::staging::remove;
+use oast_daemon::staging::remove_if_exists;
 
 use super::process::ProcessError;
 use super::{BOOT_FILE, CommitFetch, LISTING_MAX, LOCAL_TIMEOUT, SHA256_SUFFIX};
@@ -71,7 +71,7 @@ impl CommitFetch<'_> {
 
 /// Removes the least recently used caches until the rest fits into `limit` bytes. Those in use and
 /// the most recent one stay. Blocks.
-pub(super) fn evict(
+pub(super) fn evict_caches(
     caches: &Utf8Path,
     locks: &KeyedLocks<Utf8PathBuf>,
     limit: u64,
@@ -80,7 +80,7 @@ pub(super) fn evict(
     for entry in caches.read_dir_utf8()? {
         let path = entry?.into_path();
         let used = path.join(BOOT_FILE).metadata().and_then(|it| it.modified());
-        all.push((used.ok(), size(&path), path));
+        all.push((used.ok(), directory_size(&path), path));
     }
     all.sort();
     let mut total: u64 = all.iter().map(|(_, bytes, _)| bytes).sum();
@@ -100,8 +100,8 @@ pub(super) fn evict(
             continue;
         };
         // Without this file, a partly removed cache is created again.
-        remove(&path.join(BOOT_FILE))?;
-        remove(&path)?;
+        remove_if_exists(&path.join(BOOT_FILE))?;
+        remove_if_exists(&path)?;
         total -= bytes;
         tracing::info!(%path, bytes, "Evicted a Git cache to stay within source.cache_max.");
     }
@@ -109,10 +109,10 @@ pub(super) fn evict(
 }
 
 /// The bytes of all files below a directory. Other tasks may change it meanwhile.
-pub(super) fn size(folder: &Utf8Path) -> u64 {
+pub(super) fn directory_size(folder: &Utf8Path) -> u64 {
     let entries = folder.read_dir_utf8().into_iter().flatten().flatten();
     let sizes = entries.map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => size(entry.path()),
+        Ok(found) if found.is_dir() => directory_size(entry.path()),
         Ok(found) => found.len(),
         Err(_) => 0,
     });

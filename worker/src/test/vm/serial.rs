@@ -16,7 +16,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use oast_daemon::clock::{Clock, SharedClock, timeout};
+use oast_daemon::clock::{Clock, SharedClock, with_timeout};
 use oast_disk::image::InjectedFile;
 use oast_local_cloud::backend::Dial;
 use oast_sandbox::netns::NamespaceDialer;
@@ -117,7 +117,7 @@ impl SerialSession {
             self.send_command("true").await?;
             // Accept a response to any of the pings, because the last one may be far behind the
             // others.
-            let answer = timeout(clock, pause, self.receive_response(first)).await;
+            let answer = with_timeout(clock, pause, self.receive_response(first)).await;
             self.answers = answer.is_ok_and(|answer| answer.is_ok());
             pause = (pause * 2).min(CALL_MAX);
         }
@@ -229,7 +229,7 @@ mod tests {
             let number = talk.send_command("uptime").await.unwrap();
             talk.receive_response(number).await.unwrap()
         };
-        let asked = timeout(&SystemClock, CALL * 20, async {
+        let asked = with_timeout(&SystemClock, CALL * 20, async {
             tokio::select! {
                 ran = asking => ran,
                 () = answering => panic!("the unit is gone"),

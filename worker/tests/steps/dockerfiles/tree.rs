@@ -77,7 +77,7 @@ pub fn of_stage(store: &ArtifactStore, done: &Done) -> Result<FileTree> {
 }
 
 fn apply(store: &ArtifactStore, layer: Digest, tree: &mut FileTree) -> Result<()> {
-    let record = manifest::get(store, layer)?;
+    let record = manifest::read_record(store, layer)?;
     for entry in read_index(store, record.index)?.entries() {
         let path = &entry.path;
         if entry.node != (LayerNode::Folder { opaque: false }) {

@@ -16,7 +16,9 @@ use super::report::{note_gaps, with_progress};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, OutputFormat, bytes, count, note, plain};
+use crate::output::{
+    OutputArgs, OutputFormat, format_bytes, format_count, print_note, strip_control_sequences,
+};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -55,13 +57,16 @@ pub(super) async fn run(
     let verdict = if findings.is_empty() { "ok" } else { "faulty" };
     output.one(verdict, &value, || {
         let number = usize::try_from(outcome.objects).unwrap_or(usize::MAX);
-        let (objects, size) = (count(number, "object"), bytes(outcome.bytes));
-        let left = check::describe(&findings, output.format == OutputFormat::Wide);
+        let (objects, size) = (format_count(number, "object"), format_bytes(outcome.bytes));
+        let left = check::format_findings(&findings, output.format == OutputFormat::Wide);
         format!("Restored {objects}, {size}.\n{left}")
     })?;
     if output.is_text() {
         for problem in &outcome.unread {
-            note(format!("A backup was not searched: {}", plain(problem)));
+            print_note(format!(
+                "A backup was not searched: {}",
+                strip_control_sequences(problem)
+            ));
         }
         note_gaps(&outcome.gaps);
     }
@@ -107,7 +112,9 @@ impl RepairTarget for RepairedFarm {
             read_all: self.read_all,
             list_objects: true,
         };
-        let checked = self.runtime.block_on(check::ask(&self.client, request));
+        let checked = self
+            .runtime
+            .block_on(check::request_store_check(&self.client, request));
         let checked = checked.map_err(FarmBackupError::Farm)?;
         *self.findings() = checked.findings;
         parse_objects(&checked.faulty_objects)

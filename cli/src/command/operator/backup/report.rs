@@ -11,13 +11,16 @@ use oast_coordinator::backup::{
 use oast_daemon::clock::{Clock as _, SystemClock};
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::task::TaskRegistry;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::time::Timestamp;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::fail::CliError;
-use crate::output::{OutputArgs, ago, bytes, count, facts, note, plain, table};
+use crate::output::{
+    OutputArgs, format_bytes, format_count, format_facts, format_table, format_time_ago,
+    print_note, strip_control_sequences,
+};
 
 /// Interval between lines of progress on a terminal.
 const PROGRESS_ON_TERMINAL: Duration = Duration::from_secs(2);
@@ -45,7 +48,7 @@ pub(super) async fn with_progress<T: Send + 'static>(
     loop {
         tokio::select! {
             done = &mut working => return Ok(done??),
-            () = SystemClock.sleep(pause), if output.is_text() => note(progress_line(verb, progress.get())),
+            () = SystemClock.sleep(pause), if output.is_text() => print_note(progress_line(verb, progress.get())),
         }
     }
 }
@@ -54,15 +57,15 @@ fn progress_line(verb: &str, (done_bytes, total): (u64, u64)) -> String {
     match done_bytes.min(total).saturating_mul(100).checked_div(total) {
         Some(percent) => format!(
             "{verb}: {} of {} ({percent}%)",
-            bytes(done_bytes),
-            bytes(total)
+            format_bytes(done_bytes),
+            format_bytes(total)
         ),
         None => format!("{verb}: listing the files"),
     }
 }
 
 /// Prints a backup, with a command's further fields and lines.
-pub(super) fn show(
+pub(super) fn print_backup(
     directory: &BackupDirectory,
     summary: &BackupSummary,
     more_fields: Value,
@@ -83,8 +86,8 @@ pub(super) fn show(
             .map_or("", |_| ", in the account");
         format!(
             "{}, {}{place}",
-            count(number, "file"),
-            bytes(file_count.bytes)
+            format_count(number, "file"),
+            format_bytes(file_count.bytes)
         )
     };
     let created_at = Timestamp::from_millis(summary.made_at_ms);
@@ -95,7 +98,7 @@ pub(super) fn show(
             "made",
             format!("{created_at} with oast {}", summary.made_by),
         ),
-        ("state", bytes(summary.state_bytes)),
+        ("state", format_bytes(summary.state_bytes)),
         ("artifacts", files(summary.artifacts)),
         ("logs", files(summary.logs)),
     ];
@@ -110,14 +113,14 @@ pub(super) fn show(
     }
     lines.push(("encryption key", summary.encryption_key.clone()));
     lines.extend_from_slice(more_lines);
-    output.one(&summary.id, &value, || facts(&lines))?;
+    output.one(&summary.id, &value, || format_facts(&lines))?;
     if output.is_text() {
-        note(
+        print_note(
             "Not in the backup: the encryption key (`secrets_key_file`, or else `peer_token_file`), certificates and configuration. Keep them elsewhere.",
         );
     }
     if output.is_text() && summary.relies_on.is_some() {
-        note(
+        print_note(
             "Garbage collection deletes objects that the farm no longer needs, even if this backup needs them.",
         );
     }
@@ -134,27 +137,31 @@ pub(super) fn fail_on(
         return Ok(ProcessExit::Ok);
     }
     note_gaps(gaps);
-    let message = format!("{who_lacks} {}", count(gaps.len(), "file"));
+    let message = format!("{who_lacks} {}", format_count(gaps.len(), "file"));
     Err(CliError::failed(message).hint(hint).into())
 }
 
 pub(super) fn note_gaps(gaps: &[BackupGap]) {
     for gap in gaps.iter().take(PROBLEMS_SHOWN) {
-        note(plain(&gap.to_string()));
+        print_note(strip_control_sequences(&gap.to_string()));
     }
     if gaps.len() > PROBLEMS_SHOWN {
-        note(format!("... and {} more", gaps.len() - PROBLEMS_SHOWN));
+        print_note(format!("... and {} more", gaps.len() - PROBLEMS_SHOWN));
     }
 }
 
-pub(super) fn list(dir: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+pub(super) fn list_backups(dir: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let directory = BackupDirectory::open(dir)?;
     let (mut summaries, mut exit) = (Vec::new(), ProcessExit::Ok);
     for id in directory.ids()? {
         match directory.summary(&id) {
             Ok(summary) => summaries.push(summary),
             Err(err) => {
-                note(format!("Backup {}: {}", plain(&id), chain(&err)));
+                print_note(format!(
+                    "Backup {}: {}",
+                    strip_control_sequences(&id),
+                    error_chain(&err)
+                ));
                 exit = ProcessExit::Failed;
             }
         }
@@ -167,13 +174,14 @@ pub(super) fn list(dir: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit
         };
         [
             summary.id.clone(),
-            ago(summary.made_at_ms),
-            bytes(summary.bytes()),
+            format_time_ago(summary.made_at_ms),
+            format_bytes(summary.bytes()),
             holds,
         ]
     };
-    let text =
-        |all: &[BackupSummary]| table(["ID", "CREATED", "SIZE", "CONTENTS"], all.iter().map(row));
+    let text = |all: &[BackupSummary]| {
+        format_table(["ID", "CREATED", "SIZE", "CONTENTS"], all.iter().map(row))
+    };
     output.list(
         &summaries,
         |summary| &summary.id,
@@ -181,7 +189,7 @@ pub(super) fn list(dir: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit
         text,
     )?;
     if output.is_text() && directory.has_partial() {
-        note(
+        print_note(
             "Another backup is running or was interrupted. `oast operator backup create` continues it.",
         );
     }

@@ -19,7 +19,7 @@ use serde_json::json;
 use super::super::ownership::{give_to_owner, keeping_owner};
 use super::super::snapshot::parse_member;
 use super::report::{fail_on, note_gaps, with_progress};
-use crate::output::{DECLINED, OutputArgs, confirm, facts, note};
+use crate::output::{DECLINED, OutputArgs, confirm_action, format_facts, print_note};
 
 /// The mask of the package's services.
 const SERVICE_UMASK: u32 = 0o077;
@@ -70,7 +70,7 @@ pub(super) fn open_store(config: &CoordinatorConfig) -> anyhow::Result<Arc<dyn S
 }
 
 pub(super) async fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
-    match restore(args, output).await {
+    match restore_backup(args, output).await {
         Err(err) => match err.downcast_ref::<FarmBackupError>() {
             Some(FarmBackupError::Incomplete(gaps)) => fail_on(
                 gaps,
@@ -83,7 +83,7 @@ pub(super) async fn run(args: &Args, output: OutputArgs) -> anyhow::Result<Proce
     }
 }
 
-async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+async fn restore_backup(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let config = load_config(&args.config)?;
     let backup = OpenedBackup::open(&BackupDirectory::open(&args.dir)?, args.id.as_deref())?;
     let (id, store) = (backup.summary.id.clone(), open_store(&config)?);
@@ -99,7 +99,7 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
         "{place} contains a farm's data, and the restored farm will delete anything there that it \
          does not need. Are all the old members permanently stopped?"
     );
-    if restore.takes_over_store()? && !confirm(&question, args.yes)? {
+    if restore.takes_over_store()? && !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     if geteuid().is_root() {
@@ -131,7 +131,7 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
         "problems": gaps,
     });
     output.one(&cluster, &value, || {
-        facts(&[
+        format_facts(&[
             ("backup", id.clone()),
             ("cluster", cluster.clone()),
             ("member", restore.member().to_string()),
@@ -142,7 +142,7 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
     if output.is_text() {
         note_gaps(&gaps);
         let waiting: Vec<String> = waiting.iter().map(u64::to_string).collect();
-        note(match waiting.is_empty() {
+        print_note(match waiting.is_empty() {
             true => "All members are restored: start them. Never start a member of the old cluster again.".to_owned(),
             false => format!("Run the same command on each of these members: {}.", waiting.join(", ")),
         });

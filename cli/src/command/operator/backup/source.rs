@@ -6,7 +6,7 @@ use std::path::Path;
 
 use oast_coordinator::backup::{BackupEntry, BackupIndex, BackupSource, FarmBackupError};
 use oast_proto::v1;
-use oast_replication::store::disk::at;
+use oast_replication::store::disk::io_error_at;
 use tokio::runtime::Handle;
 use tonic::Status;
 
@@ -52,12 +52,13 @@ impl FarmSource {
                     .await
             });
             let (mut parts, member) = opened.await.map_err(FarmBackupError::Farm)?;
-            let mut file = File::create(state).map_err(at("create", state))?;
+            let mut file = File::create(state).map_err(io_error_at("create", state))?;
             let mut index = Vec::new();
             let status = loop {
                 match parts.message().await {
                     Ok(Some(part)) => {
-                        file.write_all(&part.snapshot).map_err(at("write", state))?;
+                        file.write_all(&part.snapshot)
+                            .map_err(io_error_at("write", state))?;
                         index.extend_from_slice(&part.index);
                     }
                     Ok(None) => match BackupIndex::parse(&index) {

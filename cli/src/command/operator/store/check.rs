@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use crate::client::FarmClient;
-use crate::output::{OutputArgs, OutputFormat, note, plain};
+use crate::output::{OutputArgs, OutputFormat, print_note, strip_control_sequences};
 
 /// The interval between two lines of progress.
 const REPORT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub struct CheckedStore {
 }
 
 /// Has a member check the store, and shows its progress.
-pub async fn ask(
+pub async fn request_store_check(
     client: &FarmClient,
     request: v1::CheckStoreRequest,
 ) -> Result<CheckedStore, Status> {
@@ -47,7 +47,7 @@ pub async fn ask(
         if message.objects > 0 && SystemClock.monotonic() >= shown_at + REPORT {
             shown_at = SystemClock.monotonic();
             let (checked_count, objects) = (message.checked_objects, message.objects);
-            note(format!("Checked {checked_count} of {objects} objects."));
+            print_note(format!("Checked {checked_count} of {objects} objects."));
         }
     }
     Err(Status::aborted(STOPPED))
@@ -64,7 +64,7 @@ pub async fn run(
     };
     let CheckedStore {
         objects, findings, ..
-    } = ask(client, request).await?;
+    } = request_store_check(client, request).await?;
     let findings_json = to_json(&findings);
     let value = json!({ "readAll": read_all, "objects": objects, "findings": findings_json });
     let verdict = if findings.is_empty() { "ok" } else { "faulty" };
@@ -74,7 +74,7 @@ pub async fn run(
             "All {objects} objects that the farm needs are present. Their contents were not read: \
              `--read-all` verifies them.\n"
         ),
-        (false, _) => describe(&findings, output.format == OutputFormat::Wide),
+        (false, _) => format_findings(&findings, output.format == OutputFormat::Wide),
     })?;
     Ok(match findings.is_empty() {
         true => ProcessExit::Ok,
@@ -97,7 +97,7 @@ pub fn to_json(findings: &[v1::StoreCheckFinding]) -> Vec<Value> {
     entries.collect()
 }
 
-pub fn describe(findings: &[v1::StoreCheckFinding], is_wide: bool) -> String {
+pub fn format_findings(findings: &[v1::StoreCheckFinding], is_wide: bool) -> String {
     let mut lines = Vec::new();
     for finding in findings {
         let (kind, name) = (&finding.kind, &finding.name);
@@ -110,7 +110,7 @@ pub fn describe(findings: &[v1::StoreCheckFinding], is_wide: bool) -> String {
     let mut text = String::new();
     for line in lines {
         // Writing to a string does not fail.
-        let _ = writeln!(text, "{}", plain(&line));
+        let _ = writeln!(text, "{}", strip_control_sequences(&line));
     }
     text
 }

@@ -10,7 +10,10 @@ use serde_json::json;
 
 use crate::client::FarmClient;
 use crate::fail::CliError;
-use crate::output::{DECLINED, OutputArgs, OutputFormat, ago, bytes, confirm, facts, note, plain};
+use crate::output::{
+    DECLINED, OutputArgs, OutputFormat, confirm_action, format_bytes, format_facts,
+    format_time_ago, print_note, strip_control_sequences,
+};
 
 /// How often the leader is asked.
 const LOOK: Duration = Duration::from_millis(250);
@@ -41,17 +44,17 @@ pub async fn run(
     let request_id = random::request_id();
     let Some(url) = &args.url else {
         let status = match args.cancel {
-            true => cancel(client, &request_id).await?,
-            false => get(client).await?,
+            true => cancel_migration(client, &request_id).await?,
+            false => fetch_migration_status(client).await?,
         };
-        show(output, &status)?;
+        print_migration_status(output, &status)?;
         return Ok(ProcessExit::Ok);
     };
     // A query may hold a signature. The leader refuses such a URL.
     let container = url.split('?').next().unwrap_or_default();
     let question =
         format!("Move the store to {container}? Once it has switched, it cannot move back.");
-    if !confirm(&question, args.yes)? {
+    if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let call = client.call(|member| {
@@ -63,9 +66,9 @@ pub async fn run(
     });
     let mut status = call.await?;
     if !args.detach {
-        status = follow(client, output, status).await?;
+        status = follow_migration(client, output, status).await?;
     }
-    show(output, &status)?;
+    print_migration_status(output, &status)?;
     match status.phase.as_str() {
         "failed" => {
             let message = format!("the store was not migrated: {}", status.problem);
@@ -78,7 +81,9 @@ pub async fn run(
     }
 }
 
-async fn get(client: &FarmClient) -> Result<StoreMigrationStatus, tonic::Status> {
+async fn fetch_migration_status(
+    client: &FarmClient,
+) -> Result<StoreMigrationStatus, tonic::Status> {
     let call = client.call(|member| async move {
         let request = v1::GetStoreMigrationRequest {};
         member.operator().get_store_migration(request).await
@@ -86,7 +91,10 @@ async fn get(client: &FarmClient) -> Result<StoreMigrationStatus, tonic::Status>
     call.await
 }
 
-async fn cancel(client: &FarmClient, id: &str) -> Result<StoreMigrationStatus, tonic::Status> {
+async fn cancel_migration(
+    client: &FarmClient,
+    id: &str,
+) -> Result<StoreMigrationStatus, tonic::Status> {
     let call = client.call(|member| {
         let request_id = id.to_owned();
         async move {
@@ -98,7 +106,7 @@ async fn cancel(client: &FarmClient, id: &str) -> Result<StoreMigrationStatus, t
 }
 
 /// Shows progress until the migration has ended and no member uses the folder.
-async fn follow(
+async fn follow_migration(
     client: &FarmClient,
     output: OutputArgs,
     mut status: StoreMigrationStatus,
@@ -109,23 +117,26 @@ async fn follow(
         let is_new_phase = status.phase != last_status.phase;
         if is_new_phase || (status != last_status && now >= shown_at + REPORT) {
             if last_status.phase.is_empty() {
-                note(
+                print_note(
                     "The migration runs on the farm, and continues if you interrupt this command.",
                 );
             }
             match output.format {
-                OutputFormat::Jsonl => show(output, &status)?,
-                _ => note(plain(&progress_line(&status))),
+                OutputFormat::Jsonl => print_migration_status(output, &status)?,
+                _ => print_note(strip_control_sequences(&progress_line(&status))),
             }
             // Members confirm a new phase within moments, so only a longer wait is worth a line.
             let waiting = status.waiting.iter().filter(|_| !is_new_phase);
             for obstacle in waiting.filter(|one| !last_status.waiting.contains(one)) {
-                note(format!("Waiting for {}.", plain(obstacle)));
+                print_note(format!(
+                    "Waiting for {}.",
+                    strip_control_sequences(obstacle)
+                ));
             }
             if !status.problem.is_empty() && status.problem != last_status.problem {
-                note(format!(
+                print_note(format!(
                     "Retrying after an error: {}",
-                    plain(&status.problem)
+                    strip_control_sequences(&status.problem)
                 ));
             }
             (last_status, shown_at) = (status.clone(), now);
@@ -134,7 +145,7 @@ async fn follow(
             }
         }
         SystemClock.sleep(LOOK).await;
-        status = get(client).await?;
+        status = fetch_migration_status(client).await?;
     }
     Ok(status)
 }
@@ -150,13 +161,13 @@ fn progress_line(status: &StoreMigrationStatus) -> String {
     match status.phase.as_str() {
         "checking" => "Checking that every member can use the container.".to_owned(),
         "copying" if status.objects == 0 => "Counting the objects in the directory.".to_owned(),
-        "copying" => format!("Copied and verified {}.", amount(status)),
+        "copying" => format!("Copied and verified {}.", format_progress(status)),
         "switching" => "Switching to the account.".to_owned(),
         _ => "Switched. Members are releasing the directory.".to_owned(),
     }
 }
 
-fn amount(status: &StoreMigrationStatus) -> String {
+fn format_progress(status: &StoreMigrationStatus) -> String {
     if status.objects == 0 {
         return String::new();
     }
@@ -164,12 +175,15 @@ fn amount(status: &StoreMigrationStatus) -> String {
         "{} of {} objects, {} of {}",
         status.verified_objects,
         status.objects,
-        bytes(status.verified_bytes),
-        bytes(status.bytes)
+        format_bytes(status.verified_bytes),
+        format_bytes(status.bytes)
     )
 }
 
-fn show(output: OutputArgs, status: &StoreMigrationStatus) -> std::io::Result<()> {
+fn print_migration_status(
+    output: OutputArgs,
+    status: &StoreMigrationStatus,
+) -> std::io::Result<()> {
     let value = json!({
         "phase": status.phase,
         "url": status.url,
@@ -189,8 +203,8 @@ fn show(output: OutputArgs, status: &StoreMigrationStatus) -> std::io::Result<()
         let mut lines = vec![
             ("Container", status.url.clone()),
             ("Phase", status.phase.clone()),
-            ("Started", ago(status.began_ms)),
-            ("Verified", amount(status)),
+            ("Started", format_time_ago(status.began_ms)),
+            ("Verified", format_progress(status)),
             ("Problem", status.problem.clone()),
         ];
         lines.extend(
@@ -199,19 +213,19 @@ fn show(output: OutputArgs, status: &StoreMigrationStatus) -> std::io::Result<()
                 .iter()
                 .map(|one| ("Waiting for", one.clone())),
         );
-        facts(&lines)
+        format_facts(&lines)
     })?;
     if output.is_text() && status.damaged_objects > 0 {
-        note(format!(
+        print_note(format!(
             "Damaged objects that were skipped: {}. `oast operator store check` shows what they \
              affect.",
             status.damaged_objects
         ));
     }
     if output.is_text() && status.phase == "done" && status.waiting.is_empty() {
-        note(format!(
+        print_note(format!(
             "No member uses the directory. Before you unmount it, set `store = \"{}\"` on each local cloud, and remove `store_dir` from each worker.",
-            plain(&status.url)
+            strip_control_sequences(&status.url)
         ));
     }
     Ok(())

@@ -4,18 +4,24 @@ use std::fmt::Write as _;
 
 use oast_proto::v1;
 
-use crate::output::{plain, short};
+use crate::output::{short_commit, strip_control_sequences};
 
 /// The width within which the track wraps.
 const COLUMNS: usize = 80;
 
 /// The commit, the track, and what the current stop does at the time `now_ms`.
-pub(super) fn describe(overview: &v1::RolloutOverview, now_ms: u64) -> String {
+pub(super) fn format_track(overview: &v1::RolloutOverview, now_ms: u64) -> String {
     let mut text = String::new();
     if let Some(commit) = overview.commit.as_ref().filter(|one| !one.id.is_empty()) {
-        let _ = write!(text, "{} {}", short(&commit.id), plain(&commit.subject));
+        let _ = write!(
+            text,
+            "{} {}",
+            short_commit(&commit.id),
+            strip_control_sequences(&commit.subject)
+        );
         let range = overview.changes.as_ref().filter(|range| !range.is_empty());
-        let author = Some(plain(commit.author_name())).filter(|name| !name.is_empty());
+        let author =
+            Some(strip_control_sequences(commit.author_name())).filter(|name| !name.is_empty());
         let notes = author.into_iter().chain(range.map(|range| range.summary()));
         let notes: Vec<String> = notes.collect();
         if !notes.is_empty() {
@@ -28,7 +34,12 @@ pub(super) fn describe(overview: &v1::RolloutOverview, now_ms: u64) -> String {
         if !matches!(stop.state.as_str(), "running" | "waiting") {
             continue;
         }
-        let _ = write!(text, "{}: {}", plain(&stop.title), plain(&stop.detail));
+        let _ = write!(
+            text,
+            "{}: {}",
+            strip_control_sequences(&stop.title),
+            strip_control_sequences(&stop.detail)
+        );
         if stop.until_ms > 0 {
             let seconds = stop.until_ms.saturating_sub(now_ms).div_ceil(1000);
             let _ = write!(text, ", soaking for {seconds}s more");
@@ -50,7 +61,7 @@ fn draw_stops(stops: &[v1::TrackStop]) -> String {
             "skipped" => ('┄', '–', 2),
             _ => ('┄', '○', 2),
         };
-        let title = plain(&stop.title);
+        let title = strip_control_sequences(&stop.title);
         let width = title.chars().count() + " ─ ✔ ".chars().count();
         if column > 0 && column + width > COLUMNS {
             text.push('\n');
@@ -95,9 +106,11 @@ mod tests {
             ],
             ..v1::RolloutOverview::default()
         };
-        let text = describe(&overview, 1000);
+        let text = format_track(&overview, 1000);
         assert_eq!(
-            text.lines().map(plain).collect::<Vec<_>>(),
+            text.lines()
+                .map(strip_control_sequences)
+                .collect::<Vec<_>>(),
             [
                 "abc Add a cart (Ann)",
                 "✔ Build ─ ● Canary ┄ ○ Batch 2",
@@ -109,7 +122,9 @@ mod tests {
     #[test]
     fn a_long_track_wraps_between_stops() {
         let text = draw_stops(&vec![stop("Batches 10 to 20", "pending", 0); 9]);
-        let widths = text.lines().map(|line| plain(line).chars().count());
+        let widths = text
+            .lines()
+            .map(|line| strip_control_sequences(line).chars().count());
         assert!(widths.max() <= Some(COLUMNS), "{text}");
         assert_eq!(text.lines().count(), 3);
     }

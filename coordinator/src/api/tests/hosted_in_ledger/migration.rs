@@ -134,7 +134,7 @@ async fn a_repository_beyond_a_limit_is_named_before_anything_is_copied() {
     ] {
         std::fs::write(&packed, lines).unwrap();
         let refused = member.repositories.check_import().await.unwrap_err();
-        let said = oast_daemon::telemetry::chain(&refused).to_string();
+        let said = oast_daemon::telemetry::error_chain(&refused).to_string();
         assert!(said.contains("`site`") && said.contains(limit), "{said}");
         member.repositories.import().await.unwrap_err();
         assert_eq!(record(&member).await, None);

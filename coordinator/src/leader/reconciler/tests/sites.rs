@@ -4,7 +4,7 @@ use oast_model::site::{PlacementRule, WorkerPlacement};
 use oast_proto::worker::v1::IssueTicketRequest;
 
 use super::*;
-use crate::leader::tickets::entitlement;
+use crate::leader::tickets::entitled_fleet;
 
 fn region(region: &str) -> WorkerPlacement {
     WorkerPlacement {
@@ -56,7 +56,7 @@ fn a_narrower_placement_ends_watches_tickets_and_shells() {
         let state = farm.reconciler.term_state();
         [
             state.sessions().any(|(_, one)| !one.watching.is_empty()),
-            entitlement(&farm.ledger, state, "w1", &asked).is_some(),
+            entitled_fleet(&farm.ledger, state, "w1", &asked).is_some(),
             has_shell(farm, &PlacementRule::ANYWHERE),
         ]
     };

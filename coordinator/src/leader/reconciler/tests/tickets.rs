@@ -5,7 +5,7 @@ use oast_model::task::BatchAction;
 use oast_proto::worker::v1::IssueTicketRequest;
 
 use super::*;
-use crate::leader::tickets::entitlement;
+use crate::leader::tickets::entitled_fleet;
 
 fn purpose(farm: &Farm, worker: &str, fleet: &str, token: u64) -> Option<TicketPurpose> {
     let asked = IssueTicketRequest {
@@ -13,7 +13,7 @@ fn purpose(farm: &Farm, worker: &str, fleet: &str, token: u64) -> Option<TicketP
         token,
         ..IssueTicketRequest::default()
     };
-    let found = entitlement(&farm.ledger, farm.reconciler.term_state(), worker, &asked);
+    let found = entitled_fleet(&farm.ledger, farm.reconciler.term_state(), worker, &asked);
     found.map(|(_, purpose)| purpose)
 }
 

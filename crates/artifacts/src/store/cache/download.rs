@@ -9,9 +9,9 @@ use bytes::Bytes;
 use oast_types::digest::Digest;
 
 use super::state::FetchClaim;
-use super::{CALLS, NEARBY_MIN, distinct, groups, side_by_side};
+use super::{CALLS, NEARBY_MIN, distinct_digests, side_by_side, split_into_calls};
 use crate::nearby::{ChunkGrant, NearbyCaches};
-use crate::parallel::{locked, on_threads};
+use crate::parallel::{lock_ignoring_poison, on_threads};
 use crate::store::{ArtifactStore, StoreError, StoreObject, write_atomically};
 
 /// Chunks that are read from nearby workers at once.
@@ -51,7 +51,7 @@ impl ArtifactStore {
         let Some(upstream) = &placement.upstream else {
             return Ok(());
         };
-        let missing_chunks = self.missing(&distinct(chunks));
+        let missing_chunks = self.missing(&distinct_digests(chunks));
         if missing_chunks.is_empty() {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl ArtifactStore {
         let mut far: HashSet<Digest> = missing_chunks.iter().copied().collect();
         grants.retain(|grant| far.remove(&grant.chunk));
         // Neighbors that wait for these read them in the same order.
-        let far = distinct(far.iter());
+        let far = distinct_digests(far.iter());
         // Side by side, or two workers that each hold a part would wait for each other.
         let (failed, fetched) = side_by_side(
             || self.fetch_from_neighbors(nearby, claim, &grants),
@@ -110,11 +110,11 @@ impl ArtifactStore {
                     self.keep(object, &file)?;
                     claim.release(&[grant.chunk]);
                 }
-                None => locked(&failed).push(grant.chunk),
+                None => lock_ignoring_poison(&failed).push(grant.chunk),
             }
             Ok::<_, StoreError>(())
         })?;
-        Ok(std::mem::take(&mut *locked(&failed)))
+        Ok(std::mem::take(&mut *lock_ignoring_poison(&failed)))
     }
 
     fn fetch_from_members(
@@ -122,7 +122,7 @@ impl ArtifactStore {
         claim: &FetchClaim<'_>,
         chunks: &[Digest],
     ) -> Result<(), StoreError> {
-        on_threads(CALLS, &groups(chunks), |group| {
+        on_threads(CALLS, &split_into_calls(chunks), |group| {
             let objects = group.iter().copied().map(StoreObject::Chunk);
             self.fetch(&objects.collect::<Vec<_>>())?;
             claim.release(group);

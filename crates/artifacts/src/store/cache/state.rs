@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use oast_types::digest::Digest;
 
-use crate::parallel::locked;
+use crate::parallel::lock_ignoring_poison;
 use crate::store::ArtifactStore;
 
 /// Chunks that are remembered as being in the farm: more than a large cache holds, in 17 MiB.
@@ -41,7 +41,7 @@ impl CacheState {
     }
 
     pub(super) fn remember(&self, chunks: &[Digest]) {
-        let mut in_farm = locked(&self.in_farm);
+        let mut in_farm = lock_ignoring_poison(&self.in_farm);
         if in_farm.len() + chunks.len() > IN_FARM_MAX {
             in_farm.clear();
         }
@@ -50,13 +50,13 @@ impl CacheState {
 
     /// Splits chunks into those that the farm probably has, and the rest.
     pub(super) fn split_known(&self, chunks: &[Digest]) -> (Vec<Digest>, Vec<Digest>) {
-        let in_farm = locked(&self.in_farm);
+        let in_farm = lock_ignoring_poison(&self.in_farm);
         chunks.iter().partition(|chunk| in_farm.contains(*chunk))
     }
 
     /// Claims the chunks that nobody else is fetching, and returns them.
     pub(super) fn claim(&self, chunks: &[Digest]) -> (FetchClaim<'_>, Vec<Digest>) {
-        let (mut fetching, mut own) = (locked(&self.fetching), chunks.to_vec());
+        let (mut fetching, mut own) = (lock_ignoring_poison(&self.fetching), chunks.to_vec());
         own.retain(|chunk| fetching.insert(*chunk));
         let left = Mutex::new(own.iter().copied().collect());
         (FetchClaim { state: self, left }, own)
@@ -65,7 +65,7 @@ impl CacheState {
     /// Waits until nobody fetches these chunks, or one of them has not arrived within `limit`.
     pub(super) fn wait_for(&self, chunks: &[Digest], limit: Duration) {
         for chunk in chunks {
-            let fetching = locked(&self.fetching);
+            let fetching = lock_ignoring_poison(&self.fetching);
             if !fetching.contains(chunk) {
                 continue;
             }
@@ -86,7 +86,10 @@ impl CacheState {
 
 impl FetchClaim<'_> {
     pub(super) fn release(&self, chunks: &[Digest]) {
-        let (mut left, mut fetching) = (locked(&self.left), locked(&self.state.fetching));
+        let (mut left, mut fetching) = (
+            lock_ignoring_poison(&self.left),
+            lock_ignoring_poison(&self.state.fetching),
+        );
         for chunk in chunks.iter().filter(|chunk| left.remove(*chunk)) {
             fetching.remove(chunk);
         }
@@ -96,7 +99,7 @@ impl FetchClaim<'_> {
 
 impl Drop for FetchClaim<'_> {
     fn drop(&mut self) {
-        let left: Vec<Digest> = locked(&self.left).iter().copied().collect();
+        let left: Vec<Digest> = lock_ignoring_poison(&self.left).iter().copied().collect();
         self.release(&left);
     }
 }

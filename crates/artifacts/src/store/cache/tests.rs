@@ -321,7 +321,8 @@ fn trimming_takes_what_was_unused_for_longest() {
     let cache = ground.cache("one");
     let content = noise(3 << 20);
     let blob = cache.put_bytes(&content).unwrap().blob;
-    let chunks: Vec<Digest> = distinct(cache.manifest(blob).unwrap().chunks().iter().flatten());
+    let chunks: Vec<Digest> =
+        distinct_digests(cache.manifest(blob).unwrap().chunks().iter().flatten());
     let now = SystemTime::now();
     let hours = |hours: u64| now - Duration::from_secs(hours * 3600);
     for (age, chunk) in [5, 9, 0].into_iter().zip(&chunks) {

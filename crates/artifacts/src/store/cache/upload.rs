@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use oast_types::digest::Digest;
 
-use super::{CALLS, NEARBY_MIN, distinct, groups, side_by_side};
+use super::{CALLS, NEARBY_MIN, distinct_digests, side_by_side, split_into_calls};
 use crate::manifest::BlobManifest;
-use crate::parallel::{PARALLEL_REQUESTS, locked, map_on_threads, on_threads};
+use crate::parallel::{PARALLEL_REQUESTS, lock_ignoring_poison, map_on_threads, on_threads};
 use crate::remote::{RemoteStore, RemoteStoreError};
 use crate::store::{ArtifactStore, StoreError, StoreObject};
 
@@ -51,7 +51,7 @@ impl ArtifactStore {
         store.shipment = Some(Arc::clone(&shipment));
         let result = work(&store);
         if result.is_ok() {
-            let shipment = std::mem::take(&mut *locked(&shipment));
+            let shipment = std::mem::take(&mut *lock_ignoring_poison(&shipment));
             store.ship(&shipment)?;
         }
         Ok(result)
@@ -75,7 +75,7 @@ impl ArtifactStore {
 
     fn add_to_shipment(&self, add: impl FnOnce(&mut Shipment)) -> Result<(), StoreError> {
         if let Some(shipment) = &self.shipment {
-            add(&mut locked(shipment));
+            add(&mut lock_ignoring_poison(shipment));
             return Ok(());
         }
         let mut alone = Shipment::default();
@@ -85,7 +85,7 @@ impl ArtifactStore {
 
     /// A manifest that this handle has put and not uploaded yet.
     pub(in crate::store) fn unsent_manifest(&self, blob: Digest) -> Option<BlobManifest> {
-        let shipment = locked(self.shipment.as_ref()?);
+        let shipment = lock_ignoring_poison(self.shipment.as_ref()?);
         shipment.manifests.get(&blob).cloned()
     }
 
@@ -101,7 +101,7 @@ impl ArtifactStore {
         let manifest_chunks = shipment.manifests.values();
         let manifest_chunks =
             manifest_chunks.flat_map(|manifest| manifest.chunks().iter().flatten());
-        let chunks = distinct(manifest_chunks.chain(&shipment.loose));
+        let chunks = distinct_digests(manifest_chunks.chain(&shipment.loose));
         let first = manifests.first().map(|(blob, _)| *blob);
         let Some(first) = first.or_else(|| chunks.first().copied().map(StoreObject::Chunk)) else {
             return Ok(());
@@ -114,13 +114,16 @@ impl ArtifactStore {
             Some(mut objects) => {
                 objects.extend(manifests.iter().cloned());
                 let (lost, is_accepted) = side_by_side(
-                    || ask_missing(upstream, &distinct(unchecked.iter())),
+                    || ask_missing(upstream, &distinct_digests(unchecked.iter())),
                     || upstream.offer(objects),
                 );
                 is_accepted.map_err(refused)? && lost.map_err(refused)?.is_empty()
             }
             None => {
-                self.send_missing(upstream, &distinct(unknown.iter().chain(&unchecked)))?;
+                self.send_missing(
+                    upstream,
+                    &distinct_digests(unknown.iter().chain(&unchecked)),
+                )?;
                 upstream.offer(manifests.clone()).map_err(refused)?
             }
         };
@@ -168,7 +171,7 @@ impl ArtifactStore {
             StoreError::upstream("store", &StoreObject::Chunk(chunks[0]), err)
         };
         let missing = ask_missing(upstream, chunks).map_err(|err| refused(chunks, err))?;
-        on_threads(CALLS, &groups(&missing), |group| {
+        on_threads(CALLS, &split_into_calls(&missing), |group| {
             let stored = upstream.store(self.chunk_files(group)?);
             stored.map_err(|err| refused(group, err))
         })
@@ -179,7 +182,7 @@ impl ArtifactStore {
     /// # Errors
     /// No member responds.
     pub fn missing_in_farm(&self, manifest: &BlobManifest) -> Result<Vec<Digest>, StoreError> {
-        let chunks = distinct(manifest.chunks().iter().flatten());
+        let chunks = distinct_digests(manifest.chunks().iter().flatten());
         self.absent_from_farm(manifest.digest(), &chunks)
     }
 
@@ -196,7 +199,9 @@ impl ArtifactStore {
         let chunks = manifests
             .iter()
             .flat_map(|one| one.chunks().iter().flatten());
-        Ok(self.absent_from_farm(*first, &distinct(chunks))?.is_empty())
+        Ok(self
+            .absent_from_farm(*first, &distinct_digests(chunks))?
+            .is_empty())
     }
 
     fn absent_from_farm(&self, blob: Digest, chunks: &[Digest]) -> Result<Vec<Digest>, StoreError> {

@@ -3,7 +3,7 @@ mod races;
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{FileSource, SourceFile, addresses};
+use crate::{FileSource, SourceFile, find_addresses};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const MONTH: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -46,15 +46,15 @@ fn addresses_are_found_wherever_they_stand() {
     let (one, two) = (Digest::of(b"1"), Digest::of(b"2"));
     let json = format!("{{\"disk\":\"{one}\",\"sha256\":\"ab12\",\"all\":[\"{two}\",\"{one}\"]}}");
     assert_eq!(
-        addresses(json.as_bytes()).collect::<Vec<_>>(),
+        find_addresses(json.as_bytes()).collect::<Vec<_>>(),
         [one, two, one]
     );
     // In a MessagePack array the number 48 behind it is the digit 0.
     let mut packed = vec![0x92, 0xd9, 64];
     packed.extend(one.to_string().into_bytes());
     packed.push(48);
-    assert_eq!(addresses(&packed).collect::<Vec<_>>(), [one]);
-    assert_eq!(addresses(&packed[..60]).count(), 0);
+    assert_eq!(find_addresses(&packed).collect::<Vec<_>>(), [one]);
+    assert_eq!(find_addresses(&packed[..60]).count(), 0);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn nothing_that_is_named_is_ever_lost() {
         }
         for blob in named.values() {
             let text = bench.store.read_blob(*blob, 1 << 20).expect("it is named");
-            for inner in addresses(&text) {
+            for inner in find_addresses(&text) {
                 assert!(bench.has(inner), "a named text names it");
             }
         }

@@ -2,7 +2,7 @@
 
 use super::site::Site;
 use super::*;
-use crate::conformance::noise;
+use crate::conformance::incompressible_bytes;
 use crate::{
     APPENDS_MAX, BlobManifest, CHUNK_BYTES, LogStream, MirrorBackend, SegmentKey, copy_object,
     same_object,
@@ -25,7 +25,7 @@ fn upload(site: &Site, member: &ArtifactStore, seeds: std::ops::Range<u32>) -> u
     let missing = member.try_missing(&chunks).unwrap();
     let files = (raw.iter().zip(&chunks))
         .filter(|(_, digest)| missing.contains(digest))
-        .map(|(raw, digest)| (StoreObject::Chunk(*digest), chunk::encode(raw).into()));
+        .map(|(raw, digest)| (StoreObject::Chunk(*digest), chunk::encode_chunk(raw).into()));
     member.receive(&files.collect::<Vec<_>>()).unwrap();
     let len = (chunks.len() * CHUNK_BYTES) as u64;
     let manifest = BlobManifest::new(len, chunks.into_iter().map(Some).collect()).unwrap();
@@ -152,7 +152,7 @@ fn a_store_in_use_is_mirrored_copied_and_switched() {
         .collect([].into_iter(), later, Duration::ZERO)
         .unwrap();
     let before = store.put_bytes(b"before").unwrap().blob;
-    let log = noise("log", 4 << 20);
+    let log = incompressible_bytes("log", 4 << 20);
     store.append_log(&key(), 0, &log[..1 << 20]).unwrap();
     let idle = SegmentKey {
         attempt: 2,
@@ -201,7 +201,7 @@ fn a_store_in_use_is_mirrored_copied_and_switched() {
 
 #[test]
 fn a_chunk_that_was_deleted_by_hand_is_stored_again_after_any_miss_or_collection() {
-    let content = noise("deleted", CHUNK_BYTES);
+    let content = incompressible_bytes("deleted", CHUNK_BYTES);
     let chunk = Digest::of(&content);
     let notices: [fn(&ArtifactStore, Digest); 2] = [
         |store, chunk| assert!(store.chunk(chunk).is_err()),
@@ -228,7 +228,7 @@ fn a_received_chunk_takes_one_request_also_if_the_account_has_it() {
     let site = Site::account();
     let (store, chunk) = (site.member(), StoreObject::Chunk(Digest::of(b"twice")));
     for requests in [1, 2] {
-        let file = chunk::encode(b"twice").into();
+        let file = chunk::encode_chunk(b"twice").into();
         store.receive(&[(chunk, file)]).unwrap();
         assert_eq!(site.memory.requests(), requests);
     }

@@ -9,7 +9,7 @@ use oast_model::resource::{AzureInstances, OrchestrationMode};
 use oast_worker::provider::SetSpec;
 use serde_json::Value;
 
-use super::{AdoptionPlan, ExistingSet, ObservedSet, text};
+use super::{AdoptionPlan, ExistingSet, ObservedSet, str_at};
 use crate::fleet::vm_model::{STANDARD, TRUSTED_LAUNCH, VmModel, plan_name};
 
 /// Azure's limit for one resource.
@@ -28,7 +28,7 @@ const AUTOMATION: [(&str, &str); 3] = [
     ),
 ];
 
-fn list<'v>(value: &'v Value, path: &str) -> &'v [Value] {
+fn array_at<'v>(value: &'v Value, path: &str) -> &'v [Value] {
     value
         .pointer(path)
         .and_then(Value::as_array)
@@ -36,26 +36,26 @@ fn list<'v>(value: &'v Value, path: &str) -> &'v [Value] {
 }
 
 /// The IP configurations of all of an instance's network interfaces.
-fn addresses<'s>(set: &'s ExistingSet, instance: &'s Value) -> Vec<&'s Value> {
-    let id = text(instance, "/id");
+fn ip_configurations<'s>(set: &'s ExistingSet, instance: &'s Value) -> Vec<&'s Value> {
+    let id = str_at(instance, "/id");
     let attached = set
         .interfaces
         .iter()
-        .filter(|one| text(one, "/properties/virtualMachine/id").eq_ignore_ascii_case(id));
+        .filter(|one| str_at(one, "/properties/virtualMachine/id").eq_ignore_ascii_case(id));
     let inline = "/properties/networkProfileConfiguration/networkInterfaceConfigurations";
     attached
-        .chain(list(instance, inline))
-        .flat_map(|one| list(one, "/properties/ipConfigurations"))
+        .chain(array_at(instance, inline))
+        .flat_map(|one| array_at(one, "/properties/ipConfigurations"))
         .collect()
 }
 
-fn pools(address: &Value) -> BTreeSet<String> {
+fn backend_pool_ids(address: &Value) -> BTreeSet<String> {
     let kinds = [
         "/properties/loadBalancerBackendAddressPools",
         "/properties/applicationGatewayBackendAddressPools",
     ];
-    let all = kinds.iter().flat_map(|kind| list(address, kind));
-    all.map(|pool| text(pool, "/id").to_lowercase()).collect()
+    let all = kinds.iter().flat_map(|kind| array_at(address, kind));
+    all.map(|pool| str_at(pool, "/id").to_lowercase()).collect()
 }
 
 impl AdoptionPlan {
@@ -84,7 +84,7 @@ impl AdoptionPlan {
 }
 
 /// Adds the blockers and warnings of an adoption that adds `new_tags` tags to the set.
-pub(super) fn adoption(
+pub(super) fn check_adoption(
     set: &ExistingSet,
     spec: &SetSpec,
     count: u32,
@@ -108,20 +108,23 @@ pub(super) fn adoption(
     plan.compare(
         "region",
         spec.region.as_deref().unwrap_or_default(),
-        &normalize_region(text(body, "/location")),
+        &normalize_region(str_at(body, "/location")),
     );
     plan.compare(
         "count",
         &count.to_string(),
         &set.instances.len().to_string(),
     );
-    if !matches!(text(body, "/properties/upgradePolicy/mode"), "" | "Manual") {
+    if !matches!(
+        str_at(body, "/properties/upgradePolicy/mode"),
+        "" | "Manual"
+    ) {
         plan.block(format!(
             "Azure upgrades the instances itself: run `az vmss update -g {} -n {} --set \
              upgradePolicy.mode=Manual`. With Terraform, change `upgrade_mode` only after that and \
              expect an empty plan: applying it first destroys the scale set",
             set.scope.group,
-            text(body, "/name")
+            str_at(body, "/name")
         ));
     }
     for (path, terraform) in AUTOMATION {
@@ -132,7 +135,7 @@ pub(super) fn adoption(
             ));
         }
     }
-    if tags::of(body).len() + new_tags > TAGS_MAX {
+    if tags::from_resource(body).len() + new_tags > TAGS_MAX {
         plan.block(format!(
             "the farm needs {new_tags} of the set's {TAGS_MAX} tags: remove some of yours"
         ));
@@ -140,7 +143,7 @@ pub(super) fn adoption(
     let declared = fleet.pool.iter().chain(fleet.options.pools());
     let declared: BTreeSet<String> = declared.map(|id| id.to_lowercase()).collect();
     for instance in &set.instances {
-        let [address] = addresses(set, instance)[..] else {
+        let [address] = ip_configurations(set, instance)[..] else {
             plan.block(
                 "each instance must have exactly one IP configuration, in the set's resource group",
             );
@@ -149,9 +152,9 @@ pub(super) fn adoption(
         plan.compare(
             "azure.subnet",
             &fleet.subnet,
-            text(address, "/properties/subnet/id"),
+            str_at(address, "/properties/subnet/id"),
         );
-        let actual = pools(address);
+        let actual = backend_pool_ids(address);
         for pool in actual.difference(&declared) {
             plan.block(format!(
                 "instances are in {pool}: add it to the fleet's pools (`azure.pool`)"
@@ -168,8 +171,8 @@ pub(super) fn adoption(
         "The fleet's `count` determines the capacity. Remove autoscale settings from the set.",
     ].map(str::to_owned));
     match mode {
-        OrchestrationMode::Uniform => uniform(body, fleet, !declared.is_empty(), plan),
-        OrchestrationMode::Flexible => flexible(set, fleet, plan),
+        OrchestrationMode::Uniform => check_uniform_set(body, fleet, !declared.is_empty(), plan),
+        OrchestrationMode::Flexible => check_flexible_set(set, fleet, plan),
     }
 }
 
@@ -190,7 +193,7 @@ fn security_type(model: &VmModel, vm: &VmOptions, plan: &mut AdoptionPlan) {
 }
 
 /// Blocks an adoption after which a VM's replacement would be less protected.
-fn protection(model: &VmModel, vm: &VmOptions, plan: &mut AdoptionPlan) {
+fn check_vm_protection(model: &VmModel, vm: &VmOptions, plan: &mut AdoptionPlan) {
     security_type(model, vm, plan);
     if model.security_type == TRUSTED_LAUNCH {
         // Turning Secure Boot on can keep unsigned drivers from loading.
@@ -209,8 +212,13 @@ fn protection(model: &VmModel, vm: &VmOptions, plan: &mut AdoptionPlan) {
     }
 }
 
-fn uniform(body: &Value, fleet: &AzureInstances, has_pools: bool, plan: &mut AdoptionPlan) {
-    plan.compare("azure.size", &fleet.size, text(body, "/sku/name"));
+fn check_uniform_set(
+    body: &Value,
+    fleet: &AzureInstances,
+    has_pools: bool,
+    plan: &mut AdoptionPlan,
+) {
+    plan.compare("azure.size", &fleet.size, str_at(body, "/sku/name"));
     let (model, vm) = (VmModel::of(body), &fleet.options.vm);
     security_type(&model, vm, plan);
     // The model keeps its own group, so the fleet need not name it.
@@ -255,23 +263,23 @@ fn security_groups(interface: &Value, fleet: &AzureInstances, plan: &mut Adoptio
         (None, Some(_)) => plan.warn("New VMs get `azure.networkSecurityGroup`. The old ones have no group of their own."),
         (None, None) => {}
     }
-    let addresses = list(interface, "/properties/ipConfigurations").iter();
-    for group in addresses.flat_map(|one| list(one, "/properties/applicationSecurityGroups")) {
+    let addresses = array_at(interface, "/properties/ipConfigurations").iter();
+    for group in addresses.flat_map(|one| array_at(one, "/properties/applicationSecurityGroups")) {
         plan.block(format!(
             "new VMs would not be in the application security group {}: write its rules for the subnet's addresses, and remove the VMs from it",
-            text(group, "/id")
+            str_at(group, "/id")
         ));
     }
 }
 
-fn flexible(set: &ExistingSet, fleet: &AzureInstances, plan: &mut AdoptionPlan) {
+fn check_flexible_set(set: &ExistingSet, fleet: &AzureInstances, plan: &mut AdoptionPlan) {
     if set.body["properties"]["singlePlacementGroup"] == true {
         plan.block("new VMs cannot join the set: turn off `singlePlacementGroup` (Terraform: `single_placement_group`)");
     }
     let zones = |all: BTreeSet<String>| format!("[{}]", Vec::from_iter(all).join(", "));
-    let actual = list(&set.body, "/zones")
+    let actual = array_at(&set.body, "/zones")
         .iter()
-        .map(|zone| text(zone, "").to_owned());
+        .map(|zone| str_at(zone, "").to_owned());
     plan.compare(
         "azure.zones",
         &zones(fleet.zones.iter().map(u8::to_string).collect()),
@@ -281,13 +289,13 @@ fn flexible(set: &ExistingSet, fleet: &AzureInstances, plan: &mut AdoptionPlan) 
         security_groups(interface, fleet, plan);
     }
     for vm in &set.instances {
-        protection(&VmModel::of(vm), &fleet.options.vm, plan);
+        check_vm_protection(&VmModel::of(vm), &fleet.options.vm, plan);
         plan.compare(
             "azure.size",
             &fleet.size,
-            text(vm, "/properties/hardwareProfile/vmSize"),
+            str_at(vm, "/properties/hardwareProfile/vmSize"),
         );
-        if !list(vm, "/properties/storageProfile/dataDisks").is_empty() {
+        if !array_at(vm, "/properties/storageProfile/dataDisks").is_empty() {
             plan.block(
                 "VMs have data disks, which their replacements would not get: detach them first",
             );
@@ -301,7 +309,7 @@ fn flexible(set: &ExistingSet, fleet: &AzureInstances, plan: &mut AdoptionPlan) 
 }
 
 /// Adds the blockers and warnings of a release.
-pub(super) fn release(set: &ExistingSet, plan: &mut AdoptionPlan) {
+pub(super) fn check_release(set: &ExistingSet, plan: &mut AdoptionPlan) {
     let Some(observed_set) = ObservedSet::of(&set.body) else {
         return;
     };
@@ -315,13 +323,13 @@ pub(super) fn release(set: &ExistingSet, plan: &mut AdoptionPlan) {
         "If fleet {fleet} still exists, its rollouts and repairs will fail: delete it first."
     ));
     for instance in &set.instances {
-        let serves = addresses(set, instance)
+        let serves = ip_configurations(set, instance)
             .iter()
-            .any(|one| !pools(one).is_empty());
+            .any(|one| !backend_pool_ids(one).is_empty());
         if !serves && !observed_set.record.pools().is_empty() {
             plan.warnings.push(format!(
                 "{} is drained and stays out of its pools.",
-                text(instance, "/name")
+                str_at(instance, "/name")
             ));
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oast_azure::compute::{extensions, machines, options};
 use oast_azure::monitor;
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::azure::VmOptions;
 use oast_model::fleet::{InstanceLogs, LogAgentState};
 use tracing::warn;
@@ -17,7 +17,7 @@ use super::status::{AgentStatus, takes_extensions};
 use super::{Progress, RETRY, association_problem, is_lasting};
 use crate::fleet::flexible::FlexibleSet;
 use crate::fleet::inventory::ObservedSet;
-use crate::fleet::machine::{FleetMachine, mark};
+use crate::fleet::machine::{FleetMachine, operation_mark};
 use crate::fleet::record::TAG_MAX;
 use crate::fleet::{CALL, ProviderResult};
 use crate::refusal::provider_error;
@@ -63,7 +63,7 @@ impl<'a> WantedAgent<'a> {
         let result = machine
             .interface_tag(RESULT_TAG)
             .and_then(|tag| tag.split_once(' '));
-        match result.filter(|(rule, _)| *rule == mark(self.rule)) {
+        match result.filter(|(rule, _)| *rule == operation_mark(self.rule)) {
             None => LogAgentState::Installing,
             Some((_, READY)) => LogAgentState::Ready,
             Some((_, problem)) => LogAgentState::Failed(problem.to_owned()),
@@ -155,7 +155,7 @@ impl FlexibleSet<'_> {
                 error.reason
             )),
             Err(error) => {
-                warn!(machine = %machine.name, error = %chain(&error), "Installing the log agent failed; will retry.");
+                warn!(machine = %machine.name, error = %error_chain(&error), "Installing the log agent failed; will retry.");
                 None
             }
         };
@@ -166,7 +166,7 @@ impl FlexibleSet<'_> {
             {
                 Ok(()) => progress.next = now + RETRY,
                 Err(error) => {
-                    warn!(machine = %machine.name, error = %chain(&error), "Recording the log agent's state failed; will retry.");
+                    warn!(machine = %machine.name, error = %error_chain(&error), "Recording the log agent's state failed; will retry.");
                 }
             }
         }
@@ -182,7 +182,7 @@ impl FlexibleSet<'_> {
         desired_agent: WantedAgent<'_>,
         result: &str,
     ) -> ProviderResult<()> {
-        let mut tag = format!("{} {result}", mark(desired_agent.rule));
+        let mut tag = format!("{} {result}", operation_mark(desired_agent.rule));
         tag.truncate(tag.floor_char_boundary(TAG_MAX));
         if machine.interface_tag(RESULT_TAG) == Some(tag.as_str()) {
             return Ok(());
@@ -206,7 +206,7 @@ impl FlexibleSet<'_> {
         let (inner, doing) = (self.0, "install the log agent");
         // First the association, so that the agent finds its rule when it starts.
         if !progress.associated {
-            let call = monitor::associate(&self.machine_id(machine), desired_agent.rule);
+            let call = monitor::associate_rule(&self.machine_id(machine), desired_agent.rule);
             if let Err(problem) = inner.azure.send(&call, CALL).await {
                 let error = provider_error(doing, &problem);
                 return match is_lasting(&error) {
@@ -216,7 +216,7 @@ impl FlexibleSet<'_> {
             }
             progress.associated = true;
         }
-        let call = machines::view(&inner.scope, &machine.name);
+        let call = machines::get_instance_view(&inner.scope, &machine.name);
         let call = call.map_err(|problem| provider_error(doing, &problem))?;
         let view = inner.azure.read(&call, CALL).await;
         let view = view.map_err(|problem| provider_error(doing, &problem))?;
@@ -230,7 +230,7 @@ impl FlexibleSet<'_> {
                 let call = call.map_err(|problem| provider_error(doing, &problem))?;
                 let begin_result = inner
                     .azure
-                    .begin(&options::tagged(call, &user_tags(set)), CALL)
+                    .begin(&options::with_tags(call, &user_tags(set)), CALL)
                     .await;
                 begin_result.map_err(|problem| provider_error(doing, &problem))?;
                 LogAgentState::Installing

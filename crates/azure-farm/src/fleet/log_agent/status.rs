@@ -26,13 +26,13 @@ impl AgentStatus {
             let is_type = |own: &&str| kind.is_some_and(|kind| kind.eq_ignore_ascii_case(own));
             extension["name"] == LOG_AGENT_NAME || LOG_AGENT_TYPES.iter().any(is_type)
         };
-        extensions(view)
+        extension_views(view)
             .find(is_agent)
             .map_or(AgentStatus::Absent, status_of)
     }
 }
 
-fn extensions(view: &Value) -> impl Iterator<Item = &Value> {
+fn extension_views(view: &Value) -> impl Iterator<Item = &Value> {
     view["extensions"].as_array().into_iter().flatten()
 }
 
@@ -66,8 +66,10 @@ pub(super) fn takes_extensions(view: &Value) -> bool {
 pub(in crate::fleet) fn awaits_only_agent(view: &Value, in_model: usize) -> bool {
     let is_pending =
         |one: &Value| one["name"] == LOG_AGENT_NAME && status_of(one) == AgentStatus::Installing;
-    let installed = extensions(view).filter(|one| status_of(one) == AgentStatus::Ready);
-    takes_extensions(view) && extensions(view).any(is_pending) && installed.count() + 1 >= in_model
+    let installed = extension_views(view).filter(|one| status_of(one) == AgentStatus::Ready);
+    takes_extensions(view)
+        && extension_views(view).any(is_pending)
+        && installed.count() + 1 >= in_model
 }
 
 #[cfg(test)]

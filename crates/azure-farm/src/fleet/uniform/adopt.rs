@@ -7,7 +7,7 @@ use oast_model::resource::check::UNIFORM_MAX;
 use super::instance_table::{InstanceRow, InstanceTable, InstanceTransition, NUMBER_BITS};
 
 /// Assigns the instances with these IDs to the slots 0, 1, ... and adds that record to `tags`.
-pub(in crate::fleet) fn adopt<'a>(
+pub(in crate::fleet) fn assign_adopted_slots<'a>(
     ids: impl Iterator<Item = &'a str>,
     tags: &mut BTreeMap<String, String>,
 ) -> Result<(), String> {

@@ -66,8 +66,8 @@ impl BackEnd for UniformSet<'_> {
         let before = self.find_instance(&members, target, "restart")?;
         let slot = target.id.parse().unwrap_or_default();
         let cell = members.table.cells.get(&slot).copied();
-        let is_done =
-            cell.is_some_and(|cell| cell.mark == instance_table::mark(&target.operation_id));
+        let is_done = cell
+            .is_some_and(|cell| cell.mark == instance_table::operation_mark(&target.operation_id));
         let fits = target
             .if_match
             .as_ref()

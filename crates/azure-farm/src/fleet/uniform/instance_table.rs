@@ -16,7 +16,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use oast_model::resource::check::UNIFORM_MAX;
 use oast_worker::provider::ImageRef;
 
-use super::super::record::{join_words, split};
+use super::super::record::{join_words, split_tag_words};
 
 const IMAGES: &str = "oast-images";
 const LEAVING: &str = "oast-leaving";
@@ -35,7 +35,7 @@ const MARK_MASK: u32 = (1 << MARK_BITS) - 1;
 pub(super) const NUMBER_BITS: u32 = 16;
 
 /// An operation's mark.
-pub(super) fn mark(operation: &str) -> u32 {
+pub(super) fn operation_mark(operation: &str) -> u32 {
     let hash = blake3::hash(operation.as_bytes());
     let [a, b, c, d, ..] = *hash.as_bytes();
     u32::from_le_bytes([a, b, c, d]) & MARK_MASK
@@ -191,7 +191,7 @@ pub(super) struct InstanceTable {
 }
 
 /// Changes with each operation on an instance.
-pub(super) fn etag(slot: u32, cell: &InstanceRow) -> String {
+pub(super) fn instance_etag(slot: u32, cell: &InstanceRow) -> String {
     format!("{slot}.{}", cell.mark)
 }
 
@@ -205,7 +205,7 @@ impl InstanceTable {
         let mut cells = BTreeMap::new();
         for first in (0..UNIFORM_MAX).step_by(CELLS_IN_TAG as usize) {
             let bytes = URL_SAFE_NO_PAD
-                .decode(text(&tag(first)))
+                .decode(text(&tag_name_for_slot(first)))
                 .unwrap_or_default();
             let slot_bytes = (first..).zip(bytes.chunks(CELL_BYTES));
             cells.extend(
@@ -215,7 +215,7 @@ impl InstanceTable {
         InstanceTable {
             cells,
             images: text(IMAGES).split(';').filter_map(decode_image).collect(),
-            leaving: split(text(LEAVING))
+            leaving: split_tag_words(text(LEAVING))
                 .filter_map(|number| number.parse().ok())
                 .collect(),
             ended: ended_instances.clone(),
@@ -249,7 +249,7 @@ impl InstanceTable {
                         .map_or([0; CELL_BYTES], InstanceRow::write)
                 })
                 .collect();
-            let name = tag(first);
+            let name = tag_name_for_slot(first);
             if !bytes.is_empty() || tags.contains_key(&name) {
                 tags.insert(name, URL_SAFE_NO_PAD.encode(bytes));
             }
@@ -358,7 +358,7 @@ impl<'m> TableDraft<'m> {
         if cell.mark == order.mark {
             return Ok(());
         }
-        let now = etag(slot, &cell);
+        let now = instance_etag(slot, &cell);
         if order.if_match.as_ref().is_some_and(|wanted| *wanted != now) {
             return Err(RowRejection::Changed(now));
         }
@@ -407,7 +407,7 @@ impl<'m> TableDraft<'m> {
             }
             Some(cell) if !self.is_alive(cell) => {}
             Some(cell) if cell.made == order.mark => return Ok(()),
-            Some(cell) => return Err(RowRejection::Changed(etag(slot, cell))),
+            Some(cell) => return Err(RowRejection::Changed(instance_etag(slot, cell))),
             None => {}
         }
         if self.table.ended.contains(&ended_entry(slot, order.mark)) {
@@ -469,7 +469,7 @@ fn ended_entry(slot: u32, creation_mark: u32) -> String {
     format!("{slot}:{creation_mark}")
 }
 
-fn tag(first: u32) -> String {
+fn tag_name_for_slot(first: u32) -> String {
     format!("{CELLS}{}", first / CELLS_IN_TAG)
 }
 
@@ -479,7 +479,7 @@ fn encode_image(image: &ImageRef) -> String {
 }
 
 fn decode_image(words: &str) -> Option<ImageRef> {
-    let mut words = split(words);
+    let mut words = split_tag_words(words);
     Some(ImageRef {
         name: words.next()?.to_owned(),
         version: words.next()?.to_owned(),

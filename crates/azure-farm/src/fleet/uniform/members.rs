@@ -202,7 +202,7 @@ pub(super) fn has_pools(member: &SetMember, pools: &[String]) -> bool {
     now.len() == pools.len() && pools.iter().all(is_in)
 }
 
-pub(super) fn phase(member: &SetMember) -> ProvisioningPhase {
+pub(super) fn provisioning_phase(member: &SetMember) -> ProvisioningPhase {
     match &*member.seen.provisioning {
         "Deleting" => ProvisioningPhase::Deleting,
         "Failed" | "Canceled" => ProvisioningPhase::Failed,

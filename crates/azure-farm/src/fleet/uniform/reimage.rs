@@ -49,9 +49,9 @@ impl UniformSet<'_> {
         let Some((row, member)) = self.member_with(&members, slot, image) else {
             return Ok(false);
         };
-        let etag = instance_table::etag(slot, row);
+        let etag = instance_table::instance_etag(slot, row);
         let is_stale = target.if_match.as_ref().is_some_and(|seen| *seen != etag);
-        if is_stale || row.mark == instance_table::mark(&target.operation_id) {
+        if is_stale || row.mark == instance_table::operation_mark(&target.operation_id) {
             return Ok(true);
         }
 

@@ -22,19 +22,19 @@ const EXTENDED: u64 = 1 << 4;
 const UNDERSTOOD: u64 = 1 | CORRUPT | EXTERNAL | OTHER_COMPRESSION | EXTENDED;
 const SECTOR: u64 = 512;
 
-fn word(bytes: &[u8], at: usize) -> u32 {
+fn read_u32_be(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-fn long(bytes: &[u8], at: usize) -> u64 {
+fn read_u64_be(bytes: &[u8], at: usize) -> u64 {
     u64::from_be_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-fn damaged(what: &'static str) -> MediaError {
+fn damaged_error(what: &'static str) -> MediaError {
     MediaError::Damaged { form: FORM, what }
 }
 
-fn needs(what: &'static str) -> MediaError {
+fn needs_feature_error(what: &'static str) -> MediaError {
     MediaError::Needs { form: FORM, what }
 }
 
@@ -51,14 +51,14 @@ struct Qcow2Header<'a> {
 }
 
 /// Reads the disk.
-pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<u64, MediaError> {
+pub fn read_disk(source: &File, target: &mut RawTarget<'_>) -> Result<u64, MediaError> {
     let image = Qcow2Header::open(source)?;
     target.end(image.size)?;
     let cluster = 1_u64 << image.cluster_bits;
     let per_table = cluster / 8;
     let tables = image.size.div_ceil(cluster * per_table);
     if image.l1_entries < tables {
-        return Err(damaged("its first table is too short"));
+        return Err(damaged_error("its first table is too short"));
     }
     let l1 = image.table(image.l1_at, tables)?;
     for (at, entry) in (0..image.size)
@@ -83,49 +83,51 @@ impl<'a> Qcow2Header<'a> {
         let mut header = [0; HEADER_BYTES];
         let bytes_read = source.read_at(&mut header, 0).map_err(MediaError::Read)?;
         if bytes_read < 72 {
-            return Err(damaged("its header is truncated"));
+            return Err(damaged_error("its header is truncated"));
         }
-        let version = word(&header, 4);
+        let version = read_u32_be(&header, 4);
         if !(2..=3).contains(&version) {
-            return Err(needs("has a version other than 2 or 3"));
+            return Err(needs_feature_error("has a version other than 2 or 3"));
         }
-        if long(&header, 8) != 0 {
-            return Err(needs(
+        if read_u64_be(&header, 8) != 0 {
+            return Err(needs_feature_error(
                 "has a backing file; merge the two first: qemu-img convert -O qcow2 FILE disk.qcow2",
             ));
         }
-        if word(&header, 32) != 0 {
-            return Err(needs("is encrypted; decrypt it first"));
+        if read_u32_be(&header, 32) != 0 {
+            return Err(needs_feature_error("is encrypted; decrypt it first"));
         }
         let mut zstd = false;
         if version == 3 {
-            let features = long(&header, 72);
+            let features = read_u64_be(&header, 72);
             if features & CORRUPT != 0 {
-                return Err(damaged("it is marked as corrupt; see qemu-img check"));
+                return Err(damaged_error("it is marked as corrupt; see qemu-img check"));
             }
             if features & EXTERNAL != 0 {
-                return Err(needs("uses an external data file; convert it first"));
+                return Err(needs_feature_error(
+                    "uses an external data file; convert it first",
+                ));
             }
             if features & EXTENDED != 0 {
-                return Err(needs(
+                return Err(needs_feature_error(
                     "has extended tables; convert it: qemu-img convert -O qcow2 FILE disk.qcow2",
                 ));
             }
             if features & !UNDERSTOOD != 0 {
-                return Err(needs("uses unsupported features"));
+                return Err(needs_feature_error("uses unsupported features"));
             }
             if features & OTHER_COMPRESSION != 0 {
-                if word(&header, 100) <= 104 || header[104] != 1 {
-                    return Err(needs("uses an unsupported compression type"));
+                if read_u32_be(&header, 100) <= 104 || header[104] != 1 {
+                    return Err(needs_feature_error("uses an unsupported compression type"));
                 }
                 zstd = true;
             }
         }
-        let cluster_bits = word(&header, 20);
+        let cluster_bits = read_u32_be(&header, 20);
         if !(9..=21).contains(&cluster_bits) {
-            return Err(damaged("its clusters have an invalid size"));
+            return Err(damaged_error("its clusters have an invalid size"));
         }
-        let size = long(&header, 24);
+        let size = read_u64_be(&header, 24);
         if size > DISK_BYTES_MAX {
             return Err(MediaError::Limit {
                 what: "",
@@ -137,8 +139,8 @@ impl<'a> Qcow2Header<'a> {
             len,
             cluster_bits,
             size,
-            l1_at: long(&header, 40),
-            l1_entries: u64::from(word(&header, 36)),
+            l1_at: read_u64_be(&header, 40),
+            l1_entries: u64::from(read_u32_be(&header, 36)),
             zstd,
             zeros: version == 3,
         })
@@ -148,13 +150,16 @@ impl<'a> Qcow2Header<'a> {
     fn table(&self, at: u64, count: u64) -> Result<Vec<u64>, MediaError> {
         let end = count.checked_mul(8).and_then(|bytes| at.checked_add(bytes));
         if end.is_none_or(|end| end > self.len) {
-            return Err(damaged("a table is past the end of the file"));
+            return Err(damaged_error("a table is past the end of the file"));
         }
         let mut bytes = vec![0; usize::try_from(count * 8).unwrap_or(0)];
         self.source
             .read_exact_at(&mut bytes, at)
             .map_err(MediaError::Read)?;
-        Ok(bytes.chunks_exact(8).map(|entry| long(entry, 0)).collect())
+        Ok(bytes
+            .chunks_exact(8)
+            .map(|entry| read_u64_be(entry, 0))
+            .collect())
     }
 
     fn cluster(&self, entry: u64, at: u64, target: &mut RawTarget<'_>) -> Result<(), MediaError> {
@@ -171,7 +176,7 @@ impl<'a> Qcow2Header<'a> {
         // The last cluster may be truncated by the end of the file.
         let there = self.len.saturating_sub(start).min(some as u64);
         if there == 0 {
-            return Err(damaged("a cluster is past the end of the file"));
+            return Err(damaged_error("a cluster is past the end of the file"));
         }
         let mut data = vec![0; some];
         let there = usize::try_from(there).unwrap_or(0);
@@ -188,7 +193,7 @@ impl<'a> Qcow2Header<'a> {
         let bytes = (sectors * SECTOR).saturating_sub(start % SECTOR);
         let there = self.len.saturating_sub(start).min(bytes);
         if there == 0 {
-            return Err(damaged("a cluster is past the end of the file"));
+            return Err(damaged_error("a cluster is past the end of the file"));
         }
         let mut packed = vec![0; usize::try_from(there).unwrap_or(0)];
         self.source
@@ -203,7 +208,7 @@ impl<'a> Qcow2Header<'a> {
         };
         unpacked.map_err(|err: io::Error| match err.kind() {
             io::ErrorKind::OutOfMemory => MediaError::Read(err),
-            _ => damaged("a compressed cluster cannot be decompressed"),
+            _ => damaged_error("a compressed cluster cannot be decompressed"),
         })?;
         Ok(data)
     }

@@ -21,26 +21,26 @@ const BLOCK_BYTES_MAX: u64 = 64 << 20;
 /// The table entry for an all-zero block.
 const ABSENT: u32 = u32::MAX;
 
-fn word(bytes: &[u8], at: usize) -> u32 {
+fn read_u32_be(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-fn long(bytes: &[u8], at: usize) -> u64 {
+fn read_u64_be(bytes: &[u8], at: usize) -> u64 {
     u64::from_be_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-fn damaged(what: &'static str) -> MediaError {
+fn damaged_error(what: &'static str) -> MediaError {
     MediaError::Damaged { form: FORM, what }
 }
 
 /// The sum of all bytes but the four of the sum itself, inverted.
-fn checksum(bytes: &[u8], at: usize) -> u32 {
+fn compute_checksum(bytes: &[u8], at: usize) -> u32 {
     let others = bytes[..at].iter().chain(&bytes[at + 4..]);
     !others.fold(0_u32, |sum, byte| sum.wrapping_add(u32::from(*byte)))
 }
 
 /// Reads a VHD. Returns `None` if the file is not a VHD.
-pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, MediaError> {
+pub fn read_disk(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, MediaError> {
     let len = source.metadata().map_err(MediaError::Read)?.len();
     if len < SECTOR {
         return Ok(None);
@@ -56,23 +56,25 @@ pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, Me
             .read_exact_at(&mut footer, 0)
             .map_err(MediaError::Read)?;
         if &footer[..8] == FOOTER {
-            return Err(damaged("its footer is missing: the file is truncated"));
+            return Err(damaged_error(
+                "its footer is missing: the file is truncated",
+            ));
         }
         return Ok(None);
     }
-    if checksum(&footer, 64) != word(&footer, 64) {
-        return Err(damaged("its footer's checksum is wrong"));
+    if compute_checksum(&footer, 64) != read_u32_be(&footer, 64) {
+        return Err(damaged_error("its footer's checksum is wrong"));
     }
-    let size = long(&footer, 48);
-    match word(&footer, 60) {
+    let size = read_u64_be(&footer, 48);
+    match read_u32_be(&footer, 60) {
         FIXED => {
             if size > len - SECTOR {
-                return Err(damaged("it is shorter than the size in its footer"));
+                return Err(damaged_error("it is shorter than the size in its footer"));
             }
             target.copy(source, 0, size)?;
             target.end(size).map(Some)
         }
-        DYNAMIC => dynamic(source, len, long(&footer, 16), size, target).map(Some),
+        DYNAMIC => read_dynamic_disk(source, len, read_u64_be(&footer, 16), size, target).map(Some),
         _ => Err(MediaError::Needs {
             form: FORM,
             what: "is a differencing disk; merge it with its parent first (qemu-img convert follows the chain)",
@@ -80,7 +82,7 @@ pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, Me
     }
 }
 
-fn dynamic(
+fn read_dynamic_disk(
     source: &File,
     len: u64,
     header_at: u64,
@@ -91,22 +93,27 @@ fn dynamic(
     let mut header = [0; HEADER_BYTES];
     let inside = |at: u64, bytes: u64| at.checked_add(bytes).is_some_and(|end| end <= len);
     if !inside(header_at, HEADER_BYTES as u64) {
-        return Err(damaged("its header is past the end of the file"));
+        return Err(damaged_error("its header is past the end of the file"));
     }
     source
         .read_exact_at(&mut header, header_at)
         .map_err(MediaError::Read)?;
-    if &header[..8] != HEADER || checksum(&header, 36) != word(&header, 36) {
-        return Err(damaged("its header or the header's checksum is invalid"));
+    if &header[..8] != HEADER || compute_checksum(&header, 36) != read_u32_be(&header, 36) {
+        return Err(damaged_error(
+            "its header or the header's checksum is invalid",
+        ));
     }
-    let (table_at, entries) = (long(&header, 16), u64::from(word(&header, 28)));
-    let block = u64::from(word(&header, 32));
+    let (table_at, entries) = (
+        read_u64_be(&header, 16),
+        u64::from(read_u32_be(&header, 28)),
+    );
+    let block = u64::from(read_u32_be(&header, 32));
     if !(SECTOR..=BLOCK_BYTES_MAX).contains(&block) || !block.is_power_of_two() {
-        return Err(damaged("its blocks have an invalid size"));
+        return Err(damaged_error("its blocks have an invalid size"));
     }
     let block_count = size.div_ceil(block);
     if entries < block_count || !inside(table_at, block_count * 4) {
-        return Err(damaged("its block table is too short"));
+        return Err(damaged_error("its block table is too short"));
     }
     let mut table = vec![0; usize::try_from(block_count * 4).unwrap_or(0)];
     source
@@ -116,7 +123,7 @@ fn dynamic(
     let mut bitmap = vec![0; usize::try_from(bitmap_bytes).unwrap_or(0)];
     let mut data = vec![0; usize::try_from(block).unwrap_or(0)];
     for (entry, at) in table.chunks_exact(4).zip((0..size).step_by(data.len())) {
-        let sector = word(entry, 0);
+        let sector = read_u32_be(entry, 0);
         if sector == ABSENT {
             continue;
         }
@@ -124,7 +131,7 @@ fn dynamic(
         // The last block may be truncated by the end of the disk.
         let some = usize::try_from(block.min(size - at)).unwrap_or(0);
         if !inside(start, bitmap_bytes + some as u64) {
-            return Err(damaged("a block is past the end of the file"));
+            return Err(damaged_error("a block is past the end of the file"));
         }
         source
             .read_exact_at(&mut bitmap, start)

@@ -25,7 +25,7 @@ const DEPTH_MAX: usize = 8;
 /// volumes.
 pub fn file_system_regions(file: &DiskSource, table: &PartitionTable) -> Vec<DiskPartition> {
     let of = |partition: &DiskPartition| {
-        let volumes = volumes(file, partition).unwrap_or_default();
+        let volumes = read_logical_volumes(file, partition).unwrap_or_default();
         match volumes.is_empty() {
             true => vec![*partition],
             false => volumes,
@@ -35,8 +35,11 @@ pub fn file_system_regions(file: &DiskSource, table: &PartitionTable) -> Vec<Dis
 }
 
 /// The logical volumes in a partition, or `None` if it is not a physical volume.
-fn volumes(file: &DiskSource, partition: &DiskPartition) -> Option<Vec<DiskPartition>> {
-    let text = metadata(file, partition)?;
+fn read_logical_volumes(
+    file: &DiskSource,
+    partition: &DiskPartition,
+) -> Option<Vec<DiskPartition>> {
+    let text = read_lvm_metadata(file, partition)?;
     let text = String::from_utf8_lossy(&text);
     let group = LvmSection::read(&mut LvmTokens(&text), DEPTH_MAX)?;
     let group = group.sections().find_map(|(_, section)| {
@@ -60,7 +63,7 @@ fn volumes(file: &DiskSource, partition: &DiskPartition) -> Option<Vec<DiskParti
 }
 
 /// The newest text of the metadata.
-fn metadata(file: &DiskSource, partition: &DiskPartition) -> Option<Vec<u8>> {
+fn read_lvm_metadata(file: &DiskSource, partition: &DiskPartition) -> Option<Vec<u8>> {
     let read = |at: u64, len: usize| {
         let mut bytes = vec![0; len];
         let within = at.checked_add(len as u64)? <= partition.len;
@@ -344,7 +347,7 @@ stripes = [ "pv0", 11 ]
             start: 0,
             len: 64 * MIB,
         };
-        let found = volumes(&file, &whole)?;
+        let found = read_logical_volumes(&file, &whole)?;
         let places = found.iter().map(|place| (place.start, place.len));
         Some(places.collect())
     }

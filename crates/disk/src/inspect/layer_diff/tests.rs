@@ -62,7 +62,7 @@ impl TestStore {
             disk: None,
             azure: None,
         };
-        manifest::put(&self.store, &record).unwrap()
+        manifest::store_record(&self.store, &record).unwrap()
     }
 
     fn compare(&self, from: &[Digest], to: &[Digest], chunks: usize) -> (Vec<String>, usize) {

@@ -1,6 +1,6 @@
 //! Decides whether cloud-init, waagent and azure-init will do their work in an Azure VM.
 
-use super::units::{InstalledUnits, StartVerdict, is_masked, obstacle, program_obstacle};
+use super::units::{InstalledUnits, StartVerdict, is_masked, obstacle_verdict, program_obstacle};
 use crate::inspect::disk::DiskReader;
 use crate::inspect::ext4::Ext4ReadError;
 
@@ -62,37 +62,37 @@ impl<'d> InstalledAgents<'d> {
     pub fn cloud_init_obstacle(&self) -> StartVerdict {
         let Some(program) = self.cloud_init else {
             let fix = "add the step `packages: [cloud-init]`";
-            return obstacle("/usr", "cloud-init is not installed", fix);
+            return obstacle_verdict("/usr", "cloud-init is not installed", fix);
         };
         if let Some(blocker) = program_obstacle(self.disk, program)? {
             return Ok(Some(blocker));
         }
         let disabled = "cloud-init is disabled";
         if self.disk.has(CLOUD_DISABLED)? {
-            return obstacle(CLOUD_DISABLED, disabled, "remove that file");
+            return obstacle_verdict(CLOUD_DISABLED, disabled, "remove that file");
         }
         if is_masked(self.disk, CLOUD_GENERATOR)? {
-            return obstacle(CLOUD_GENERATOR, disabled, "remove that file");
+            return obstacle_verdict(CLOUD_GENERATOR, disabled, "remove that file");
         }
         if self.units.has_argument("cloud-init=disabled") {
             let fix = "remove cloud-init=disabled";
-            return obstacle("kernel command line", disabled, fix);
+            return obstacle_verdict("kernel command line", disabled, fix);
         }
         let identify = self.disk.text(DS_IDENTIFY)?.unwrap_or_default();
         for (key, value) in identify.lines().filter_map(|line| line.split_once(':')) {
             let is_off = key == "policy" && value.trim().starts_with("disabled");
             if is_off || (key == "datasource" && !value.contains("Azure")) {
                 let reason = "cloud-init does not look for Azure";
-                return obstacle(DS_IDENTIFY, reason, format!("remove `{key}`"));
+                return obstacle_verdict(DS_IDENTIFY, reason, format!("remove `{key}`"));
             }
         }
         // Without a list, cloud-init tries all data sources.
-        if let Some((path, list)) = datasources(self.disk)?
+        if let Some((path, list)) = effective_datasources(self.disk)?
             && !list.iter().any(|source| source == "Azure")
         {
             let list = list.join(", ");
             let reason = format!("cloud-init uses only the data sources [{list}], not Azure");
-            return obstacle(&format!("/{path}"), reason, "datasource_list: [ Azure ]");
+            return obstacle_verdict(&format!("/{path}"), reason, "datasource_list: [ Azure ]");
         }
         if let Some(blocker) = self.units.mask("cloud-init.target")? {
             return Ok(Some(blocker));
@@ -119,14 +119,14 @@ impl<'d> InstalledAgents<'d> {
     fn waagent_obstacle(&self) -> StartVerdict {
         let Some(program) = self.waagent else {
             let fix = "install waagent (walinuxagent on Ubuntu) in a step";
-            return obstacle("/usr", "waagent is not installed", fix);
+            return obstacle_verdict("/usr", "waagent is not installed", fix);
         };
         if let Some(blocker) = program_obstacle(self.disk, program)? {
             return Ok(Some(blocker));
         }
         if self.waagent_conf.is_none() {
             let fix = "keep the file that the package installs";
-            return obstacle(WAAGENT_CONF, "waagent has no configuration", fix);
+            return obstacle_verdict(WAAGENT_CONF, "waagent has no configuration", fix);
         }
         // Debian and Ubuntu use the first name, and other distributions the second.
         match self.units.start_obstacle("walinuxagent.service")? {
@@ -156,13 +156,13 @@ impl<'d> InstalledAgents<'d> {
             (false, false) => return Ok(None),
         };
         let fix = "install and enable cloud-init, or set Provisioning.Agent=waagent";
-        obstacle(WAAGENT_CONF, reason, fix)
+        obstacle_verdict(WAAGENT_CONF, reason, fix)
     }
 
     /// Why waagent installs no extensions and runs no commands.
     pub fn extensions_obstacle(&self) -> StartVerdict {
         match self.waagent_obstacle()? {
-            None if self.waagent_setting("Extensions.Enabled") == "n" => obstacle(
+            None if self.waagent_setting("Extensions.Enabled") == "n" => obstacle_verdict(
                 WAAGENT_CONF,
                 "waagent.conf has Extensions.Enabled=n",
                 "set Extensions.Enabled=y",
@@ -173,13 +173,15 @@ impl<'d> InstalledAgents<'d> {
 }
 
 /// The effective data source list and its file. The last file by name wins.
-fn datasources(disk: &DiskReader) -> Result<Option<(String, Vec<String>)>, Ext4ReadError> {
+fn effective_datasources(
+    disk: &DiskReader,
+) -> Result<Option<(String, Vec<String>)>, Ext4ReadError> {
     let mut last = None;
     let folder = disk.paths(&[CLOUD_FOLDER])?;
     let files = folder.iter().filter(|path| path.ends_with(".cfg"));
     for path in [CLOUD_CFG].into_iter().chain(files.map(String::as_str)) {
         let text = disk.text(path)?.unwrap_or_default();
-        if let Some(list) = list(&text) {
+        if let Some(list) = parse_datasource_list(&text) {
             last = Some((path.to_owned(), list));
         }
     }
@@ -187,7 +189,7 @@ fn datasources(disk: &DiskReader) -> Result<Option<(String, Vec<String>)>, Ext4R
 }
 
 /// `datasource_list: [ Azure, None ]`, also over several lines.
-fn list(text: &str) -> Option<Vec<String>> {
+fn parse_datasource_list(text: &str) -> Option<Vec<String>> {
     let mut lines = text
         .lines()
         .map(|line| line.split('#').next().unwrap_or_default());
@@ -243,7 +245,7 @@ mod tests {
         ] {
             let wanted =
                 wanted.map(|names| names.into_iter().map(str::to_owned).collect::<Vec<_>>());
-            assert_eq!(list(text), wanted, "{text}");
+            assert_eq!(parse_datasource_list(text), wanted, "{text}");
         }
     }
 }

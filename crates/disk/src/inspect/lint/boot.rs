@@ -37,7 +37,7 @@ pub struct DetectedBoot {
 }
 
 /// Checks the boot chain, from firmware to drivers.
-pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot {
+pub fn check_boot_chain(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot {
     let mut boot = DetectedBoot {
         command_line: String::new(),
         uefi: Ok(()),
@@ -47,10 +47,10 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
         scsi: false,
         guest: false,
     };
-    let kernel = match loader(disk) {
+    let kernel = match read_boot_loader(disk) {
         Ok((path, bytes)) => {
-            boot.signed = Some(signer(&bytes));
-            match unified(disk, &bytes).or_else(|| signed_chain_kernel(disk)) {
+            boot.signed = Some(describe_signer(&bytes));
+            match read_unified_kernel(disk, &bytes).or_else(|| signed_chain_kernel(disk)) {
                 Some(kernel) => Ok(Some(kernel)),
                 None => {
                     if grub_is_missing(disk) {
@@ -77,7 +77,7 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
         }
     };
     match kernel {
-        Ok(Some(kernel)) => drivers(&kernel, &mut boot, findings),
+        Ok(Some(kernel)) => check_drivers(&kernel, &mut boot, findings),
         Ok(None) if disk.root.is_ok() => findings.push(LintFinding::error(
             "kernel",
             "/boot",
@@ -85,7 +85,7 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
             "install one, such as linux-image-cloud-amd64",
         )),
         Ok(None) => {}
-        Err(err) => findings.push(super::unreadable("the kernel", &err)),
+        Err(err) => findings.push(super::unreadable_finding("the kernel", &err)),
     }
     boot
 }
@@ -100,15 +100,15 @@ fn starts_from_bios(disk: &DiskReader) -> bool {
     }
 }
 
-fn loader(disk: &DiskReader) -> Result<(&'static str, Vec<u8>), String> {
+fn read_boot_loader(disk: &DiskReader) -> Result<(&'static str, Vec<u8>), String> {
     let esp = disk.esp()?;
     let mut why = "the EFI system partition has no EFI/BOOT/BOOTX64.EFI".to_owned();
     for (path, machine) in LOADERS {
         let Some(bytes) = esp.file(path) else {
             continue;
         };
-        match uki::sections(&bytes) {
-            Ok(_) if uki::machine(&bytes) == Some(machine) => return Ok((path, bytes)),
+        match uki::section_table(&bytes) {
+            Ok(_) if uki::machine_type(&bytes) == Some(machine) => return Ok((path, bytes)),
             Ok(_) => why = format!("{path} is for another architecture"),
             Err(err) => why = format!("{path}: {err}"),
         }
@@ -117,8 +117,8 @@ fn loader(disk: &DiskReader) -> Result<(&'static str, Vec<u8>), String> {
 }
 
 /// A boot loader's signer: one that Azure's firmware trusts, another one, or none.
-fn signer(pe: &[u8]) -> String {
-    let Some(signature) = uki::signature(pe) else {
+fn describe_signer(pe: &[u8]) -> String {
+    let Some(signature) = uki::certificate_table(pe) else {
         return String::new();
     };
     let names = BELIEVED.iter().find(|name| {
@@ -128,8 +128,8 @@ fn signer(pe: &[u8]) -> String {
     names.map_or_else(|| "somebody else".to_owned(), |name| (*name).to_owned())
 }
 
-fn unified(disk: &DiskReader, pe: &[u8]) -> Option<InstalledKernel> {
-    let rows = uki::sections(pe).ok()?;
+fn read_unified_kernel(disk: &DiskReader, pe: &[u8]) -> Option<InstalledKernel> {
+    let rows = uki::section_table(pe).ok()?;
     let section = |name: &str| {
         let row = rows.iter().find(|row| row.name == name)?;
         let start = usize::try_from(row.file_offset).ok()?;
@@ -178,7 +178,11 @@ fn grub_is_missing(disk: &DiskReader) -> bool {
         .any(|name| starts(&name.to_ascii_uppercase()))
 }
 
-fn drivers(kernel: &InstalledKernel, boot: &mut DetectedBoot, findings: &mut Vec<LintFinding>) {
+fn check_drivers(
+    kernel: &InstalledKernel,
+    boot: &mut DetectedBoot,
+    findings: &mut Vec<LintFinding>,
+) {
     let place = format!("kernel {}", kernel.release);
     boot.command_line = kernel.command_line.clone().unwrap_or_default();
     boot.scsi = true;
@@ -230,10 +234,10 @@ fn drivers(kernel: &InstalledKernel, boot: &mut DetectedBoot, findings: &mut Vec
         ));
     }
     boot.guest = kernel.has("sev_guest") || kernel.has("tdx_guest");
-    console(kernel, &place, findings);
+    check_serial_console(kernel, &place, findings);
 }
 
-fn console(kernel: &InstalledKernel, place: &str, findings: &mut Vec<LintFinding>) {
+fn check_serial_console(kernel: &InstalledKernel, place: &str, findings: &mut Vec<LintFinding>) {
     let Some(line) = &kernel.command_line else {
         findings.push(LintFinding::warning(
             "serial-console",

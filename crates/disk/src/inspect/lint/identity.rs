@@ -43,7 +43,7 @@ const LEFT: [(&str, &str); 8] = [
 ///
 /// # Errors
 /// The file system is damaged.
-pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
+pub fn check_identities(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
     let mut findings = Vec::new();
     match disk.text(MACHINE_ID)? {
         Some(id) if !matches!(id.trim(), "" | UNINITIALIZED) => findings.push(LintFinding::error(

@@ -36,7 +36,7 @@ pub struct InstalledKernel {
 }
 
 /// `kernel/drivers/hv/hv-vmbus.ko.xz` -> `hv_vmbus`.
-fn stem(path: &str) -> Option<String> {
+fn module_name(path: &str) -> Option<String> {
     let name = path.rsplit('/').next()?;
     let (stem, _) = name.split_once(".ko")?;
     Some(stem.replace('-', "_"))
@@ -74,7 +74,7 @@ impl InstalledKernel {
             return Ok(None);
         };
         let mut kernel = InstalledKernel {
-            command_line: grub(disk, &release)?,
+            command_line: grub_command_line(disk, &release)?,
             ..InstalledKernel::default()
         };
         // The names that initramfs-tools and dracut use.
@@ -96,10 +96,10 @@ impl InstalledKernel {
     }
 
     fn take_ram_disk(&mut self, bytes: &[u8]) {
-        match initrd::names(bytes) {
+        match initrd::list_paths(bytes) {
             Ok(names) => self
                 .early
-                .extend(names.iter().filter_map(|path| stem(path))),
+                .extend(names.iter().filter_map(|path| module_name(path))),
             Err(why) => self.blind = Some(why),
         }
     }
@@ -115,9 +115,9 @@ impl InstalledKernel {
             };
             let builtin = read("modules.builtin").unwrap_or_default();
             let later = read("modules.dep").unwrap_or_default();
-            self.early.extend(builtin.lines().filter_map(stem));
+            self.early.extend(builtin.lines().filter_map(module_name));
             let paths = later.lines().filter_map(|line| line.split(':').next());
-            self.later.extend(paths.filter_map(stem));
+            self.later.extend(paths.filter_map(module_name));
         }
     }
 
@@ -141,7 +141,7 @@ impl InstalledKernel {
 }
 
 /// The command line in GRUB's own configuration.
-fn grub(disk: &DiskReader, release: &str) -> Result<Option<String>, Ext4ReadError> {
+fn grub_command_line(disk: &DiskReader, release: &str) -> Result<Option<String>, Ext4ReadError> {
     for path in ["boot/grub/grub.cfg", "boot/grub2/grub.cfg"] {
         let Some(text) = disk.text(path)? else {
             continue;

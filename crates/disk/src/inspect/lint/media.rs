@@ -15,7 +15,7 @@ const OS_DISK_MAX: u64 = 4095 * GIB;
 const FIXED: u32 = 2;
 
 /// Checks everything outside the file systems.
-pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
+pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
     let mut findings = Vec::new();
     let file = disk.path.as_str();
     match (disk.footer, way) {

@@ -4,7 +4,7 @@
 //! as missing.
 
 use super::agents::{InstalledAgents, WAAGENT_CONF};
-use super::units::{InstalledUnits, StartObstacle, StartVerdict, obstacle};
+use super::units::{InstalledUnits, StartObstacle, StartVerdict, obstacle_verdict};
 use super::{EXTENSIONS, FeatureFit, LintFinding, PROVISIONING, SYSLOG};
 use crate::inspect::disk::DiskReader;
 use crate::inspect::ext4::Ext4ReadError;
@@ -32,7 +32,7 @@ pub struct ProvisioningReport {
 ///
 /// # Errors
 /// The file system is damaged.
-pub fn check(
+pub fn check_provisioning(
     disk: &DiskReader,
     command_line: &str,
     own_agent: Option<&str>,
@@ -121,7 +121,7 @@ fn known_agents_obstacle(agents: &InstalledAgents<'_>, units: &InstalledUnits<'_
     }
     match verdicts.into_iter().find(|(is_installed, _)| *is_installed) {
         Some((_, problem)) => Ok(problem),
-        None => obstacle(
+        None => obstacle_verdict(
             "/usr",
             "none of cloud-init, waagent and azure-init is installed",
             "install cloud-init and waagent in a step; a distribution base gets them if `publish.regions` names an Azure region",

@@ -29,7 +29,7 @@ const GROWERS: [(&str, Option<&str>); 5] = [
 ///
 /// # Errors
 /// The file system is damaged.
-pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
+pub fn check_storage(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
     let mut found = Vec::new();
     for (place, partition) in disk.table.partitions().iter().enumerate() {
         if partition.purpose == PartitionPurpose::Swap {

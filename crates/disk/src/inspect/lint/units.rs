@@ -61,7 +61,11 @@ pub struct StartObstacle {
 pub type StartVerdict = Result<Option<StartObstacle>, Ext4ReadError>;
 
 /// A verdict that a component does not run.
-pub fn obstacle(place: &str, reason: impl Into<String>, fix: impl Into<String>) -> StartVerdict {
+pub fn obstacle_verdict(
+    place: &str,
+    reason: impl Into<String>,
+    fix: impl Into<String>,
+) -> StartVerdict {
     Ok(Some(StartObstacle {
         place: place.to_owned(),
         reason: reason.into(),
@@ -130,7 +134,7 @@ impl<'d> InstalledUnits<'d> {
         let Some(text) = self.text(unit)? else {
             return match self.is_in_runlevel(unit)? {
                 true => Ok(None),
-                false => obstacle(
+                false => obstacle_verdict(
                     unit,
                     format!("{unit} is not installed"),
                     "install and enable it in a step",
@@ -138,13 +142,14 @@ impl<'d> InstalledUnits<'d> {
             };
         };
         if !self.is_wanted(unit)? {
-            return obstacle(unit, format!("{unit} is not enabled"), enable);
+            return obstacle_verdict(unit, format!("{unit} is not enabled"), enable);
         }
         if let Some(condition) = self.unmet_condition(&text)? {
             let reason = format!("{condition} keeps {unit} from starting");
-            return obstacle(unit, reason, "meet or remove the condition");
+            return obstacle_verdict(unit, reason, "meet or remove the condition");
         }
-        let required = ["Requires", "Requisite", "BindsTo"].map(|key| values(&text, key));
+        let required =
+            ["Requires", "Requisite", "BindsTo"].map(|key| list_setting_values(&text, key));
         for other in required
             .iter()
             .flatten()
@@ -162,7 +167,7 @@ impl<'d> InstalledUnits<'d> {
     fn unmet_condition(&self, text: &str) -> Result<Option<String>, Ext4ReadError> {
         for kind in ["Condition", "Assert"] {
             for test in TESTS {
-                for value in values(text, &format!("{kind}{test}")) {
+                for value in list_setting_values(text, &format!("{kind}{test}")) {
                     let subject = value.strip_prefix('!');
                     let holds = self.evaluate(test, subject.unwrap_or(value))?;
                     if !value.starts_with('|') && holds == Some(subject.is_some()) {
@@ -199,7 +204,7 @@ impl<'d> InstalledUnits<'d> {
 
     /// Why a unit's commands do nothing or cannot be executed.
     fn command_obstacle(&self, unit: &str, text: &str) -> StartVerdict {
-        let mut commands = values(text, "ExecStart");
+        let mut commands = list_setting_values(text, "ExecStart");
         // systemd ignores the failure of a command with this prefix, and runs the others.
         if !commands.iter().all(|command| command.starts_with('-')) {
             commands.retain(|command| !command.starts_with('-'));
@@ -213,7 +218,7 @@ impl<'d> InstalledUnits<'d> {
         let is_idle = |path: &&str| matches!(path.rsplit('/').next(), Some("true" | "false"));
         if text.lines().any(|line| line.starts_with("ExecStart=")) && programs.iter().all(is_idle) {
             let reason = format!("the ExecStart= of {unit} runs nothing");
-            return obstacle(unit, reason, "remove the drop-in that replaces it");
+            return obstacle_verdict(unit, reason, "remove the drop-in that replaces it");
         }
         for program in programs.iter().filter(|path| path.starts_with('/')) {
             if let Some(blocker) = program_obstacle(self.disk, program)? {
@@ -228,10 +233,10 @@ impl<'d> InstalledUnits<'d> {
         let argument = format!("systemd.mask={unit}");
         if self.has_argument(&argument) {
             let reason = format!("{unit} is masked");
-            return obstacle("kernel command line", reason, format!("remove {argument}"));
+            return obstacle_verdict("kernel command line", reason, format!("remove {argument}"));
         }
         match self.files.get(unit) {
-            Some(path) if is_masked(self.disk, path)? => obstacle(
+            Some(path) if is_masked(self.disk, path)? => obstacle_verdict(
                 &format!("/{path}"),
                 format!("{unit} is masked"),
                 format!("remove the step that masks it, or run `systemctl unmask {unit}`"),
@@ -305,11 +310,11 @@ pub fn program_obstacle(disk: &DiskReader, path: &str) -> StartVerdict {
     /// A longer file is not read to find an interpreter.
     const SCRIPT_MAX: u64 = 1 << 20;
     let Some(entry) = disk.find(path)? else {
-        return obstacle(path, format!("{path} is missing"), "install it in a step");
+        return obstacle_verdict(path, format!("{path} is missing"), "install it in a step");
     };
     if entry.inode.mode & 0o111 == 0 {
         let reason = format!("{path} is not executable");
-        return obstacle(path, reason, format!("run `chmod +x {path}` in a step"));
+        return obstacle_verdict(path, reason, format!("run `chmod +x {path}` in a step"));
     }
     if entry.inode.size > SCRIPT_MAX {
         return Ok(None);
@@ -331,11 +336,11 @@ pub fn program_obstacle(disk: &DiskReader, path: &str) -> StartVerdict {
         }
     }
     let reason = format!("the interpreter of {path} is missing ({})", words.join(" "));
-    obstacle(path, reason, "keep that interpreter in the image")
+    obstacle_verdict(path, reason, "keep that interpreter in the image")
 }
 
 /// The values of a list setting. An empty assignment clears the list.
-fn values<'t>(text: &'t str, key: &str) -> Vec<&'t str> {
+fn list_setting_values<'t>(text: &'t str, key: &str) -> Vec<&'t str> {
     let mut values = Vec::new();
     for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
         match value.trim() {

@@ -8,7 +8,7 @@ use oast_daemon::testing::have_program;
 
 use super::folder;
 use crate::inspect::disk::DiskReader;
-use crate::inspect::lint::{EXTENSIONS, LintReport, SYSLOG, UploadMethod, azure};
+use crate::inspect::lint::{EXTENSIONS, LintReport, SYSLOG, UploadMethod, lint_for_azure};
 
 /// A path and its content. `->` starts the target of a link, and `-` alone removes the file.
 type Change = (&'static str, &'static str);
@@ -79,7 +79,7 @@ fn lint(changes: &[Change], own_agent: Option<&str>) -> LintReport {
         .unwrap();
     assert!(made.status.success(), "{made:?}");
     let disk = DiskReader::open(&path).unwrap();
-    azure(&disk, UploadMethod::Exported, own_agent)
+    lint_for_azure(&disk, UploadMethod::Exported, own_agent)
 }
 
 /// The reason of a rule's finding that prevents provisioning; empty if there is none.

@@ -6,8 +6,8 @@ use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use oast_daemon::testing::have_program;
 
 use crate::image::tests::{Fixture, options};
-use crate::image::{DiskPurpose, build};
-use crate::inspect::diff::{ChangeKind, diff};
+use crate::image::{DiskPurpose, build_disk};
+use crate::inspect::diff::{ChangeKind, diff_images};
 use crate::inspect::disk::DiskReader;
 
 #[test]
@@ -39,7 +39,7 @@ fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
     f.write("base/srv/touched", "t");
     let base = f.layer("base");
     let (one, two) = (f.root.join("one.raw"), f.root.join("two.raw"));
-    build(
+    build_disk(
         std::slice::from_ref(&base),
         &f.tools(),
         &options(),
@@ -47,7 +47,7 @@ fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
         &one,
     )
     .unwrap();
-    let same = diff(
+    let same = diff_images(
         &DiskReader::open(&one).unwrap(),
         &DiskReader::open(&one).unwrap(),
     )
@@ -80,7 +80,7 @@ fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
         .unwrap()
         .set_modified(std::time::SystemTime::UNIX_EPOCH)
         .unwrap();
-    build(
+    build_disk(
         &[f.layer("base")],
         &f.tools(),
         &options(),
@@ -88,7 +88,7 @@ fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
         &two,
     )
     .unwrap();
-    let found = diff(
+    let found = diff_images(
         &DiskReader::open(&one).unwrap(),
         &DiskReader::open(&two).unwrap(),
     )
@@ -138,7 +138,7 @@ fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
     file.write_all_at(&[0; 4096], start).unwrap();
     let damaged = DiskReader::open(&two).unwrap();
     for (from, to) in [(&disk, &damaged), (&damaged, &disk)] {
-        let error = diff(from, to).unwrap_err().to_string();
+        let error = diff_images(from, to).unwrap_err().to_string();
         let said = "two.raw: its EFI system partition cannot be read";
         assert!(error.contains(said), "{error}");
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::ledger::policy::flatten;
+use crate::ledger::policy::flatten_settings;
 use crate::ledger::{AccessToken, Command, Ledger, MemberName, TeamMemberChange, pool};
 use crate::principal::{TeamRole, user_key};
 use crate::resource::{Resource, TeamMember};
@@ -76,7 +76,7 @@ impl Ledger {
                 let users = describe_users(token).unwrap_or_default();
                 format!("revoked token {} ({users})", token.principal.name)
             });
-            details.extend(limited(revoked.collect(), "tokens"));
+            details.extend(truncate_list(revoked.collect(), "tokens"));
         }
         details
     }
@@ -92,7 +92,7 @@ fn describe_users(token: &AccessToken) -> Option<String> {
 
 /// Who gets or loses which role. The highest new roles come first, so that the limit cuts them last.
 fn role_changes(before: &[TeamMember], after: &[TeamMember]) -> Vec<String> {
-    let (before, after) = (roles(before), roles(after));
+    let (before, after) = (roles_by_member(before), roles_by_member(after));
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let changes = names.into_iter();
     let changes = changes.map(|name| (name, before.get(name).copied(), after.get(name).copied()));
@@ -102,10 +102,10 @@ fn role_changes(before: &[TeamMember], after: &[TeamMember]) -> Vec<String> {
         let [old, new] = [old, new].map(|role| role.map_or("none", TeamRole::as_str));
         format!("{name}: {old} -> {new}")
     });
-    limited(changes.collect(), "members")
+    truncate_list(changes.collect(), "members")
 }
 
-fn roles(members: &[TeamMember]) -> BTreeMap<String, TeamRole> {
+fn roles_by_member(members: &[TeamMember]) -> BTreeMap<String, TeamRole> {
     let mut roles = BTreeMap::new();
     for member in members {
         let name = match MemberName::of(member) {
@@ -120,7 +120,7 @@ fn roles(members: &[TeamMember]) -> BTreeMap<String, TeamRole> {
 
 /// The fields that differ, apart from one top-level field.
 fn field_changes<T: Serialize>(before: &T, after: &T, except: &str) -> Vec<String> {
-    let (before, after) = (fields(before, except), fields(after, except));
+    let (before, after) = (spec_fields(before, except), spec_fields(after, except));
     let paths: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let changes = paths.into_iter().filter_map(|path| {
         let (old, new) = (before.get(path), after.get(path));
@@ -135,24 +135,28 @@ fn field_changes<T: Serialize>(before: &T, after: &T, except: &str) -> Vec<Strin
                     _ => "changed",
                 }
             )),
-            _ => Some(format!("{path}: {} -> {}", shown(old), shown(new))),
+            _ => Some(format!(
+                "{path}: {} -> {}",
+                format_on_one_line(old),
+                format_on_one_line(new)
+            )),
         }
     });
-    limited(changes.collect(), "fields")
+    truncate_list(changes.collect(), "fields")
 }
 
-fn fields<T: Serialize>(spec: &T, except: &str) -> BTreeMap<String, String> {
+fn spec_fields<T: Serialize>(spec: &T, except: &str) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
     if let Ok(Value::Object(top)) = serde_json::to_value(spec) {
         for (key, value) in top.iter().filter(|(key, _)| *key != except) {
-            flatten(key, value, &mut fields);
+            flatten_settings(key, value, &mut fields);
         }
     }
     fields
 }
 
 /// A value on one line.
-fn shown(value: Option<&String>) -> String {
+fn format_on_one_line(value: Option<&String>) -> String {
     let Some(value) = value else {
         return "none".to_owned();
     };
@@ -169,7 +173,7 @@ fn shown(value: Option<&String>) -> String {
     }
 }
 
-fn limited(mut parts: Vec<String>, what: &str) -> Vec<String> {
+fn truncate_list(mut parts: Vec<String>, what: &str) -> Vec<String> {
     let more = parts.len().saturating_sub(NAMED_MAX);
     if more > 0 {
         parts.truncate(NAMED_MAX);

@@ -77,7 +77,7 @@ pub(super) fn check_count(count: usize) -> Result<(), CommandRejection> {
 }
 
 /// Checks that all updates can be applied, and returns the new number of refs.
-pub(super) fn check(
+pub(super) fn check_updates(
     ledger: &Ledger,
     repository: &str,
     count: usize,
@@ -95,7 +95,7 @@ pub(super) fn check(
             let why = format!("cannot update ref '{name}': its object id is no SHA-1");
             return Err(CommandRejection::Forbidden(why));
         }
-        if let Some(why) = conflict(ledger, repository, name, update, updates) {
+        if let Some(why) = update_conflict(ledger, repository, name, update, updates) {
             let why = format!("cannot lock ref '{name}': {why}");
             return Err(CommandRejection::WrongState(why));
         }
@@ -106,13 +106,13 @@ pub(super) fn check(
 }
 
 /// Applies all updates or none, and returns the new number of refs.
-pub(super) fn update(
+pub(super) fn apply_updates(
     ledger: &mut Ledger,
     repository: &str,
     count: usize,
     updates: BTreeMap<String, HostedRefUpdate>,
 ) -> Result<usize, CommandRejection> {
-    let count = check(ledger, repository, count, &updates)?;
+    let count = check_updates(ledger, repository, count, &updates)?;
     for (name, update) in updates {
         let key = (repository.to_owned(), name);
         match update.new {
@@ -124,7 +124,7 @@ pub(super) fn update(
 }
 
 /// Why one update cannot be applied together with `all`.
-fn conflict(
+fn update_conflict(
     ledger: &Ledger,
     repository: &str,
     name: &str,

@@ -121,7 +121,10 @@ impl ConcurrencyGroups {
         id: RunId,
         regrouped: &mut BTreeSet<GroupKey>,
     ) {
-        let now = ledger.runs.get(&id).and_then(|run| member(ledger, run));
+        let now = ledger
+            .runs
+            .get(&id)
+            .and_then(|run| group_membership(ledger, run));
         if self.members.get(&id) == now.as_ref() {
             return;
         }
@@ -167,7 +170,7 @@ impl ConcurrencyGroups {
 }
 
 /// A run's group membership, if any.
-fn member(ledger: &Ledger, run: &Run) -> Option<GroupMember> {
+fn group_membership(ledger: &Ledger, run: &Run) -> Option<GroupMember> {
     if run.after.is_some() {
         // The run that it waits for may be in the same group.
         return None;

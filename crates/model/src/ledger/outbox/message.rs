@@ -203,13 +203,13 @@ impl TeamNotice {
 }
 
 /// A text within the limit of one line.
-pub(super) fn bounded(text: &str) -> String {
+pub(super) fn truncate_to_line(text: &str) -> String {
     text.chars().take(LINE_MAX).collect()
 }
 
 /// A text as a reason, unless it is empty.
 pub(super) fn text_reason(text: &str) -> Option<EndReason> {
-    (!text.is_empty()).then(|| EndReason::Text(bounded(text)))
+    (!text.is_empty()).then(|| EndReason::Text(truncate_to_line(text)))
 }
 
 /// A reason within the limit of one line.
@@ -223,5 +223,5 @@ pub(super) fn bounded_reason(reason: Option<&EndReason>) -> Option<EndReason> {
 /// The first details. Workers have already selected the lines around the error.
 pub(super) fn bounded_details(details: &[String]) -> Vec<String> {
     let lines = details.iter().take(DETAILS_MAX);
-    lines.map(|line| bounded(line)).collect()
+    lines.map(|line| truncate_to_line(line)).collect()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::message::{bounded, bounded_details, bounded_reason, text_reason};
+use super::message::{bounded_details, bounded_reason, text_reason, truncate_to_line};
 use super::statuses::standing_of;
 use super::{
     NoticeTopic, OutboxDestination, OutboxKey, OutboxMessage, OutboxSubject, RolloutStanding,
@@ -46,8 +46,12 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
         let run = run.filter(|run| run.version() == Some(version));
         TeamNotice {
             rollout: Some(rollout.id),
-            subject: run.and_then(|run| run.subject.as_deref()).map(bounded),
-            author: run.and_then(|run| run.author.as_deref()).map(bounded),
+            subject: run
+                .and_then(|run| run.subject.as_deref())
+                .map(truncate_to_line),
+            author: run
+                .and_then(|run| run.author.as_deref())
+                .map(truncate_to_line),
             ..of_version(ledger, event, &rollout.team, &rollout.fleet, version)
         }
     };
@@ -91,7 +95,7 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
         ..about(ledger, NotificationEvent::Rollback, undone)
     };
     let topic = NoticeTopic::Rollback(rollout.fleet.clone());
-    announce(ledger, cx, &topic, &notice);
+    announce_notice(ledger, cx, &topic, &notice);
 }
 
 /// Announces that the version of a fleet is revoked.
@@ -180,18 +184,18 @@ pub(super) fn run_finished(ledger: &mut Ledger, cx: &ApplyContext, run: &Run) {
     };
     let notice = TeamNotice {
         repository: Some(name.clone()),
-        branch: Some(bounded(branch)),
+        branch: Some(truncate_to_line(branch)),
         commit: run.origin.commit().map(str::to_owned),
-        subject: run.subject.as_deref().map(bounded),
-        author: run.author.as_deref().map(bounded),
+        subject: run.subject.as_deref().map(truncate_to_line),
+        author: run.author.as_deref().map(truncate_to_line),
         run: Some(run.id),
         reason: bounded_reason(run.reason.as_ref()).filter(|_| is_broken),
         details: bounded_details(&run.details),
         ..TeamNotice::new(event, run.team.clone())
     };
     // A rule that wants only one of the two events may still hold the other.
-    resolve(ledger, cx, &run.team, &topic);
-    announce(ledger, cx, &topic, &notice);
+    resolve_notices(ledger, cx, &run.team, &topic);
+    announce_notice(ledger, cx, &topic, &notice);
 }
 
 /// Forgets the topics of deleted resources, and of teams without rules.
@@ -243,13 +247,13 @@ fn set_condition(
 ) {
     let Some(notice) = notice else {
         if let Some(ended_topic) = ledger.topics.remove(&topic) {
-            resolve(ledger, cx, &ended_topic.team, &topic);
+            resolve_notices(ledger, cx, &ended_topic.team, &topic);
         }
         return;
     };
     let topic_state = ledger.topics.get(&topic);
     if topic_state.is_none_or(|topic_state| topic_state.cause != cause) {
-        announce(ledger, cx, &topic, &notice);
+        announce_notice(ledger, cx, &topic, &notice);
         let state = TopicState {
             team: notice.team,
             is_active: true,
@@ -270,7 +274,12 @@ fn key_of(team: &TeamName, rule: &str, topic: &NoticeTopic) -> OutboxKey {
 }
 
 /// Gives a notice to each rule that wants it.
-fn announce(ledger: &mut Ledger, cx: &ApplyContext, topic: &NoticeTopic, notice: &TeamNotice) {
+fn announce_notice(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    topic: &NoticeTopic,
+    notice: &TeamNotice,
+) {
     let (fleet, repository) = (notice.fleet.as_ref(), notice.repository.as_ref());
     let rules = ledger.rules_of(&notice.team).iter();
     let rules = rules.filter(|rule| rule.wants(notice.event, fleet, repository));
@@ -289,7 +298,7 @@ fn announce(ledger: &mut Ledger, cx: &ApplyContext, topic: &NoticeTopic, notice:
 
 /// Marks the undelivered notices of a condition that has ended. They are still sent, unless the
 /// condition ended within its grace period.
-fn resolve(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName, topic: &NoticeTopic) {
+fn resolve_notices(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName, topic: &NoticeTopic) {
     let rules = ledger.rules_of(team).iter();
     let keys = rules.map(|rule| key_of(team, &rule.name, topic));
     for key in keys.collect::<Vec<_>>() {

@@ -177,7 +177,7 @@ fn update_destination(record: &mut DestinationRecord, outcome: DeliveryOutcome, 
             };
             record.problem = Some(DeliveryProblem {
                 failure,
-                message: super::message::bounded(&message),
+                message: super::message::truncate_to_line(&message),
                 since: previous_problem.map_or(now, |previous_problem| previous_problem.since),
                 count,
             });

@@ -3,7 +3,7 @@
 //! Several runs can build one commit: a retry, or a push of that commit to another branch. The
 //! status shows the newest of them that was not skipped, whatever the order in which they end.
 
-use super::message::{bounded, bounded_details, bounded_reason};
+use super::message::{bounded_details, bounded_reason, truncate_to_line};
 use super::{
     OutboxDestination, OutboxKey, OutboxMessage, OutboxSubject, ReportedRollout, ReportedRun,
     ReportedState, RolloutStanding,
@@ -81,7 +81,10 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
     let mut finished = outbox_entry.and_then(|it| it.finished.clone());
     if matches!(report.state, ReportedState::Ended(_)) {
         open_runs.remove(&report.run);
-        if finished.as_ref().is_none_or(|it| rank(it) < rank(report)) {
+        if finished
+            .as_ref()
+            .is_none_or(|it| run_rank(it) < run_rank(report))
+        {
             finished = Some(Box::new(report.clone()));
         }
     } else {
@@ -90,7 +93,7 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
     let newest = open_runs.iter().rev().find_map(|id| ledger.runs.get(id));
     let open = newest.map(|run| Box::new(report_of(ledger, run, &[], false)));
     let candidates = open.into_iter().chain(finished.clone());
-    let Some(best_candidate) = candidates.max_by_key(|it| rank(it)) else {
+    let Some(best_candidate) = candidates.max_by_key(|it| run_rank(it)) else {
         return;
     };
     let message = OutboxMessage::Run(best_candidate);
@@ -105,7 +108,7 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
 }
 
 /// A skipped run says nothing about its commit, so every other run comes before it.
-fn rank(report: &ReportedRun) -> (bool, RunId) {
+fn run_rank(report: &ReportedRun) -> (bool, RunId) {
     let is_skipped = report.state == ReportedState::Ended(EndStatus::Skipped);
     (!is_skipped, report.run)
 }
@@ -194,7 +197,7 @@ fn failed_step(tasks: &[Task]) -> Option<String> {
     let steps = tasks.iter().flat_map(|task| &task.steps);
     let mut stopped = steps.filter(|step| matches!(step.phase, StepPhase::Stopped { .. }));
     let only = stopped.next().filter(|_| stopped.next().is_none())?;
-    Some(bounded(&only.title))
+    Some(truncate_to_line(&only.title))
 }
 
 /// How far a rollout has come.

@@ -29,7 +29,7 @@ pub(in crate::ledger) fn describe_change(
         let missing = these.gates.iter().filter(is_missing);
         changes.extend(missing.map(|gate| format!("{verb} gate {}", describe_gate(gate))));
     }
-    let (old, new) = (settings(old), settings(new));
+    let (old, new) = (settings_by_path(old), settings_by_path(new));
     for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
         let [old, new] = [&old, &new].map(|side| side.get(key).map_or("none", String::as_str));
         if old != new {
@@ -43,7 +43,7 @@ pub(in crate::ledger) fn describe_change(
 }
 
 /// Everything but the gates, by path.
-fn settings(policy: &FleetPolicy) -> BTreeMap<String, String> {
+fn settings_by_path(policy: &FleetPolicy) -> BTreeMap<String, String> {
     let after = policy.after.as_ref().map(PrecedingFleet::describe);
     let sources = policy.sources.as_ref().map(AcceptedSources::describe);
     let on_failure = Some(policy.on_failure.as_str().to_owned());
@@ -55,16 +55,16 @@ fn settings(policy: &FleetPolicy) -> BTreeMap<String, String> {
     let fields = fields.into_iter();
     let fields = fields.filter_map(|(key, value)| Some((key.to_owned(), value?)));
     let mut settings: BTreeMap<String, String> = fields.collect();
-    flatten("strategy", &stored(&policy.strategy), &mut settings);
+    flatten_settings("strategy", &strategy_json(&policy.strategy), &mut settings);
     settings
 }
 
-fn stored(strategy: &RolloutStrategy) -> Value {
+fn strategy_json(strategy: &RolloutStrategy) -> Value {
     serde_json::to_value(strategy).expect("a strategy is plain data")
 }
 
 /// Adds each value below `path` to `settings`, under its own path.
-pub(in crate::ledger) fn flatten(
+pub(in crate::ledger) fn flatten_settings(
     path: &str,
     value: &Value,
     settings: &mut BTreeMap<String, String>,
@@ -73,12 +73,12 @@ pub(in crate::ledger) fn flatten(
         Value::Null => {}
         Value::Object(fields) => {
             for (key, field) in fields {
-                flatten(&format!("{path}.{key}"), field, settings);
+                flatten_settings(&format!("{path}.{key}"), field, settings);
             }
         }
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                flatten(&format!("{path}[{index}]"), item, settings);
+                flatten_settings(&format!("{path}[{index}]"), item, settings);
             }
         }
         Value::String(text) => drop(settings.insert(path.to_owned(), text.clone())),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ReorganizationPlan, refile_values, unknown};
+use super::{ReorganizationPlan, not_found_error, refile_values};
 use crate::ledger::former_names::FormerName;
 use crate::ledger::obstacles::Obstacles;
 use crate::ledger::{ApplyContext, CommandRejection, Ledger, metering};
@@ -24,7 +24,7 @@ pub(super) fn check(
     }
     ledger.check_not_renamed(team.as_str())?;
     if !ledger.teams.contains(team) {
-        return Err(unknown("team", team.as_str()));
+        return Err(not_found_error("team", team.as_str()));
     }
     let mut obstacles = Obstacles::default();
     if ledger.current_team(to) != team {
@@ -84,7 +84,7 @@ pub(super) fn apply(ledger: &mut Ledger, cx: &ApplyContext, from: &TeamName, to:
     rename_work(ledger, from, to);
     rename_grants(ledger, from, to);
     ledger.rename_in_outbox(from, to);
-    metering::rename(ledger, from, to);
+    metering::rename_team_usage(ledger, from, to);
 }
 
 fn record_names(ledger: &mut Ledger, from: &TeamName, to: &TeamName) {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ReorganizationPlan, unknown};
+use super::{ReorganizationPlan, not_found_error};
 use crate::ledger::obstacles::Obstacles;
 use crate::ledger::{
     CommandRejection, FleetRecord, Ledger, OutboxDestination, OutboxKey, OutboxSubject, Run,
@@ -58,9 +58,9 @@ impl MoveSelection {
     ) -> Result<Option<MoveSelection>, CommandRejection> {
         let to = ledger.current_team(to);
         let from = ledger.owner_of(kind, key);
-        let from = from.ok_or_else(|| unknown(kind.as_str(), key))?;
+        let from = from.ok_or_else(|| not_found_error(kind.as_str(), key))?;
         if !ledger.teams.contains(to) {
-            return Err(unknown("team", to.as_str()));
+            return Err(not_found_error("team", to.as_str()));
         }
         if from == to {
             return Ok(None);
@@ -216,7 +216,7 @@ impl MoveSelection {
             let is_taken = ledger.owner_of(kind, &rival) == Some(to)
                 || (kind == ScopedKind::Image && rival != key && rival.parse().is_ok_and(is_used));
             if is_taken {
-                let (kind, name) = (kind.as_str(), scoped::bare(key));
+                let (kind, name) = (kind.as_str(), scoped::strip_team(key));
                 obstacles.add(format!("team `{to}` has its own {kind} `{name}`"));
             } else if kind == ScopedKind::Fleet && ledger.owner_of_left_disks(&rival) == Some(to) {
                 obstacles.add(format!(

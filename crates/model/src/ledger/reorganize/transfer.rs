@@ -5,7 +5,7 @@ use super::selection::MoveSelection;
 use crate::ledger::{ApplyContext, Ledger, NoticeTopic, ScopedKind, SecretScope, SecretVersionId};
 use crate::names::{ImageName, TeamName};
 
-pub(super) fn apply(ledger: &mut Ledger, cx: &ApplyContext, selection: &MoveSelection) {
+pub(super) fn move_selection(ledger: &mut Ledger, cx: &ApplyContext, selection: &MoveSelection) {
     let (from, to) = (&selection.from, &selection.to);
     for key in &selection.images {
         move_image(ledger, key, to);

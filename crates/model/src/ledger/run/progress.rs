@@ -45,9 +45,9 @@ pub(super) fn start_ready_stages(
     mut reused_steps: Option<Vec<StepRecord>>,
 ) {
     let run = open_run(ledger, id);
-    let ready = stage::ready(&run.stages);
+    let ready = stage::ready_stages(&run.stages);
     if ready.is_empty() && !run.stages.iter().any(stage::RunStage::is_running) {
-        return finish(ledger, cx, id);
+        return finish_run(ledger, cx, id);
     }
     // A stage can fail as it starts. The run must not end then, while others have yet to start.
     for position in &ready {
@@ -66,7 +66,7 @@ pub(super) fn start_ready_stages(
             StageKind::Bake => {
                 let steps = reused_steps.take();
                 let steps = steps.unwrap_or_else(|| bake_steps(pipeline_of(run)));
-                if !dependency::hold(ledger, cx, id) {
+                if !dependency::hold_for_inputs(ledger, cx, id) {
                     return;
                 }
                 vec![(TaskKind::Bake, steps)]
@@ -168,7 +168,7 @@ fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &Fl
         overridden: None,
         settings: Default::default(),
     };
-    if let Err(rejection) = rollout_start::request(ledger, cx, fleet, request.clone()) {
+    if let Err(rejection) = rollout_start::request_rollout(ledger, cx, fleet, request.clone()) {
         crate::ledger::policy::audit_refusal(ledger, cx, &request, &rejection);
         end_rollout_stage(ledger, cx, id, fleet, Err(rejection.into()));
     }
@@ -244,7 +244,7 @@ fn copy_published(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, position: u
     let copies = &run.stages[position].copies;
     let pending = (!copies.is_empty()).then(|| ReplicaState::Pending(copies.clone()));
     let image = run.image().expect("the publish stage follows the bake");
-    let version = match image::publish(ledger, cx, &run, image.clone(), pending) {
+    let version = match image::publish_version(ledger, cx, &run, image.clone(), pending) {
         Ok(version) => StageOutput::Version(version),
         Err(rejection) => {
             let reason = rejection.to_string();
@@ -267,7 +267,7 @@ fn copy_published(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, position: u
 /// Moves the channel once every region has its full replica.
 fn replicas_completed(ledger: &mut Ledger, cx: &ApplyContext, run: &Run, position: usize) {
     let version = run.version().expect("replicas follow the publish stage");
-    replica::settle(ledger, cx, version, ReplicaState::Complete);
+    replica::settle_replica(ledger, cx, version, ReplicaState::Complete);
     let record = ledger.versions.get(version);
     if record.is_some_and(|record| record.revoked.is_none()) {
         image::advance_channel(ledger, run.id, &pipeline_of(run).publish.channel, version);
@@ -321,7 +321,7 @@ pub(in crate::ledger) fn end_rollout_stage(
 }
 
 /// Ends a run in which no stage is running or can start. Its first failure becomes its reason.
-fn finish(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
+fn finish_run(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
     let run = open_run(ledger, id);
     if run.origin.pull_request().is_some() {
         let reason = ReasonCode::PullRequestPassed;

@@ -48,7 +48,7 @@ pub(in crate::ledger) fn source_problems(
             Some(_) => {}
         }
     }
-    problems.extend(sites::contradiction(ledger, team, pipeline));
+    problems.extend(sites::placement_conflict(ledger, team, pipeline));
     problems
 }
 
@@ -61,7 +61,7 @@ pub(in crate::ledger) fn is_new_pipeline(ledger: &Ledger, id: RunId, image: &Ima
 
 /// In a newest-only group, ends the older runs, or this run if it is the older one. Returns false
 /// in the latter case.
-pub(super) fn supersede(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) -> bool {
+pub(super) fn supersede_older_runs(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) -> bool {
     let run = ledger.runs.get(&id).expect("the caller holds an open run");
     let concurrency = run
         .pipeline
@@ -104,7 +104,7 @@ pub(super) fn source_done(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, sou
     let mut pipeline = source.pipeline;
     if ledger.has(Feature::DefaultBranches) && run.is_trigger_read() {
         if pipeline.team == run.team {
-            reference::define(ledger, cx, id, &StartConditions::of(&pipeline), false);
+            reference::define_triggers(ledger, cx, id, &StartConditions::of(&pipeline), false);
         }
         let reason = ReasonCode::TriggersRead;
         return conclude(ledger, cx, id, EndStatus::Skipped, reason, Vec::new());
@@ -148,7 +148,7 @@ pub(super) fn source_done(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, sou
     if !ledger.has(Feature::DeclaredSchedules) {
         record_triggers(ledger, cx, id);
     }
-    if !supersede(ledger, cx, id) {
+    if !supersede_older_runs(ledger, cx, id) {
         return;
     }
     // Wake runs that were waiting to learn which image this one builds.
@@ -169,7 +169,7 @@ pub(super) fn set_source(
     let is_ordered = ledger.has(Feature::OrderedRollouts);
     let run = open_run(ledger, id);
     run.stores_stages = stores_stages;
-    run.stages = stage::plan(Some(&pipeline), is_ordered);
+    run.stages = stage::plan_stages(Some(&pipeline), is_ordered);
     if run.origin.pull_request().is_some() {
         let mut stages = run.stages.iter();
         let publish = stages.position(|stage| stage.kind == StageKind::Publish);
@@ -187,7 +187,7 @@ fn update_triggers(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
     let own = run.pipeline.as_ref();
     if let Some(pipeline) = own.filter(|pipeline| pipeline.team == run.team) {
         let starts = StartConditions::of(pipeline);
-        reference::define(ledger, cx, id, &starts, true);
+        reference::define_triggers(ledger, cx, id, &starts, true);
     }
 }
 
@@ -200,7 +200,7 @@ pub(in crate::ledger) fn resume_after_dependency(
     // The run uses the current versions of its input images.
     update_triggers(ledger, cx, id);
     // A newer run of its group may have been read in the meantime.
-    supersede(ledger, cx, id);
+    supersede_older_runs(ledger, cx, id);
 }
 
 /// A record for each base and step of the pipeline, by number.

@@ -140,7 +140,7 @@ impl RunStage {
 }
 
 /// The stages of a run, all pending. Until the pipeline is read, there is only the source.
-pub(super) fn plan(pipeline: Option<&Pipeline>, is_ordered: bool) -> Vec<RunStage> {
+pub(super) fn plan_stages(pipeline: Option<&Pipeline>, is_ordered: bool) -> Vec<RunStage> {
     let mut stages = Vec::new();
     let mut add = |kind: StageKind, after: &[usize]| {
         stages.push(RunStage::pending(kind, after));
@@ -165,7 +165,7 @@ pub(super) fn plan(pipeline: Option<&Pipeline>, is_ordered: bool) -> Vec<RunStag
 }
 
 /// The positions of the pending stages whose predecessors have all succeeded.
-pub(super) fn ready(stages: &[RunStage]) -> Vec<usize> {
+pub(super) fn ready_stages(stages: &[RunStage]) -> Vec<usize> {
     let has_succeeded = |position: &usize| stages[*position].output().is_some();
     let is_ready = |position: &usize| {
         let stage = &stages[*position];

@@ -170,7 +170,7 @@ impl StageSummary {
     /// Rebuilds the stages. Those of an open run are exactly what they were. A run that has ended
     /// does not tell which stage was running, nor whether its tests passed unless it published.
     fn expand(self, run: &mut Run) {
-        run.stages = stage::plan(run.pipeline.as_deref(), false);
+        run.stages = stage::plan_stages(run.pipeline.as_deref(), false);
         if let Some(tree) = self.tree {
             run.supply(&StageKind::Source, StageOutput::Tree(tree));
         }

@@ -7,24 +7,27 @@ use crate::feature::Feature;
 use crate::ledger::{AccessToken, CommandRejection, Ledger, UserIdentity};
 use crate::names::TeamName;
 use crate::names::scoped;
-use crate::principal::{AccessVerb, Principal, authorize, same_user};
+use crate::principal::{AccessVerb, Principal, authorize_access, same_user};
 
 /// What a token's name is unique in: its team, or else its user. None for the whole farm.
-fn scope<'a>(team: Option<&'a TeamName>, person: Option<&'a UserIdentity>) -> Option<&'a str> {
+fn token_scope<'a>(
+    team: Option<&'a TeamName>,
+    person: Option<&'a UserIdentity>,
+) -> Option<&'a str> {
     let user = person.map(|person| person.name.as_str());
     team.map(TeamName::as_str).or(user)
 }
 
 fn scope_of(token: &AccessToken) -> Option<&str> {
-    scope(token.principal.team.as_ref(), token.person.as_ref())
+    token_scope(token.principal.team.as_ref(), token.person.as_ref())
 }
 
 /// A key or name without the scope before it.
-fn unscoped<'a>(scope: &str, name: &'a str) -> &'a str {
+fn strip_scope<'a>(scope: &str, name: &'a str) -> &'a str {
     let rest = name.split_at_checked(scope.len());
     let rest = rest.filter(|(prefix, _)| same_user(prefix, scope));
     match rest.and_then(|(_, rest)| rest.strip_prefix('/')) {
-        Some(rest) => unscoped(scope, rest),
+        Some(rest) => strip_scope(scope, rest),
         None => name,
     }
 }
@@ -32,7 +35,7 @@ fn unscoped<'a>(scope: &str, name: &'a str) -> &'a str {
 impl Ledger {
     /// The team of a new token that is called `TEAM/NAME`.
     pub fn team_in_token_name(&self, name: &str) -> Option<TeamName> {
-        let team = self.teams.get(scoped::split(name).0?)?;
+        let team = self.teams.get(scoped::split_team(name).0?)?;
         self.has(Feature::TeamNames).then(|| team.spec.name.clone())
     }
 
@@ -43,19 +46,19 @@ impl Ledger {
         person: Option<&UserIdentity>,
         name: &str,
     ) -> String {
-        let Some(scope) = scope(team, person) else {
+        let Some(scope) = token_scope(team, person) else {
             return name.to_owned();
         };
-        let name = unscoped(scope, name);
+        let name = strip_scope(scope, name);
         let tokens = || self.tokens.iter().map(|(_, token)| token);
         let is_own = |token: &&AccessToken| scope_of(token).is_some_and(|of| same_user(of, scope));
         let mut own = tokens().filter(is_own);
-        if let Some(token) = own.find(|token| unscoped(scope, &token.principal.name) == name) {
+        if let Some(token) = own.find(|token| strip_scope(scope, &token.principal.name) == name) {
             return token.principal.name.clone();
         }
         let mut key = name.to_owned();
         // A token must not look like one of another team.
-        let prefix = scoped::split(name).0;
+        let prefix = scoped::split_team(name).0;
         if prefix.is_some_and(|prefix| self.teams.contains(prefix)) {
             key = format!("{scope}/{key}");
         }
@@ -65,14 +68,14 @@ impl Ledger {
         key
     }
 
-    /// The key of the token that a caller means, by the rules of [`scoped::resolve`].
+    /// The key of the token that a caller means, by the rules of [`scoped::resolve_name`].
     pub(super) fn resolve_token(
         &self,
         who: &Principal,
         text: &str,
     ) -> Result<String, CommandRejection> {
         let is_visible = |token: &&AccessToken| match &token.principal.team {
-            Some(team) => authorize(who, AccessVerb::View, Some(team)).is_ok(),
+            Some(team) => authorize_access(who, AccessVerb::View, Some(team)).is_ok(),
             None => who.is_farm_wide(),
         };
         let mut choices = Vec::new();
@@ -90,9 +93,9 @@ impl Ledger {
             let Some(scope) = scope_of(token) else {
                 continue;
             };
-            if unscoped(scope, key) == text {
+            if strip_scope(scope, key) == text {
                 choices.push(key.clone());
-            } else if unscoped(scope, key) == unscoped(scope, text) {
+            } else if strip_scope(scope, key) == strip_scope(scope, text) {
                 with_scope = Some(key.clone());
             }
         }

@@ -39,7 +39,7 @@ fn add_azure_fleet(world: &mut World) {
         azure: { size: Standard_D2s_v5, \
         subnet: /subscriptions/s/resourceGroups/g/providers/Microsoft.Network/virtualNetworks/n/subnets/a, \
         extensions: [{ name: e, publisher: p, type: t, typeHandlerVersion: '1.0' }] } } }";
-    let mut resources = resource::parse("fleet.yaml", text)
+    let mut resources = resource::parse_resources("fleet.yaml", text)
         .into_result()
         .expect("a fleet");
     world.farm(Command::ApplyResource {

@@ -233,7 +233,7 @@ fn a_branch_beyond_a_limit_is_named_and_stops_no_other() {
 #[test]
 fn only_the_source_task_of_a_current_worker_gets_an_lfs_login() {
     let text = "apiVersion: oast/v1\nkind: Repository\nname: web\nspec:\n  team: payments\n  url: git@git.example:web.git\n  hostKeys: [git.example ssh-ed25519 AAAAC3 comment]\n  lfs: [{ url: 'https://lfs.example/', credentials: { secret: large } }]\n";
-    let parsed = resource::parse("farm.yaml", text).value;
+    let parsed = resource::parse_resources("farm.yaml", text).value;
     let resource = parsed.expect("valid").remove(0);
     let mut world = World::of_version(4);
     world.farm(Command::ApplyResource {
@@ -265,7 +265,7 @@ fn only_the_source_task_of_a_current_worker_gets_an_lfs_login() {
             "  defaultBranch: a\n  branches: [b]\n  hostKeys",
         ),
     ] {
-        let checked = resource::parse("farm.yaml", &text.replace(right, wrong));
+        let checked = resource::parse_resources("farm.yaml", &text.replace(right, wrong));
         assert!(checked.value.is_none(), "{wrong}");
         assert!(!format!("{:?}", checked.problems).contains("hunter2"));
     }

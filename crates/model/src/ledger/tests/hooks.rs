@@ -80,7 +80,7 @@ fn fleet_with(count: u32, keys: &str) -> FleetSpec {
         "{{ apiVersion: oast/v1, kind: Fleet, name: web-prod, spec: {{ team: payments, provider: local, \
          sets: [{{ name: a, count: 2 }}], channel: {{ image: web, channel: candidate }}, {keys} }} }}"
     );
-    let parsed = resource::parse("farm.yaml", &text).into_result();
+    let parsed = resource::parse_resources("farm.yaml", &text).into_result();
     let Ok(Resource::Fleet(spec)) = parsed.map(|mut all| all.remove(0)) else {
         panic!("`{keys}` are not a fleet's keys");
     };

@@ -158,7 +158,7 @@ fn team_file(rules: &str) -> String {
 
 /// The command that gives the team `payments` these rules, and changes nothing else.
 fn rules_command(world: &World, rules: &str) -> Command {
-    let parsed = resource::parse("team.yaml", &team_file(rules)).into_result();
+    let parsed = resource::parse_resources("team.yaml", &team_file(rules)).into_result();
     let Resource::Team(read) = parsed.expect("valid").remove(0) else {
         panic!("not a team");
     };

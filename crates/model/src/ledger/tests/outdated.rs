@@ -64,7 +64,7 @@ fn ready_task(world: &World) -> &Task {
 /// The worker that the scheduler picks for the ready task.
 fn pick(world: &World, workers: &[SchedulableWorker]) -> Option<String> {
     let (pending, rules) = (PendingGrants::default(), SchedulingRules::default());
-    let plan = schedule(&world.ledger, &pending, workers, &rules, world.now);
+    let plan = assign_tasks(&world.ledger, &pending, workers, &rules, world.now);
     plan.grants.first().map(|grant| grant.worker.to_string())
 }
 
@@ -95,7 +95,7 @@ fn baking(step: &str, image: &str) -> World {
     );
     let source = SourceOutput {
         tree: Digest::of(b"tree"),
-        pipeline: crate::pipeline::parse("oast.yaml", &text)
+        pipeline: crate::pipeline::parse_pipeline("oast.yaml", &text)
             .into_result()
             .expect("valid"),
         subject: None,

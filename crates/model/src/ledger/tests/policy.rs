@@ -32,7 +32,7 @@ fn declaration(fleet: &str, count: u32, policy: &str) -> Command {
     let text = format!(
         "{{ apiVersion: oast/v1, kind: Fleet, name: {fleet}, spec: {{ team: payments, provider: local, sets: [{{ name: a, count: {count} }}], listen: \"127.0.0.1:{port}\", serve: {{ port: 80 }}, health: {{ http: {{ port: 80 }} }}, channel: {{ image: web, channel: {channel} }}{policy} }} }}"
     );
-    let parsed = resource::parse("farm.yaml", &text).into_result();
+    let parsed = resource::parse_resources("farm.yaml", &text).into_result();
     Command::ApplyResource {
         resource: Box::new(parsed.expect("a valid fleet").remove(0)),
         expected: None,

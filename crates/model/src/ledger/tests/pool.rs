@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::resource::{SizeRange, TeamQuota, WorkerPoolSpec};
-use crate::schedule::{PoolDemand, needs};
+use crate::schedule::{PoolDemand, pool_demands};
 
 pub(super) fn pool(least: u32, most: u32) -> Command {
     let mut pool = fleet(least);
@@ -76,7 +76,7 @@ fn need(world: &World, workers: u32) -> PoolDemand {
         cordoned: false,
     };
     let sessions: Vec<SchedulableWorker> = (0..workers).map(session).collect();
-    let mut needs = needs(&world.ledger, sessions.iter(), world.now);
+    let mut needs = pool_demands(&world.ledger, sessions.iter(), world.now);
     assert_eq!(needs.len(), 1, "only one fleet is of workers");
     needs.remove(0)
 }

@@ -298,7 +298,11 @@ fn qualified_keys_and_shared_names_survive_a_rename() {
     }
     let record = world.ledger.repositories().get("ads/web").expect("its key");
     let printed = resource::file::to_yaml(&Resource::Repository(record.spec.clone()));
-    assert!(resource::parse("file", &printed).into_result().is_ok());
+    assert!(
+        resource::parse_resources("file", &printed)
+            .into_result()
+            .is_ok()
+    );
 
     assert!(gets_base(&mut world, "sales", "base"));
     for base in ["ads/base", "sales/base"] {
@@ -553,7 +557,7 @@ fn declare_with_disk(
         subnet: /subscriptions/s/resourceGroups/g/providers/Microsoft.Network/virtualNetworks/n/subnets/a, \
         dataDisks: [{{ lun: 0, diskSizeGB: 8, deleteOption: Detach }}] }} }} }}"
     );
-    let parsed = resource::parse("fleet.yaml", &text).into_result();
+    let parsed = resource::parse_resources("fleet.yaml", &text).into_result();
     apply(world, farm_admin(), parsed.expect("a fleet").remove(0))?;
     let key = world.ledger.key_for(ScopedKind::Fleet, &name(team), "db");
     let record = world.ledger.fleets().get(key.as_str());

@@ -189,7 +189,7 @@ fn fleets_that_others_also_manage_must_enable_replacement() {
              health: {{ http: {{ port: 80 }}{health} }}, azure: {{ size: Standard_D2s_v5{azure}, \
              subnet: /subscriptions/s/resourceGroups/g/providers/Microsoft.Network/virtualNetworks/n/subnets/a }} }} }}"
         );
-        match &resource::parse("farm.yaml", &text)
+        match &resource::parse_resources("farm.yaml", &text)
             .into_result()
             .expect("valid")[..]
         {

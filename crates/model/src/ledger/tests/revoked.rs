@@ -1,13 +1,13 @@
 //! Revoked layers, layers that were made twice, and layers that nobody uses.
 
 use super::*;
-use crate::pipeline::parse;
+use crate::pipeline::parse_pipeline;
 use crate::shared::SharedValue;
 
 pub(super) const STEPS: &str = "apiVersion: oast/v1\nname: web\nteam: payments\ntriggers: [{ git: {} }]\nbake:\n  from: debian-12\n  steps:\n    - run: first\n    - run: second\npublish: { image: web, channel: candidate }\n";
 
 pub(super) fn text_pipeline(text: &str) -> Pipeline {
-    let checked = parse("oast.yaml", text);
+    let checked = parse_pipeline("oast.yaml", text);
     checked.value.expect("a good pipeline")
 }
 

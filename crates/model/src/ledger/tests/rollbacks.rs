@@ -103,8 +103,8 @@ fn a_rollback_returns_to_the_stable_version_from_every_state_of_a_rollout() {
             }
             let reason = active(&world).reason.as_deref();
             assert_eq!(reason, Some("rollback to web:2 by ann: checkout errors"));
-            let displayed = crate::wording::reword(reason.unwrap_or_default());
-            let details = crate::ledger::rollback_details(&displayed);
+            let displayed = crate::wording::reword_stored_text(reason.unwrap_or_default());
+            let details = rollback_details(&displayed);
             assert_eq!(details, Some("web:2 by ann: checkout errors"));
             world.settle();
             assert!(world.runs_everywhere(&stable) && is_blocked(&world, 3));

@@ -16,7 +16,7 @@ fn parse(keys: &str) -> Result<resource::FleetSpec, String> {
            health: {{ http: {{ port: 80 }} }}, channel: {{ image: web, channel: candidate }},
            {keys} }} }}"
     );
-    let checked = resource::parse("farm.yaml", &text);
+    let checked = resource::parse_resources("farm.yaml", &text);
     match checked.value.and_then(|mut found| found.pop()) {
         Some(Resource::Fleet(spec)) => Ok(spec),
         _ => Err(format!("{:?}", checked.problems)),

@@ -12,7 +12,7 @@ fn parse(keys: &str) -> Result<FleetSpec, String> {
         "{{ apiVersion: oast/v1, kind: Fleet, name: web-prod, spec: {{ team: payments, provider: local, \
          sets: [{{ name: a, count: 2 }}], channel: {{ image: web, channel: candidate }}, {keys} }} }}"
     );
-    match resource::parse("farm.yaml", &text)
+    match resource::parse_resources("farm.yaml", &text)
         .into_result()
         .map(|mut all| all.remove(0))
     {

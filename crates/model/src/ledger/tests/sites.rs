@@ -11,7 +11,7 @@ const PUBLISH: &str = "publish: { image: web, channel: stable }";
 
 pub(super) fn team(keys: &str) -> Result<Resource, String> {
     let text = format!("{{ apiVersion: oast/v1, kind: Team, name: payments, spec: {{ {keys} }} }}");
-    let checked = resource::parse("farm.yaml", &text);
+    let checked = resource::parse_resources("farm.yaml", &text);
     let found = checked.value.and_then(|mut found| found.pop());
     found.ok_or_else(|| format!("{:?}", checked.problems))
 }
@@ -59,7 +59,9 @@ fn start(world: &mut World, called: &str, region: &str, labels: &[&str]) -> Sche
 pub(super) fn record(world: &mut World) {
     start(world, "placed", "eu", &["pci"]);
     let text = "{ apiVersion: oast/v1, kind: Team, name: placed, spec: { placement: { regions: [eu], labels: [pci], workers: [placed] }, quota: { instances: 3, storage: 1GiB } } }";
-    let mut found = resource::parse("farm.yaml", text).value.expect("a team");
+    let mut found = resource::parse_resources("farm.yaml", text)
+        .value
+        .expect("a team");
     world.farm(Command::ApplyResource {
         resource: Box::new(found.remove(0)),
         expected: None,
@@ -80,7 +82,7 @@ fn ready_task(world: &World) -> &Task {
 
 fn pick(world: &World, workers: &[SchedulableWorker]) -> Option<String> {
     let (pending, rules) = (PendingGrants::default(), SchedulingRules::default());
-    let plan = schedule(&world.ledger, &pending, workers, &rules, world.now);
+    let plan = assign_tasks(&world.ledger, &pending, workers, &rules, world.now);
     plan.grants.first().map(|grant| grant.worker.to_string())
 }
 

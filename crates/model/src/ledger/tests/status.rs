@@ -28,7 +28,7 @@ fn awaiting_approval() -> (World, RolloutId) {
     let text = "apiVersion: oast/v1\nname: web\nteam: payments\nbake: { from: debian-12 }\n\
         publish: { image: web, channel: candidate }\n\
         rollout: [{ fleet: web-prod, gates: [{ approval: { people: 1 } }] }]\n";
-    let parsed = crate::pipeline::parse("oast.yaml", text).value;
+    let parsed = crate::pipeline::parse_pipeline("oast.yaml", text).value;
     world.rollouts[0].gates = parsed.expect("a pipeline").rollout.remove(0).gates;
     assert!(matches!(
         world.rollouts[0].gates[..],

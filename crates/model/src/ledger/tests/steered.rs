@@ -3,7 +3,7 @@
 use super::*;
 use crate::fleet::RegionHeadroom;
 use crate::pipeline::{ApprovalGate, CanaryStep, RolloutGate, WindowGate};
-use crate::rollout::{RolloutWait, WaitContext, windows};
+use crate::rollout::{RolloutWait, WaitContext, evaluate_window_gates};
 use crate::units::CountOrPercent;
 
 fn person(who: &str) -> Principal {
@@ -68,7 +68,7 @@ fn told(world: &World) -> String {
     };
     let around = WaitContext {
         frozen: world.ledger.frozen(&rollout.fleet),
-        windows: &windows(&rollout.gates, world.now),
+        windows: &evaluate_window_gates(&rollout.gates, world.now),
         seen: Some(&world.seen),
         now: world.now,
     };

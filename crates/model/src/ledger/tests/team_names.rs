@@ -167,7 +167,7 @@ fn a_pipeline_builds_on_its_own_teams_image() {
 #[test]
 fn a_file_names_only_its_own_team() {
     let text = STEPS.replace("image: web", "image: ads/web");
-    let problems = crate::pipeline::parse("oast.yaml", &text).problems;
+    let problems = crate::pipeline::parse_pipeline("oast.yaml", &text).problems;
     assert!(problems[0].to_string().contains("names team `ads`"));
 
     let document = |team: &str, prefix: &str| {
@@ -177,9 +177,9 @@ fn a_file_names_only_its_own_team() {
     };
     let both = format!("{}---\n{}", document("ads", "ads/"), document("ops", ""));
     let expected = ["ads", "ops"].map(|team| repository("web", team, "farm:site"));
-    let parsed = resource::parse("farm.yaml", &both).value;
+    let parsed = resource::parse_resources("farm.yaml", &both).value;
     assert_eq!(parsed, Some(expected.map(Resource::Repository).into()));
-    let foreign = resource::parse("farm.yaml", &document("ops", "ads/"));
+    let foreign = resource::parse_resources("farm.yaml", &document("ops", "ads/"));
     assert_eq!((foreign.value, foreign.problems.len()), (None, 2));
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 use crate::document::CheckedDocument;
-use crate::pipeline::{file, parse};
+use crate::pipeline::{file, parse_pipeline};
 
 const LINUX: &str = "debian-13";
 const WINDOWS: &str = "{ azure: { publisher: a, offer: b, sku: c, os: windows } }";
@@ -19,7 +19,7 @@ fn parsed(from: &str, keys: &str) -> CheckedDocument<Pipeline> {
         "apiVersion: oast/v1\nname: till\nteam: shop\nbake: {{ from: {from} }}\n\
          publish: {{ image: till, channel: stable }}\n{keys}\n"
     );
-    parse("oast.yaml", &text)
+    parse_pipeline("oast.yaml", &text)
 }
 
 fn assert_rejected(from: &str, keys: &str, expected: &str) {
@@ -41,7 +41,7 @@ fn an_app_has_defaults_needs_version_four_and_is_printed_as_it_was_read() {
     assert_eq!(app.stop_timeout(), TimeSpan::from_secs(120));
     assert_eq!(app.commands["migrate"].timeout, APP_COMMAND_TIMEOUT);
     assert_eq!(pipeline.since(), 4);
-    let again = parse("oast.yaml", &file::to_yaml(&pipeline));
+    let again = parse_pipeline("oast.yaml", &file::to_yaml(&pipeline));
     assert_eq!(again.value, Some(pipeline));
 }
 
@@ -166,7 +166,7 @@ fn services_and_commands_run_in_stages() {
     prune: { command: prune }
 ";
     let mut pipeline = parsed(STAGES, app).into_result().expect("valid");
-    let again = parse("oast.yaml", &file::to_yaml(&pipeline));
+    let again = parse_pipeline("oast.yaml", &file::to_yaml(&pipeline));
     assert_eq!(again.value.as_ref(), Some(&pipeline));
     expand_app(&mut pipeline);
     let app = pipeline.bake.app().expect("the last step");

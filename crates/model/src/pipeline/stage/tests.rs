@@ -6,7 +6,7 @@ fn read(bake: &str) -> Result<Pipeline, Vec<Diagnostic>> {
     let text = format!(
         "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n{bake}publish: {{ image: web, channel: stable }}\n"
     );
-    parse("oast.yaml", &text).into_result()
+    parse_pipeline("oast.yaml", &text).into_result()
 }
 
 fn problem(bake: &str) -> String {
@@ -78,7 +78,7 @@ fn a_policy_adds_its_steps_to_the_image_alone() {
     let policies = parse_policies("policies.yaml", text).into_result().unwrap();
     let mut pipeline = read(THREE).unwrap();
     let stages = pipeline.bake.stages.clone();
-    policy::inject(&mut pipeline, &policies);
+    policy::inject_policy_steps(&mut pipeline, &policies);
     assert_eq!(pipeline.bake.stages, stages);
     assert_eq!(pipeline.bake.steps[0].title(), "policy audit: run audit");
 }
@@ -107,8 +107,8 @@ fn a_stage_takes_the_mirror_of_its_distribution_and_the_sources_of_its_release()
 #[test]
 fn inputs_reach_the_steps_of_stages() {
     let text = "apiVersion: oast/v1\nname: web\nteam: shop\ninputs: { dir: { default: src } }\nbake:\n  stages: { build: { from: scratch, steps: [{ workdir: \"/${{ inputs.dir }}\" }] } }\n  from: debian-13\npublish: { image: web, channel: stable }\n";
-    let pipeline = parse("oast.yaml", text).into_result().unwrap();
-    let filled = resolve(&pipeline, &BTreeMap::new()).unwrap();
+    let pipeline = parse_pipeline("oast.yaml", text).into_result().unwrap();
+    let filled = resolve_inputs(&pipeline, &BTreeMap::new()).unwrap();
     assert_eq!(filled.bake.stages[0].steps[0].title(), "workdir /src");
 }
 

@@ -112,8 +112,8 @@ fn check_paths(reader: &mut DocumentReader, node: &YamlNode, play: &AnsibleStep)
     if !is_inside(&play.playbook) && !folder.contains("${{") {
         let message = format!(
             "the playbook `{}` is not in `{}`, the only directory that the play can access",
-            shorten(&play.playbook),
-            shorten(folder)
+            shorten_for_message(&play.playbook),
+            shorten_for_message(folder)
         );
         let place = node.place_of("playbook");
         reader.error_hint(
@@ -134,7 +134,7 @@ fn read_tag(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     reader.error(
         DiagnosticCode::Text,
         node.place,
-        format!("`{}` is not a tag", shorten(tag)),
+        format!("`{}` is not a tag", shorten_for_message(tag)),
     );
     None
 }

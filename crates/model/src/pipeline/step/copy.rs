@@ -385,7 +385,7 @@ fn read_mode(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
         _ => {
             let message = format!(
                 "`{}` is not a mode: use octal digits, such as \"0644\"",
-                shorten(text)
+                shorten_for_message(text)
             );
             reader.error(DiagnosticCode::Text, node.place, message);
             None

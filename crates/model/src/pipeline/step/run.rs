@@ -48,7 +48,7 @@ pub struct RunStep {
     pub command: String,
     /// Absolute path of the interpreter, with its arguments. Default: the script's `#!` line,
     /// otherwise `/bin/sh -e`.
-    #[key(FixedText(read_shell), default = SHELL.to_owned(), omit = SHELL, extend = matching("^/"))]
+    #[key(FixedText(read_shell), default = SHELL.to_owned(), omit = SHELL, extend = pattern_schema("^/"))]
     pub shell: String,
     /// Maximum duration of the step.
     #[key(STEP_DURATION, default = RUN_TIMEOUT)]
@@ -265,7 +265,10 @@ fn read_shell(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if text.starts_with('/') {
         return Some(text.to_owned());
     }
-    let message = format!("the shell `{}` is not an absolute path", shorten(text));
+    let message = format!(
+        "the shell `{}` is not an absolute path",
+        shorten_for_message(text)
+    );
     let hint = format!("write `{SHELL}` or `/bin/bash -e`");
     reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     None
@@ -287,7 +290,7 @@ fn read_cache(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     reader.error(
         DiagnosticCode::Path,
         node.place,
-        format!("`{}` {wrong}", shorten(path)),
+        format!("`{}` {wrong}", shorten_for_message(path)),
     );
     None
 }
@@ -307,8 +310,8 @@ fn read_caches(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<Strin
     if let Some((inner, outer)) = within {
         let message = format!(
             "the cache `{}` is inside the cache `{}`",
-            shorten(inner),
-            shorten(outer)
+            shorten_for_message(inner),
+            shorten_for_message(outer)
         );
         reader.error_hint(
             DiagnosticCode::Contradiction,

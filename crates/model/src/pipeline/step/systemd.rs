@@ -79,7 +79,7 @@ fn check_units(reader: &mut DocumentReader, node: &YamlNode, systemd: &SystemdSt
     if let Some(unit) = both {
         let message = format!(
             "`{}` cannot be both enabled and disabled or masked",
-            shorten(unit)
+            shorten_for_message(unit)
         );
         reader.error(DiagnosticCode::Contradiction, node.place, message);
     }
@@ -91,7 +91,7 @@ fn read_unit_file(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
         reader.error(
             DiagnosticCode::Text,
             node.place,
-            format!("`{}` {wrong}", shorten(&path)),
+            format!("`{}` {wrong}", shorten_for_message(&path)),
         );
         return None;
     }
@@ -105,7 +105,7 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     let message = format!(
         "`{}` is not a target, such as multi-user.target",
-        shorten(&target)
+        shorten_for_message(&target)
     );
     reader.error(DiagnosticCode::Text, node.place, message);
     None

@@ -75,7 +75,7 @@ fn work_share(new: &SideCounts, old: &SideCounts) -> f64 {
 }
 
 /// One crash fails, unless the old release crashes about as often.
-pub(super) fn crashes(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
+pub(super) fn judge_crashes(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
     let [new, old] = evidence.since(Duration::ZERO);
     let is_worse = |ours: u64, theirs: u64| {
         let expected = limits.ratio * theirs as f64 * time_share(&new, &old);
@@ -90,7 +90,7 @@ pub(super) fn crashes(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalV
     }
 }
 
-pub(super) fn requests(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
+pub(super) fn judge_requests(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
     let [new, old] = evidence.after_warmup(limits.period);
     if !evidence.has_baseline(limits.period) || old.requests == 0 {
         return SignalVerdict::Fine;
@@ -98,7 +98,7 @@ pub(super) fn requests(evidence: &CanaryEvidence, limits: &Thresholds) -> Signal
     let share = new.requests as f64 / old.requests as f64;
     let allowed = (share, limits.floor * new.requests as f64);
     let why = "more requests fail than on the old release";
-    excess([new.failures, old.failures], allowed, limits, why)
+    judge_excess_errors([new.failures, old.failures], allowed, limits, why)
 }
 
 pub(super) fn error_lines(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
@@ -107,7 +107,7 @@ pub(super) fn error_lines(evidence: &CanaryEvidence, limits: &Thresholds) -> Sig
         return SignalVerdict::Fine;
     }
     let why = "more errors are logged than on the old release";
-    excess(
+    judge_excess_errors(
         [new.lines, old.lines],
         (work_share(&new, &old), 0.0),
         limits,
@@ -116,7 +116,7 @@ pub(super) fn error_lines(evidence: &CanaryEvidence, limits: &Thresholds) -> Sig
 }
 
 /// Compares errors as a Poisson process of bursts, ignoring the batch's largest.
-fn excess(
+fn judge_excess_errors(
     [new, old]: [ErrorTally; 2],
     (share, floor): (f64, f64),
     limits: &Thresholds,
@@ -139,7 +139,7 @@ fn excess(
 }
 
 /// High usage fails once it has lasted for the extended time and has stopped falling.
-pub(super) fn cpu(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
+pub(super) fn judge_cpu(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
     let half = limits.period / 2;
     let high_usage = |halves_ago: u32| {
         let to = evidence.elapsed.checked_sub(half * halves_ago)?;
@@ -159,7 +159,7 @@ pub(super) fn cpu(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdi
 }
 
 /// A leak grows steadily past the old release's level. A cache slows down, or stays below it.
-pub(super) fn memory(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
+pub(super) fn judge_memory(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
     let period = limits.period;
     if evidence.elapsed < period {
         return SignalVerdict::Fine;

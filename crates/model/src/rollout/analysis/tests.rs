@@ -40,7 +40,7 @@ fn parse(keys: &str) -> Result<CompareGate, String> {
            publish: {{ image: web, channel: stable }},
            rollout: [{{ fleet: web, gates: [{{ compare: {keys} }}] }}] }}"
     );
-    let checked = pipeline::parse("oast.yaml", &text);
+    let checked = pipeline::parse_pipeline("oast.yaml", &text);
     match checked
         .value
         .map(|mut file| file.rollout.remove(0).gates.remove(0))

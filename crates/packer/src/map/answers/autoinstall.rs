@@ -3,7 +3,8 @@
 use oast_model::document::{YamlNode, YamlValue};
 
 use super::{
-    AccountPassword, InstallerAnswers, UserAccount, cloud, has_placeholder, keys, texts, yaml_bool,
+    AccountPassword, InstallerAnswers, UserAccount, cloud, has_placeholder, keys, string_list,
+    yaml_bool,
 };
 
 /// Groups of the first user.
@@ -26,7 +27,7 @@ const IDLE: [&str; 12] = [
 ];
 
 /// Reads `user-data` with `autoinstall:`.
-pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
+pub(in crate::map) fn read_autoinstall(document: Option<&YamlNode>) -> InstallerAnswers {
     let mut answers = InstallerAnswers::default();
     let autoinstall = document.and_then(|document| document.get("autoinstall"));
     let Some(YamlValue::Map(entries)) = autoinstall.map(|autoinstall| &autoinstall.value) else {
@@ -44,8 +45,8 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
         answers.warn_about_unknown(&key.text, node);
         let text = || node.scalar().map(str::to_owned);
         match key.text.as_str() {
-            "identity" => identity(node, &mut answers),
-            "ssh" => authorized = ssh(&mut answers, node),
+            "identity" => read_identity(node, &mut answers),
+            "ssh" => authorized = read_ssh_settings(&mut answers, node),
             "locale" => answers.read_locale(node),
             "timezone" if node.scalar() == Some("geoip") => {}
             "timezone" => answers.read_timezone(node),
@@ -83,7 +84,7 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
                     }
                 }
             }
-            "kernel" => kernel(node, &mut answers),
+            "kernel" => check_kernel_choice(node, &mut answers),
             "codecs" | "drivers" | "oem"
                 if node.get("install").and_then(yaml_bool) != Some(true) => {}
             name @ ("drivers" | "oem") => {
@@ -93,7 +94,8 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
                     format!("remove `{name}`, and add the packages that you need to `packages`");
                 answers.warn_with_hint(node, message, &hint);
             }
-            "snaps" if texts(node).is_empty() && !matches!(node.value, YamlValue::List(_)) => {}
+            "snaps"
+                if string_list(node).is_empty() && !matches!(node.value, YamlValue::List(_)) => {}
             "version" => {}
             name if IDLE.contains(&name) => ignored.push(name.to_owned()),
             name if !keys::AUTOINSTALL.has(name) => {
@@ -116,13 +118,13 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
         answers.note_ignored("they are outside `autoinstall`", &others);
     }
     if let Some(first) = autoinstall.and_then(|autoinstall| autoinstall.get("user-data")) {
-        cloud::read(first, &mut answers);
+        cloud::read_cloud_config(first, &mut answers);
     }
     answers
 }
 
 /// The image has the release's generic kernel, so any other choice gets a warning.
-fn kernel(node: &YamlNode, answers: &mut InstallerAnswers) {
+fn check_kernel_choice(node: &YamlNode, answers: &mut InstallerAnswers) {
     for choice in ["package", "flavor"].iter().filter_map(|key| node.get(key)) {
         let name = choice.scalar().unwrap_or_default();
         let flavor = name
@@ -137,7 +139,7 @@ fn kernel(node: &YamlNode, answers: &mut InstallerAnswers) {
     }
 }
 
-fn identity(node: &YamlNode, answers: &mut InstallerAnswers) {
+fn read_identity(node: &YamlNode, answers: &mut InstallerAnswers) {
     let field_text = |name: &str| node.get(name).and_then(YamlNode::scalar);
     let text = |name: &str| {
         let text = field_text(name).filter(|text| !has_placeholder(text));
@@ -153,7 +155,7 @@ fn identity(node: &YamlNode, answers: &mut InstallerAnswers) {
             &["identity.hostname".to_owned()],
         );
     }
-    let groups = node.get("groups").map(texts).unwrap_or_default();
+    let groups = node.get("groups").map(string_list).unwrap_or_default();
     answers
         .people
         .extend(text("username").map(|name| UserAccount {
@@ -167,13 +169,16 @@ fn identity(node: &YamlNode, answers: &mut InstallerAnswers) {
 }
 
 /// Reads the SSH server settings, and returns the first user's keys.
-fn ssh(answers: &mut InstallerAnswers, node: &YamlNode) -> Vec<String> {
+fn read_ssh_settings(answers: &mut InstallerAnswers, node: &YamlNode) -> Vec<String> {
     let says = |name: &str| node.get(name).and_then(yaml_bool);
     if says("install-server") == Some(true) {
         answers.packages.push("openssh-server".to_owned());
         answers.by_password = says("allow-pw");
     }
-    let keys = node.get("authorized-keys").map(texts).unwrap_or_default();
+    let keys = node
+        .get("authorized-keys")
+        .map(string_list)
+        .unwrap_or_default();
     keys.into_iter()
         .filter(|key| !has_placeholder(key))
         .collect()

@@ -8,8 +8,8 @@ use oast_model::document::{YamlNode, YamlValue};
 
 use super::keys;
 use super::{
-    AccountPassword, ELSEWHERE, InstallerAnswers, UserAccount, WrittenFile, has_placeholder, texts,
-    yaml_bool,
+    AccountPassword, ELSEWHERE, InstallerAnswers, UserAccount, WrittenFile, has_placeholder,
+    string_list, yaml_bool,
 };
 use crate::map::python::{self, ScalarKind};
 
@@ -74,7 +74,7 @@ pub(in crate::map) enum UserDataKind {
     Other(&'static str),
 }
 
-pub(in crate::map) fn kind(text: &str) -> UserDataKind {
+pub(in crate::map) fn user_data_kind(text: &str) -> UserDataKind {
     let start: String = text.trim_start().chars().take(64).collect();
     let start = start.to_lowercase();
     let other = OTHERS.iter().find(|(words, _)| start.starts_with(words));
@@ -92,7 +92,7 @@ pub(in crate::map) fn kind(text: &str) -> UserDataKind {
 }
 
 /// Reads a cloud-config map into `answers`.
-pub(in crate::map) fn read(config: &YamlNode, answers: &mut InstallerAnswers) {
+pub(in crate::map) fn read_cloud_config(config: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &config.value else {
         let message = format!(
             "cloud-init expects keys and values here, found {}",
@@ -115,7 +115,7 @@ pub(in crate::map) fn read(config: &YamlNode, answers: &mut InstallerAnswers) {
             "users" => read_users(node, answers),
             "write_files" => {
                 for item in answers.items(name, node) {
-                    file(item, answers);
+                    read_file_entry(item, answers);
                 }
             }
             // Installing packages fetches the lists anyway.
@@ -211,7 +211,11 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
         let text = fields.get(name)?.scalar()?;
         (!has_placeholder(text)).then(|| text.to_owned())
     };
-    let list = |name: &str| fields.get(name).map_or_else(Vec::new, |node| texts(node));
+    let list = |name: &str| {
+        fields
+            .get(name)
+            .map_or_else(Vec::new, |node| string_list(node))
+    };
     if !fields.contains_key("name") {
         return answers.error_at(node, "this user has no `name`", "write `name: web`");
     }
@@ -259,7 +263,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
     });
 }
 
-fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
+fn read_file_entry(node: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &node.value else {
         let message = format!("a file must be a map with a `path`, found {}", node.kind());
         return answers.error_at(node, message, "write `- path: /etc/motd`");
@@ -292,7 +296,7 @@ fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
     };
     let content = match node.get("content") {
         None => Ok(Vec::new()),
-        Some(content) => bytes(content, is_base64).ok_or(content),
+        Some(content) => decode_content(content, is_base64).ok_or(content),
     };
     let content = match content {
         Ok(content) => content,
@@ -304,7 +308,7 @@ fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
     };
     let mode = node
         .get("permissions")
-        .and_then(|mode| permissions(mode, answers));
+        .and_then(|mode| read_file_mode(mode, answers));
     let is_appended = node
         .get("append")
         .is_some_and(|flag| answers.flag("append", flag));
@@ -319,7 +323,7 @@ fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
 }
 
 /// Decodes a file's content.
-fn bytes(content: &YamlNode, is_base64: bool) -> Option<Vec<u8>> {
+fn decode_content(content: &YamlNode, is_base64: bool) -> Option<Vec<u8>> {
     let decoded = |text: &[u8]| {
         let text: Vec<u8> = text
             .iter()
@@ -340,7 +344,7 @@ fn bytes(content: &YamlNode, is_base64: bool) -> Option<Vec<u8>> {
 }
 
 /// A file's mode in octal digits.
-fn permissions(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<String> {
+fn read_file_mode(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<String> {
     let text = node.scalar()?;
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let mode = u32::from_str_radix(digits, 8).ok();
@@ -349,7 +353,7 @@ fn permissions(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<String
         answers.error_at(node, message, "write octal digits in quotes: '0644'");
         return None;
     }
-    if let ScalarKind::Int(number) = python::scalar(node)
+    if let ScalarKind::Int(number) = python::classify_scalar(node)
         && mode.map(i64::from) != Some(number)
     {
         let message = format!(

@@ -1,7 +1,7 @@
 //! The keys that answer files can have, supported or not. They tell a misspelled key from a feature
 //! that Oast lacks.
 
-use oast_model::document::suggest::nearest;
+use oast_model::document::suggest::nearest_match;
 use oast_model::document::{DiagnosticCode, DiagnosticSeverity, TextSpan, YamlNode, YamlValue};
 
 use super::{AnswerRemark, InstallerAnswers};
@@ -96,7 +96,7 @@ impl FormatKeys {
     }
 
     fn nearest(self, name: &str) -> Option<&'static str> {
-        nearest(name, self.names.split_whitespace())
+        nearest_match(name, self.names.split_whitespace())
     }
 
     fn remark(self, name: &str, place: TextSpan, severity: DiagnosticSeverity) -> AnswerRemark {

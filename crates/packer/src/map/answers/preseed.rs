@@ -3,7 +3,9 @@
 
 use oast_model::document::TextSpan;
 
-use super::{AccountPassword, InstallerAnswers, UserAccount, has_placeholder, keys, locale};
+use super::{
+    AccountPassword, InstallerAnswers, UserAccount, complete_locale, has_placeholder, keys,
+};
 
 const FORMAT: &str = "write OWNER QUESTION TYPE VALUE, such as `d-i pkgsel/include string curl`";
 /// What debconf accepts as the third word of a line.
@@ -99,7 +101,7 @@ struct PreseedAccounts {
 }
 
 /// Reads a file of answers, and the words that are typed when the installer starts.
-pub(in crate::map) fn read(text: &str, typed: &[String]) -> InstallerAnswers {
+pub(in crate::map) fn read_preseed(text: &str, typed: &[String]) -> InstallerAnswers {
     let mut answers = InstallerAnswers::default();
     let mut accounts = PreseedAccounts::default();
     let mut ignored: Vec<String> = Vec::new();
@@ -110,7 +112,7 @@ pub(in crate::map) fn read(text: &str, typed: &[String]) -> InstallerAnswers {
                 other => other,
             };
             if question.contains('/') {
-                answer(&mut answers, &mut accounts, ("d-i", question, value));
+                apply_answer(&mut answers, &mut accounts, ("d-i", question, value));
             }
         }
     }
@@ -154,7 +156,7 @@ pub(in crate::map) fn read(text: &str, typed: &[String]) -> InstallerAnswers {
                 );
             }
             let remark_count = answers.remarks.len();
-            answer(&mut answers, &mut accounts, (owner, question, value));
+            apply_answer(&mut answers, &mut accounts, (owner, question, value));
             for remark in &mut answers.remarks[remark_count..] {
                 remark.place = Some(line_span(text, *number));
             }
@@ -211,7 +213,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
     lines
 }
 
-fn answer(
+fn apply_answer(
     answers: &mut InstallerAnswers,
     accounts: &mut PreseedAccounts,
     (owner, question, value): (&str, &str, &str),
@@ -221,7 +223,7 @@ fn answer(
     let names = || value.split(|c: char| c == ',' || c.is_whitespace());
     let names = || names().filter(|name| !name.is_empty()).map(str::to_owned);
     match question {
-        "debian-installer/locale" => answers.locale = locale(value),
+        "debian-installer/locale" => answers.locale = complete_locale(value),
         "time/zone" => answers.zone = known_text(),
         "tasksel/first" => answers.tasks = names().filter(|task| task != "none").collect(),
         // If a question is answered twice, the installer uses the last answer.
@@ -284,13 +286,13 @@ mod tests {
     #[test]
     fn neither_a_comment_nor_a_seen_flag_hides_an_answer() {
         let text = "# old \\\nd-i pkgsel/include string jq\nd-i pkgsel/include seen true\n";
-        assert_eq!(read(text, &[]).packages, ["jq"]);
+        assert_eq!(read_preseed(text, &[]).packages, ["jq"]);
     }
 
     #[test]
     fn of_two_answers_to_a_question_the_last_counts() {
         let text = "d-i preseed/late_command string one\nd-i pkgsel/include string jq\nd-i preseed/late_command string two\nd-i pkgsel/include string curl\n";
-        let answers = read(text, &[]);
+        let answers = read_preseed(text, &[]);
         assert_eq!(answers.commands, ["two"]);
         assert_eq!(answers.packages, ["curl"]);
     }

@@ -105,7 +105,7 @@ fn mentions_any(settings: &BlockSettings, marks: &[&str]) -> bool {
     texts.any(|text| marks.iter().any(|mark| text.contains(mark)))
 }
 
-pub(super) fn firmware(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> VmFirmware {
+pub(super) fn vm_firmware(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> VmFirmware {
     let firmware = settings
         .get("firmware")
         .and_then(|setting| setting.value.to_text());
@@ -121,7 +121,7 @@ pub(super) fn firmware(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -
 }
 
 /// The disk interface, which determines the disk's name in the installer's answers.
-pub(super) fn drive(
+pub(super) fn drive_interface(
     mapper: &mut BuildMapper<'_>,
     settings: &BlockSettings,
 ) -> MapResult<DriveInterface> {

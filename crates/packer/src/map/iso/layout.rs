@@ -69,7 +69,7 @@ pub(super) fn check_layout(text: &str, target: InstallerTarget<'_>) -> Partition
         return PartitionLayout::Fits;
     };
     let changed = if is_kickstart {
-        kickstart(text, target)
+        replace_kickstart_layout(text, target)
     } else if text.contains("partman-auto/") {
         format!("{}{PRESEED}", text.trim_end())
     } else {
@@ -107,7 +107,7 @@ fn single_root_layout(target: InstallerTarget<'_>) -> String {
 }
 
 /// The kickstart with its layout replaced. Its sections, such as scripts, are unchanged.
-fn kickstart(text: &str, target: InstallerTarget<'_>) -> String {
+fn replace_kickstart_layout(text: &str, target: InstallerTarget<'_>) -> String {
     let (mut changed, mut is_inside, mut is_told) = (String::new(), false, false);
     for line in text.lines() {
         if line.starts_with('%') {

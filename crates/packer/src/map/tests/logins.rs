@@ -194,7 +194,7 @@ fn deprovisioning_removes_the_account_and_the_host_keys() {
 
     // Machines then need the unit that generates their keys.
     let text = "apiVersion: oast/v1\nname: web\nteam: demo\nbake: { from: debian-12 }\npublish: { image: web, channel: candidate }\n";
-    let mut bake = oast_model::pipeline::parse("oast.yaml", text)
+    let mut bake = oast_model::pipeline::parse_pipeline("oast.yaml", text)
         .value
         .unwrap()
         .bake;

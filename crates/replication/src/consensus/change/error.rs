@@ -28,7 +28,7 @@ pub enum ChangeError {
     /// No such member.
     #[error(
         "change member {member}: the group has no such member; its members are {}",
-        list(members)
+        format_member_list(members)
     )]
     NoSuchMember {
         /// The member in the request.
@@ -65,8 +65,8 @@ pub enum ChangeError {
     /// The new voters would have no quorum.
     #[error(
         "change the group: the voters would be {}, of which only {} responded recently, and {needed} are needed for a quorum; start the others first, or remove the dead ones",
-        list(voters),
-        list(answered)
+        format_member_list(voters),
+        format_member_list(answered)
     )]
     NoQuorum {
         /// Voters after the change.
@@ -177,7 +177,7 @@ pub enum ChangeError {
     Stopped,
 }
 
-fn list(members: &[u64]) -> String {
+fn format_member_list(members: &[u64]) -> String {
     if members.is_empty() {
         return "none".to_owned();
     }

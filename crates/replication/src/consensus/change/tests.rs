@@ -43,7 +43,7 @@ impl Scene {
     }
 
     fn plan(&self, change: &MembershipChange, answered: &[u64]) -> Result<ChangePlan, ChangeError> {
-        plan(change, "call", &self.change_context(answered))
+        plan_change(change, "call", &self.change_context(answered))
     }
 
     /// What a planned change does when it is committed.
@@ -53,7 +53,8 @@ impl Scene {
             ChangePlan::Note(context, _) => context,
             other => panic!("no entry: {other:?}"),
         };
-        self.members = validate_committed(&read(&context)?, &self.members, &self.conf)?;
+        self.members =
+            validate_committed(&decode_group_change(&context)?, &self.members, &self.conf)?;
         Ok(())
     }
 }
@@ -153,7 +154,7 @@ fn a_learner_that_lags_is_not_promoted_and_the_lag_is_named() {
     let scene = scene();
     let mut change_context = scene.change_context(ALL);
     change_context.matched.insert(4, 100);
-    let refused = plan(&promote_4(None), "", &change_context).unwrap_err();
+    let refused = plan_change(&promote_4(None), "", &change_context).unwrap_err();
     assert_eq!(
         refused,
         ChangeError::Lags {
@@ -164,7 +165,7 @@ fn a_learner_that_lags_is_not_promoted_and_the_lag_is_named() {
     );
     change_context.matched.insert(4, 900);
     assert!(matches!(
-        plan(&promote_4(None), "", &change_context),
+        plan_change(&promote_4(None), "", &change_context),
         Ok(ChangePlan::Configure(..))
     ));
 }
@@ -200,7 +201,7 @@ fn nobody_leaves_while_the_leader_lacks_history_unless_the_disk_is_gone() {
     let mut change_context = scene.change_context(ALL);
     change_context.whole = false;
     for change in [promote_4(Some(3)), remove(3), remove(5)] {
-        let refused = plan(&change, "", &change_context).unwrap_err();
+        let refused = plan_change(&change, "", &change_context).unwrap_err();
         let ChangeError::History { member } = refused else {
             panic!("{change:?}: {refused}");
         };
@@ -217,14 +218,14 @@ fn nobody_leaves_while_the_leader_lacks_history_unless_the_disk_is_gone() {
             },
         };
         assert!(matches!(
-            plan(&gone, "", &change_context),
+            plan_change(&gone, "", &change_context),
             Ok(ChangePlan::Configure(..))
         ));
     }
     // Adding a member loses nothing, and the leader itself leaves only when another one leads.
-    assert!(plan(&promote_4(None), "", &change_context).is_ok());
+    assert!(plan_change(&promote_4(None), "", &change_context).is_ok());
     assert_eq!(
-        plan(&remove(1), "", &change_context),
+        plan_change(&remove(1), "", &change_context),
         Ok(ChangePlan::HandOverFirst(3))
     );
 }
@@ -239,10 +240,10 @@ fn the_leader_hands_over_before_it_leaves() {
     let mut change_context = scene.change_context(ALL);
     change_context.skewed.insert(3, 9_000);
     assert_eq!(
-        plan(&remove(1), "", &change_context),
+        plan_change(&remove(1), "", &change_context),
         Ok(ChangePlan::HandOverFirst(2))
     );
-    let named = plan(&MembershipChange::Transfer(Some(3)), "", &change_context).unwrap_err();
+    let named = plan_change(&MembershipChange::Transfer(Some(3)), "", &change_context).unwrap_err();
     assert_eq!(
         named,
         ChangeError::SkewedHeir {
@@ -259,10 +260,10 @@ fn an_id_is_never_used_again() {
     scene.carry_out(planned).unwrap();
     scene.conf.learners = vec![4];
     scene.members.keep(&scene.conf);
-    let again = plan(&remove(5), "again", &scene.change_context(ALL));
+    let again = plan_change(&remove(5), "again", &scene.change_context(ALL));
     assert_eq!(again.unwrap_err(), ChangeError::Retired { member: 5 });
     // Its address is free again, and gets another id.
-    let planned = plan(
+    let planned = plan_change(
         &MembershipChange::AddLearners(vec![address(5)]),
         "other",
         &scene.change_context(ALL),
@@ -306,20 +307,20 @@ fn a_directory_joins_once_and_may_ask_again() {
         address: address(5),
         stamp,
     };
-    let planned = plan(&ask(7), "", &scene.change_context(ALL));
+    let planned = plan_change(&ask(7), "", &scene.change_context(ALL));
     scene.carry_out(planned).unwrap();
-    let again = plan(&ask(7), "", &scene.change_context(ALL));
+    let again = plan_change(&ask(7), "", &scene.change_context(ALL));
     assert_eq!(
         again,
         Ok(ChangePlan::Done(ChangeOutcome { members: vec![5] }))
     );
-    let wiped = plan(&ask(8), "", &scene.change_context(ALL)).unwrap_err();
+    let wiped = plan_change(&ask(8), "", &scene.change_context(ALL)).unwrap_err();
     assert!(matches!(
         wiped,
         ChangeError::AnotherDirectory { member: 5, .. }
     ));
     // Two directories asked at the same time: the second entry is passed over.
-    let late = bind(5, 8, &address(5));
+    let late = plan_bind(5, 8, &address(5));
     assert!(
         scene
             .carry_out(Ok(late))
@@ -331,16 +332,18 @@ fn a_directory_joins_once_and_may_ask_again() {
 #[test]
 fn a_member_that_moved_is_found_at_its_new_address() {
     let mut scene = scene();
-    scene.carry_out(Ok(bind(2, 102, "moved:1"))).unwrap();
+    scene.carry_out(Ok(plan_bind(2, 102, "moved:1"))).unwrap();
     assert_eq!(scene.members.at("moved:1"), Some(2));
-    let taken = scene.carry_out(Ok(bind(3, 103, "moved:1"))).unwrap_err();
+    let taken = scene
+        .carry_out(Ok(plan_bind(3, 103, "moved:1")))
+        .unwrap_err();
     assert!(taken.contains("member 2's"), "{taken}");
 }
 
 #[test]
 fn a_change_of_a_newer_binary_is_not_understood() {
-    assert!(read(&[]).is_err());
-    assert!(read(&[0xff; 9]).is_err());
+    assert!(decode_group_change(&[]).is_err());
+    assert!(decode_group_change(&[0xff; 9]).is_err());
 }
 
 #[test]

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::chain;
-use crate::consensus::counters::{RaftCounters, count};
+use crate::consensus::counters::{RaftCounters, add_to_counter};
+use crate::consensus::format_error_chain;
 use crate::consensus::machine::{StateMachine, StateView};
 use crate::consensus::open;
 use crate::consensus::replica::{PreparedSnapshot, SnapshotJob};
@@ -93,10 +93,10 @@ impl<R: StateRoot> SnapshotFetcher<R> {
         }
         let file = self.snapshot_store.adopt(&path, offer).map_err(|error| {
             // The data is corrupt, so resuming cannot help.
-            let _ = disk::remove(&path);
-            chain(&error)
+            let _ = disk::remove_if_exists(&path);
+            format_error_chain(&error)
         })?;
-        prepare(self.root.as_ref(), &self.letter.cluster, file, state_dir)
+        prepare_snapshot(self.root.as_ref(), &self.letter.cluster, file, state_dir)
     }
 
     /// Removes partial downloads of other snapshots.
@@ -104,9 +104,9 @@ impl<R: StateRoot> SnapshotFetcher<R> {
         let keep = part_name(offer);
         let listing = std::fs::read_dir(&self.incoming).into_iter().flatten();
         for entry in listing.flatten().filter(|e| e.file_name() != *keep) {
-            if let Err(error) = disk::remove(&entry.path()) {
+            if let Err(error) = disk::remove_if_exists(&entry.path()) {
                 tracing::warn!(
-                    error = chain(&error),
+                    error = format_error_chain(&error),
                     "Failed to remove a partial snapshot."
                 );
             }
@@ -119,13 +119,13 @@ impl<R: StateRoot> SnapshotFetcher<R> {
             .create(true)
             .append(true)
             .open(path)
-            .map_err(|source| chain(&disk::at("open", path)(source)))?;
+            .map_err(|source| format_error_chain(&disk::io_error_at("open", path)(source)))?;
         let mut length = file
             .metadata()
-            .map_err(|source| chain(&disk::at("look at", path)(source)))?
+            .map_err(|source| format_error_chain(&disk::io_error_at("look at", path)(source)))?
             .len();
         if length > 0 {
-            count(&self.counters.snapshots_resumed, 1);
+            add_to_counter(&self.counters.snapshots_resumed, 1);
             tracing::info!(
                 from = self.letter.to,
                 length,
@@ -145,12 +145,12 @@ impl<R: StateRoot> SnapshotFetcher<R> {
                     }
                     file.write_all(piece)?;
                     length += piece.len() as u64;
-                    count(&self.counters.snapshot_bytes_received, piece.len() as u64);
+                    add_to_counter(&self.counters.snapshot_bytes_received, piece.len() as u64);
                     Ok(())
                 });
         // Sync after an interruption too: data counted as received must survive a power loss.
         file.sync_all()
-            .map_err(|e| chain(&disk::at("sync", path)(e)))?;
+            .map_err(|e| format_error_chain(&disk::io_error_at("sync", path)(e)))?;
         match fetched {
             Ok(()) => {}
             Err(SnapshotFetchError::Gone { .. }) => {
@@ -166,7 +166,7 @@ impl<R: StateRoot> SnapshotFetcher<R> {
 ///
 /// # Errors
 /// The reason why the file is unusable.
-pub fn prepare<M: StateMachine, R: StateRoot>(
+pub fn prepare_snapshot<M: StateMachine, R: StateRoot>(
     root: &R,
     cluster: &str,
     file: SnapshotFile,
@@ -175,9 +175,14 @@ pub fn prepare<M: StateMachine, R: StateRoot>(
     if file.header.cluster != cluster {
         return Err(format!("it belongs to farm {}", file.header.cluster));
     }
-    let state = open::restore(root, state_dir, &file).map_err(|error| chain(&error))?;
-    let machine = M::load(&mut state.records().map(|r| r.map_err(|error| chain(&error))))
-        .map_err(|error| chain(&error))?;
+    let state = open::restore_state_store(root, state_dir, &file)
+        .map_err(|error| format_error_chain(&error))?;
+    let machine = M::load(
+        &mut state
+            .records()
+            .map(|r| r.map_err(|error| format_error_chain(&error))),
+    )
+    .map_err(|error| format_error_chain(&error))?;
     if machine.view().digest() != file.header.digest {
         return Err("the loaded state does not match the file's digest".to_owned());
     }
@@ -203,8 +208,12 @@ pub fn make_snapshot<V: StateView>(
     let log_index = header.mark.position.index;
     let snapshot_result = snapshot_store
         .write(header, view.records())
-        .map_err(|error| chain(&error))
-        .and_then(|file| sync().map(|()| file).map_err(|error| chain(&error)));
+        .map_err(|error| format_error_chain(&error))
+        .and_then(|file| {
+            sync()
+                .map(|()| file)
+                .map_err(|error| format_error_chain(&error))
+        });
     match snapshot_result {
         Ok(file) => {
             tracing::info!(log_index, bytes = file.length, "Created a snapshot.");
@@ -223,7 +232,7 @@ pub fn make_snapshot<V: StateView>(
 
 /// Requests the start of a history gap from a peer. Returns nothing if the peer could not provide
 /// it.
-pub(super) fn history(
+pub(super) fn fetch_history(
     transport: &dyn PeerTransport,
     letter: PeerHeader,
     gap: HistoryGap,

@@ -12,7 +12,7 @@ use super::{
     AppliedProposal, CallerTicket, EntryWaiters, ProposeError, ReplicaError, ReplicaOutput,
 };
 use crate::consensus::core::{CommittedEntry, CoreHost, InstalledSnapshot, RaftCore};
-use crate::consensus::counters::{RaftCounters, count};
+use crate::consensus::counters::{RaftCounters, add_to_counter};
 use crate::consensus::entry;
 use crate::consensus::machine::{CommandPosition, StateMachine, StateView as _};
 use crate::store::log::{LogPosition, LogStore};
@@ -138,8 +138,8 @@ impl<M: StateMachine, R: StateRoot> ApplyState<M, R> {
         }
         let entry = entry::decode(index, committed.data).map_err(ReplicaError::Envelope)?;
         self.mark.now_ms = self.mark.now_ms.max(entry.now_ms);
-        count(&self.counters.entries_applied, 1);
-        count(&self.counters.commands_applied, entry.commands.len() as u64);
+        add_to_counter(&self.counters.entries_applied, 1);
+        add_to_counter(&self.counters.commands_applied, entry.commands.len() as u64);
         let mut tickets = tickets.into_iter();
         for (ordinal, logged) in (0..).zip(entry.commands) {
             let command = M::decode(logged.kind, &logged.body)
@@ -152,7 +152,7 @@ impl<M: StateMachine, R: StateRoot> ApplyState<M, R> {
             };
             let answer = self.machine.apply(at, command);
             if let Some(ticket) = tickets.next() {
-                count(&self.counters.proposals_committed, 1);
+                add_to_counter(&self.counters.proposals_committed, 1);
                 let position = LogPosition { index, term };
                 let applied = AppliedProposal {
                     position,
@@ -180,7 +180,7 @@ impl<M: StateMachine, R: StateRoot> CoreHost for ApplyRound<'_, M, R> {
         if messages.is_empty() {
             return;
         }
-        count(&self.side.counters.messages_sent, messages.len() as u64);
+        add_to_counter(&self.side.counters.messages_sent, messages.len() as u64);
         let offers = messages
             .iter()
             .filter(|m| m.get_msg_type() == MessageType::MsgSnapshot);

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::{ClockReading, GossipMessage, RaftReplica, ReplicaError, ReplicaOutput};
 use crate::consensus::change::{self, Wire};
-use crate::consensus::counters::count;
+use crate::consensus::counters::add_to_counter;
 use crate::consensus::machine::StateMachine;
 use crate::store::log::LogStore;
 use crate::store::state::StateRoot;
@@ -42,7 +42,7 @@ pub(super) struct PeerClocks {
     offsets: BTreeMap<u64, (i64, u64)>,
 }
 
-fn signed(ms: u64) -> i64 {
+fn signed_millis(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
@@ -53,7 +53,7 @@ impl PeerClocks {
             return;
         }
         let [request_sent_ms, request_received_ms, reply_sent_ms, now] =
-            [note.echo_ms, note.echo_received_ms, note.wall_ms, now_ms].map(signed);
+            [note.echo_ms, note.echo_received_ms, note.wall_ms, now_ms].map(signed_millis);
         let round_trip = (now - request_sent_ms) - (reply_sent_ms - request_received_ms);
         if (0..=MAX_ROUND_TRIP_MS).contains(&round_trip) {
             let offset = ((request_received_ms - request_sent_ms) + (reply_sent_ms - now)) / 2;
@@ -80,7 +80,7 @@ impl PeerClocks {
 
 /// Our clock minus the median of the voters' clocks, including ours. `None` if fewer than a
 /// majority of them are known, or only ours is.
-fn skew(us: u64, voters: &[u64], offsets: &BTreeMap<u64, i64>) -> Option<i64> {
+fn clock_skew(us: u64, voters: &[u64], offsets: &BTreeMap<u64, i64>) -> Option<i64> {
     if !voters.contains(&us) {
         return None;
     }
@@ -173,7 +173,7 @@ impl StateDigests {
     }
 }
 
-fn hex(digest: &DigestBytes) -> String {
+fn short_hex(digest: &DigestBytes) -> String {
     digest[..8]
         .iter()
         .map(|byte| format!("{byte:02x}"))
@@ -226,7 +226,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     pub(super) fn skew(&self) -> Option<i64> {
         let voters = self.core.meta().map(|meta| &meta.conf_state.voters)?;
         let offsets = self.clocks.fresh(self.ticks);
-        skew(self.side.member(&self.core), voters, &offsets)
+        clock_skew(self.side.member(&self.core), voters, &offsets)
     }
 
     /// Members whose clocks differ from most voters' by more than the limit, with their offsets.
@@ -234,7 +234,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         let Some(ours) = self.skew() else {
             return BTreeMap::new();
         };
-        let limit = signed(self.options.max_skew_ms);
+        let limit = signed_millis(self.options.max_skew_ms);
         let offsets = self.clocks.fresh(self.ticks);
         let theirs = offsets
             .into_iter()
@@ -305,7 +305,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                 break;
             }
             if voters.iter().all(|voter| reports.contains_key(voter)) && *index > digests.compared {
-                count(&self.counters.digests_undecided, 1);
+                add_to_counter(&self.counters.digests_undecided, 1);
                 tracing::error!(
                     log_index = *index,
                     "No majority of the voters has the same state; the correct one cannot be determined."
@@ -318,7 +318,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         if let Some(reports) = digests.reports.get(&index) {
             for (member, theirs) in reports {
                 if *theirs != digest {
-                    count(&self.counters.digests_different, 1);
+                    add_to_counter(&self.counters.digests_different, 1);
                     tracing::error!(
                         member,
                         log_index = index,
@@ -331,7 +331,10 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
             index,
             digest: digest.to_vec().into(),
         });
-        if self.propose_note(change::context("", verdict)).is_ok() {
+        if self
+            .propose_note(change::encode_group_change("", verdict))
+            .is_ok()
+        {
             let digests = &mut self.side.digests;
             digests.judged = index;
             digests.reports.retain(|at, _| *at > index);
@@ -350,15 +353,15 @@ pub(super) fn check_verdict(
         return Ok(());
     };
     match digests.compare(verdict.index, theirs) {
-        Ok(true) => count(&counters.digests_equal, 1),
+        Ok(true) => add_to_counter(&counters.digests_equal, 1),
         Ok(false) => {}
         Err(ours) => {
-            count(&counters.digests_different, 1);
+            add_to_counter(&counters.digests_different, 1);
             return Err(ReplicaError::Diverged {
                 member,
                 index: verdict.index,
-                ours: hex(&ours),
-                theirs: hex(&theirs),
+                ours: short_hex(&ours),
+                theirs: short_hex(&theirs),
             });
         }
     }
@@ -377,24 +380,27 @@ mod tests {
     fn the_member_whose_clock_is_wrong_is_the_one_that_notices() {
         // Member 1 is 2 s ahead of the others.
         assert_eq!(
-            skew(1, &[1, 2, 3], &offsets(&[(2, -2_000), (3, -2_010)])),
+            clock_skew(1, &[1, 2, 3], &offsets(&[(2, -2_000), (3, -2_010)])),
             Some(2_000)
         );
         // Seen from member 2, only member 1 is off.
         assert_eq!(
-            skew(2, &[1, 2, 3], &offsets(&[(1, 2_000), (3, -10)])),
+            clock_skew(2, &[1, 2, 3], &offsets(&[(1, 2_000), (3, -10)])),
             Some(0)
         );
     }
 
     #[test]
     fn nobody_is_blamed_without_a_majority_of_clocks() {
-        assert_eq!(skew(1, &[1, 2], &offsets(&[(2, 9_000)])), Some(0));
-        assert_eq!(skew(1, &[1, 2, 3], &offsets(&[(2, 9_000)])), Some(0));
-        assert_eq!(skew(1, &[1, 2, 3, 4, 5], &offsets(&[(2, 9_000)])), None);
-        assert_eq!(skew(1, &[1], &offsets(&[])), None);
+        assert_eq!(clock_skew(1, &[1, 2], &offsets(&[(2, 9_000)])), Some(0));
+        assert_eq!(clock_skew(1, &[1, 2, 3], &offsets(&[(2, 9_000)])), Some(0));
         assert_eq!(
-            skew(4, &[1, 2, 3], &offsets(&[(2, 9_000), (1, 9_000)])),
+            clock_skew(1, &[1, 2, 3, 4, 5], &offsets(&[(2, 9_000)])),
+            None
+        );
+        assert_eq!(clock_skew(1, &[1], &offsets(&[])), None);
+        assert_eq!(
+            clock_skew(4, &[1, 2, 3], &offsets(&[(2, 9_000), (1, 9_000)])),
             None
         );
     }

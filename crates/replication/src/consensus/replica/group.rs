@@ -182,7 +182,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         if !self.core.leads_with_full_state() {
             return ChangeStart::Sure(Err(ChangeError::NotLeader { leader: None }));
         }
-        let (position, changed) = match change::plan(change, request_id, &change_context) {
+        let (position, changed) = match change::plan_change(change, request_id, &change_context) {
             Err(refusal) => return ChangeStart::Unsure(Err(refusal)),
             Ok(ChangePlan::Done(done)) => return ChangeStart::Unsure(Ok(done)),
             Ok(ChangePlan::HandOver(to)) => {
@@ -218,7 +218,8 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         context: Vec<u8>,
     ) -> Result<LogPosition, ProposalRefusal> {
         let now_ms = self.now_ms(self.time);
-        self.core.propose_note(entry::note(now_ms), context)
+        self.core
+            .propose_note(entry::encode_without_commands(now_ms), context)
     }
 
     /// Handles a member's reported creation stamp and address. The leader appends any new
@@ -243,7 +244,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         };
         let planned = self
             .change_context()
-            .map(|change_context| change::plan(&bind, "", &change_context));
+            .map(|change_context| change::plan_change(&bind, "", &change_context));
         if let Some(Ok(ChangePlan::Note(context, _))) = planned
             && self.propose_note(context).is_ok()
         {

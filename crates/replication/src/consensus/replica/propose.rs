@@ -4,7 +4,7 @@ use oast_types::time::Timestamp;
 
 use super::{CallerTicket, ClockReading, ProposeError, RaftReplica};
 use crate::consensus::core::ProposalRefusal;
-use crate::consensus::counters::count;
+use crate::consensus::counters::add_to_counter;
 use crate::consensus::entry;
 use crate::consensus::machine::{EncodedCommand, StateMachine};
 use crate::store::log::LogStore;
@@ -65,8 +65,8 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         *before = proposed.err();
         match proposed {
             Ok(position) => {
-                count(&self.counters.proposals_accepted, tickets.len() as u64);
-                count(&self.counters.entries_proposed, 1);
+                add_to_counter(&self.counters.proposals_accepted, tickets.len() as u64);
+                add_to_counter(&self.counters.entries_proposed, 1);
                 let waiting = EntryWaiters {
                     term: position.term,
                     tickets,
@@ -85,7 +85,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                         &self.counters.proposals_overloaded,
                     ),
                 };
-                count(counter, tickets.len() as u64);
+                add_to_counter(counter, tickets.len() as u64);
                 for ticket in tickets {
                     self.side.refuse(ticket, error);
                 }

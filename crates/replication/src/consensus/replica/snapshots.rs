@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Message;
 
 use super::{PreparedSnapshot, RaftReplica, ReplicaError, ReplicaOutput, SnapshotJob};
-use crate::consensus::chain;
-use crate::consensus::counters::{count, set};
+use crate::consensus::counters::{add_to_counter, set_gauge};
+use crate::consensus::format_error_chain;
 use crate::consensus::machine::StateMachine;
 use crate::store::log::{LogPosition, LogStore};
 use crate::store::snapshot::{SnapshotFile, SnapshotHeader, SnapshotOffer};
@@ -115,11 +115,11 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     pub fn snapshot_made(&mut self, file: Option<&SnapshotFile>) -> Result<(), ReplicaError> {
         self.snapshot.making = false;
         let Some(file) = file else {
-            count(&self.counters.snapshots_failed, 1);
+            add_to_counter(&self.counters.snapshots_failed, 1);
             return Ok(());
         };
-        count(&self.counters.snapshots_made, 1);
-        set(&self.counters.snapshot_bytes, file.length);
+        add_to_counter(&self.counters.snapshots_made, 1);
+        set_gauge(&self.counters.snapshot_bytes, file.length);
         self.snapshot.length = file.length;
         let position = file.header.mark.position;
         // A snapshot from a peer may have become current meanwhile.
@@ -146,7 +146,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         }
         self.snapshot.kept = false;
         if let Err(error) = self.side.state.fill(first, records) {
-            let error = chain(&error);
+            let error = format_error_chain(&error);
             tracing::warn!(error, "Rejected a peer's history; trying another peer.");
             self.snapshot.fill_after = self.ticks + FILL_RETRY_TICKS;
         }
@@ -162,7 +162,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         match self.side.state.syncer()() {
             Ok(()) => self.snapshot.kept = true,
             Err(error) => {
-                let error = chain(&error);
+                let error = format_error_chain(&error);
                 tracing::warn!(error, "The history could not be made durable.");
             }
         }

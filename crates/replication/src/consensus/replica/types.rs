@@ -30,7 +30,7 @@ pub struct AppliedProposal<A> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not applied. Retry on the leader.
-    #[error("this member is not the leader{}", hint(*leader))]
+    #[error("this member is not the leader{}", leader_hint(*leader))]
     NotLeader {
         /// The known leader, if any.
         leader: Option<u64>,
@@ -58,7 +58,7 @@ pub enum ProposeError {
     Stopped,
 }
 
-fn hint(leader: Option<u64>) -> String {
+fn leader_hint(leader: Option<u64>) -> String {
     leader.map_or_else(
         || ", and no leader is known".to_owned(),
         |id| format!("; the leader is member {id}"),

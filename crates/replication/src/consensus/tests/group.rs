@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use oast_daemon::clock::{Clock, SleepFuture, SystemClock, timeout};
+use oast_daemon::clock::{Clock, SleepFuture, SystemClock, with_timeout};
 use oast_daemon::task::TaskRegistry;
 use oast_types::time::Timestamp;
 
@@ -112,7 +112,7 @@ impl Group {
 
     pub fn try_start(&mut self, member: u64) -> Result<(), MemberOpenError> {
         let setup = self.setup(member);
-        let open = driver::open::<Lists>(setup)?;
+        let open = driver::open_member::<Lists>(setup)?;
         let handle = open.handle();
         self.network.join(handle.clone());
         let running = open.start(self.network.clone()).unwrap();
@@ -237,7 +237,7 @@ impl Group {
         done: impl FnMut(&ReplicaStatus) -> bool,
     ) -> ReplicaStatus {
         let mut status = self.handle(member).status();
-        let waited = timeout(&SystemClock, PATIENCE, status.wait_for(done)).await;
+        let waited = with_timeout(&SystemClock, PATIENCE, status.wait_for(done)).await;
         if let Ok(status) = waited {
             return status.unwrap().clone();
         }

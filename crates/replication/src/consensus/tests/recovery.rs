@@ -247,7 +247,7 @@ async fn a_read_only_directory_and_a_damaged_log_are_refused_with_the_way_out() 
     let snapshots = group.path(1).join("snapshots");
     std::fs::remove_dir_all(&snapshots).unwrap();
     std::fs::write(&snapshots, b"").unwrap();
-    let refused = crate::consensus::chain(&group.try_start(1).unwrap_err());
+    let refused = crate::consensus::format_error_chain(&group.try_start(1).unwrap_err());
     assert!(refused.contains("snapshots"), "{refused}");
     std::fs::remove_file(&snapshots).unwrap();
 
@@ -260,6 +260,6 @@ async fn a_read_only_directory_and_a_damaged_log_are_refused_with_the_way_out() 
     let mut bytes = std::fs::read(&segment).unwrap();
     bytes[..64].fill(0x55);
     std::fs::write(&segment, bytes).unwrap();
-    let refused = crate::consensus::chain(&group.try_start(1).unwrap_err());
+    let refused = crate::consensus::format_error_chain(&group.try_start(1).unwrap_err());
     assert!(refused.contains("add it again under a new id"), "{refused}");
 }

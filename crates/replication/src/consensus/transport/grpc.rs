@@ -22,7 +22,7 @@ mod links;
 mod server;
 
 pub use dial::AddressError;
-pub use join::{MemberJoinError, join};
+pub use join::{MemberJoinError, request_member_id};
 pub use links::{LinkOptions, PeerLinks};
 pub use server::PeerServer;
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use raft::eraftpb::Message;
 
 use super::{PeerTransport, SnapshotFetchError};
-use crate::consensus::core::mix;
+use crate::consensus::core::mix_bits;
 use crate::consensus::handle::{ReceiveError, ReplicaHandle};
 use crate::consensus::machine::StateMachine;
 use crate::consensus::replica::GossipMessage;
@@ -123,7 +123,7 @@ impl<M: StateMachine> MemoryNetwork<M> {
 impl<M: StateMachine> PeerTransport for MemoryNetwork<M> {
     fn send(&self, letter: PeerHeader, messages: Vec<Message>) {
         let mut state = self.state();
-        state.random = mix(state.random);
+        state.random = mix_bits(state.random);
         let dice = state.random % 1000;
         let cut = state.cut.contains(&(letter.from, letter.to));
         let NetworkFaults {

@@ -15,7 +15,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
-use super::super::fault::point;
+use super::super::fault::crash_point;
 use super::{LogMeta, LogStore, LogWrite, RaftLogError};
 use crate::store::disk;
 
@@ -288,9 +288,9 @@ impl LogStore for EngineLog {
         if let Some(index) = truncate {
             batch.add_command(GROUP, Command::Compact { index: index + 1 });
         }
-        point("the log is to be written");
+        crash_point("the log is to be written");
         self.engine.write(batch, write.sync).map_err(failed)?;
-        point("the log was written");
+        crash_point("the log was written");
 
         if write.reset {
             self.tail.clear();

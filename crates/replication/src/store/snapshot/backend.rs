@@ -97,7 +97,7 @@ impl SnapshotSource {
     }
 }
 
-fn lock(files: &Mutex<MemoryFiles>) -> MutexGuard<'_, MemoryFiles> {
+fn lock_files(files: &Mutex<MemoryFiles>) -> MutexGuard<'_, MemoryFiles> {
     files.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -130,7 +130,7 @@ impl SnapshotBackend {
             SnapshotBackend::Memory(files) => {
                 let mut bytes = Vec::new();
                 content(&mut bytes)?;
-                lock(files).insert(path.to_owned(), Arc::new(bytes));
+                lock_files(files).insert(path.to_owned(), Arc::new(bytes));
                 Ok(())
             }
         }
@@ -146,7 +146,7 @@ impl SnapshotBackend {
                 Ok((SnapshotSource::File(reader), length))
             }
             SnapshotBackend::Memory(files) => {
-                let bytes = lock(files).get(path).cloned();
+                let bytes = lock_files(files).get(path).cloned();
                 let bytes = bytes.ok_or(io::ErrorKind::NotFound)?;
                 let length = bytes.len() as u64;
                 Ok((
@@ -161,13 +161,13 @@ impl SnapshotBackend {
     pub(super) fn rename(&self, from: &Path, to: &Path) -> Result<(), FileIoError> {
         match self {
             SnapshotBackend::Directory(directory) => fs::rename(from, to)
-                .map_err(disk::at("rename into place", to))
+                .map_err(disk::io_error_at("rename into place", to))
                 .and_then(|()| disk::sync_dir(directory)),
             SnapshotBackend::Memory(files) => {
-                let mut files = lock(files);
+                let mut files = lock_files(files);
                 let content = files.remove(from).ok_or(io::ErrorKind::NotFound);
-                let bytes =
-                    content.map_err(|kind| disk::at("rename into place", to)(kind.into()))?;
+                let bytes = content
+                    .map_err(|kind| disk::io_error_at("rename into place", to)(kind.into()))?;
                 files.insert(to.to_owned(), bytes);
                 Ok(())
             }
@@ -177,9 +177,9 @@ impl SnapshotBackend {
     /// Removes a file.
     pub(super) fn remove(&self, path: &Path) -> Result<(), FileIoError> {
         match self {
-            SnapshotBackend::Directory(_) => disk::remove(path),
+            SnapshotBackend::Directory(_) => disk::remove_if_exists(path),
             SnapshotBackend::Memory(files) => {
-                lock(files).remove(path);
+                lock_files(files).remove(path);
                 Ok(())
             }
         }
@@ -189,10 +189,11 @@ impl SnapshotBackend {
     pub(super) fn list(&self) -> Result<Vec<PathBuf>, FileIoError> {
         match self {
             SnapshotBackend::Directory(directory) => {
-                let listing = fs::read_dir(directory).map_err(disk::at("list", directory))?;
+                let listing =
+                    fs::read_dir(directory).map_err(disk::io_error_at("list", directory))?;
                 Ok(listing.flatten().map(|entry| entry.path()).collect())
             }
-            SnapshotBackend::Memory(files) => Ok(lock(files).keys().cloned().collect()),
+            SnapshotBackend::Memory(files) => Ok(lock_files(files).keys().cloned().collect()),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
     AppliedMark, HistoryGap, HistoryReader, HistoryTail, StateChanges, StateError, StateRecord,
-    StateRoot, StateStore, StateSyncer, check_fill, tombstone,
+    StateRoot, StateStore, StateSyncer, check_fill, tombstone_of,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,7 @@ struct StateContent {
 
 type SharedContent<T> = Arc<Mutex<T>>;
 
-fn lock<T>(shared: &SharedContent<T>) -> MutexGuard<'_, T> {
+fn lock_content<T>(shared: &SharedContent<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -40,7 +40,7 @@ struct MemoryReader(SharedContent<StateContent>);
 
 impl HistoryReader for MemoryReader {
     fn read(&self, first: u64, max_bytes: usize) -> Result<Vec<Vec<u8>>, StateError> {
-        let content = lock(&self.0);
+        let content = lock_content(&self.0);
         let mut records: Vec<Vec<u8>> = Vec::new();
         let mut bytes = 0;
         for (expected, (number, record)) in (first..).zip(content.history.range(first..)) {
@@ -56,19 +56,19 @@ impl HistoryReader for MemoryReader {
 
 impl StateStore for MemoryState {
     fn mark(&self) -> AppliedMark {
-        lock(&self.live).mark
+        lock_content(&self.live).mark
     }
 
     fn history(&self) -> HistoryTail {
-        lock(&self.live).tail
+        lock_content(&self.live).tail
     }
 
     fn gap(&self) -> Option<HistoryGap> {
-        lock(&self.live).gap
+        lock_content(&self.live).gap
     }
 
     fn write(&mut self, mark: AppliedMark, changes: StateChanges) -> Result<(), StateError> {
-        let mut content = lock(&self.live);
+        let mut content = lock_content(&self.live);
         for (key, value) in changes.records {
             match value {
                 Some(value) => content.records.insert(key, value),
@@ -82,7 +82,7 @@ impl StateStore for MemoryState {
         }
         for number in changes.pruned {
             if let Some(record) = content.history.get_mut(&number) {
-                *record = tombstone(record);
+                *record = tombstone_of(record);
             }
         }
         content.mark = mark;
@@ -90,7 +90,7 @@ impl StateStore for MemoryState {
     }
 
     fn records(&self) -> Box<dyn Iterator<Item = Result<StateRecord, StateError>> + '_> {
-        Box::new(lock(&self.live).records.clone().into_iter().map(Ok))
+        Box::new(lock_content(&self.live).records.clone().into_iter().map(Ok))
     }
 
     fn history_reader(&self) -> Arc<dyn HistoryReader> {
@@ -98,7 +98,7 @@ impl StateStore for MemoryState {
     }
 
     fn fill(&mut self, first: u64, records: Vec<Vec<u8>>) -> Result<(), StateError> {
-        let mut content = lock(&self.live);
+        let mut content = lock_content(&self.live);
         let (gap, reached) = check_fill(content.gap, first, &records)?;
         content.history.extend((first..).zip(records));
         content.gap = (reached != gap.until).then_some(HistoryGap {
@@ -111,8 +111,8 @@ impl StateStore for MemoryState {
     fn syncer(&self) -> StateSyncer {
         let (live, synced) = (self.live.clone(), self.synced.clone());
         Box::new(move || {
-            let content = lock(&live).clone();
-            *lock(&synced) = content;
+            let content = lock_content(&live).clone();
+            *lock_content(&synced) = content;
             Ok(())
         })
     }
@@ -122,14 +122,14 @@ impl StateRoot for MemoryRoot {
     type Store = MemoryState;
 
     fn open(&self, name: &str) -> Result<MemoryState, StateError> {
-        let synced = lock(&self.stores)
+        let synced = lock_content(&self.stores)
             .get(name)
             .cloned()
             .ok_or_else(|| StateError::Damaged {
                 place: name.to_owned(),
                 problem: "it does not exist".to_owned(),
             })?;
-        let content = lock(&synced).clone();
+        let content = lock_content(&synced).clone();
         Ok(MemoryState {
             live: Arc::new(Mutex::new(content)),
             synced,
@@ -161,7 +161,7 @@ impl StateRoot for MemoryRoot {
             history: BTreeMap::new(),
         };
         let synced = Arc::new(Mutex::new(content.clone()));
-        lock(&self.stores).insert(name.to_owned(), synced.clone());
+        lock_content(&self.stores).insert(name.to_owned(), synced.clone());
         Ok(MemoryState {
             live: Arc::new(Mutex::new(content)),
             synced,
@@ -183,7 +183,7 @@ impl StateRoot for MemoryRoot {
     }
 
     fn sweep(&self, current: &str) -> Result<(), StateError> {
-        lock(&self.stores).retain(|name, _| name == current);
+        lock_content(&self.stores).retain(|name, _| name == current);
         Ok(())
     }
 }

@@ -24,7 +24,7 @@ use std::ops::Bound;
 
 use super::StateRecord;
 use crate::store::batch::TreeBatch;
-use crate::store::fault::point;
+use crate::store::fault::crash_point;
 
 const PREFIX_BLOCK: u8 = b'c';
 const PREFIX_PAGE: u8 = b'p';
@@ -32,13 +32,13 @@ const PREFIX_PAGE: u8 = b'p';
 const LEVEL: i32 = 1;
 /// Size at which a page ends. Like all sizes here, it counts uncompressed bytes. sled occasionally
 /// writes 16 values together.
-const PAGE_BYTES: usize = size(32 << 10);
+const PAGE_BYTES: usize = scaled_size(32 << 10);
 /// Size in bytes at which a block ends.
-const BLOCK_BYTES: usize = size(128 << 10);
+const BLOCK_BYTES: usize = scaled_size(128 << 10);
 /// Bytes of blocks per fold. Startup reads this much in addition to the pages.
-const FOLD_BYTES: usize = size(32 << 20);
+const FOLD_BYTES: usize = scaled_size(32 << 20);
 /// Minimum bytes of pages rewritten per write.
-const STEP_BYTES: usize = size(4 << 20);
+const STEP_BYTES: usize = scaled_size(4 << 20);
 /// Bytes rewritten per byte written, so that folding keeps up.
 const STEP_SHARE: usize = 4;
 /// Blocks removed at a time.
@@ -47,7 +47,7 @@ const STEP_BLOCKS: usize = 1024;
 const ENDS: u32 = u32::MAX;
 
 /// Scales sizes down in unit tests, so that their small states still fold.
-const fn size(bytes: usize) -> usize {
+const fn scaled_size(bytes: usize) -> usize {
     if cfg!(test) { bytes >> 8 } else { bytes }
 }
 
@@ -64,7 +64,7 @@ struct KeyChanges {
 impl KeyChanges {
     /// `places` must point to records that have already been parsed successfully.
     fn new(blocks: Vec<Vec<u8>>, mut places: Vec<(usize, usize)>) -> KeyChanges {
-        let key = |place| record(&blocks, place).0;
+        let key = |place| record_at(&blocks, place).0;
         places.sort_unstable_by(|a, b| key(*a).cmp(key(*b)).then(b.cmp(a)));
         places.dedup_by(|older, newest| key(*older) == key(*newest));
         KeyChanges {
@@ -78,13 +78,13 @@ impl Iterator for KeyChanges {
     type Item = KeyChange;
 
     fn next(&mut self) -> Option<KeyChange> {
-        let (key, value) = record(&self.blocks, self.places.next()?);
+        let (key, value) = record_at(&self.blocks, self.places.next()?);
         Some((key.to_vec(), value.map(<[u8]>::to_vec)))
     }
 }
 
-fn record(blocks: &[Vec<u8>], (block, at): (usize, usize)) -> (&[u8], Option<&[u8]>) {
-    read(&mut &blocks[block][at..]).expect("it was read before")
+fn record_at(blocks: &[Vec<u8>], (block, at): (usize, usize)) -> (&[u8], Option<&[u8]>) {
+    take_record(&mut &blocks[block][at..]).expect("it was read before")
 }
 
 /// A tree's records, for use by the single writer thread.
@@ -128,7 +128,7 @@ impl RecordPages {
     ) {
         let mut block = Vec::new();
         for (key, value) in changes {
-            write(&mut block, &key, value.as_deref());
+            append_record(&mut block, &key, value.as_deref());
             if block.len() >= BLOCK_BYTES {
                 self.put_block(batch, std::mem::take(&mut block));
             }
@@ -140,7 +140,7 @@ impl RecordPages {
 
     fn put_block(&mut self, batch: &mut TreeBatch, block: Vec<u8>) {
         self.waiting += block.len();
-        batch.insert(block_key(self.next).as_slice(), compressed(&block));
+        batch.insert(block_key(self.next).as_slice(), compress_records(&block));
         self.next += 1;
     }
 
@@ -169,7 +169,7 @@ impl RecordPages {
             removed += 1;
         }
         batch.apply(&self.db)?;
-        point("blocks were removed");
+        crash_point("blocks were removed");
         if removed == STEP_BLOCKS {
             self.fold = Some(fold);
         }
@@ -187,7 +187,7 @@ impl RecordPages {
 }
 
 /// Writes the records of a new tree, which may be in any order.
-pub(super) fn create(
+pub(super) fn write_new_tree(
     db: &sled::Db,
     records: &mut dyn Iterator<Item = StateRecord>,
 ) -> Result<(), sled::Error> {
@@ -211,7 +211,7 @@ pub(super) fn create(
 }
 
 /// All records in the order of their keys. There must be no concurrent writes.
-pub(super) fn records(
+pub(super) fn all_records(
     db: &sled::Db,
 ) -> Result<impl Iterator<Item = Result<StateRecord, sled::Error>> + use<>, sled::Error> {
     let (changes, ..) = read_blocks(db, usize::MAX)?;
@@ -219,7 +219,7 @@ pub(super) fn records(
         Ok((_, page)) => read_value(&page),
         Err(error) => vec![Err(error)],
     });
-    Ok(merged(pages, changes))
+    Ok(merge_changes(pages, changes))
 }
 
 /// Reads the oldest blocks until they total `most` bytes. Returns their changes, the newest block's
@@ -230,12 +230,12 @@ fn read_blocks(db: &sled::Db, most: usize) -> Result<(KeyChanges, u64, usize), s
     for item in db.scan_prefix([PREFIX_BLOCK]) {
         let (key, block) = item?;
         until = block_number(&key)?;
-        let block = decompressed(&block)?;
+        let block = decompress_records(&block)?;
         bytes += block.len();
         let mut rest = &block[..];
         while !rest.is_empty() {
             places.push((blocks.len(), block.len() - rest.len()));
-            read(&mut rest).ok_or_else(damaged)?;
+            take_record(&mut rest).ok_or_else(damaged_error)?;
         }
         blocks.push(block);
         if bytes >= most {
@@ -246,7 +246,7 @@ fn read_blocks(db: &sled::Db, most: usize) -> Result<(KeyChanges, u64, usize), s
 }
 
 fn read_value(value: &[u8]) -> Vec<Result<StateRecord, sled::Error>> {
-    match decompressed(value) {
+    match decompress_records(value) {
         Ok(page) => read_page(&page),
         Err(error) => vec![Err(error)],
     }
@@ -256,8 +256,8 @@ fn read_page(page: &[u8]) -> Vec<Result<StateRecord, sled::Error>> {
     let mut rest = page;
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let Some((key, Some(value))) = read(&mut rest) else {
-            records.push(Err(damaged()));
+        let Some((key, Some(value))) = take_record(&mut rest) else {
+            records.push(Err(damaged_error()));
             break;
         };
         records.push(Ok((key.to_vec(), value.to_vec())));
@@ -291,35 +291,35 @@ fn write_pages(
         // If its first key was deleted, the page starts with the next key.
         let mut stale = old.map(|(key, _)| key);
         let (mut page, mut begins) = (Vec::new(), Vec::new());
-        for record in merged(records, changes) {
+        for record in merge_changes(records, changes) {
             let (key, value) = record?;
             if page.is_empty() {
                 begins = page_key(&key);
             }
-            write(&mut page, &key, Some(&value));
+            append_record(&mut page, &key, Some(&value));
             if page.len() >= PAGE_BYTES {
                 bytes_written += page.len();
                 stale = stale.filter(|stale| stale[..] != begins[..]);
-                batch.insert(std::mem::take(&mut begins), compressed(&page));
+                batch.insert(std::mem::take(&mut begins), compress_records(&page));
                 page.clear();
             }
         }
         if !page.is_empty() {
             bytes_written += page.len();
             stale = stale.filter(|stale| stale[..] != begins[..]);
-            batch.insert(begins, compressed(&page));
+            batch.insert(begins, compress_records(&page));
         }
         if let Some(stale) = stale {
             batch.remove(stale);
         }
     }
     batch.apply(db)?;
-    point("records were written");
+    crash_point("records were written");
     Ok(())
 }
 
 /// Applies changes to records. Both must be in key order.
-fn merged(
+fn merge_changes(
     records: impl Iterator<Item = Result<StateRecord, sled::Error>>,
     changes: impl Iterator<Item = KeyChange>,
 ) -> impl Iterator<Item = Result<StateRecord, sled::Error>> {
@@ -350,7 +350,7 @@ fn block_key(number: u64) -> [u8; 9] {
 }
 
 fn block_number(key: &[u8]) -> Result<u64, sled::Error> {
-    let number = key[1..].try_into().map_err(|_| damaged())?;
+    let number = key[1..].try_into().map_err(|_| damaged_error())?;
     Ok(u64::from_be_bytes(number))
 }
 
@@ -358,34 +358,34 @@ fn page_key(key: &[u8]) -> Vec<u8> {
     [&[PREFIX_PAGE], key].concat()
 }
 
-fn damaged() -> sled::Error {
+fn damaged_error() -> sled::Error {
     sled::Error::ReportableBug("its records cannot be read".to_owned())
 }
 
 /// The stored form: the records' length, followed by the compressed records.
-fn compressed(records: &[u8]) -> Vec<u8> {
+fn compress_records(records: &[u8]) -> Vec<u8> {
     let length = u32::try_from(records.len()).expect("a value is far below 4 GiB");
     let mut value = length.to_le_bytes().to_vec();
     value.extend(zstd::bulk::compress(records, LEVEL).expect("memory takes what is written"));
     value
 }
 
-fn decompressed(value: &[u8]) -> Result<Vec<u8>, sled::Error> {
+fn decompress_records(value: &[u8]) -> Result<Vec<u8>, sled::Error> {
     let length = length_of(value)?;
-    let records = zstd::bulk::decompress(&value[4..], length).map_err(|_| damaged())?;
+    let records = zstd::bulk::decompress(&value[4..], length).map_err(|_| damaged_error())?;
     (records.len() == length)
         .then_some(records)
-        .ok_or_else(damaged)
+        .ok_or_else(damaged_error)
 }
 
 /// The uncompressed size of a value's records.
 fn length_of(value: &[u8]) -> Result<usize, sled::Error> {
-    let length = read_length(&mut &*value).ok_or_else(damaged)?;
+    let length = read_length(&mut &*value).ok_or_else(damaged_error)?;
     Ok(length as usize)
 }
 
 /// Appends a record: lengths and bytes.
-fn write(to: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
+fn append_record(to: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a record is far below 4 GiB");
     to.extend_from_slice(&length(key).to_le_bytes());
     to.extend_from_slice(key);
@@ -393,23 +393,23 @@ fn write(to: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     to.extend_from_slice(value.unwrap_or_default());
 }
 
-/// Consumes one record, as appended by [`write`], from the start of the slice.
-fn read<'a>(from: &mut &'a [u8]) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+/// Consumes one record, as appended by [`append_record`], from the start of the slice.
+fn take_record<'a>(from: &mut &'a [u8]) -> Option<(&'a [u8], Option<&'a [u8]>)> {
     let key = read_length(from)?;
-    let key = take(from, key)?;
+    let key = take_bytes(from, key)?;
     let value = match read_length(from)? {
         ENDS => None,
-        length => Some(take(from, length)?),
+        length => Some(take_bytes(from, length)?),
     };
     Some((key, value))
 }
 
 fn read_length(from: &mut &[u8]) -> Option<u32> {
-    let bytes = take(from, 4)?.try_into().ok()?;
+    let bytes = take_bytes(from, 4)?.try_into().ok()?;
     Some(u32::from_le_bytes(bytes))
 }
 
-fn take<'a>(from: &mut &'a [u8], count: u32) -> Option<&'a [u8]> {
+fn take_bytes<'a>(from: &mut &'a [u8], count: u32) -> Option<&'a [u8]> {
     let (head, rest) = from.split_at_checked(count as usize)?;
     *from = rest;
     Some(head)
@@ -435,7 +435,7 @@ mod tests {
             wanted.insert(record.0.clone(), record.1.clone());
             record
         });
-        create(&db, &mut { first }).unwrap();
+        write_new_tree(&db, &mut { first }).unwrap();
         let mut folds = 0;
         for round in 0..400_u64 {
             let mut changes = Vec::new();
@@ -462,7 +462,7 @@ mod tests {
                 pages = RecordPages::open(db.clone()).unwrap();
             }
             let mut left = wanted.iter();
-            for found in records(&db).unwrap() {
+            for found in all_records(&db).unwrap() {
                 let (key, value) = found.unwrap();
                 assert!(left.next() == Some((&key, &value)), "after round {round}");
             }
@@ -474,17 +474,17 @@ mod tests {
     #[test]
     fn a_damaged_value_is_an_error_and_no_panic() {
         let mut block = Vec::new();
-        write(&mut block, b"key", Some(b"value"));
+        append_record(&mut block, b"key", Some(b"value"));
         for length in 1..block.len() {
             assert!(read_page(&block[..length]).last().unwrap().is_err());
         }
         assert_eq!(read_page(&block).len(), 1);
-        let value = compressed(&block);
-        assert_eq!(decompressed(&value).unwrap(), block);
+        let value = compress_records(&block);
+        assert_eq!(decompress_records(&value).unwrap(), block);
         for length in 0..value.len() {
             assert!(read_value(&value[..length]).last().unwrap().is_err());
         }
-        write(&mut block, b"key", None);
+        append_record(&mut block, b"key", None);
         assert!(
             read_page(&block).last().unwrap().is_err(),
             "no page has ends"

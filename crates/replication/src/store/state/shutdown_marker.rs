@@ -99,16 +99,16 @@ impl ShutdownMarker {
             file.set_len(text.len() as u64)?;
             file.sync_all()
         });
-        write_result.map_err(disk::at("write", &self.path))
+        write_result.map_err(disk::io_error_at("write", &self.path))
     }
 
     /// Marks the state as cleanly closed: it is durable and has no writers.
     pub fn mark_closed(&self) -> Result<(), FileIoError> {
-        disk::remove(&self.path)
+        disk::remove_if_exists(&self.path)
     }
 
     fn write(&self, stage: MarkerStage) -> Result<(), FileIoError> {
-        disk::replace(&self.path, self.text(stage).as_bytes())
+        disk::replace_file(&self.path, self.text(stage).as_bytes())
     }
 
     fn text(&self, stage: MarkerStage) -> String {

@@ -22,14 +22,14 @@ use prost::Message as _;
 
 use super::super::batch::TreeBatch;
 use super::super::disk;
-use super::super::fault::point;
+use super::super::fault::crash_point;
 use super::super::log::LogPosition;
 use super::pages;
 use super::shutdown_marker::{ShutdownMarker, StateTrust};
 use super::write_behind::{self, WriteBehind};
 use super::{
     AppliedMark, HistoryGap, HistoryReader, HistoryTail, StateChanges, StateError, StateRecord,
-    StateRoot, StateStore, StateSyncer, check_fill, tombstone,
+    StateRoot, StateStore, StateSyncer, check_fill, tombstone_of,
 };
 
 const KEY_GAP: &[u8] = b"g";
@@ -171,9 +171,9 @@ impl TreeLocation {
     }
 
     fn sync(&self) -> Result<(), StateError> {
-        point("a state is to be synced");
+        crash_point("a state is to be synced");
         self.db.flush().map_err(self.engine_error("flush"))?;
-        point("a state was flushed");
+        crash_point("a state was flushed");
         disk::sync_tree(&self.path).map_err(StateError::Disk)
     }
 }
@@ -276,7 +276,7 @@ fn gap_bytes(gap: HistoryGap) -> Vec<u8> {
     .encode_to_vec()
 }
 
-fn tail(place: &TreeLocation, last: u64, hash: &[u8]) -> Result<HistoryTail, StateError> {
+fn history_tail(place: &TreeLocation, last: u64, hash: &[u8]) -> Result<HistoryTail, StateError> {
     let hash = hash
         .try_into()
         .map_err(|_| place.damaged("a hash has the wrong length"))?;
@@ -355,13 +355,13 @@ impl StateStore for TreeState {
                 .checked_sub(first)
                 .and_then(|place| appended.get_mut(usize::try_from(place).ok()?));
             if let Some(record) = new {
-                *record = tombstone(record);
+                *record = tombstone_of(record);
                 continue;
             }
             let key = history_key(number);
             let stored = self.behind.reader().get(&key);
             if let Some(record) = stored.map_err(self.place.engine_error("read"))? {
-                entries.push((key.to_vec(), Some(tombstone(&record))));
+                entries.push((key.to_vec(), Some(tombstone_of(&record))));
             }
         }
         for (number, record) in (first..).zip(appended) {
@@ -378,7 +378,7 @@ impl StateStore for TreeState {
         self.behind
             .write(round)
             .map_err(self.place.engine_error("write"))?;
-        point("changes were written");
+        crash_point("changes were written");
         self.mark = mark;
         self.digest = changes.digest;
         self.tail = tail;
@@ -391,7 +391,7 @@ impl StateStore for TreeState {
                 error,
             ))));
         }
-        match pages::records(&self.place.db) {
+        match pages::all_records(&self.place.db) {
             Ok(records) => {
                 Box::new(records.map(|record| record.map_err(self.place.engine_error("read"))))
             }
@@ -420,7 +420,7 @@ impl StateStore for TreeState {
         batch
             .apply(&self.place.db)
             .map_err(self.place.engine_error("write"))?;
-        point("history was filled");
+        crash_point("history was filled");
         self.gap = left;
         Ok(())
     }
@@ -439,7 +439,7 @@ impl StateStore for TreeState {
 }
 
 /// Fills the gap with the history that `from` has.
-fn adopt(to: &mut TreeState, from: &TreeReader) -> Result<(), StateError> {
+fn fill_history_gap(to: &mut TreeState, from: &TreeReader) -> Result<(), StateError> {
     while let Some(gap) = to.gap {
         let first = gap.after.last + 1;
         let mut records = from.read(first, ADOPT_BYTES)?;
@@ -504,8 +504,8 @@ impl StateRoot for TreeRoot {
                 let record = GapRecord::decode(bytes.as_ref())
                     .map_err(|error| place.damaged(format!("its gap cannot be read ({error})")))?;
                 Ok(HistoryGap {
-                    after: tail(&place, record.after_last, &record.after_hash)?,
-                    until: tail(&place, record.until_last, &record.until_hash)?,
+                    after: history_tail(&place, record.after_last, &record.after_hash)?,
+                    until: history_tail(&place, record.until_last, &record.until_hash)?,
                 })
             })
             .transpose()?;
@@ -518,7 +518,7 @@ impl StateRoot for TreeRoot {
                 now_ms: record.now_ms,
             },
             digest: record.digest.try_into().ok(),
-            tail: tail(&place, record.history_last, &record.history_hash)?,
+            tail: history_tail(&place, record.history_last, &record.history_hash)?,
             gap,
             behind: place.start_write_behind()?,
             place,
@@ -533,14 +533,14 @@ impl StateRoot for TreeRoot {
         history: HistoryTail,
         records: &mut dyn Iterator<Item = Result<StateRecord, String>>,
     ) -> Result<TreeState, StateError> {
-        disk::remove(&self.directory.join(name)).map_err(StateError::Disk)?;
+        disk::remove_if_exists(&self.directory.join(name)).map_err(StateError::Disk)?;
         let place = self.open_db(name)?;
         let mut problem = None;
         let mut good = std::iter::from_fn(|| {
             let record = records.next()?;
             record.map_err(|found| problem = Some(found)).ok()
         });
-        pages::create(&place.db, &mut good).map_err(place.engine_error("write"))?;
+        pages::write_new_tree(&place.db, &mut good).map_err(place.engine_error("write"))?;
         if let Some(problem) = problem {
             return Err(place.damaged(problem));
         }
@@ -554,15 +554,15 @@ impl StateRoot for TreeRoot {
             batch.insert(KEY_GAP, gap_bytes(gap));
         }
         batch.insert(KEY_MARK, mark_bytes(mark, history, None));
-        point("the mark is missing");
+        crash_point("the mark is missing");
         batch
             .apply(&place.db)
             .map_err(place.engine_error("write"))?;
-        point("a state is not synced");
+        crash_point("a state is not synced");
         place.sync()?;
         place.mark_open()?;
         disk::sync_dir(&self.directory).map_err(StateError::Disk)?;
-        point("a state is made");
+        crash_point("a state is made");
         Ok(TreeState {
             behind: place.start_write_behind()?,
             place,
@@ -575,7 +575,7 @@ impl StateRoot for TreeRoot {
     }
 
     fn adopt_history(&self, to: &mut TreeState, from: &TreeState) -> Result<(), StateError> {
-        adopt(to, &from.reader())
+        fill_history_gap(to, &from.reader())
     }
 
     fn salvage(&self, to: &mut TreeState, name: &str) -> Result<(), StateError> {
@@ -612,16 +612,17 @@ impl StateRoot for TreeRoot {
                 .place
                 .damaged("its history does not match the farm's"));
         }
-        adopt(to, &reader)
+        fill_history_gap(to, &reader)
     }
 
     fn sweep(&self, current: &str) -> Result<(), StateError> {
-        let listing = std::fs::read_dir(&self.directory).map_err(disk::at("list", &self.directory));
+        let listing =
+            std::fs::read_dir(&self.directory).map_err(disk::io_error_at("list", &self.directory));
         for entry in listing.map_err(StateError::Disk)?.flatten() {
             let name = entry.file_name();
             let name = name.to_string_lossy();
             if name.starts_with(NAME_PREFIX) && name != current {
-                disk::remove(&entry.path()).map_err(StateError::Disk)?;
+                disk::remove_if_exists(&entry.path()).map_err(StateError::Disk)?;
             }
         }
         Ok(())

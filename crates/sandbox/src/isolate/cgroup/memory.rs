@@ -55,7 +55,7 @@ fn has_controller(folder: &Path) -> bool {
 }
 
 /// Applies a group's limit to a process. `folder` is the group in the unified hierarchy.
-pub(super) fn limit(group: &Cgroup, folder: &Path, pid: i32) -> Result<(), SyscallError> {
+pub(super) fn apply_limit(group: &Cgroup, folder: &Path, pid: i32) -> Result<(), SyscallError> {
     let Some(bytes) = group.memory else {
         return Ok(());
     };
@@ -68,7 +68,7 @@ pub(super) fn limit(group: &Cgroup, folder: &Path, pid: i32) -> Result<(), Sysca
     }
 }
 
-fn write(folder: &Path, file: &str, value: &str) -> Result<(), SyscallError> {
+fn write_control_file(folder: &Path, file: &str, value: &str) -> Result<(), SyscallError> {
     let path = folder.join(file);
     fs::write(&path, value).at("write", &path)
 }
@@ -76,20 +76,20 @@ fn write(folder: &Path, file: &str, value: &str) -> Result<(), SyscallError> {
 /// Swap would turn a leak into a slow instance. A kernel without swap accounting has no such file.
 fn forbid_swap(folder: &Path, file: &str, value: &str) -> Result<(), SyscallError> {
     match folder.join(file).exists() {
-        true => write(folder, file, value),
+        true => write_control_file(folder, file, value),
         false => Ok(()),
     }
 }
 
 fn limit_v1(folder: &Path, bytes: u64, pid: i32) -> Result<(), SyscallError> {
     super::make_folder(folder)?;
-    write(folder, "memory.limit_in_bytes", &bytes.to_string())?;
+    write_control_file(folder, "memory.limit_in_bytes", &bytes.to_string())?;
     forbid_swap(folder, "memory.memsw.limit_in_bytes", &bytes.to_string())?;
-    write(folder, "cgroup.procs", &pid.to_string())
+    write_control_file(folder, "cgroup.procs", &pid.to_string())
 }
 
 fn limit_v2(parent: &Path, folder: &Path, bytes: u64) -> Result<(), SyscallError> {
-    let enable = |folder: &Path| write(folder, "cgroup.subtree_control", "+memory");
+    let enable = |folder: &Path| write_control_file(folder, "cgroup.subtree_control", "+memory");
     // Only the root group can have both processes and children with a controller.
     let mut enabled = enable(parent);
     for _ in 0..MOVE_TRIES {
@@ -101,7 +101,7 @@ fn limit_v2(parent: &Path, folder: &Path, bytes: u64) -> Result<(), SyscallError
     }
     enabled?;
     folder.parent().map_or(Ok(()), enable)?;
-    write(folder, "memory.max", &bytes.to_string())?;
+    write_control_file(folder, "memory.max", &bytes.to_string())?;
     forbid_swap(folder, "memory.swap.max", "0")
 }
 
@@ -115,7 +115,7 @@ fn move_processes(parent: &Path) -> Result<(), SyscallError> {
     super::make_folder(&child)?;
     for pid in fs::read_to_string(&list).at("read", &list)?.lines() {
         // A process may have ended. One that stays makes the caller's next attempt fail.
-        let _ = write(&child, "cgroup.procs", pid);
+        let _ = write_control_file(&child, "cgroup.procs", pid);
     }
     Ok(())
 }

@@ -99,7 +99,7 @@ impl Place {
             part(BIOS, "bios", (MIB, MIB)),
             part(gpt::TYPE_ESP, "esp", (2 * MIB, 8 * MIB)),
         ];
-        gpt::write(&disk, DISK, id, &partitions).unwrap();
+        gpt::write_tables(&disk, DISK, id, &partitions).unwrap();
         for (at, byte) in NOISE {
             disk.write_all_at(&[byte; 3000], at).unwrap();
         }
@@ -138,7 +138,7 @@ impl Place {
 
     fn refused(&self, wanted: &str) {
         let err = self.import(&self.root.join("disk.raw")).unwrap_err();
-        let text = oast_daemon::telemetry::chain(&err).to_string();
+        let text = oast_daemon::telemetry::error_chain(&err).to_string();
         assert!(err.is_user_error(), "{text}");
         assert!(text.contains(wanted), "{wanted:?} is not in {text:?}");
     }
@@ -192,7 +192,7 @@ impl Place {
         let lru = LruCache::new(u64::MAX, 0, &MetricsRegistry::new());
         let disks = DiskCache::open(self.root.join(name), self.store.clone(), lru).unwrap();
         let made = disks.make(chain, &|_| ());
-        let made = made.map_err(|err| oast_daemon::telemetry::chain(&err).to_string())?;
+        let made = made.map_err(|err| oast_daemon::telemetry::error_chain(&err).to_string())?;
         let out = self.root.join(format!("{name}.raw"));
         let _ = fs::remove_file(&out);
         self.store.materialize(made.disk, &out).unwrap();
@@ -319,7 +319,7 @@ fn a_root_is_found_by_type_fstab_or_label_and_else_asked_for() {
             len,
         };
         let partitions = [part(kinds[0], "a", one), part(kinds[1], "b", two)];
-        gpt::write(disk, DISK, id("disk"), &partitions).unwrap();
+        gpt::write_tables(disk, DISK, id("disk"), &partitions).unwrap();
     };
     let found = |place: &Place| {
         place.import(&place.root.join("disk.raw")).unwrap();
@@ -391,7 +391,7 @@ fn a_disk_without_a_root_that_can_be_changed_is_refused_by_what_it_has() {
             start: MIB,
             len: 60 * MIB,
         };
-        gpt::write(&disk, DISK, id("disk"), &[only]).unwrap();
+        gpt::write_tables(&disk, DISK, id("disk"), &[only]).unwrap();
         disk.write_all_at(magic, MIB + at).unwrap();
         place.refused(wanted);
     }

@@ -17,7 +17,7 @@ fn make(bench: &Bench, disks: &DiskCache, chain: &DiskInputs) -> (BuiltDisk, Str
         unreachable!("the bench has no imported disk");
     };
     let (whole, options) = (bench.root.join("whole.raw"), chain.options());
-    image::build(&chain.layers, tools, &options, DiskPurpose::Image, &whole).unwrap();
+    image::build_disk(&chain.layers, tools, &options, DiskPurpose::Image, &whole).unwrap();
     let expected = bench.store.put_sparse_file(&whole).unwrap().blob;
     assert_eq!(made.disk, expected, "the stored disk");
     let (cached, _pin) = disks.find_by_address(made.disk).unwrap();

@@ -86,7 +86,7 @@ fn golden_image(store: &ArtifactStore) -> NamedImage {
             base: "debian-12".to_owned(),
             containers: Default::default(),
             arch: pipeline::Arch::Amd64,
-            layers: vec![manifest::put(store, &record).unwrap()],
+            layers: vec![manifest::store_record(store, &record).unwrap()],
             disk: blob,
             disk_size: 0,
             disk_digest: blob,
@@ -107,7 +107,7 @@ fn bake_spec(base: &str, steps: &str) -> BakeSpec {
     let text = format!(
         "apiVersion: oast/v1\nname: web\nteam: shop\ntriggers: [{{ git: {{}} }}]\nbake:\n  from: {base}\n  steps:{steps}publish: {{ image: web, channel: candidate }}\n"
     );
-    let parsed = pipeline::parse("oast.yaml", &text);
+    let parsed = pipeline::parse_pipeline("oast.yaml", &text);
     parsed
         .value
         .unwrap_or_else(|| panic!("{:?}", parsed.problems))
@@ -189,7 +189,7 @@ fn a_distribution_keeps_its_released_keys() {
         notes: None,
     };
     let bake = bake_spec("debian-12\n  packages: [curl]", ONE_STEP);
-    let base = key::base(scope, &bake, None, "indices");
-    let actual = [key::unpacked(base).short(), base.short()];
+    let base = key::for_base(scope, &bake, None, "indices");
+    let actual = [key::for_unpacked_base(base).short(), base.short()];
     assert_eq!(actual, ["d4df15cd0b71", "39fc17082070"]);
 }

@@ -11,7 +11,7 @@ use oast_artifacts::{ArtifactStore, Digest, EntryKind, SourceTree, TreeEntry};
 use oast_disk::layer::{LayerEntry, LayerNode};
 use oast_model::pipeline::CopyFiles;
 
-use super::select::{Selection, commit_files, select};
+use super::select::{Selection, commit_files, select_files};
 use super::source::{SourceFiles, SourceNode};
 use super::{CopyError, keeps_owners};
 use crate::bake::indexes::{IndexedLayer, LayerFileHasher};
@@ -35,8 +35,8 @@ pub fn select_from_commit<'a>(
     copy: &'a CopyFiles,
     tree: &'a SourceTree,
 ) -> Result<CommitSelection<'a>, CopyError> {
-    let selection = select(copy, &commit_files(copy, tree)?)?;
-    let digest = digest(&selection, &mut [], false)?;
+    let selection = select_files(copy, &commit_files(copy, tree)?)?;
+    let digest = selection_digest(&selection, &mut [], false)?;
     let entries = selection.parts.into_iter().flatten();
     let entries = entries.map(|(path, node)| match node {
         SourceNode::Commit(entry) => (path, Some(entry)),
@@ -63,10 +63,14 @@ pub fn digest_in_layers(
         .iter()
         .map(|layer| LayerFileHasher::new(store, layer));
     let mut hashers: Vec<LayerFileHasher<'_>> = hashers.collect();
-    digest(&select(copy, &files)?, &mut hashers, keeps_owners(copy))
+    selection_digest(
+        &select_files(copy, &files)?,
+        &mut hashers,
+        keeps_owners(copy),
+    )
 }
 
-fn digest(
+fn selection_digest(
     selection: &Selection<'_>,
     hashers: &mut [LayerFileHasher<'_>],
     has_owners: bool,

@@ -6,11 +6,13 @@ use oast_dockerfile::{PathPatterns, has_wildcard, matches_name};
 use oast_model::pipeline::{CopyFiles, DockerCopy, DockerSource};
 
 use super::CopyError;
-use super::select::{SelectedPart, Selection, clean, last_name, missing, subtree};
+use super::select::{
+    SelectedPart, Selection, clean_path, last_name, missing_source_error, select_subtree,
+};
 use super::source::{SourceFiles, SourceNode};
-use crate::bake::steps::view::join;
+use crate::bake::steps::view::join_path;
 
-pub(super) fn select<'a>(
+pub(super) fn select_files<'a>(
     copy: &CopyFiles,
     rules: &'a DockerCopy,
     files: &SourceFiles<'a>,
@@ -29,16 +31,16 @@ pub(super) fn select<'a>(
             DockerSource::Path(raw_path) => raw_path,
         };
         let (root, pattern) = match raw_path.split_once("/./") {
-            Some((root, pattern)) if rules.parents => (clean(root), clean(pattern)),
-            _ => (String::new(), clean(raw_path)),
+            Some((root, pattern)) if rules.parents => (clean_path(root), clean_path(pattern)),
+            _ => (String::new(), clean_path(raw_path)),
         };
-        let matching_paths = expand(files, &root, &pattern, rules.parents);
+        let matching_paths = expand_pattern(files, &root, &pattern, rules.parents);
         // A wildcard may match nothing, which is how Dockerfiles copy optional files.
         if matching_paths.is_empty() && !has_wildcard(&pattern) {
-            return Err(missing(copy, files, raw_path));
+            return Err(missing_source_error(copy, files, raw_path));
         }
         for path in matching_paths {
-            let whole = join(&root, &path);
+            let whole = join_path(&root, &path);
             let followed = files.follow(&whole);
             let Some((real, node)) = followed.or_else(|| files.follow_parents(&whole)) else {
                 continue;
@@ -48,8 +50,8 @@ pub(super) fn select<'a>(
                 (false, true) => "",
                 (false, false) => last_name(&path),
             };
-            let mut part = parents(files, &root, name);
-            part.extend(subtree(files, &real, node, name));
+            let mut part = parent_directories(files, &root, name);
+            part.extend(select_subtree(files, &real, node, name));
             part.retain(|(path, _)| path.is_empty() || !exclude.matches(path));
             if !part.is_empty() {
                 parts.push(part);
@@ -69,10 +71,10 @@ pub(super) fn is_one_file(part: &[(String, SourceNode<'_>)]) -> bool {
 }
 
 /// The directories above `path`, which `--parents` copies with their metadata.
-fn parents<'a>(files: &SourceFiles<'a>, root: &str, path: &str) -> SelectedPart<'a> {
+fn parent_directories<'a>(files: &SourceFiles<'a>, root: &str, path: &str) -> SelectedPart<'a> {
     let ends = path.match_indices('/');
     let parents = ends.filter_map(|(end, _)| {
-        let (_, node) = files.follow(&join(root, &path[..end]))?;
+        let (_, node) = files.follow(&join_path(root, &path[..end]))?;
         Some((path[..end].to_owned(), node))
     });
     parents.collect()
@@ -80,7 +82,7 @@ fn parents<'a>(files: &SourceFiles<'a>, root: &str, path: &str) -> SelectedPart<
 
 /// The existing paths below `root` that a pattern names. With `has_globstar`, `**` stands for any
 /// number of directories.
-fn expand(
+fn expand_pattern(
     files: &SourceFiles<'_>,
     root: &str,
     pattern: &str,
@@ -90,19 +92,19 @@ fn expand(
     for component in pattern.split('/').filter(|part| !part.is_empty()) {
         let mut next = BTreeSet::new();
         for path in &matches {
-            let Some((folder, _)) = files.follow(&join(root, path)) else {
+            let Some((folder, _)) = files.follow(&join_path(root, path)) else {
                 continue;
             };
             if component == "**" && has_globstar {
                 next.insert(path.clone());
                 let folders = files.below(&folder).filter(|(_, node)| node.is_folder());
-                next.extend(folders.map(|(inner, _)| join(path, inner)));
+                next.extend(folders.map(|(inner, _)| join_path(path, inner)));
             } else if has_wildcard(component) {
                 let names = files.names_in(&folder).into_iter();
                 let names = names.filter(|name| matches_name(component, name));
-                next.extend(names.map(|name| join(path, name)));
-            } else if files.get(&join(&folder, component)).is_some() {
-                next.insert(join(path, component));
+                next.extend(names.map(|name| join_path(path, name)));
+            } else if files.get(&join_path(&folder, component)).is_some() {
+                next.insert(join_path(path, component));
             }
         }
         matches = next;

@@ -10,7 +10,7 @@ use oast_model::pipeline::{CopyFiles, CopySource};
 
 use super::source::{SourceFiles, SourceNode};
 use super::{CopyError, docker, upload};
-use crate::bake::steps::view::join;
+use crate::bake::steps::view::join_path;
 
 /// The number of names that an error lists of a directory.
 const NAMES_SHOWN: usize = 12;
@@ -36,20 +36,20 @@ pub(super) fn commit_files<'a>(
         return Ok(SourceFiles::of_commit(tree, "", &PathPatterns::default()));
     };
     let ignore = PathPatterns::new(&docker.context.ignore).map_err(CopyError::Selection)?;
-    let folder = clean(&docker.context.folder);
+    let folder = clean_path(&docker.context.folder);
     Ok(SourceFiles::of_commit(tree, &folder, &ignore))
 }
 
 /// Selects a copy's files.
-pub(super) fn select<'a>(
+pub(super) fn select_files<'a>(
     copy: &'a CopyFiles,
     files: &SourceFiles<'a>,
 ) -> Result<Selection<'a>, CopyError> {
     if let Some(rules) = &copy.docker {
-        return docker::select(copy, rules, files);
+        return docker::select_files(copy, rules, files);
     }
     if copy.upload {
-        return upload::select(copy, files);
+        return upload::select_files(copy, files);
     }
     let exclusions: Vec<Exclusion> = copy
         .exclude
@@ -58,26 +58,26 @@ pub(super) fn select<'a>(
         .collect();
     let mut selection = Selection::default();
     for written in copy.paths() {
-        let path = clean(written);
-        let mut part = match find(copy, files, &path) {
+        let path = clean_path(written);
+        let mut part = match look_up_source(copy, files, &path) {
             Some((found, node @ SourceNode::Folder(_))) => {
                 let name = if copy.list.is_empty() {
                     ""
                 } else {
                     last_name(&path)
                 };
-                subtree(files, &found, node, name)
+                select_subtree(files, &found, node, name)
             }
             Some((_, node)) => {
                 selection.is_single_file = copy.list.is_empty();
                 vec![(last_name(&path).to_owned(), node)]
             }
             // A name with `*` in it takes precedence over the glob.
-            None if has_wildcard(&path) => matches(copy, files, &path),
+            None if has_wildcard(&path) => select_glob_matches(copy, files, &path),
             None => Vec::new(),
         };
         if part.is_empty() {
-            return Err(missing(copy, files, written));
+            return Err(missing_source_error(copy, files, written));
         }
         part.retain(|(path, _)| !exclusions.iter().any(|rule| rule.covers(path)));
         selection.parts.push(part);
@@ -96,7 +96,7 @@ pub(super) fn select<'a>(
 
 /// Looks up a path. The commit's links are copied as links. In an image, a link to a directory is
 /// followed, and in a stage any link that leads somewhere.
-fn find<'a>(
+fn look_up_source<'a>(
     copy: &CopyFiles,
     files: &SourceFiles<'a>,
     path: &str,
@@ -111,24 +111,28 @@ fn find<'a>(
 }
 
 /// A directory and its descendants, placed at `name`.
-pub(super) fn subtree<'a>(
+pub(super) fn select_subtree<'a>(
     files: &SourceFiles<'a>,
     folder: &str,
     node: SourceNode<'a>,
     name: &str,
 ) -> SelectedPart<'a> {
     let below = files.below(folder);
-    let below = below.map(|(path, node)| (join(name, path), node));
+    let below = below.map(|(path, node)| (join_path(name, path), node));
     std::iter::once((name.to_owned(), node))
         .chain(below)
         .collect()
 }
 
 /// The matches of a glob and their descendants, placed as they are below its fixed directories.
-fn matches<'a>(copy: &CopyFiles, files: &SourceFiles<'a>, glob: &str) -> SelectedPart<'a> {
+fn select_glob_matches<'a>(
+    copy: &CopyFiles,
+    files: &SourceFiles<'a>,
+    glob: &str,
+) -> SelectedPart<'a> {
     let base = glob_base(glob);
     let glob = glob[base.len()..].trim_start_matches('/');
-    let Some((folder, _)) = find(copy, files, base) else {
+    let Some((folder, _)) = look_up_source(copy, files, base) else {
         return Vec::new();
     };
     let depth = (!glob.contains("**")).then(|| glob.matches('/').count());
@@ -136,7 +140,7 @@ fn matches<'a>(copy: &CopyFiles, files: &SourceFiles<'a>, glob: &str) -> Selecte
     for (path, node) in files.below(&folder) {
         let is_candidate = depth.is_none_or(|depth| path.matches('/').count() == depth);
         if is_candidate && !selected.contains_key(path) && glob_matches(glob, path) {
-            selected.extend(subtree(files, &join(&folder, path), node, path));
+            selected.extend(select_subtree(files, &join_path(&folder, path), node, path));
         }
     }
     selected.into_iter().collect()
@@ -170,7 +174,7 @@ pub fn may_select(copy: &CopyFiles, path: &str) -> bool {
         .map(|glob| Exclusion::new(glob))
         .collect();
     copy.paths().iter().any(|written| {
-        let source = clean(written);
+        let source = clean_path(written);
         let components = source.split('/').filter(|glob| !glob.is_empty());
         let mut fixed = components
             .take_while(|glob| *glob != "**")
@@ -184,7 +188,7 @@ pub fn may_select(copy: &CopyFiles, path: &str) -> bool {
         };
         let keeps_name = !copy.list.is_empty() && !has_wildcard(&source);
         let name = if keeps_name { last_name(base) } else { "" };
-        let placed = clean(&join(name, inner));
+        let placed = clean_path(&join_path(name, inner));
         !exclusions.iter().any(|rule| rule.covers(&placed))
     })
 }
@@ -198,7 +202,7 @@ struct Exclusion {
 
 impl Exclusion {
     fn new(raw_path: &str) -> Exclusion {
-        let glob = clean(raw_path);
+        let glob = clean_path(raw_path);
         let below = has_wildcard(&glob).then(|| format!("{glob}/**"));
         Exclusion { glob, below }
     }
@@ -215,7 +219,11 @@ impl Exclusion {
 }
 
 /// The error for a source that selects nothing. It lists the nearest directory that exists.
-pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, raw_path: &str) -> CopyError {
+pub(super) fn missing_source_error(
+    copy: &CopyFiles,
+    files: &SourceFiles<'_>,
+    raw_path: &str,
+) -> CopyError {
     let (place, fix) = match (&copy.source, &copy.docker) {
         (CopySource::Stage { stage }, _) => (
             format!("stage {stage}"),
@@ -233,7 +241,7 @@ pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, raw_path: &str)
             ("the other image".to_owned(), "correct the path")
         }
     };
-    let path = clean(raw_path);
+    let path = clean_path(raw_path);
     let what = if has_wildcard(&path) {
         "nothing that matches"
     } else {
@@ -265,7 +273,7 @@ pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, raw_path: &str)
 }
 
 /// A path without empty components and `.`.
-pub(super) fn clean(path: &str) -> String {
+pub(super) fn clean_path(path: &str) -> String {
     let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     parts.collect::<Vec<_>>().join("/")
 }

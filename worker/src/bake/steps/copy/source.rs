@@ -7,7 +7,7 @@ use oast_artifacts::{EntryKind, SourceTree, TreeEntry};
 use oast_disk::layer::{LayerEntry, LayerIndex, LayerNode};
 use oast_dockerfile::PathPatterns;
 
-use crate::bake::steps::view::{LINKS_MAX, join};
+use crate::bake::steps::view::{LINKS_MAX, join_path};
 
 /// Where one path's content and metadata are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,7 +174,7 @@ impl<'a> SourceFiles<'a> {
                 "" | "." => {}
                 ".." => resolved_path.truncate(resolved_path.rfind('/').unwrap_or(0)),
                 name => {
-                    let here = join(&resolved_path, name);
+                    let here = join_path(&resolved_path, name);
                     let Some(target) = self.get(&here)?.link_target() else {
                         resolved_path = here;
                         continue;
@@ -197,7 +197,7 @@ impl<'a> SourceFiles<'a> {
     /// Follows the symbolic links in a path, except in its last component.
     pub fn follow_parents(&self, path: &str) -> Option<(String, SourceNode<'a>)> {
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let path = join(&self.follow(folder)?.0, name);
+        let path = join_path(&self.follow(folder)?.0, name);
         let node = self.get(&path)?;
         Some((path, node))
     }

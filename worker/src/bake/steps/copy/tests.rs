@@ -83,7 +83,7 @@ impl Bench {
             upper: &upper,
             host_base: self.host_base,
         };
-        make(order).unwrap();
+        build_upper_directory(order).unwrap();
         upper
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{Digest, EntryKind, SourceTree};
-use oast_daemon::staging::remove;
+use oast_daemon::staging::remove_if_exists;
 use oast_disk::import::unpack_if_archive;
 use oast_disk::layer::{LayerEntry, LayerNode};
 
@@ -63,7 +63,7 @@ impl<'a> Transfer<'a> {
             if !is_unpacked {
                 self.part(part, selection.is_single_file, folders)?;
             }
-            remove(commit).map_err(io_error("remove", commit))?;
+            remove_if_exists(commit).map_err(io_error("remove", commit))?;
         }
         Ok(())
     }

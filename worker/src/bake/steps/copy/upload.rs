@@ -6,24 +6,26 @@ use oast_disk::layer::{LayerEntry, UnpackedLayer, stack};
 use oast_model::pipeline::CopyFiles;
 
 use super::CopyError;
-use super::select::{SelectedPart, Selection, clean, commit_files, last_name, missing};
+use super::select::{
+    SelectedPart, Selection, clean_path, commit_files, last_name, missing_source_error,
+};
 use super::source::{SourceFiles, SourceNode};
 use crate::bake::steps::account;
-use crate::bake::steps::view::{LINKS_MAX, LayerView, join};
+use crate::bake::steps::view::{LINKS_MAX, LayerView, join_path};
 
 /// Links to directories multiply their content. No real upload has more paths than this.
 const PATHS_MAX: usize = 500_000;
 
 /// Selects the source, with each link replaced by what it leads to.
-pub(super) fn select<'a>(
+pub(super) fn select_files<'a>(
     copy: &CopyFiles,
     files: &SourceFiles<'a>,
 ) -> Result<Selection<'a>, CopyError> {
-    let path = clean(&copy.from);
+    let path = clean_path(&copy.from);
     if files.follow_parents(&path).is_none() && !path.is_empty() {
-        return Err(missing(copy, files, &copy.from));
+        return Err(missing_source_error(copy, files, &copy.from));
     }
-    let (real, node) = follow(files, &path)?;
+    let (real, node) = follow_links(files, &path)?;
     let is_single_file = !node.is_folder();
     let mut part = Vec::new();
     match is_single_file {
@@ -47,19 +49,19 @@ fn add_folder<'a>(
     part.push((place.to_owned(), SourceNode::Folder(None)));
     for (name, node) in files.below(&folder) {
         if node.link_target().is_none() {
-            part.push((join(place, name), node));
+            part.push((join_path(place, name), node));
             continue;
         }
-        let link = join(&folder, name);
-        let (real, node) = follow(files, &link)?;
+        let link = join_path(&folder, name);
+        let (real, node) = follow_links(files, &link)?;
         if !node.is_folder() {
-            part.push((join(place, name), node));
+            part.push((join_path(place, name), node));
         } else if open.contains(&real) || open.len() > LINKS_MAX as usize || part.len() > PATHS_MAX
         {
             return Err(bad_link(&link, "forms a loop"));
         } else {
             open.push(real);
-            add_folder(files, open, &join(place, name), part)?;
+            add_folder(files, open, &join_path(place, name), part)?;
             open.pop();
         }
     }
@@ -67,7 +69,10 @@ fn add_folder<'a>(
 }
 
 /// Follows all links in a path. Unlike in an image, the root is not its own parent.
-fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode<'a>), CopyError> {
+fn follow_links<'a>(
+    files: &SourceFiles<'a>,
+    path: &str,
+) -> Result<(String, SourceNode<'a>), CopyError> {
     let leaves = || bad_link(path, "points outside the repository");
     let dangles = || bad_link(path, "has no target in the commit");
     let mut todo: Vec<&str> = path.split('/').rev().collect();
@@ -82,7 +87,7 @@ fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode
             }
             _ => {}
         }
-        let here = join(&resolved_path, name);
+        let here = join_path(&resolved_path, name);
         links += match files.get(&here).ok_or_else(dangles)?.link_target() {
             Some(target) if target.starts_with('/') => return Err(leaves()),
             Some(target) => {
@@ -117,7 +122,7 @@ pub fn upload_target(copy: &CopyFiles, below: &[UnpackedLayer]) -> Result<String
         return Ok(copy.to.clone());
     };
     let home = match &copy.owner {
-        Some(owner) => account::find(below, owner)?.home,
+        Some(owner) => account::find_account(below, owner)?.home,
         None => "/root".to_owned(),
     };
     Ok(format!(
@@ -128,7 +133,7 @@ pub fn upload_target(copy: &CopyFiles, below: &[UnpackedLayer]) -> Result<String
 }
 
 /// The copy with the `to` that its selection goes to. Only that of an upload differs.
-pub(super) fn placed(
+pub(super) fn with_resolved_target(
     copy: &CopyFiles,
     tree: &SourceTree,
     below: &[UnpackedLayer],
@@ -164,8 +169,8 @@ pub fn check_upload(
     let (true, Some(user)) = (copy.upload, &copy.owner) else {
         return Ok(());
     };
-    let account = account::find(below, user)?;
-    let mut groups = account::groups(below, account.uid)?;
+    let account = account::find_account(below, user)?;
+    let mut groups = account::supplementary_groups(below, account.uid)?;
     groups.push(account.gid);
     let may_write = |entry: &LayerEntry| {
         let shift = match (entry.uid == account.uid, groups.contains(&entry.gid)) {
@@ -177,8 +182,11 @@ pub fn check_upload(
         let has_acl = entry.xattrs.iter().any(|xattr| is_acl(&xattr.name));
         account.uid == 0 || (entry.mode >> shift) & 0o2 != 0 || has_acl
     };
-    let (view, to) = (LayerView(below), placed(copy, tree, below)?.to);
-    let selection = select(copy, &commit_files(copy, tree)?)?;
+    let (view, to) = (
+        LayerView(below),
+        with_resolved_target(copy, tree, below)?.to,
+    );
+    let selection = select_files(copy, &commit_files(copy, tree)?)?;
     let is_inside =
         !selection.is_single_file || to.ends_with('/') || view.is_folder(to.trim_matches('/'))?;
     for (path, node) in selection.parts.iter().flatten() {
@@ -187,7 +195,7 @@ pub fn check_upload(
         } else {
             to.clone()
         })?;
-        let above: Vec<&str> = stack::ancestors(&target).collect();
+        let above: Vec<&str> = stack::ancestor_directories(&target).collect();
         let mut nearest = [target.as_str()]
             .into_iter()
             .chain(above.into_iter().rev())

@@ -17,7 +17,7 @@ use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
 
 use super::{CopyError, CopyRequest, io_error};
 use crate::bake::steps::account::id_limit;
-use crate::bake::steps::view::{LayerView, join};
+use crate::bake::steps::view::{LayerView, join_path};
 
 /// A user and a group inside the image.
 pub(super) type Owner = (u32, u32);
@@ -65,7 +65,7 @@ impl<'a> FileMetadata<'a> {
     pub fn from_content(mode: u32, digest: [u8; 3]) -> Self {
         FileMetadata {
             mode,
-            time: Duration::from_secs(time::of(digest).unsigned_abs()),
+            time: Duration::from_secs(time::mtime_from_digest(digest).unsigned_abs()),
             xattrs: &[],
         }
     }
@@ -107,7 +107,7 @@ impl<'a> CopyWriter<'a> {
     pub fn destination_of(&self, name: &str) -> Result<String, CopyError> {
         let to = self.request.copy.to.trim_matches('/');
         if self.request.copy.to.ends_with('/') || self.view.is_folder(to)? {
-            return Ok(join(to, name));
+            return Ok(join_path(to, name));
         }
         Ok(to.to_owned())
     }
@@ -117,7 +117,7 @@ impl<'a> CopyWriter<'a> {
         let to = self.request.copy.to.trim_matches('/');
         match path {
             "" => to.to_owned(),
-            _ => join(to, path),
+            _ => join_path(to, path),
         }
     }
 
@@ -136,7 +136,7 @@ impl<'a> CopyWriter<'a> {
         let (folder, name) = target.rsplit_once('/').unwrap_or(("", target));
         let folder = self.view.resolve(folder)?;
         self.ensure_folder(&folder, None)?;
-        let inner = join(&folder, name);
+        let inner = join_path(&folder, name);
         let below = self.view.at(&inner).map(|(_, entry)| &entry.node);
         if matches!(below, Some(LayerNode::Folder { .. })) || self.folders.contains_key(&inner) {
             return Err(CopyError::Path {

@@ -26,23 +26,24 @@ pub(super) const SUDO_RULES: &str = "/etc/sudoers.d/zz-oast-step";
 pub(super) const PROFILE: &str = "/etc/profile.d/00-oast-step.sh";
 
 /// The path of the image's systemd, if it has one that a step can boot.
-pub(super) fn systemd(below: &[UnpackedLayer]) -> Option<&'static str> {
+pub(super) fn find_bootable_systemd(below: &[UnpackedLayer]) -> Option<&'static str> {
     let view = LayerView(below);
     let program = SYSTEMD.into_iter().find(|it| view.follow(it).is_some())?;
     let mut entries = below.iter().flat_map(|layer| layer.index.entries());
-    let is_recent = |path: &str| version(path) >= Some(VERSION_MIN) && view.at(path).is_some();
+    let is_recent =
+        |path: &str| systemd_version(path) >= Some(VERSION_MIN) && view.at(path).is_some();
     entries
         .any(|entry| is_recent(&entry.path))
         .then_some(program)
 }
 
-fn version(library: &str) -> Option<u32> {
+fn systemd_version(library: &str) -> Option<u32> {
     let (_, version) = library.split_once(VERSIONED_LIBRARY)?;
     version.get(..3)?.parse().ok()
 }
 
 /// Adds the boot to a step's sandbox, which must not have its secrets yet.
-pub(super) fn configure(spec: &mut SandboxSpec, order: StepCommand<'_>, systemd: &str) {
+pub(super) fn configure_boot(spec: &mut SandboxSpec, order: StepCommand<'_>, systemd: &str) {
     let view = LayerView(order.below);
     // Uploads and earlier steps put files into /tmp.
     spec.tmpfs.retain(|tmpfs| tmpfs.target != Path::new("/tmp"));
@@ -67,9 +68,9 @@ pub(super) fn configure(spec: &mut SandboxSpec, order: StepCommand<'_>, systemd:
     }
     let cloud_init: &[u8] = include_bytes!("../cloud-init.sh");
     let mut files = vec![
-        file(SUDO_RULES, 0o440, rules.as_bytes()),
-        file(PROFILE, 0o644, profile(&network).as_bytes()),
-        file(CLOUD_INIT, 0o755, cloud_init),
+        in_memory_file(SUDO_RULES, 0o440, rules.as_bytes()),
+        in_memory_file(PROFILE, 0o644, network_profile_script(&network).as_bytes()),
+        in_memory_file(CLOUD_INIT, 0o755, cloud_init),
     ];
     // The sandbox removes them by their real paths, and must replace nothing of the image.
     files.retain_mut(
@@ -99,7 +100,7 @@ pub(super) fn configure(spec: &mut SandboxSpec, order: StepCommand<'_>, systemd:
     });
 }
 
-fn file(target: &str, mode: u32, data: &[u8]) -> SecretFile {
+fn in_memory_file(target: &str, mode: u32, data: &[u8]) -> SecretFile {
     SecretFile {
         target: target.into(),
         mode,
@@ -115,7 +116,7 @@ pub(super) fn network_variables(
 ) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     if network == StepNetwork::Proxy {
-        variables.extend(proxy::environment());
+        variables.extend(proxy::proxy_variables());
     }
     for (name, value) in &spec.env {
         if variables.contains_key(name) || authorities::is_provided(value) {
@@ -150,7 +151,7 @@ pub(super) fn sudo_rules(uid: u32, kept_variables: &[&str]) -> String {
     rules
 }
 
-pub(super) fn profile(network: &BTreeMap<String, String>) -> String {
+pub(super) fn network_profile_script(network: &BTreeMap<String, String>) -> String {
     let mut text = String::new();
     for (name, value) in network {
         let value = value.replace('\'', r"'\''");
@@ -176,7 +177,7 @@ mod tests {
             ),
             ("usr/lib/libsystemd.so.0", None),
         ] {
-            assert_eq!(version(path), wanted, "{path}");
+            assert_eq!(systemd_version(path), wanted, "{path}");
         }
     }
 
@@ -184,7 +185,10 @@ mod tests {
     fn a_login_shell_gets_the_variables_that_it_lacks() {
         let network =
             [("A", "it's"), ("B", "ours")].map(|(name, value)| (name.into(), value.into()));
-        let script = format!("B=own\n{}echo \"$A $B\"", profile(&network.into()));
+        let script = format!(
+            "B=own\n{}echo \"$A $B\"",
+            network_profile_script(&network.into())
+        );
         let output = std::process::Command::new("/bin/sh")
             .args(["-c", &script])
             .output();

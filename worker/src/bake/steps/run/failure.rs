@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::telemetry::chain;
+use oast_daemon::telemetry::error_chain;
 use oast_model::pipeline::StepNetwork;
 use oast_sandbox::{BOOT_CALL, IdMap, MissingService, SandboxError, SandboxExit};
 
@@ -12,7 +12,7 @@ use crate::runner::AttemptError;
 
 /// The failure or error of a step whose sandbox could not run its command.
 pub(super) fn sandbox_failure(order: StepCommand<'_>, err: &SandboxError) -> AttemptError {
-    let (label, why) = (order.label, chain(err));
+    let (label, why) = (order.label, error_chain(err));
     match err {
         SandboxError::HostNetwork => AttemptError::failed(format!("{label}: {why}")),
         SandboxError::Setup(fault) if fault.call == BOOT_CALL => AttemptError::failed(format!(
@@ -103,7 +103,7 @@ fn is_program_error(err: &SandboxError) -> bool {
 }
 
 /// Whether a command exited with a status that the step accepts.
-pub(super) fn succeeded(exit: SandboxExit, codes: &[u32]) -> bool {
+pub(super) fn is_accepted_exit(exit: SandboxExit, codes: &[u32]) -> bool {
     match exit {
         SandboxExit::Code(code) if !codes.is_empty() => {
             codes.iter().any(|good| i64::from(*good) == i64::from(code))

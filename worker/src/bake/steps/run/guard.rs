@@ -84,7 +84,7 @@ pub(super) fn is_of_older_image(order: StepCommand<'_>) -> bool {
 }
 
 /// Gives the sandbox its guard, and the image's kernel release.
-pub(super) fn configure(spec: &mut SandboxSpec, order: StepCommand<'_>) {
+pub(super) fn configure_guard(spec: &mut SandboxSpec, order: StepCommand<'_>) {
     let Some(rules) = rules_of(order) else {
         return;
     };
@@ -127,7 +127,7 @@ pub(super) fn rejects_unsupported(order: StepCommand<'_>) -> bool {
 }
 
 /// Returns the findings that fail the step, and logs the others.
-pub(super) fn problems(
+pub(super) fn triage_findings(
     attempt: &TaskAttempt,
     order: StepCommand<'_>,
     report: &WatchReport,

@@ -30,14 +30,14 @@ pub(super) fn log_in(spec: &mut SandboxSpec, order: StepCommand<'_>) -> Result<(
         spec.env.remove("DEBIAN_FRONTEND");
     }
     // An SSH session outlasts its account, so a template can delete that before its last step.
-    let account = login.and_then(|name| account::find(order.below, name).ok());
+    let account = login.and_then(|name| account::find_account(order.below, name).ok());
     if let Some(account) = account.filter(|it| it.uid == 0 || has_sudo(view)) {
         (spec.uid, spec.gid) = (account.uid, account.gid);
         if order.state.workdir == "/" && view.is_folder(account.home.trim_matches('/'))? {
             spec.cwd = PathBuf::from(&account.home);
         }
     }
-    spec.groups = account::groups(order.below, spec.uid)?;
+    spec.groups = account::supplementary_groups(order.below, spec.uid)?;
 
     let mut env = BTreeMap::new();
     let is_debian_user = spec.uid != 0 && view.at("etc/debian_version").is_some();
@@ -53,7 +53,7 @@ pub(super) fn log_in(spec: &mut SandboxSpec, order: StepCommand<'_>) -> Result<(
     for file in ENVIRONMENT_FILES {
         // PAM also ignores a file that it cannot read.
         let text = view.real_path(file).and_then(|file| view.read(&file));
-        env.extend(assignments(&text.unwrap_or_default()));
+        env.extend(parse_pam_assignments(&text.unwrap_or_default()));
     }
     // The pipeline's own variables take precedence.
     env.retain(|name, _| !order.state.env.contains_key(name));
@@ -67,7 +67,7 @@ pub(super) fn has_sudo(view: LayerView<'_>) -> bool {
 }
 
 /// A warning if a template's step runs as root, although it names another user.
-pub(super) fn warning(spec: &SandboxSpec, order: StepCommand<'_>) -> Option<String> {
+pub(super) fn root_user_warning(spec: &SandboxSpec, order: StepCommand<'_>) -> Option<String> {
     let name = order.run.login.as_deref().filter(|name| *name != "root")?;
     let lack = match has_sudo(LayerView(order.below)) {
         true => "that user",
@@ -124,7 +124,7 @@ fn account_variables(passwd: &str, uid: u32) -> Vec<(String, String)> {
 }
 
 /// Reads `NAME=value` lines as PAM does: without expanding anything.
-fn assignments(text: &str) -> Vec<(String, String)> {
+fn parse_pam_assignments(text: &str) -> Vec<(String, String)> {
     let pairs = text.lines().filter_map(|line| {
         let line = line.trim().trim_start_matches("export ");
         let (name, value) = line.split_once('=')?;
@@ -154,6 +154,6 @@ mod tests {
         );
         assert!(account_variables(passwd, 7).is_empty());
         let file = "# A=1\nexport B=\"two words\"\nC=$B\nnot a line\n";
-        assert_eq!(text(assignments(file)), ["B=two words", "C=$B"]);
+        assert_eq!(text(parse_pam_assignments(file)), ["B=two words", "C=$B"]);
     }
 }

@@ -51,7 +51,7 @@ impl OutputTail {
 }
 
 /// Copies output to the log until the command has ended.
-pub(super) async fn follow(
+pub(super) async fn stream_to_log(
     attempt: &TaskAttempt,
     order: StepCommand<'_>,
     sandbox: &mut Sandbox,

@@ -15,7 +15,7 @@ const CONTAINER_SCRIPT: &str = "/dev/oast/step";
 const ENTER: &str =
     "{ [ -d \"$1\" ] || mkdir -p -- \"$1\"; } && cd -- \"$1\" && shift && exec \"$@\"";
 
-pub(super) fn workdir(order: StepCommand<'_>) -> &str {
+pub(super) fn working_directory(order: StepCommand<'_>) -> &str {
     match &order.run.container {
         Some(process) => &process.workdir,
         None => &order.state.workdir,
@@ -53,7 +53,7 @@ pub(super) fn script_text(order: StepCommand<'_>) -> Vec<u8> {
 }
 
 /// The interpreter that the first line of a step's own script names, with its arguments.
-fn interpreter<'a>(order: StepCommand<'a>) -> Option<&'a str> {
+fn shebang_interpreter<'a>(order: StepCommand<'a>) -> Option<&'a str> {
     let script = match &order.run.container {
         Some(_) => order.run.command.as_bytes(),
         None => order.found.script.as_deref()?,
@@ -69,7 +69,7 @@ fn interpreter<'a>(order: StepCommand<'a>) -> Option<&'a str> {
 /// Checks that the image has what it needs to start the step. The kernel would only report a
 /// missing file, without naming the right one.
 pub(super) fn check_startable(order: StepCommand<'_>) -> Result<(), AttemptError> {
-    let line = interpreter(order);
+    let line = shebang_interpreter(order);
     let program = match order.run.exec.first() {
         Some(program) => program.as_str(),
         None => {
@@ -111,7 +111,7 @@ pub(super) fn check_startable(order: StepCommand<'_>) -> Result<(), AttemptError
 }
 
 /// The step's program with its arguments, in the working folder.
-pub(super) fn argv(order: StepCommand<'_>) -> Vec<String> {
+pub(super) fn step_argv(order: StepCommand<'_>) -> Vec<String> {
     if !order.run.exec.is_empty() {
         return order.run.exec.clone();
     }
@@ -122,7 +122,7 @@ pub(super) fn argv(order: StepCommand<'_>) -> Vec<String> {
     }
     if let Some(launcher) = &order.run.launcher {
         argv.extend(["/bin/sh", "-c", launcher.as_str(), "oast"].map(str::to_owned));
-    } else if interpreter(order).is_none() {
+    } else if shebang_interpreter(order).is_none() {
         argv.extend(order.run.shell.split_whitespace().map(str::to_owned));
     }
     argv.push(script_path(order).to_owned());

@@ -39,21 +39,21 @@ pub(super) fn imitate_machine(spec: &mut SandboxSpec, order: StepCommand<'_>) {
     user.or_insert_with(|| "root".to_owned());
     let path = spec.env.entry("PATH".to_owned()).or_default();
     *path = format!("{TOOLS}:{path}");
-    add(
+    add_tool_file(
         spec,
         "cloud-init",
         0o555,
         include_bytes!("../cloud-init.sh"),
     );
     if !has_login(order) {
-        add(spec, "sudo", 0o555, SUDO);
+        add_tool_file(spec, "sudo", 0o555, SUDO);
     }
-    add(spec, "reboot", 0o555, include_bytes!("../reboot.sh"));
-    add(spec, "shutdown", 0o555, include_bytes!("../reboot.sh"));
+    add_tool_file(spec, "reboot", 0o555, include_bytes!("../reboot.sh"));
+    add_tool_file(spec, "shutdown", 0o555, include_bytes!("../reboot.sh"));
     // Scripts find out whether the image uses systemd by looking for the program.
     let mut programs = ["/usr/bin/systemctl", "/bin/systemctl"].into_iter();
     if programs.any(|path| LayerView(order.below).follow(path).is_some()) {
-        add(spec, "systemctl", 0o555, include_bytes!("../systemctl.sh"));
+        add_tool_file(spec, "systemctl", 0o555, include_bytes!("../systemctl.sh"));
     }
     add_notes(spec, order);
 }
@@ -66,21 +66,21 @@ pub(super) fn provide_sudo(spec: &mut SandboxSpec, order: StepCommand<'_>) {
     // Last in the search path, so that the real one takes over once it is installed.
     let path = spec.env.entry("PATH".to_owned()).or_default();
     *path = format!("{path}:{TOOLS}");
-    add(spec, "sudo", 0o555, SUDO);
+    add_tool_file(spec, "sudo", 0o555, SUDO);
     add_notes(spec, order);
 }
 
 fn add_notes(spec: &mut SandboxSpec, order: StepCommand<'_>) {
-    add(spec, NOTES, 0o666, b"");
+    add_tool_file(spec, NOTES, 0o666, b"");
     if !rejects_unsupported(order) {
-        add(spec, LENIENT, 0o444, b"");
+        add_tool_file(spec, LENIENT, 0o444, b"");
     }
     if let Some(guard) = &mut spec.guard {
         guard.stand_in_notes = Some(PathBuf::from(TOOLS).join(NOTES));
     }
 }
 
-fn add(spec: &mut SandboxSpec, name: &str, mode: u32, data: &[u8]) {
+fn add_tool_file(spec: &mut SandboxSpec, name: &str, mode: u32, data: &[u8]) {
     spec.secrets.push(SecretFile {
         target: PathBuf::from(TOOLS).join(name),
         mode,
@@ -95,7 +95,10 @@ fn configure_sudo(spec: &mut SandboxSpec, order: StepCommand<'_>) {
     let names: Vec<&str> = kept_variables.keys().map(String::as_str).collect();
     let rules = booted::sudo_rules(spec.uid, &names);
     let rules = format!("{rules}Defaults secure_path=\"{TOOLS}:{DEFAULT_PATH}\"\n");
-    let profile = format!("{}PATH={TOOLS}:$PATH\n", booted::profile(&kept_variables));
+    let profile = format!(
+        "{}PATH={TOOLS}:$PATH\n",
+        booted::network_profile_script(&kept_variables)
+    );
     for (path, mode, text) in [
         (booted::SUDO_RULES, 0o440, rules),
         (booted::PROFILE, 0o644, profile),

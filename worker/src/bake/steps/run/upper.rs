@@ -68,7 +68,7 @@ impl StepUpper {
         } = self;
         if has_own_tmp {
             // Its files may have names in the image too, which must be their only ones.
-            in_place(|| oast_daemon::staging::remove(&path.join(TMP)))
+            in_place(|| oast_daemon::staging::remove_if_exists(&path.join(TMP)))
                 .map_err(|err| AttemptError::errored(format!("remove {path}/{TMP}: {err}")))?;
         }
         let separated = in_place(|| linked.finish()).map_err(|err| AttemptError::error(&err))?;

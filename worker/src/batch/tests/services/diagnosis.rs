@@ -134,7 +134,7 @@ async fn a_command_echoes_more_than_the_queues_hold_and_returns_its_exit_code() 
     let (to, mut output) = tokio::sync::mpsc::channel(1);
     let machine = app.instance().await;
     let running = async move {
-        crate::diagnosis::exec::run(&daemons, &machine, &asked, &mut from, &to).await
+        crate::diagnosis::exec::run_command(&daemons, &machine, &asked, &mut from, &to).await
     };
     let reading = async {
         let (mut printed, mut errors) = (0, Vec::new());

@@ -26,7 +26,7 @@ fn fleet(keys: &str) -> FleetSpec {
         "apiVersion: oast/v1\nkind: Fleet\nname: prod\nspec: {{ team: shop, provider: local, \
          sets: [{{ name: a, count: 1 }}], channel: {{ image: web, channel: stable }}, {keys} }}\n"
     );
-    match resource::parse("farm.yaml", &text)
+    match resource::parse_resources("farm.yaml", &text)
         .into_result()
         .unwrap()
         .pop()

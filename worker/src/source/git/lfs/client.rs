@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use oast_daemon::config::process_env;
-use oast_daemon::secret::redact;
+use oast_daemon::secret::redact_urls;
 use oast_http::{
     BlockingHttpClient, BlockingHttpResponse, HttpError, HttpOptions, HttpRequest, Method,
-    ProxyServer, ProxySettings, StatusCode, TrustStore, printable,
+    ProxyServer, ProxySettings, StatusCode, TrustStore, printable_line,
 };
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     ANSWER_MAX, BATCH, CONNECTIONS, HttpServer, JSON, LfsPointer, ObjectCache, ObjectFailure,
-    ObjectFailures, READ_TIMEOUT, RETRY_AFTER_BUDGET, address,
+    ObjectFailures, READ_TIMEOUT, RETRY_AFTER_BUDGET, parse_http_url,
 };
 
 #[derive(Serialize)]
@@ -155,7 +155,7 @@ impl LfsClient<'_> {
 
     /// The server's name in a form that is safe to display.
     fn name(&self) -> String {
-        redact(self.server.url.as_str()).into_owned()
+        redact_urls(self.server.url.as_str()).into_owned()
     }
 
     /// The failure for a destination that the egress filter blocked, if there is one.
@@ -283,7 +283,7 @@ impl LfsClient<'_> {
             let name = self.name();
             let detail = match detail {
                 "" => String::new(),
-                detail => format!(" ({})", printable(detail)),
+                detail => format!(" ({})", printable_line(detail)),
             };
             ObjectFailure::permanent(format!("{name} has no object {}{detail}", pointer.oid))
         };
@@ -293,13 +293,13 @@ impl LfsClient<'_> {
                 429 | 500.. => ObjectFailure::retryable(format!(
                     "{}: {}",
                     self.name(),
-                    printable(&error.message)
+                    printable_line(&error.message)
                 )),
                 _ => lacks(&error.message),
             });
         }
         let action = object.actions.get("download").ok_or_else(|| lacks(""))?;
-        let url = address(&action.href)?;
+        let url = parse_http_url(&action.href)?;
         let is_own_origin = url.origin() == self.server.url.origin();
         let mut headers = action.header.iter();
         let mut request = headers.try_fold(

@@ -46,11 +46,11 @@ fn a_login_in_the_address_becomes_a_header() {
         panic!("no login")
     };
     assert_eq!(name, "authorization");
-    assert_eq!(login.expose(), basic("ann", "p@ss").expose());
+    assert_eq!(login.expose(), basic_auth_header("ann", "p@ss").expose());
 }
 
 #[test]
 fn only_what_a_shell_would_read_is_quoted() {
-    assert_eq!(quoted("acme/web.git"), "acme/web.git");
-    assert_eq!(quoted("a b/it's"), r"'a b/it'\''s'");
+    assert_eq!(quote_if_needed("acme/web.git"), "acme/web.git");
+    assert_eq!(quote_if_needed("a b/it's"), r"'a b/it'\''s'");
 }

@@ -7,7 +7,7 @@ fn version(number: u32) -> ImageRef {
 fn order(slot: u32, operation: &str, row_operation: RowOperation) -> RowRequest {
     RowRequest {
         slot,
-        mark: mark(operation),
+        mark: operation_mark(operation),
         if_match: None,
         row_operation,
     }
@@ -65,8 +65,8 @@ fn a_full_set_fits_its_tags_and_reads_as_it_was_written() {
                 InstanceTransition::Starting,
                 InstanceTransition::Upgrading,
             ][slot as usize % 3],
-            mark: mark(&format!("a{slot}")),
-            made: mark(&format!("b{slot}")),
+            mark: operation_mark(&format!("a{slot}")),
+            made: operation_mark(&format!("b{slot}")),
         };
         table.cells.insert(slot, cell);
     }
@@ -136,7 +136,7 @@ fn an_operation_counts_once_and_a_late_one_not_at_all() {
     );
     let there = machines(&[0]);
     table.reconcile(&there);
-    let before = etag(0, &table.cells[&0]);
+    let before = instance_etag(0, &table.cells[&0]);
     let twice = [order(0, "new", replace(2)), order(0, "new", replace(2))];
     let mut table = noted(&table, &there, &twice);
     assert_eq!(table.cells[&0].replaced, 1);
@@ -146,7 +146,7 @@ fn an_operation_counts_once_and_a_late_one_not_at_all() {
         if_match: Some(before),
         ..order(0, "late", RowOperation::Leave)
     };
-    let now = etag(0, &table.cells[&0]);
+    let now = instance_etag(0, &table.cells[&0]);
     assert_eq!(
         draft.record_operation(&late),
         Err(RowRejection::Changed(now))

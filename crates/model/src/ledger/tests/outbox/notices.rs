@@ -253,7 +253,7 @@ fn mistakes_in_rules_are_explained() {
             "two rules",
         ),
     ] {
-        let parsed = resource::parse("team.yaml", &team_file(rules)).into_result();
+        let parsed = resource::parse_resources("team.yaml", &team_file(rules)).into_result();
         let problems = format!("{:?}", parsed.expect_err(rules));
         assert!(problems.contains(expected), "{problems}");
     }

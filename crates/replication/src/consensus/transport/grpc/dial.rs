@@ -41,7 +41,10 @@ pub(super) type PeerChannel = InterceptedService<Channel, PeerCredentials>;
 ///
 /// # Errors
 /// [`AddressError`].
-pub(super) fn dial(address: &str, options: &LinkOptions) -> Result<PeerChannel, AddressError> {
+pub(super) fn dial_member(
+    address: &str,
+    options: &LinkOptions,
+) -> Result<PeerChannel, AddressError> {
     let endpoint =
         Endpoint::from_shared(format!("http://{address}")).map_err(|source| AddressError {
             address: address.to_owned(),

@@ -11,7 +11,7 @@ use oast_proto::peer::v1 as wire;
 use oast_proto::peer::v1::join_response::Outcome;
 use oast_proto::peer::v1::peer_client::PeerClient;
 
-use super::dial::dial;
+use super::dial::dial_member;
 use super::links::{LinkOptions, with_timeout};
 use crate::store::identity::farm_of;
 
@@ -44,7 +44,7 @@ pub struct JoinCandidate {
 ///
 /// # Errors
 /// [`MemberJoinError`].
-pub async fn join(
+pub async fn request_member_id(
     peers: &[String],
     request: wire::JoinRequest,
     options: &LinkOptions,
@@ -98,7 +98,8 @@ async fn request_join(
     request: &wire::JoinRequest,
     options: &LinkOptions,
 ) -> Result<JoinReply, String> {
-    let channel = dial(peer, options).map_err(|error| crate::consensus::chain(&error))?;
+    let channel =
+        dial_member(peer, options).map_err(|error| crate::consensus::format_error_chain(&error))?;
     let mut client = PeerClient::new(channel);
     let answer = with_timeout(ANSWER, client.join(request.clone())).await;
     let answer = answer.ok_or_else(|| format!("{peer} is not responding"))?;

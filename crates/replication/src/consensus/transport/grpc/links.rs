@@ -20,12 +20,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
-use super::dial::{AddressError, PeerChannel, dial};
+use super::dial::{AddressError, PeerChannel, dial_member};
 use super::{
     MAX_MESSAGE, REFUSAL, ReplyCodec, header_to_wire, note_to_wire, propose_outcome,
     propose_request,
 };
-use crate::consensus::counters::{RaftCounters, count};
+use crate::consensus::counters::{RaftCounters, add_to_counter};
 use crate::consensus::handle::ReplicaHandle;
 use crate::consensus::machine::StateMachine;
 use crate::consensus::replica::{AppliedProposal, GossipMessage, ProposeError};
@@ -151,7 +151,7 @@ impl std::fmt::Debug for PeerLinks {
     }
 }
 
-fn client(channel: &PeerChannel) -> PeerClient<PeerChannel> {
+fn peer_client(channel: &PeerChannel) -> PeerClient<PeerChannel> {
     PeerClient::new(channel.clone())
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_MESSAGE)
@@ -193,7 +193,7 @@ impl PeerLinks {
     fn open_link(&self, member: u64, address: &str) -> Result<PeerEntry, AddressError> {
         // The driver's thread does not belong to the runtime.
         let _inside = self.runtime.enter();
-        let channel = dial(address, &self.options)?;
+        let channel = dial_member(address, &self.options)?;
         let queue = Arc::new(SendQueue {
             waiting: Mutex::default(),
             limit: self.options.queue_bytes,
@@ -247,7 +247,7 @@ impl PeerLinks {
             return Err(ProposeError::NotLeader { leader: None });
         };
         let request = propose_request::<M>(letter, command);
-        match client(&peer.channel).propose(request).await {
+        match peer_client(&peer.channel).propose(request).await {
             Ok(response) => propose_outcome::<M>(response.into_inner()),
             // Refused before it was proposed.
             Err(status) if status.code() == Code::FailedPrecondition => {
@@ -280,7 +280,7 @@ impl PeerTransport for PeerLinks {
                     peers.insert(*member, peer);
                 }
                 Err(error) => {
-                    let error = crate::consensus::chain(&error);
+                    let error = crate::consensus::format_error_chain(&error);
                     tracing::error!(member, error, "A member cannot be reached.");
                 }
             }
@@ -332,7 +332,7 @@ impl PeerTransport for PeerLinks {
             push(batch, bytes);
         }
         if dropped > 0 {
-            count(&self.counters.messages_dropped, dropped);
+            add_to_counter(&self.counters.messages_dropped, dropped);
         }
     }
 
@@ -363,7 +363,7 @@ impl PeerTransport for PeerLinks {
         self.runtime.block_on(async {
             let late = || Status::deadline_exceeded("no chunk arrived in time");
             let wait = self.options.fetch_timeout;
-            let mut client = client(&peer.channel);
+            let mut client = peer_client(&peer.channel);
             let call = with_timeout(wait, client.fetch_snapshot(request)).await;
             let mut pieces = call
                 .ok_or_else(late)
@@ -403,7 +403,7 @@ impl PeerTransport for PeerLinks {
             first,
             max_bytes: max_bytes as u64,
         };
-        let mut client = client(&peer.channel);
+        let mut client = peer_client(&peer.channel);
         let answer = self
             .runtime
             .block_on(with_timeout(
@@ -428,7 +428,7 @@ impl PeerTransport for PeerLinks {
 
 /// A timeout on the system clock, because it guards a real connection.
 pub(super) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    oast_daemon::clock::timeout(&oast_daemon::clock::SystemClock, limit, work)
+    oast_daemon::clock::with_timeout(&oast_daemon::clock::SystemClock, limit, work)
         .await
         .ok()
 }
@@ -472,7 +472,7 @@ impl PeerLink {
 
     /// Logs a TLS trust failure once, because it persists until an operator acts.
     fn log_trust_failure(&self, status: &Status, last_logged: &mut Option<&'static str>) {
-        let refused = oast_tls::reason(status).cloned();
+        let refused = oast_tls::find_tls_refusal(status).cloned();
         let Some(refused) = refused.or_else(|| self.options.dialer.refusal()) else {
             return;
         };
@@ -498,7 +498,7 @@ impl PeerLink {
         });
         let batches = stream::iter([first]).chain(later);
         let batches = batches.take_until(over.cancelled_owned());
-        match client(&self.channel).deliver(batches).await {
+        match peer_client(&self.channel).deliver(batches).await {
             Ok(_) => Status::unavailable("the peer ended the stream"),
             Err(status) => status,
         }

@@ -12,8 +12,8 @@ use super::{
     MAX_MESSAGE, PROPOSE_MANY_MAX, REFUSAL, ReplyCodec, header_from_wire, message_from_wire,
     note_from_wire, outcome_to_wire,
 };
-use crate::consensus::chain;
 use crate::consensus::change::{ChangeError, MembershipChange, is_address};
+use crate::consensus::format_error_chain;
 use crate::consensus::handle::{ReceiveError, ReplicaHandle, ServeError};
 use crate::consensus::machine::EncodedCommand;
 use crate::consensus::replica::ProposeError;
@@ -62,7 +62,9 @@ fn serve_error_status(error: &ServeError) -> Status {
     match error {
         ServeError::Stranger(stranger) => Status::failed_precondition(stranger.to_string()),
         ServeError::Gone => Status::not_found(error.to_string()),
-        ServeError::Snapshot(_) | ServeError::State(_) => Status::internal(chain(error)),
+        ServeError::Snapshot(_) | ServeError::State(_) => {
+            Status::internal(format_error_chain(error))
+        }
     }
 }
 

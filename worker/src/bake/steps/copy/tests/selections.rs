@@ -100,7 +100,7 @@ impl Bench {
         source: &CopyOrigin,
     ) -> Result<Utf8PathBuf, CopyError> {
         let upper = self.path(&format!("upper-{}", oast_daemon::random::number()));
-        make(CopyRequest {
+        build_upper_directory(CopyRequest {
             copy,
             tree,
             store: &self.store,
@@ -133,7 +133,7 @@ impl Bench {
             since: None,
         };
         let (record, _) = pack(&self.store, &upper, &options).unwrap();
-        let address = manifest::put(&self.store, &record).unwrap();
+        let address = manifest::store_record(&self.store, &record).unwrap();
         let layer = LayerIndexes::default().load(&self.store, address).unwrap();
         digest_in_layers(copy, &self.store, &[layer])
     }

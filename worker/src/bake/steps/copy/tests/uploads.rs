@@ -56,7 +56,7 @@ fn run(bench: &Bench, copy: &CopyFiles, tree: &SourceTree, below: &[UnpackedLaye
         upper: &upper,
         host_base: bench.host_base,
     };
-    make(request).unwrap();
+    build_upper_directory(request).unwrap();
     upper
 }
 
