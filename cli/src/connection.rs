@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tokens_travel_in_the_clear_on_this_machine_only() {
+    async fn plaintext_connections_are_allowed_only_to_loopback() {
         let reach = TlsTrust::default();
         for good in [
             "127.0.0.1:7443",

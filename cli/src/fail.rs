@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_went_away_is_no_error() {
+    fn a_broken_pipe_is_not_reported_as_an_error() {
         let err = anyhow::Error::from(io::Error::from(io::ErrorKind::BrokenPipe)).context("print");
         assert_eq!(error_output(&err), None);
     }
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revoked_layers_address_is_told_from_its_key() {
+    fn the_hint_for_a_revoked_layer_mentions_its_address() {
         let message = "layer c1dc of web:2 is revoked, and that is forever: bake it again";
         let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", message)).hint;
         assert!(hint.unwrap().contains("address"));

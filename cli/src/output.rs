@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_and_sizes_read_as_people_say_them() {
+    fn durations_and_sizes_are_formatted_for_humans() {
         let spans = [
             (0, "0ms"),
             (4_250, "4.2s"),

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_holds_a_lock_is_named() {
+    fn the_holder_of_a_state_lock_is_parsed_from_the_error() {
         let said = "│ Error: Error acquiring the state lock\n│ Lock Info:\n│   Who:       ann@laptop\n│   Created:   2026-12-18 05:00:00 +0000 UTC\n";
         assert_eq!(
             lock_holder(said),

@@ -586,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn the_locale_decides_by_its_first_word() {
+    fn the_first_locale_variable_that_is_set_decides_on_unicode() {
         let set = |pairs: &'static [(&str, &str)]| {
             move |name: &str| {
                 pairs

@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_repeated_is_counted_and_what_is_too_much_is_said() {
+    fn repeated_audit_records_are_merged_and_overflow_is_counted() {
         let notes = AuditQueue::default();
         let by = |who: String| AuditRecord {
             who,
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn who_guesses_names_does_not_fill_the_history() {
+    fn name_guessing_cannot_flood_the_audit_log() {
         let notes = AuditQueue::default();
         for number in 0..1_000 {
             notes.add(AuditRecord {

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_found_behind_any_number_and_the_oldest_go_first() {
+    fn changes_are_listed_after_any_position_and_the_oldest_are_evicted_first() {
         let mut feed = ChangeFeed::new(Seq::from_u64(4));
         fill(&mut feed, 5..=20, 3);
         let seqs = |feed: &ChangeFeed, after: u64| -> Vec<u64> {
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn states_of_long_runs_have_a_budget_and_short_ones_are_all_kept() {
+    fn large_run_states_are_kept_within_a_budget_and_small_ones_are_all_kept() {
         let kept = |feed: &ChangeFeed| {
             let changes = feed.after(Seq::ZERO);
             changes.filter(|change| change.state.is_some()).count()

@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_in_the_workers_store_are_named_where_workers_are_not_trusted() {
+    fn secrets_in_the_shared_store_cause_a_warning_when_tls_is_enabled() {
         let text = "farm = 'acme'\nmember = 1\nstore_dir = '/s'\n[peers]\n1 = '10.0.0.1:7444'\n";
         let read = |text: &str| parse_config::<CoordinatorConfig>(text, "c.toml", &[], &|_| None);
         let alone = read(text).expect("good");
@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_is_named_at_once() {
+    fn all_configuration_errors_are_reported_together() {
         let text = "farm = 'A'\nlease_ttl = '2s'\nheartbeat = '1s'\n[peers]\nx = 'here'\n";
         let error = parse_config::<CoordinatorConfig>(text, "c.toml", &[], &|_| None)
             .expect_err("nothing of it is right")

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_asks_with_the_same_stamp_after_a_crash() {
+    fn the_join_stamp_persists_and_a_torn_one_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let first = load_or_create_stamp(directory.path()).unwrap();
         assert_ne!(first, 0);

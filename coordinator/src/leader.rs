@@ -582,7 +582,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_turns_follow_each_other_until_they_owe_a_rest_worth_taking() {
+    fn short_turns_accumulate_until_the_pause_is_long_enough_to_take() {
         let at = Duration::from_micros;
         let mut pace = TurnPacer::default();
         assert_eq!(pace.after(at(0), at(400)), None, "800 are owed");

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn measurements_of_the_whole_farm_are_for_who_reads_all_of_it() {
+    fn farm_wide_metrics_need_a_farm_wide_role() {
         let mut ledger = Ledger::new();
         let mut ask = |command| {
             let request = CommandRequest {
@@ -189,7 +189,7 @@ mod tests {
 
     /// A member, a worker and nobody, for every method of every service. A new service needs a row.
     #[test]
-    fn every_method_of_the_farms_port_is_for_who_the_table_says() {
+    fn every_method_of_the_farm_port_enforces_the_access_table() {
         let set = FileDescriptorSet::decode(oast_proto::DESCRIPTORS).expect("descriptors");
         let name = |role| CertificateName::new("acme", role, "x1").expect("a name");
         let callers = [
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn each_role_calls_what_is_its_own() {
+    fn each_certificate_role_can_call_only_its_own_methods() {
         let name = |role| CertificateName::new("acme", role, "x1").expect("a name");
         let member = name(CertificateRole::Member);
         let worker = name(CertificateRole::Worker);

@@ -358,7 +358,7 @@ mod tests {
     /// The statement names the disk, the SBOMs by their own hash and each layer with what entered
     /// its key; signed once more it is the same document.
     #[test]
-    fn what_is_signed_names_the_results_and_every_layer() {
+    fn provenance_names_the_disk_the_sboms_and_every_layer() {
         let folder = tempfile::tempdir().expect("a folder");
         let store = store(folder.path());
         let pem = SigningKey::generate().expect("random bytes");

@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_stands_in_the_documentation_with_its_code_and_no_other_does() {
+    fn the_documented_error_reasons_and_codes_match_the_implementation() {
         let page = include_str!("../../docs/reference/api.md");
         let rows = page.lines().filter_map(|line| {
             let mut cells = line.strip_prefix("| `")?.split('|').map(str::trim);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_anywhere_in_the_causes_is_no_space() {
+    fn a_full_disk_in_the_error_chain_maps_to_resource_exhausted() {
         let caused_by = |kind: io::ErrorKind| {
             let (action, path, err) = ("write", "a".into(), kind.into());
             internal_error(&StoreError::Io { action, path, err }).code()
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_be_tried_again_says_so() {
+    fn only_retryable_errors_carry_retry_info() {
         for (reason, code) in REASONS {
             let status = with_reason(code, reason, "x");
             let codes = [
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_about_a_request_keeps_what_it_said() {
+    fn adding_request_info_keeps_the_other_error_details() {
         let status = with_request_info(no_leader(), "req-1", 2);
         let details = status.get_error_details();
         assert_eq!(

@@ -313,7 +313,7 @@ fn mutated_bytes_neither_stop_a_member_nor_eat_its_memory() {
 /// With a folder in `OAST_CORPUS`, as `cargo xtask fuzz` sets it, what fuzzing begins with is
 /// written there.
 #[test]
-fn good_bytes_are_taken_whole() {
+fn every_decoder_accepts_its_valid_inputs() {
     let corpus = std::env::var_os("OAST_CORPUS").map(PathBuf::from);
     for (name, decode) in decoders::ALL {
         for (number, input) in inputs(name).into_iter().enumerate() {

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_member_says_stands_and_what_the_connection_says_does_not() {
+    fn retry_advice_distinguishes_member_errors_from_transport_errors() {
         let details = |after: Option<u64>| {
             let mut details = ErrorDetails::with_error_info("WHY", "oast.dev", []);
             details.set_retry_info(after.map(Duration::from_secs));

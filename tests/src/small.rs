@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_known_by_the_hash_that_is_published_for_it() {
+    fn the_hash_matches_the_fnv_1a_test_vectors() {
         // Test vectors of FNV-1a with 64 bits.
         assert_eq!(hash(""), "cbf29ce484222325");
         assert_eq!(hash("foobar"), "85944171f73967e8");

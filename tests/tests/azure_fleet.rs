@@ -55,8 +55,8 @@ rollout:
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_push_becomes_a_scale_set_on_azure_and_a_bad_one_is_taken_back() -> Result<()> {
-    let test = "a_push_becomes_a_scale_set_on_azure_and_a_bad_one_is_taken_back";
+async fn a_push_becomes_a_scale_set_on_azure_and_a_bad_one_is_rolled_back() -> Result<()> {
+    let test = "a_push_becomes_a_scale_set_on_azure_and_a_bad_one_is_rolled_back";
     let Some(oast) = need::oast(test) else {
         return Ok(());
     };

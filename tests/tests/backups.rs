@@ -119,8 +119,8 @@ async fn a_farm_with_an_account_is_restored_into_it_into_another_and_into_a_fold
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_account_has_lost_or_cut_short_is_named() -> Result<()> {
-    let Some(oast) = need::oast("what_an_account_has_lost") else {
+async fn missing_or_truncated_objects_of_an_account_are_reported() -> Result<()> {
+    let Some(oast) = need::oast("missing_or_truncated_objects") else {
         return Ok(());
     };
     let (account, place) = (TestAccount::simulated()?, tempfile::tempdir()?);

@@ -161,8 +161,8 @@ fn without_user_namespaces_the_fix_is_named() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_farm_refuses_what_is_wrong_and_goes_on() -> Result<()> {
-    let test = "a_farm_refuses_what_is_wrong_and_goes_on";
+async fn a_farm_rejects_bad_input_and_keeps_working() -> Result<()> {
+    let test = "a_farm_rejects_bad_input_and_keeps_working";
     let Some(oast) = need::oast(test) else {
         return Ok(());
     };

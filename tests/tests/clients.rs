@@ -37,8 +37,8 @@ fn run(command: &mut Command) -> Result<String> {
 }
 
 #[test]
-fn the_contract_is_well_formed_and_keeps_what_it_promised() -> Result<()> {
-    let Some(tools) = programs("OAST_TOOLS", "the_contract_is_well_formed") else {
+fn the_protobuf_api_passes_lint_and_has_no_breaking_changes() -> Result<()> {
+    let Some(tools) = programs("OAST_TOOLS", "the_protobuf_api_passes_lint") else {
         return Ok(());
     };
     let root = need::workspace();

@@ -152,10 +152,10 @@ async fn roles_and_teams_bound_what_a_token_may_do() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_once_after_leaders_were_killed() -> Result<()> {
+async fn acknowledged_submissions_exist_exactly_once_after_leaders_are_killed() -> Result<()> {
     let farm = farm!(
         |plan| plan,
-        "what_was_acknowledged_is_there_once_after_leaders_were_killed"
+        "acknowledged_submissions_exist_exactly_once_after_leaders_are_killed"
     );
     farm.apply(TEAM).await?;
     let tree = farm.api(1)?.upload(&[("oast.yaml", PIPELINE)]).await?;
@@ -473,8 +473,11 @@ fn expect<T: std::fmt::Debug>(answer: Result<T, Status>, wanted: Code) -> Result
 
 /// Anybody may ask who they are.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_says_who_it_is() -> Result<()> {
-    let farm = farm!(|plan| plan.members(1), "a_token_says_who_it_is");
+async fn who_am_i_returns_the_role_and_farm_of_the_token() -> Result<()> {
+    let farm = farm!(
+        |plan| plan.members(1),
+        "who_am_i_returns_the_role_and_farm_of_the_token"
+    );
     let who = farm
         .api(1)?
         .operator()

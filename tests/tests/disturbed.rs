@@ -171,8 +171,8 @@ impl Ground {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_disturbed_workers_publish_is_what_an_idle_one_makes() -> Result<()> {
-    let test = "what_disturbed_workers_publish_is_what_an_idle_one_makes";
+async fn disturbed_workers_publish_the_same_disks_as_an_idle_one() -> Result<()> {
+    let test = "disturbed_workers_publish_the_same_disks_as_an_idle_one";
     let Some(oast) = need::oast(test) else {
         return Ok(());
     };

@@ -31,8 +31,9 @@ const REPOSITORY: &str =
     "apiVersion: oast/v1\nkind: Repository\nname: web\nspec:\n  team: demo\n  url: farm:web\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_worker_baked_another_goes_on_with() -> Result<()> {
-    let Some(oast) = need::oast("what_one_worker_baked_another_goes_on_with") else {
+async fn a_worker_continues_from_the_layers_that_another_worker_baked() -> Result<()> {
+    let Some(oast) = need::oast("a_worker_continues_from_the_layers_that_another_worker_baked")
+    else {
         return Ok(());
     };
     // The source worker never bakes, so the commit's files must pass through the members.

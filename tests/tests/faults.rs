@@ -51,8 +51,8 @@ enum Fault {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn under_random_faults_what_was_acknowledged_is_done_once() -> Result<()> {
-    let test = "under_random_faults_what_was_acknowledged_is_done_once";
+async fn acknowledged_work_is_done_exactly_once_under_random_faults() -> Result<()> {
+    let test = "acknowledged_work_is_done_exactly_once_under_random_faults";
     let Some(oast) = need::oast(test) else {
         return Ok(());
     };

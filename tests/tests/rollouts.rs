@@ -17,8 +17,8 @@ use oast_tests::prometheus::Programs;
 use oast_tests::stage::Stage;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fleets_change_versions_and_nobody_notices() -> Result<()> {
-    let test = "fleets_change_versions_and_nobody_notices";
+async fn fleets_change_versions_without_downtime() -> Result<()> {
+    let test = "fleets_change_versions_without_downtime";
     let (Some(oast), Some(programs)) = (need::oast(test), Programs::find(test)) else {
         return Ok(());
     };

@@ -526,7 +526,7 @@ token_file = "/etc/oast/w1.token"
     }
 
     #[test]
-    fn five_lines_are_enough() {
+    fn a_minimal_configuration_gets_the_defaults() {
         let config = parse(GOOD).unwrap();
         assert_eq!(config.slots, 2);
         assert_eq!(config.capabilities, CAPABILITIES);
@@ -534,7 +534,7 @@ token_file = "/etc/oast/w1.token"
     }
 
     #[test]
-    fn members_are_named_as_people_name_them() {
+    fn member_addresses_accept_host_names_and_urls() {
         let of = |members: &str| {
             let text = GOOD.replace("[\"127.0.0.1:7443\"]", members);
             parse(&text).map(|config| config.coordinators)
@@ -591,7 +591,7 @@ token_file = "/etc/oast/w1.token"
     }
 
     #[test]
-    fn everything_wrong_is_said_at_once() {
+    fn all_configuration_errors_are_reported_together() {
         let error = parse("slots = 0\ncapabilities = [\"bakes\"]\nlabels = [\"a=b\"]").unwrap_err();
         let text = error.to_string();
         for field in [

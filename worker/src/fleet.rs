@@ -226,7 +226,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn long_names_stay_names_and_apart() {
+    fn long_set_names_stay_valid_and_distinct() {
         let mut fleet = fleet("127.0.0.1:1".parse().expect("an address"), 80);
         fleet.name = "f".repeat(60).parse().expect("a name");
         let names: Vec<String> = fleet

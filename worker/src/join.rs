@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_whose_certificate_is_over_joins_again_and_one_with_a_good_one_does_not() {
+    fn a_worker_joins_again_only_if_its_certificate_has_expired() {
         let folder = tempfile::tempdir().expect("a folder");
         let now = Timestamp::from_millis(1_800_000_000_000);
         let done = |at| JoinOptions::is_done(folder.path(), at);

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_stop_a_margin_before_the_lease_can_end_and_go_on_after_contact() {
+    async fn changes_pause_shortly_before_the_lease_can_expire_and_resume_after_contact() {
         let clock = Arc::new(ManualClock::default());
         let (lease, contact, _ended) = lease(&clock);
         let ttl = Duration::from_secs(5);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_an_older_heartbeat_takes_nothing_back() {
+    fn a_reply_to_an_older_heartbeat_does_not_shorten_the_lease() {
         let clock = Arc::new(ManualClock::default());
         let (_, contact, _) = lease(&clock);
         let ttl = Duration::from_secs(4);

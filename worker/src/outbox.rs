@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_copy_is_taken_for_recorded_but_a_refused_first_is_not() {
+    async fn a_refused_resend_counts_as_recorded_but_a_refused_first_report_does_not() {
         let outbox = ReportOutbox::default();
         outbox.push(token(5), &step(0)).await;
         outbox.take_due(1, Duration::ZERO);

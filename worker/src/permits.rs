@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn without_a_leader_a_worker_goes_on_slowly() {
+    async fn without_a_leader_a_worker_uses_a_fraction_of_the_rate_limit() {
         let clock = ManualClock::default();
         let channel = watch::Sender::new(None);
         let calls = LeaderPermits::new(channel.subscribe(), None, Arc::new(clock.clone()));

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_named_by_three_numbers_that_a_gallery_takes() {
+    fn copy_names_are_valid_gallery_version_numbers() {
         let name = |seq: u64| copy_name(RunId(Seq::from_u64(seq)));
         assert_eq!(name(1843), "0.0.1843");
         assert_eq!(name(u64::from(u32::MAX)), "0.1.2147483647");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_s_name_tells_its_route() {
+    fn the_name_of_a_copy_encodes_its_route() {
         use oast_model::azure::route::CopyRoute::{FullReplica, ManagedImage, ShallowVersion};
         let run = RunId(Seq::from_u64(u64::from(u32::MAX)));
         for (route, name) in [

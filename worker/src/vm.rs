@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_console_s_line_is_readable() {
+    fn escape_sequences_are_stripped_from_console_lines() {
         let line = "\u{1b}[2J\u{1b}[01;01HBdsDxe: failed to load \u{1b}[0mBoot0001\r";
         assert_eq!(
             strip_cursor_controls(line),

@@ -115,7 +115,11 @@ fn write_corpora(workspace: &CargoWorkspace, folder: &Path) -> Result<bool> {
     // Reuse the build of `cargo xtask test`.
     let mut command = cargo_for_tests(&["test"]);
     command
-        .args(["--test", "decoders", "good_bytes_are_taken_whole"])
+        .args([
+            "--test",
+            "decoders",
+            "every_decoder_accepts_its_valid_inputs",
+        ])
         .env("OAST_CORPUS", folder.join("corpus"))
         .current_dir(&workspace.root);
     println!("fuzz: {}", display_command(&command));

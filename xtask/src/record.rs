@@ -16,7 +16,10 @@ const ASK: &str = "OAST_RECORD";
 
 /// Crate and test, in the order they are run.
 const TESTS: [(&str, &str); 2] = [
-    ("oast-model", "the_same_life_is_recorded_in_the_same_bytes"),
+    (
+        "oast-model",
+        "recording_the_same_commands_gives_the_same_bytes",
+    ),
     (
         "oast-coordinator",
         "the_same_log_is_recorded_in_the_same_files",

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_has_its_comment_and_no_other_ones() {
+    fn each_field_gets_only_its_own_doc_comment() {
         let source = "pub struct Other {\n    /// no\n    pub x: u8,\n}\n/// Of a thing.\npub struct Thing {\n    /// First of\n    /// two lines.\n    #[serde(default)]\n    pub one: Option<String>,\n    /// `a | b`.\n    pub two: u8,\n}\n";
         let found = documented_fields(source, "Thing");
         let wanted = [("one", "First of two lines."), ("two", "`a \\| b`.")];

@@ -65,7 +65,7 @@ async fn script(
 }
 
 #[tokio::test]
-async fn every_member_is_asked_before_anybody_waits() {
+async fn every_member_is_tried_before_the_first_retry_delay() {
     let (result, asked, took) = script(3, |_, place| match place {
         2 => Ok(5),
         _ => Err(Status::unavailable("refused")),
@@ -76,7 +76,7 @@ async fn every_member_is_asked_before_anybody_waits() {
 }
 
 #[tokio::test]
-async fn when_nobody_answers_each_address_is_told_with_its_reason_and_soon() {
+async fn if_no_member_responds_the_error_lists_each_address_with_its_reason() {
     let (result, asked, took) = script(2, |_, place| {
         Err(Status::unavailable(["refused", "no route"][place]))
     })
@@ -92,7 +92,7 @@ async fn when_nobody_answers_each_address_is_told_with_its_reason_and_soon() {
 }
 
 #[tokio::test]
-async fn a_farm_that_elects_a_leader_is_waited_for_as_long_as_it_asks() {
+async fn no_leader_errors_are_retried_after_the_requested_delay_until_the_deadline() {
     let no_leader = || said(Code::Unavailable, "NO_LEADER", Some(1));
     let (result, asked, took) = script(3, |turn, _| match turn {
         6.. => Ok(1),
@@ -117,7 +117,7 @@ async fn a_farm_that_elects_a_leader_is_waited_for_as_long_as_it_asks() {
 }
 
 #[tokio::test]
-async fn a_full_farm_is_asked_again_when_it_said_and_not_through_others() {
+async fn an_overloaded_farm_is_retried_on_the_same_member_after_the_requested_delay() {
     let full = |after| said(Code::ResourceExhausted, "OVERLOADED", after);
     let (result, asked, took) = script(3, |turn, _| match turn {
         0 => Err(full(Some(2))),
@@ -133,14 +133,14 @@ async fn a_full_farm_is_asked_again_when_it_said_and_not_through_others() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_at_once() {
+async fn a_permanent_error_is_returned_without_a_retry() {
     let (result, asked, _) = script(3, |_, _| Err(said(Code::NotFound, "NOT_FOUND", None))).await;
     assert_eq!(result.expect_err("refused").message(), "said so");
     assert_eq!(asked, [0]);
 }
 
 #[tokio::test]
-async fn streams_that_broke_together_turn_once() {
+async fn streams_that_fail_on_the_same_member_fail_over_once() {
     let (client, _) = client(3);
     let member = client.member().clone();
     client.fail_over_from(&member);

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_miss_names_the_part_that_changed_and_what_follows_from_it() {
+    fn a_cache_miss_names_the_changed_input_and_the_steps_that_it_invalidates() {
         let before = keys(
             "r-1",
             vec![

@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_that_were_made_are_known() {
+    fn create_missing_dirs_returns_the_directories_that_it_created() {
         let root = tempfile::tempdir().expect("a folder");
         let made = create_missing_dirs(&root.path().join("a/b")).expect("made");
         assert_eq!(made, [root.path().join("a"), root.path().join("a/b")]);

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_is_found_as_people_type_it() {
+    fn error_code_lookup_ignores_case_and_brackets_and_suggests_on_a_typo() {
         let all = all_error_codes();
         assert_eq!(
             find_error_code(&all, "[oast-p0101]").expect("a code").code,

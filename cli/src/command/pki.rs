@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_has_the_words_as_keys() {
+    fn field_labels_become_camel_case_json_keys() {
         assert_eq!(to_camel_case("Valid until"), "validUntil");
         assert_eq!(to_camel_case("Valid for hosts"), "answersForHosts");
         assert_eq!(to_camel_case("Key"), "key");

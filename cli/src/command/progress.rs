@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn new_figures_of_a_gate_are_no_new_cause() {
+    fn the_wait_cause_of_a_gate_ignores_its_changing_measurements() {
         assert_eq!(wait_cause("gate", "measuring; 6 lines"), "measuring");
         assert_eq!(wait_cause("provider", "down; retry"), "down; retry");
     }

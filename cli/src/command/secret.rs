@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_line_break_goes() {
+    fn only_one_trailing_line_break_is_stripped() {
         for (given, kept) in [
             ("a\n", "a"),
             ("a\r\n", "a"),

@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_known_by_their_letters() {
+    fn run_and_rollout_ids_are_distinguished_by_their_prefix() {
         assert_eq!(
             WatchId::read("ro-4").expect("a rollout"),
             WatchId::Rollout("ro-4".into())

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewal_is_due_by_the_local_clock_whatever_the_farms_says() {
+    fn token_renewal_is_scheduled_by_the_local_clock() {
         let due = |expires_in_ms| {
             let signed_in = v1::SignedIn {
                 expires_at_ms: 9000,

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn every_guess_is_unknown_and_leads_to_a_command() {
+    fn every_guessed_command_suggests_an_existing_command() {
         let root = Cli::command();
         let commands = visible_commands(&root, "oast");
         for (guesses, suggestions) in GUESSES {

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_port_is_told_from_other_numbers() {
+    fn the_listening_port_is_detected_and_other_numbers_are_ignored() {
         for (text, port) in [
             ("app.listen(process.env.PORT || 4000)", Some(4000)),
             ("log.Fatal(http.ListenAndServe(\":9000\", nil))", Some(9000)),

@@ -43,7 +43,7 @@ fn drafted(files: &[(&str, &str)]) -> (String, String, String) {
 }
 
 #[test]
-fn the_first_pipeline_is_right_as_it_stands_and_with_its_comments_taken_away() {
+fn the_generated_pipeline_is_valid_as_written_and_with_its_rollout_uncommented() {
     let (text, farm, _) = drafted(&[]);
     assert_eq!(farm, "");
     assert_eq!(

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slow_steps_come_and_go_and_the_file_stays_valid() {
+    fn adding_and_removing_the_slow_steps_keeps_the_pipeline_valid() {
         let folder = tempfile::tempdir().expect("a folder");
         write_example(folder.path()).expect("written");
         let path = folder.path().join("oast.yaml");

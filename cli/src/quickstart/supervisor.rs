@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_ends_is_started_again_and_what_the_story_holds_is_not() {
+    fn an_exited_process_is_restarted_unless_the_demo_holds_it() {
         let held = HeldProcesses::default();
         let mut supervisor = ProcessSupervisor::new(held.clone());
         for name in ["member-1", "worker-1"] {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_again_and_again_is_started_less_and_less_often() {
+    fn a_crashing_process_is_restarted_with_exponential_backoff() {
         let mut supervisor = ProcessSupervisor::new(HeldProcesses::default());
         let mut now = at(0);
         let mut pauses = Vec::new();

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_a_position_in_one_list_and_nothing_else() {
+    fn a_page_token_is_valid_only_for_the_list_that_issued_it() {
         let (web, api) = (filter_hash(&("web", true)), filter_hash(&("api", true)));
         let made = encode_page_token(&42_u64, web);
         assert_eq!(decode_page_token::<u64>(&made, web).unwrap(), Some(42));

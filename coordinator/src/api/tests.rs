@@ -531,7 +531,7 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_farm_begins_once_and_only_with_the_bootstrap_secret() {
+async fn a_farm_is_initialized_once_and_only_with_the_bootstrap_secret() {
     let member = Member::bare().await;
     let who = v1::WhoAmIRequest {};
     assert_eq!(
@@ -564,7 +564,7 @@ async fn a_farm_begins_once_and_only_with_the_bootstrap_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_may_what_its_role_and_team_allow_and_nothing_after_it_is_revoked() {
+async fn a_token_is_limited_by_its_role_and_team_and_rejected_after_revocation() {
     let member = Member::start().await;
     member
         .apply("apiVersion: oast/v1\nkind: Team\nname: ads\nspec: {}\n")

@@ -675,7 +675,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_found_among_ids_with_gaps() {
+    fn lookup_by_start_time_works_with_gaps_in_the_ids() {
         let (_folder, index) = index();
         let newest = |until: u64, before: Option<u64>| {
             let before = before.map(Seq::from_u64);
@@ -720,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_is_believed_after_peace_and_not_after_a_boot_or_a_start_that_died_of_it() {
+    fn the_index_is_discarded_after_an_unclean_reboot_or_a_crash_while_opening_it() {
         let (folder, index) = index();
         let place = folder.path().join("index");
         drop(index);

@@ -211,7 +211,7 @@ fn a_log_that_expires_meanwhile_is_left_out() {
 }
 
 #[test]
-fn what_the_farm_has_lost_makes_a_backup_that_displaces_no_complete_one() {
+fn an_incomplete_backup_does_not_cause_the_last_complete_one_to_be_pruned() {
     let (farm, dir) = (FakeFarm::new(), tempfile::tempdir().unwrap());
     let (old, complete) = (farm.back_up(dir.path()), farm.back_up(dir.path()));
     farm.state().files.insert(manifest(3).0, manifest(4).1);

@@ -283,7 +283,7 @@ mod tests {
     use crate::api::tests::{FLEET, TEAM};
 
     #[test]
-    fn instances_that_nobody_sees_are_unknown_and_not_zero() {
+    fn unobserved_instances_are_counted_as_unknown() {
         let mut ledger = Ledger::new();
         let init = Command::InitFarm {
             name: "test".into(),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_any_more_shows_as_zero() {
+    fn a_series_that_disappears_is_reported_as_zero() {
         let metrics = MetricsRegistry::new();
         let series = GaugeSeries::new(&metrics, Metric::RolloutsOpen);
         series.set_all(&BTreeMap::from([(["canary"], 2.0), (["paused"], 1.0)]));

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn half_a_repository_is_made_whole() {
+    async fn a_partially_created_repository_is_repaired() {
         let folder = tempfile::tempdir().unwrap();
         let place = place(folder.path(), "site");
         for half in [false, true] {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_branch_that_a_dead_git_has_locked_is_free_again() {
+    async fn stale_git_lock_files_are_removed_and_recent_ones_are_kept() {
         let folder = tempfile::tempdir().unwrap();
         let place = place(folder.path(), "site");
         create_repository(folder.path().to_owned(), place.clone())

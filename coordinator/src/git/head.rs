@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn head_names_a_branch_that_exists_and_stays_on_a_usual_one() {
+    fn head_points_to_an_existing_branch_and_prefers_conventional_names() {
         for (current, branches, named, expected) in [
             ("main", "trunk try", None, Some("trunk")),
             ("main", "prod", None, Some("prod")),

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_push_is_taken_to_its_end_when_its_client_leaves() {
+    async fn a_push_runs_to_completion_after_its_client_disconnects() {
         let tasks = TaskRegistry::new(SystemClock::shared(), CancellationToken::new());
         let (go, may_go) = oneshot::channel::<()>();
         let (tell, done) = oneshot::channel();

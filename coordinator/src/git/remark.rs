@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_push_is_told_its_runs_where_the_client_listens() {
+    fn run_links_are_added_to_the_push_response_only_with_a_side_band() {
         let runs: [RunId; 1] = ["r-42".parse().expect("an id")];
         let report = b"0013\x01000eunpack ok\n0000".to_vec();
         let told = with_run_links(report.clone(), &runs, "http://farm:7443");

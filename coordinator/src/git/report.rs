@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepted_refs_are_refused_with_and_without_a_side_band() {
+    fn accepted_refs_can_be_rewritten_as_rejected_with_and_without_a_side_band() {
         let refusal = PushRefusal {
             summary: "moved",
             cause: "why".to_owned(),

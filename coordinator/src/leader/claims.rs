@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_is_one_leases_until_its_step_is_done_or_the_lease_is_over() {
+    fn a_lease_holds_its_claim_on_a_layer_until_the_step_or_the_lease_ends() {
         let mut farm = Farm::new();
         let (one, other) = (farm.bake("w1"), farm.bake("w2"));
         let (base, first) = (Digest::of(b"base"), Digest::of(b"first"));

@@ -119,7 +119,7 @@ mod tests {
     /// meanwhile, and the worker changed an instance under a lease that the next leader had taken
     /// away.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_member_that_nobody_follows_answers_no_heartbeat() {
+    async fn a_leader_without_quorum_answers_no_heartbeat() {
         let mut members = Member::farm_of(3).await;
         let others = members.split_off(1);
         let (leader, mut worker) = leader(&members[0]);

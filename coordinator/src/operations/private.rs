@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repositories_and_secrets_are_where_the_configuration_then_looks() {
+    fn repositories_and_secrets_are_moved_to_the_private_directory() {
         let folder = tempfile::tempdir().expect("a folder");
         let root = folder.path();
         let mut config = CoordinatorConfig {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_that_was_broken_off_goes_on_with_the_whole_copy() {
+    fn an_interrupted_move_resumes_from_the_completed_copy() {
         let folder = tempfile::tempdir().expect("a folder");
         let root = folder.path();
         let config = CoordinatorConfig {

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_with_a_folder_of_its_own_is_missed() {
+    fn members_that_use_different_store_directories_miss_each_others_markers() {
         let folder = tempfile::tempdir().expect("a folder");
         let [here, there] = ["here", "there"].map(|name| folder.path().join(name));
         let marks = |store: &Path, member| StoreMarkers::new(store, member);

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_set_aside_once_and_given_back_when_the_disk_is_full() {
+    fn the_ballast_file_is_created_once_and_released_when_the_disk_is_full() {
         let folder = tempfile::tempdir().unwrap();
         let watch = SpaceMonitor::begin(folder.path(), 1 << 20).unwrap();
         let free = watch.free().unwrap();

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_is_what_the_oldest_member_supports_and_nobody_is_guessed() {
+    fn the_reachable_version_is_the_minimum_of_all_members_and_needs_every_report() {
         let status = ReplicaStatus {
             voters: vec![1, 2],
             learners: vec![3],

@@ -326,7 +326,7 @@ async fn mail_waits_for_a_busy_server_and_never_falls_back_to_plain_text() {
 }
 
 #[test]
-fn the_operators_settings_are_checked_and_give_the_links_their_start() {
+fn outbox_settings_are_validated_and_determine_the_base_url() {
     let read = |more: &str| {
         let text =
             format!("farm = 'acme'\nmember = 1\npeers = {{ 1 = 'm1.example.com:7444' }}\n{more}");

@@ -78,7 +78,7 @@ fn age(folder: &std::path::Path, time: std::time::SystemTime) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_outlived_its_policy_is_gone_here_and_the_newest_is_there() {
+async fn expired_runs_are_pruned_and_the_newest_is_kept() {
     let member = Member::start().await;
     let mut runs: Vec<RunId> = Vec::new();
     for commit in "abcd".chars() {

@@ -334,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_with_few_of_the_signatures_needs_every_secret_beside_it() {
+    fn a_key_matching_few_signatures_is_accepted_only_if_all_secrets_are_present() {
         let count = |matching: usize| SignatureCount {
             readable: 6,
             matching,

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_opens_with_its_key_under_its_name_and_unchanged() {
+    fn decryption_needs_the_right_key_the_same_name_and_unmodified_ciphertext() {
         let text = |text: &str| Secret::new(text.to_owned());
         let (old, new) = (text("the first"), text("the second\n"));
         let sealed = SealingKeys::of([&old])

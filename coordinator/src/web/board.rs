@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_has_a_column_for_each_turn_with_commits_and_distances() {
+    fn a_row_has_a_column_for_each_rollout_step_with_commits_and_distances() {
         let cell = |fleet: &str, turn: u32, version: &str| v1::BoardCell {
             fleet: fleet.into(),
             turn,

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn who_follows_gets_lines_and_who_missed_something_gets_parts() {
+    fn a_current_client_gets_line_updates_and_a_lagging_one_gets_whole_parts() {
         let long = |middle: &str| format!("<b>\n{}\n{middle}\n</b>", "x".repeat(40));
         let first = scene(&PageFrame::default(), &[("a", "one"), ("b", &long("1"))]).unwrap();
         assert_eq!(first.since(0).lines().count(), 4, "two events");

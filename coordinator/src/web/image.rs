@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lineage_goes_by_the_newest_version() {
+    fn child_images_are_found_by_the_base_of_their_newest_version() {
         let image = |name: &str, base: &str| v1::Image {
             name: name.into(),
             versions: vec![v1::ImageVersion {

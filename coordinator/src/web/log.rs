@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_survive_the_way_through_the_browser() {
+    fn log_positions_round_trip_through_their_text_form() {
         let position = |task: &str, offset| v1::LogPosition {
             task: task.into(),
             token: 7,

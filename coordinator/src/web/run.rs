@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_graph_has_a_column_for_each_turn_and_shows_skipped_fleets() {
+    fn the_graph_has_a_column_for_each_rollout_step_and_shows_skipped_fleets() {
         let mut run = run(Vec::new());
         run.ended = true;
         let fleets = [

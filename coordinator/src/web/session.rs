@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_opens_for_members_only_whole_and_in_time() {
+    fn a_session_cookie_is_rejected_if_expired_modified_or_from_another_farm() {
         let secret = Secret::new("peers".to_owned());
         let (now, until) = (Timestamp::from_millis(1000), Timestamp::from_millis(2000));
         let sealed = encrypt_session(&secret, "oast_x", until);

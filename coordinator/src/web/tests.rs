@@ -202,7 +202,7 @@ fn field(page: &str, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_signs_in_sees_buttons_that_only_their_own_pages_can_press() {
+async fn action_buttons_need_a_sign_in_and_a_csrf_token() {
     let member = Member::start().await;
     let CommandReply::Run(run) = member.see('a').await else {
         panic!("a run begins");
@@ -268,7 +268,7 @@ impl Live {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_of_one_live_page_have_a_proof_of_their_own() {
+async fn each_session_gets_its_own_csrf_token_on_a_live_page() {
     let member = Member::start().await;
     let CommandReply::Run(run) = member.see('a').await else {
         panic!("a run begins");

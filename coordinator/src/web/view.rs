@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_name_their_pages() {
+    fn url_paths_map_to_pages() {
         let at = |path: &str| PageView::at(&path.parse().unwrap());
         assert!(matches!(at("/"), Some(PageView::Overview)));
         assert!(matches!(at("/runs/"), Some(PageView::Runs(_))));

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_from_here_through_a_proxy() {
+    fn a_proxied_request_is_never_local() {
         let mut headers = HeaderMap::new();
         headers.insert(HOST, "localhost:7443".parse().unwrap());
         assert!(is_local_request(&headers));

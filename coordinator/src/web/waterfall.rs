@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_are_never_outside_nor_too_thin() {
+    fn bars_stay_within_the_axis_and_have_a_minimum_width() {
         let bar = |from, to| WaterfallBar {
             from,
             to,

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_and_sizes_read_well() {
+    fn durations_sizes_and_counts_are_formatted_for_humans() {
         assert_eq!(format_duration_ms(40), "40 ms");
         assert_eq!(format_duration_ms(1_234), "1.2 s");
         assert_eq!(format_duration_ms(61_000), "1 min 01 s");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_have_code_and_links_and_no_markup_of_others() {
+    fn messages_render_code_and_links_and_escape_html() {
         let text = "run r-7 holds `web` <b>: see ro-12, r-x.";
         assert_eq!(
             render_message(text).into_string(),
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_is_told_by_the_script_and_readable_without_it() {
+    fn times_have_a_datetime_attribute_and_are_readable_without_javascript() {
         let text = elapsed_time(3_723_000, 0).into_string();
         assert!(text.contains("since 01:02:03"), "{text}");
         assert!(text.contains("datetime=\"1970-01-01T01:02:03"), "{text}");

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_worker_is_told_from_a_free_one() {
+    fn a_silent_worker_is_distinguished_from_a_free_one() {
         let worker = |silent_ms| v1::Worker {
             silent_ms,
             ..v1::Worker::default()

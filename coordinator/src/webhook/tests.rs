@@ -261,7 +261,7 @@ async fn a_secret_typed_into_a_pipe_may_end_with_a_line_break() {
 
 /// A delivery of an older push comes last, or again: the branch has not gone back.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_delivery_bakes_what_the_branch_shows_and_not_what_it_says() {
+async fn a_late_delivery_bakes_the_current_head_instead_of_the_commit_in_its_payload() {
     let remote = Remote::start("ann", "s3cret");
     let member = watching(&remote.url, ", credentials: { secret: git }").await;
     member.secret("git", b"ann:s3cret\n").await;
@@ -309,7 +309,7 @@ async fn without_the_remote_a_delivery_counts_only_if_it_follows_the_last_commit
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn github_has_its_answer_in_time_when_the_remote_says_nothing() {
+async fn a_delivery_is_answered_in_time_when_the_remote_hangs() {
     let remote = Remote::start("ann", "s3cret");
     remote.is(Mood::Hangs);
     let member = watching(&remote.url, "").await;

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_survives_its_record() {
+    fn a_manifest_round_trips_through_its_encoding() {
         let manifest = BlobManifest::new(
             CHUNK_BYTES as u64 * 2 + 5,
             vec![Some(Digest::of(b"a")), None, Some(Digest::of(b"b"))],

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_and_a_key_open_one_chunk_of_one_holder() {
+    fn tickets_and_keys_are_valid_for_only_one_chunk_of_one_holder() {
         let (holder, other) = (CacheSecret::generate(), CacheSecret::generate());
         let (chunk, another) = (Digest::of(b"a"), Digest::of(b"b"));
         let ticket = holder.ticket(chunk);

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_lies_among_notes() {
+    fn a_note_path_cannot_escape_the_notes_directory() {
         let folder = tempfile::tempdir().unwrap();
         let root = Utf8PathBuf::from_path_buf(folder.path().to_owned()).unwrap();
         let store = ArtifactStore::open(&root).unwrap();

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn geometry_follows_the_appendix() {
+    fn geometry_follows_the_vhd_specification() {
         assert_eq!(chs_geometry(65_535 * 16 * 255 + 1), (65_535, 16, 255));
         assert_eq!(chs_geometry((40 << 20) / 512), (963, 5, 17));
     }

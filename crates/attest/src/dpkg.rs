@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_list_gives_what_is_whole_in_it() {
+    fn a_truncated_status_file_yields_its_complete_entries() {
         let status = "Package: a\nStatus: install ok installed\nVersion: 1\nArchitecture: all\n\nPackage: b\nStat";
         assert_eq!(installed_packages(status).len(), 1);
         assert_eq!(installed_packages("\n\n:\n::\n"), []);

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_signed_is_what_the_specification_shows() {
+    fn the_pre_authentication_encoding_matches_the_specification() {
         assert_eq!(
             pre_authentication("http://example.com/HelloWorld", b"hello world"),
             b"DSSEv1 29 http://example.com/HelloWorld 11 hello world"
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_opens_for_its_key_only_and_only_unchanged() {
+    fn an_envelope_verifies_only_with_its_key_and_unmodified() {
         let (ours, theirs) = (key(), key());
         let envelope = sign_statement(&ours, b"{\"a\":1}");
         let read = DsseEnvelope::read(&envelope.to_json()).unwrap();

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_survives_its_text_and_judges_what_it_signed() {
+    fn a_key_round_trips_through_pem_and_verifies_its_signatures() {
         let key = SigningKey::read(&SigningKey::generate().unwrap()).unwrap();
         let public = VerifyingKey::read(&key.public().to_pem()).unwrap();
         let signature = key.sign(b"message");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_keys_and_a_secret_one_is_never_printed() {
+    fn invalid_keys_are_refused_and_a_private_key_is_never_printed() {
         let text = SigningKey::generate().unwrap();
         assert_eq!(
             VerifyingKey::read(&text),

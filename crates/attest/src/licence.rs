@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn debians_words_become_spdxs() {
+    fn debian_licence_names_are_converted_to_spdx() {
         for (debian, spdx) in [
             ("GPL-2+", "GPL-2.0-or-later"),
             ("GPL-2.0", "GPL-2.0-only"),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_spdx_does_not_list_is_a_reference_of_that_package() {
+    fn a_licence_unknown_to_spdx_becomes_a_licence_ref_of_its_package() {
         let licence = of(&["public-domain", "GPL-3+ with Autoconf exception"]).unwrap();
         assert_eq!(
             licence.expression,
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn free_text_and_files_without_a_declaration_say_nothing() {
+    fn free_text_and_files_without_a_declaration_yield_no_licence() {
         assert_eq!(
             declared_licence("x", "This is GPL.\nLicense: GPL-2\n"),
             None

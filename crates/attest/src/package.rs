@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_could_only_find_nothing_is_refused() {
+    fn a_package_query_that_can_never_match_is_refused() {
         for text in ["", "npm:", "a@", "a b", "a<2", "a==2", "a@^1", "pkg:npm/a"] {
             assert!(PackageQuery::parse(text).is_err(), "{text}");
         }

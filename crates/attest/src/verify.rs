@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_is_proved_and_each_change_is_found() {
+    fn verification_covers_each_artifact_and_detects_each_change() {
         let key = SigningKey::read(&SigningKey::generate().unwrap()).unwrap();
         let envelope = sign_statement(&key, &statement().to_json()).to_json();
         let good = ImageEvidence {

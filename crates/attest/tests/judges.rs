@@ -118,7 +118,7 @@ fn write(folder: &Path, name: &str, bytes: &[u8]) {
 /// Every package that syft and dpkg-query find, with the same name, version, architecture and
 /// package URL, and no other.
 #[test]
-fn a_bill_has_the_packages_that_syft_and_dpkg_find_and_fits_the_published_schemas() {
+fn an_sbom_has_the_packages_that_syft_and_dpkg_find_and_fits_the_published_schemas() {
     let Some(bin) = judges() else { return };
     let folder = tempfile::tempdir().unwrap();
     let Some(bom) = root(&folder.path().join("root")) else {

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_one_number_of_one_row() {
+    fn a_query_result_must_be_one_row_with_one_number() {
         let row = |values: Value| values.as_array().cloned().expect("a row");
         assert_eq!(single_value(&[]), MetricSample::Empty);
         assert_eq!(single_value(&[row(json!([0.5]))]), MetricSample::Value(0.5));

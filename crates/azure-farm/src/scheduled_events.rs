@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_end_of_this_very_machine_counts() {
+    fn only_an_eviction_event_for_this_vm_counts() {
         let said = |kind: &str, machine: &str| {
             let text = format!(
                 r#"{{"DocumentIncarnation": 2, "Events": [{{"EventId": "1", "EventType": "{kind}",

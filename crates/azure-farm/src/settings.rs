@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_of_the_farms_own_group_are_named_by_the_farm() {
+    fn sources_in_the_farms_own_resource_group_are_refused_unless_listed() {
         let table = |more: Value| {
             let mut table = json!({"subscription": "S1", "group": "farm", "gallery": "oast", "region": "westeurope"});
             if let (Some(table), Value::Object(more)) = (table.as_object_mut(), more) {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn four_keys_are_enough_and_a_misspelt_one_is_named() {
+    fn minimal_settings_are_accepted_and_a_misspelled_key_is_named() {
         let mut table =
             json!({"subscription": "s", "group": "g", "gallery": "oast", "region": "westeurope"});
         let settings = AzureSettings::read(&table).expect("settings");

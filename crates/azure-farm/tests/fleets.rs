@@ -315,12 +315,12 @@ impl Bench {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_image_becomes_a_fleet_that_behaves_as_every_other() {
+async fn a_flexible_fleet_passes_the_provider_conformance_suite() {
     behaves_as_every_other(OrchestrationMode::Flexible).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_whose_machines_azure_makes_behaves_so_too() {
+async fn a_uniform_fleet_passes_the_provider_conformance_suite() {
     behaves_as_every_other(OrchestrationMode::Uniform).await;
 }
 
@@ -437,7 +437,7 @@ async fn two_teams_with_the_same_names_share_no_azure_resource() {
 
 /// As Windows Server 2019 of the marketplace is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_are_what_their_image_needs() {
+async fn vms_match_the_os_and_generation_of_their_image() {
     let bench = Bench::new().await;
     let [disk, copy] = ["old", "copy"].map(|name| ArmName::new(name).expect("a name"));
     let model = parse_model(json!({"location": REGION, "properties": {
@@ -491,7 +491,7 @@ async fn machines_are_what_their_image_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publish_that_is_broken_off_goes_on_and_leaves_no_disk() {
+async fn an_interrupted_publish_resumes_and_leaves_no_disk() {
     let bench = Bench::new().await;
     let image = bench.baked(3);
     let copy = ImageCopy {
@@ -527,7 +527,7 @@ async fn a_publish_that_is_broken_off_goes_on_and_leaves_no_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_that_is_not_in_the_region_is_refused_with_the_way_out() {
+async fn a_version_that_is_not_in_the_region_is_refused_with_a_fix() {
     let bench = Bench::new().await;
     let spec = bench.spec("lost");
     let provider = &bench.worker.provider;

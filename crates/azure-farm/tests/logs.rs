@@ -36,7 +36,7 @@ fn tell(sim: &Sim, method: Method, what: &str, body: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_line_arrives_although_azure_was_away_and_the_process_died() {
+async fn every_line_arrives_despite_an_azure_outage_and_a_process_restart() {
     let sim: Arc<Sim> = Sim::new(Settings {
         pace: Pace::Scaled(100),
         ..Settings::default()

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn three_clouds_are_known_by_name_and_public_is_meant_by_nothing() {
+    fn three_clouds_are_known_by_name_and_public_is_the_default() {
         let public = read("{}").expect("a cloud");
         assert_eq!(public.manager.as_str(), "https://management.azure.com/");
         assert_eq!(public.manager_audience, "https://management.azure.com");
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_manager_is_its_own_audience() {
+    fn a_custom_resource_manager_url_is_also_the_token_audience() {
         let stack = read(r#"{"manager": "https://management.stack.example/"}"#).expect("a cloud");
         assert_eq!(stack.manager_audience, "https://management.stack.example");
         let link = |text: &str| stack.is_manager(&Url::parse(text).expect("a link"));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_do_not_travel_in_the_clear_but_to_this_machine() {
+    fn plain_http_endpoints_are_allowed_only_on_loopback() {
         assert!(read(r#"{"manager": "http://127.0.0.1:8801"}"#).is_ok());
         assert!(read(r#"{"metadata": "http://localhost:1"}"#).is_ok());
         for given in ["http://management.azure.com", "http://10.0.0.1", "ftp://h"] {

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_unreadable_element_does_not_cost_the_list() {
+    fn one_unreadable_element_does_not_fail_the_whole_list() {
         let disk = |id: &str, location: Value| json!({"id": id, "location": location});
         let elements = vec![
             disk("/a", json!("x")),

@@ -498,7 +498,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn remaining_calls_are_read_joined_and_repeated() {
+    fn joined_and_repeated_rate_limit_headers_are_parsed() {
         let mut headers = HeaderMap::new();
         let joined =
             "Microsoft.Compute/PutVMScaleSet3Min;119,Microsoft.Compute/PutVMScaleSet30Min;598";
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn every_call_takes_from_the_manager_and_from_what_it_is_about() {
+    fn every_call_is_charged_to_the_subscription_and_its_resource_buckets() {
         let set = "/subscriptions/S/resourceGroups/G/providers/Microsoft.Compute/virtualMachineScaleSets/Web";
         let owner = set.to_ascii_lowercase();
         let update = [
@@ -633,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_refills_more_in_a_minute_than_it_holds_but_the_managers() {
+    fn no_provider_limit_refills_more_per_minute_than_its_burst() {
         for limit in DOINGS.iter().flat_map(|doing| compute_limits(*doing)) {
             assert!(
                 limit.per_minute > 0 && limit.per_minute <= limit.burst,

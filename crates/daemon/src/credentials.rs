@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn git_hears_user_and_password_and_its_environment_has_neither() {
+    fn git_gets_user_and_password_from_askpass_and_not_from_its_environment() {
         let home = tempfile::tempdir().unwrap();
         let home = home.path().join("made when needed");
         let url = "https://git.example/web.git";

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn not_ready_is_still_alive_and_broken_is_not() {
+    fn an_unready_part_keeps_the_process_live_but_a_broken_one_does_not() {
         let health = HealthRegistry::default();
         assert!(health.is_ready() && health.is_live());
         let raft = health.part("raft");

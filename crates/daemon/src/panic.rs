@@ -87,7 +87,7 @@ mod tests {
     const CHILD: &str = "OAST_TEST_PANIC_CHILD";
 
     #[test]
-    fn the_advice_outlives_the_panic_and_nothing_else() {
+    fn panic_advice_is_kept_after_a_panic_and_cleared_otherwise() {
         assert_eq!(
             super::with_panic_advice("inner", super::panic_advice),
             Some("inner")
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_any_thread_is_told_with_its_place_and_aborts_the_process() {
+    fn a_panic_in_any_thread_prints_its_location_and_aborts_the_process() {
         if std::env::var_os(CHILD).is_some() {
             super::abort_on_panic();
             // The join would turn the panic into an ordinary error, if the hook let it.
@@ -111,8 +111,7 @@ mod tests {
             unreachable!("the process has aborted: {ended:?}");
         }
         let own = std::env::current_exe().expect("the path of this test");
-        let name =
-            "panic::tests::a_panic_in_any_thread_is_told_with_its_place_and_aborts_the_process";
+        let name = "panic::tests::a_panic_in_any_thread_prints_its_location_and_aborts_the_process";
         let out = Command::new(own)
             .args(["--exact", name, "--nocapture"])
             .env(CHILD, "1")

@@ -139,7 +139,7 @@ mod tests {
     };
 
     #[test]
-    fn pauses_are_drawn_below_a_bound_that_doubles_and_repeat_with_the_seed() {
+    fn backoff_is_jittered_below_a_doubling_bound_and_deterministic_per_seed() {
         let draw = |seed| {
             let (jitter, mut tries) = (SeededJitter::new(seed), POLICY.begin(Duration::ZERO));
             let pause = |_| tries.pause(Duration::ZERO, None, &jitter).expect("in time");
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_sides_wish_is_a_floor_and_the_deadline_ends_it() {
+    fn retry_after_is_the_minimum_pause_and_the_deadline_ends_retries() {
         let jitter = SeededJitter::new(3);
         let mut tries = POLICY.begin(Duration::from_secs(5));
         let wish = Duration::from_secs(2);

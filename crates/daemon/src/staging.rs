@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_whole_never_gets_its_name_and_does_not_stay() {
+    fn a_draft_that_fails_verification_is_removed_and_never_published() {
         let (_keep, root) = folder();
         let target = root.join("layer");
         let draft = StagedPath::of(&target);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_make_the_same_do_not_meet() {
+    fn of_two_drafts_for_the_same_target_the_first_wins() {
         let (_keep, root) = folder();
         let target = root.join("layer");
         let drafts = [StagedPath::of(&target), StagedPath::of(&target)];

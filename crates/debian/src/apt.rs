@@ -224,7 +224,7 @@ mod tests {
     const DIGEST: &str = "3b5b4d0b7ae07cd4a8f3f7e5b0a2d8b1c9e0f1a2b3c4d5e6f708192a3b4c5d6e";
 
     #[test]
-    fn what_apt_asks_for_is_read() {
+    fn the_output_of_print_uris_is_parsed() {
         let text = format!(
             "Reading package lists...\n'http://deb.debian.org/debian/pool/main/j/jq/jq_1.6-2.1_amd64.deb' jq_1.6-2.1_amd64.deb 64900 SHA256:{DIGEST}\n"
         );
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_trusted_is_refused() {
+    fn malformed_or_unsafe_print_uris_lines_are_refused() {
         for line in [
             "'http://h/pool/a.deb' a.deb 5 MD5Sum:0123".to_owned(),
             format!("'http://h/pool/a.deb' ../a.deb 5 SHA256:{DIGEST}"),

@@ -724,7 +724,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_packages_are_asked_for_as_apt_does() {
+    fn package_paths_are_percent_encoded_as_apt_does() {
         assert_eq!(
             percent_encode_path("pool/bsdutils_1%3a2.38.1-5+deb12u4_amd64.deb"),
             "pool/bsdutils_1%253a2.38.1-5%2bdeb12u4_amd64.deb"

@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_matter_is_reachable_and_nothing_else() {
+    fn reachable_packages_include_only_transitive_dependencies() {
         let text = [
             stanza("a", "1", "Depends: b (>= 2) | virtual\n"),
             stanza("b", "1", ""),
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_leads_to_the_one_that_was_meant() {
+    fn an_unknown_package_name_suggests_a_similar_one() {
         let names = [
             "libgoogle-gson-java",
             "libjson-java",

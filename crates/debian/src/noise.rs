@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_day_of_a_password_stays_where_there_is_one() {
+    fn shadow_dates_are_normalized_only_for_accounts_without_a_password() {
         let text =
             "root:*:20808:0:99999:7:::\napp:!:20808::::::\nann:$y$x:20808::::::\nold:!*:::::::\n";
         assert_eq!(

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_script_runs_again_after_what_it_depends_on_and_each_package_is_configured_once() {
+    fn a_failed_script_reruns_after_its_dependencies_and_each_package_is_configured_once() {
         let mut plan = PreinstPlan::default();
         for (name, control) in [
             ("app", "Pre-Depends: server, absent | users\n"),

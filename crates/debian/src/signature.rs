@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn status_lines_decide_and_one_bad_signature_is_too_many() {
+    fn gpg_status_lines_decide_and_any_bad_signature_fails() {
         let keyring = ArchiveKeyring::Files(vec!["/k.gpg".into()]);
         let judge = |status: &str, keyring: &ArchiveKeyring| {
             GpgVerdict {

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_counts_for_the_same_bytes_the_same_keyring_and_an_hour() {
+    fn a_signature_check_is_cached_for_an_hour_for_the_same_bytes_and_keyring() {
         let folder = tempfile::tempdir().unwrap();
         let file = camino::Utf8PathBuf::from_path_buf(folder.path().join("keys.gpg")).unwrap();
         std::fs::write(&file, "one key").unwrap();

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_hash_of_the_whole_file_whatever_was_reused() {
+    fn the_incremental_hash_equals_the_hash_of_the_whole_file() {
         let folder = tempfile::tempdir().unwrap();
         let root = camino::Utf8Path::from_path(folder.path()).unwrap();
         let store = ArtifactStore::open(&root.join("store")).unwrap();

@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_unused_goes_with_all_its_files_and_what_is_in_use_stays() {
+    fn eviction_removes_the_least_recently_used_entry_and_spares_pinned_ones() {
         let bench = Bench::new();
         let lru = lru(2);
         let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| bench.disk(name));
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_nobody_uses_is_taken() {
+    fn only_an_entry_without_other_pins_can_be_taken() {
         let bench = Bench::new();
         let lru = lru(9);
         let [a, b, c] = ["a", "b", "c"].map(|name| bench.disk(name));
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_goes_as_a_whole_folder_and_an_earlier_process_s_things_count() {
+    fn restored_layers_count_towards_the_limit_and_are_evicted_as_whole_directories() {
         let bench = Bench::new();
         let layer = bench.root.join("layers");
         for name in ["one", "two"] {
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_removed_by_hand_is_made_again() {
+    fn an_entry_deleted_by_hand_is_a_miss_and_can_be_added_again() {
         let bench = Bench::new();
         let lru = lru(9);
         let path = bench.disk("a");
@@ -616,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_of_two_equal_things_goes_and_the_first_stays_in_use() {
+    fn a_duplicate_entry_is_discarded_and_the_first_is_kept() {
         let bench = Bench::new();
         let lru = lru(9);
         let target = bench.root.join("layer");
@@ -642,7 +642,7 @@ mod tests {
 
     /// Random use from a printed seed, against what must hold after every step.
     #[test]
-    fn the_bound_holds_for_all_that_is_not_in_use() {
+    fn the_size_limit_holds_for_unpinned_entries_under_random_use() {
         for seed in 1..=20_u64 {
             println!("seed {seed}");
             let bench = Bench::new();

@@ -81,7 +81,7 @@ fn target(secret: &str) -> WebhookTarget {
 }
 
 #[tokio::test]
-async fn every_state_has_a_word_on_every_host() {
+async fn every_state_maps_to_a_status_on_every_host() {
     use CommitState::*;
     let github = "pending pending success failure error error success";
     for (api, expected) in [

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_only_mentions_errors_is_none() {
+    fn a_line_that_only_mentions_errors_is_not_an_error() {
         for line in [
             "finished with 0 errors",
             "no error was found",

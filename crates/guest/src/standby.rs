@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn before_any_service_listens_the_name_web_keeps_consumers_from_starting() {
+    fn before_any_service_listens_only_the_one_named_web_is_kept_running() {
         let named = [service("web", &[]), service("mail", &[])];
         assert_eq!(kept(&named, &[80]), ("web".to_owned(), false));
         let mut unnamed = [service("api", &[]), service("mail", &[])];

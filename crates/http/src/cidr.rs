@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_of_everything_and_of_one_work() {
+    fn cidr_blocks_can_cover_all_addresses_or_a_single_one() {
         let all: CidrBlock = "0.0.0.0/0".parse().expect("a block");
         assert!(all.contains(IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4))));
         let one: CidrBlock = "1.2.3.4".parse().expect("a block");

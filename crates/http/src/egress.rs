@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_is_exact() {
+    fn an_allow_entry_matches_only_its_exact_host_and_port() {
         let policy = EgressPolicy {
             allow: vec!["Mirror.example:8080".parse().expect("a destination")],
             ..EgressPolicy::default()

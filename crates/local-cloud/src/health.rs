@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_connection_is_believed_at_once_when_the_instance_was_healthy() {
+    fn a_refused_connection_marks_a_healthy_instance_unhealthy_at_once() {
         let mut streak = ProbeStreak::begin(1, Duration::ZERO);
         let (h, reason) = streak.evaluate(
             BackendHealth::Healthy,
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn refusing_while_it_starts_is_no_verdict_but_wrong_answers_are() {
+    fn during_startup_refused_connections_are_tolerated_but_bad_responses_are_not() {
         let mut streak = ProbeStreak::begin(1, Duration::ZERO);
         for _ in 0..10 {
             let (h, _) = streak.evaluate(

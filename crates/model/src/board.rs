@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn parallel_fleets_of_a_pipeline_share_a_turn() {
+    fn parallel_fleets_of_a_pipeline_share_a_column() {
         let fleets = [
             ("eu", "", Some(2)),
             ("qa", "", Some(1)),

@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_budget_believes_that_everything_was_spent() {
+    fn a_new_budget_starts_with_empty_buckets() {
         let mut budget = CallBudget::drained_at(7 * MINUTE);
         let own = [limit("own", 4, 12)];
         assert_eq!(budget.reserve(&own, 7 * MINUTE, MINUTE), Ok(15_000));
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn others_take_from_the_same_bucket() {
+    fn server_feedback_about_other_clients_drains_the_bucket() {
         let (mut budget, now) = budget();
         let all = limit("all", 60, 200);
         let heard = |left, closed_ms| LimitFeedback {
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_leaves_half_of_the_refill_to_others_for_a_while() {
+    fn after_throttling_the_budget_temporarily_uses_half_of_the_refill_rate() {
         let (mut budget, now) = budget();
         let all = limit("all", 60, 200);
         let crowded = LimitFeedback {
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_everybody_waits_for_is_used_up() {
+    fn queued_calls_use_the_full_rate_limit() {
         let (mut budget, now) = budget();
         let all = [limit("all", 600, 200)];
         let waits = (0..10_000).map(|_| budget.reserve(&all, now, u64::MAX));
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_first_does_not_wait_behind_the_others_and_those_use_up_the_rest() {
+    fn priority_callers_skip_the_queue_and_the_others_use_the_remaining_rate() {
         let (mut budget, start) = budget();
         let all = [limit("all", 600, 200)];
         // A thousand want a call at once, and each as many again when it has had its own.
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_narrow_limit_holds_nobody_up_at_a_wide_one() {
+    fn waiting_for_a_narrow_limit_does_not_block_callers_of_a_wider_one() {
         let (mut budget, now) = budget();
         let (own, all) = (limit("own", 4, 10), limit("all", 600, 200));
         let both = [all.clone(), own];

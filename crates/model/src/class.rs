@@ -143,7 +143,7 @@ mod tests {
     use crate::pipeline;
 
     #[test]
-    fn a_run_asks_for_the_machine_that_its_tests_start_before_it_bakes() {
+    fn the_required_vm_kind_is_derived_from_the_boot_tests() {
         let guest = |test: &str, from: &str| {
             let text = format!(
                 "apiVersion: oast/v1\nname: web\nteam: shop\nbake: {{ from: {from} }}\ntest: [{test}]\npublish: {{ image: web, channel: stable }}\n"
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_machine_is_told_what_to_install() {
+    fn a_task_class_that_needs_a_vm_names_the_packages_to_install() {
         let class = TaskClass {
             arch: Some(Arch::Amd64),
             guest: Some(GuestKind::Uefi),

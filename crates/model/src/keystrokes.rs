@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_keyboard_has_is_refused_and_what_is_no_key_is_typed() {
+    fn untypeable_characters_are_refused_and_unknown_key_names_are_typed_literally() {
         assert!(parse_keystrokes("ä").unwrap_err().contains("'ä'"));
         assert!(parse_keystrokes("<wait2h>").unwrap_err().contains("limit"));
         // A redirection, as in Packer.

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn holdings_count_in_months_without_any_change() {
+    fn instances_and_storage_are_metered_in_months_without_any_change() {
         let holdings = |instances, stored_bytes| TeamHoldings {
             instances,
             stored_bytes,

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_grow_and_teams_bound_them() {
+    fn higher_roles_allow_more_and_team_roles_are_limited_to_their_team() {
         let pay = TeamName::new("payments").expect("a name");
         let ads = TeamName::new("ads").expect("a name");
         assert!(
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workers_token_reports_and_nothing_else() {
+    fn a_worker_token_may_only_report() {
         let worker = Principal::worker("w1");
         assert!(authorize_access(&worker, AccessVerb::Report, None).is_ok());
         assert!(authorize_access(&worker, AccessVerb::Run, None).is_err());

@@ -10,7 +10,7 @@ fn example(name: &str) -> String {
 }
 
 #[test]
-fn the_web_pipeline_is_right() {
+fn the_web_pipeline_example_is_valid() {
     let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &example("web/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
@@ -31,7 +31,7 @@ fn the_web_pipeline_is_right() {
 }
 
 #[test]
-fn the_golden_image_is_right() {
+fn the_golden_image_example_is_valid() {
     let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &example("golden/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
@@ -58,7 +58,7 @@ fn the_golden_image_is_right() {
 }
 
 #[test]
-fn the_workers_are_right() {
+fn the_workers_example_is_valid() {
     let checked = oast_model::pipeline::parse_pipeline("oast.yaml", &example("workers/oast.yaml"));
     assert_eq!(checked.problems, []);
     let pipeline = checked.value.expect("a pipeline without problems");
@@ -80,14 +80,14 @@ fn the_workers_are_right() {
 }
 
 #[test]
-fn the_web_farm_is_right() {
+fn the_web_farm_example_is_valid() {
     let checked = oast_model::resource::parse_resources("farm.yaml", &example("web/farm.yaml"));
     assert_eq!(checked.problems, []);
     assert_eq!(checked.value.map(|resources| resources.len()), Some(2));
 }
 
 #[test]
-fn the_azure_pipeline_is_right() {
+fn the_azure_pipeline_example_is_valid() {
     let checked =
         oast_model::pipeline::parse_pipeline("oast.yaml", &example("azure/web/oast.yaml"));
     assert_eq!(checked.problems, []);
@@ -101,7 +101,7 @@ fn the_azure_pipeline_is_right() {
 }
 
 #[test]
-fn the_complete_files_in_the_readme_and_the_guides_are_right() {
+fn the_complete_files_in_the_readme_and_the_guides_are_valid() {
     for page in [
         "README.md",
         "docs/guides/pipelines.md",

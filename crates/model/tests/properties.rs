@@ -975,7 +975,7 @@ fn a_file_of_20000_steps_is_read_in_bounded_time() {
 }
 
 #[test]
-fn an_image_that_the_kernel_could_not_put_together_is_refused_in_the_file() {
+fn a_pipeline_with_more_layers_than_the_kernel_can_mount_is_refused() {
     let file = |steps: usize, from: &str| {
         let steps = "  - run: id\n".repeat(steps);
         format!(

@@ -215,7 +215,7 @@ fn a_higher_band_is_served_before_every_lower_one() {
 }
 
 #[test]
-fn a_quota_is_held_by_the_scheduler_and_by_apply() {
+fn a_quota_is_enforced_by_the_scheduler_and_by_the_ledger() {
     let mut farm = Farm::new();
     farm.team("a", 1, Some((1, 1)));
     farm.worker("w", 8);
@@ -281,7 +281,7 @@ fn slots_are_kept_for_repairs_and_the_reason_says_so() {
 }
 
 #[test]
-fn what_follows_a_bake_goes_where_the_image_lies() {
+fn the_task_after_a_bake_prefers_the_worker_that_has_the_image() {
     use oast_model::bake::{BakedImage, CachedLayer};
     use oast_model::digest::Digest;
     use oast_model::pipeline::Arch;
@@ -363,7 +363,7 @@ fn grouped(farm: &mut Farm, more: &str) -> oast_model::ids::RunId {
 }
 
 #[test]
-fn runs_of_a_group_go_on_one_after_the_other() {
+fn runs_of_a_concurrency_group_execute_one_at_a_time() {
     let more = "concurrency: { group: deploy }\n";
     let mut farm = Farm::new();
     farm.team("a", 1, None);
@@ -430,7 +430,7 @@ fn a_task_that_waits_says_how_many_come_first() {
 }
 
 #[test]
-fn a_grant_on_its_way_counts_until_it_is_refused() {
+fn a_pending_grant_occupies_its_slot_until_it_is_refused() {
     let mut farm = Farm::new();
     farm.team("a", 1, Some((1, 0)));
     farm.team("b", 1, None);
@@ -454,7 +454,7 @@ fn a_grant_on_its_way_counts_until_it_is_refused() {
 }
 
 #[test]
-fn a_task_after_an_error_is_ready_when_its_time_has_come_without_any_command() {
+fn an_errored_task_becomes_ready_after_its_backoff_without_a_command() {
     let mut farm = Farm::new();
     farm.team("a", 1, None);
     farm.worker("w", 2);
@@ -549,7 +549,7 @@ fn finished_runs_are_pruned_once_and_never_while_something_refers_to_them() {
 
 /// The other tests would pass on an index that is never right.
 #[test]
-fn an_index_that_missed_something_is_found() {
+fn the_consistency_check_detects_a_stale_index() {
     let farm = crowded(&[1], 1);
     assert!(farm.ledger.indexes_are_consistent());
     let mut stale = Ledger::for_loading();
@@ -608,7 +608,7 @@ fn failed_run(farm: &mut Farm) -> oast_model::ledger::RunRecord {
 }
 
 #[test]
-fn a_retry_goes_on_behind_the_finished_steps_of_the_old_run() {
+fn a_retry_resumes_after_the_finished_steps_of_the_old_run() {
     use oast_model::ledger::{CommandReply, RetryProblem, RetryRun};
     use oast_model::principal::Principal;
     use oast_model::task::{StepPhase, WorkOrder};

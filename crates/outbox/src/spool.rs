@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bodies_outlive_the_process_in_order_and_the_folder_has_a_bound() {
+    async fn the_spool_survives_a_restart_in_order_and_has_a_size_limit() {
         let folder = tempfile::tempdir().expect("a folder");
         let body = |fill: u8| Bytes::from(vec![fill; 600]);
         let spool = LogSpool::open(folder.path(), 1000).expect("a spool");

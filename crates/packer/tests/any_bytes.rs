@@ -137,7 +137,7 @@ fn changed(dice: &mut Dice, seeds: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn every_text_is_read_to_an_end() {
+fn arbitrary_input_is_parsed_without_a_panic_or_a_hang() {
     let mut all = Vec::new();
     seeds(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata"),

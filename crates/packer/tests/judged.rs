@@ -191,7 +191,7 @@ fn expressions_have_the_values_that_packer_gives_them() {
 }
 
 #[test]
-fn the_values_on_file_are_those_of_packer() {
+fn the_golden_values_match_real_packer() {
     let found = Command::new("packer").arg("version").output().is_ok();
     if !have(found, "packer", "judged") {
         return;

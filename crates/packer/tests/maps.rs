@@ -78,7 +78,7 @@ fn told(name: &str, template: &str, is_open: bool) -> String {
 }
 
 #[test]
-fn templates_become_what_is_on_file() {
+fn converted_templates_match_their_golden_files() {
     let mut wrong = Vec::new();
     for (name, template, is_open) in [
         ("azure", "all.pkr.hcl", true),
@@ -158,7 +158,7 @@ fn older_templates_use_variables_that_nobody_declared() {
 }
 
 #[test]
-fn a_disc_of_somebodys_machine_comes_from_where_the_pipeline_says() {
+fn a_local_iso_path_is_mapped_to_the_location_that_the_pipeline_gives() {
     let template = r#"
         source "qemu" "rhel" {
           iso_url      = "/iso/rhel.iso"

@@ -129,7 +129,7 @@ fn every_format_and_platform_resolves_as_skopeo_reports() {
 }
 
 #[test]
-fn tokens_open_public_and_private_images_and_the_cache_opens_nothing() {
+fn tokens_authorize_pulls_and_the_cache_does_not_bypass_authorization() {
     if !have_registry() {
         return;
     }
@@ -184,7 +184,7 @@ fn a_moved_tag_is_seen_and_damaged_content_is_refused() {
 }
 
 #[test]
-fn the_stand_ins_can_be_pushed_and_pulled() {
+fn the_test_images_can_be_pushed_and_pulled() {
     if !have_registry() {
         return;
     }

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_in_memory_are_nobodys_and_swapped_memory_is_somebodys() {
+    fn memory_usage_excludes_file_pages_and_includes_swap() {
         let text = "55d0-7ffc ---p 00000000 00:00 0    [rollup]\nRss:   9000 kB\nPss:   8000 kB\nPss_Anon:       100 kB\nPss_File:      7000 kB\nPss_Shmem:       20 kB\nSwap: 50 kB\nSwapPss:          3 kB\n";
         assert_eq!(sum_smaps(text), 123 * 1024);
         assert_eq!(sum_smaps(""), 0, "it has ended");

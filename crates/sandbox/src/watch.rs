@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_of_services_are_told_from_what_libraries_look_for() {
+    fn service_sockets_are_distinguished_from_sockets_that_libraries_probe() {
         for service in [
             "/var/run/docker.sock",
             "/run/snapd.socket",

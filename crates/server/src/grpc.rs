@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_do_not_name_our_series() {
+    fn unknown_methods_do_not_create_metric_series() {
         let metrics = MetricsRegistry::new();
         let mut answer = Answer::new(Body::empty());
         *answer.headers_mut() = status("12");

@@ -43,7 +43,7 @@ async fn ask(address: SocketAddr, path: &'static str) -> String {
 }
 
 #[test]
-fn an_address_that_others_can_reach_is_refused_with_the_way_out() {
+fn a_non_loopback_address_without_tls_is_refused_with_a_fix() {
     for address in ["0.0.0.0:7443", "192.0.2.1:7443", "[::]:7443"] {
         let error = BoundPort::bind(address.parse().expect("an address")).expect_err("exposed");
         let text = error.to_string();

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_not_in_the_shortest_form_is_refused() {
+    fn truncated_or_non_canonical_der_is_refused() {
         let mut whole = vec![0x30, 0x82, 0x01, 0x00];
         whole.extend([0; 256]);
         assert!(DerReader::new(&whole).any().is_ok());

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_renewed_at_two_thirds_and_files_are_looked_at_meanwhile() {
+    fn renewal_waits_for_its_due_time_and_polls_the_files_meanwhile() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let wait = |seconds| RenewalPlan {
             renew: false,

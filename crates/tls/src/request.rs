@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_gives_its_key_only_while_no_bit_of_it_is_changed() {
+    fn a_modified_or_truncated_certificate_request_is_refused() {
         let key = PrivateKey::generate().expect("a key");
         let request = create_signing_request(&key, "w1").expect("a request");
         let found = verify_signing_request(&request).expect("good");

@@ -241,7 +241,7 @@ fn believing(stranger: &TlsIdentity, ours: &Farm) -> TlsIdentity {
 }
 
 #[tokio::test]
-async fn a_certificate_whose_time_is_over_or_has_not_come_is_refused_with_both_times() {
+async fn an_expired_or_not_yet_valid_certificate_is_refused_with_both_times() {
     let farm = Farm::new("acme");
     let lives = farm.lives(Duration::from_secs(60));
     let files = CertificateFiles::worker(&farm.root, "w1", lives).expect("signed");
@@ -359,7 +359,7 @@ async fn a_worker_cannot_answer_as_a_member_and_an_issuer_makes_no_other_member(
 }
 
 #[tokio::test]
-async fn who_knows_the_pin_or_the_root_needs_no_certificate_and_is_nobody() {
+async fn a_client_with_only_the_pin_or_the_root_connects_anonymously() {
     let farm = Farm::new("acme");
     let m1 = farm.member("m1");
     let root = farm.root.certificate().clone();
@@ -392,7 +392,7 @@ async fn who_knows_the_pin_or_the_root_needs_no_certificate_and_is_nobody() {
 }
 
 #[tokio::test]
-async fn who_speaks_no_tls_is_told_so_and_so_is_who_meets_no_tls() {
+async fn a_peer_without_tls_gets_a_clear_error_in_both_directions() {
     let farm = Farm::new("acme");
     let m1 = farm.member("m1");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

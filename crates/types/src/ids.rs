@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_outranks_every_restore_before_it() {
+    fn ids_after_a_restore_exceed_those_of_every_earlier_restore() {
         let at = |seconds| EPOCH_ORIGIN + std::time::Duration::from_secs(seconds);
         let old = Seq::from_u64(400);
         let first = Seq::epoch_start(old.next_epoch(at(1_000))).expect("fits");

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_are_recognised_and_strangers_are_not() {
+    fn typos_get_a_suggestion_and_unrelated_words_do_not() {
         let keys = [
             "triggers",
             "bake",

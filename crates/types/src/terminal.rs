@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_last_state_of_a_line_is_seen() {
+    fn text_overwritten_by_a_carriage_return_is_dropped() {
         assert_eq!(plain_text("progress 10%\rprogress 100%\r"), "progress 100%");
         assert_eq!(plain_text("\u{1b}[2K10%\r\u{1b}[2K20%"), "20%");
         assert_eq!(plain_text("\r"), "");
     }
 
     #[test]
-    fn titles_links_and_orders_to_the_terminal_leave_nothing_behind() {
+    fn titles_links_and_control_sequences_are_stripped() {
         for (line, text) in [
             ("\u{1b}]0;title\u{7} x", " x"),
             (
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_pieces_of_their_own() {
+    fn colour_codes_are_split_into_separate_pieces() {
         let found: Vec<LinePiece<'_>> = split_pieces("a\u{1b}[1;31mb\u{1b}[m\u{1b}[?25l").collect();
         let wanted = [
             LinePiece::Text("a"),

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_stay_in_the_trace_and_are_the_same_each_time() {
+    fn child_spans_keep_the_trace_id_and_are_deterministic() {
         let run = TraceSpan::root("r-1");
         let (bake, test) = (run.child("bake"), run.child("test"));
         assert_eq!((bake.trace_id(), bake), (run.trace_id(), run.child("bake")));

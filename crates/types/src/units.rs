@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn words_for_yes_and_no_are_truth_values_in_the_spellings_of_yaml() {
+    fn yaml_spellings_of_booleans_are_parsed() {
         for (text, truth_value) in [
             ("true", Some(true)),
             ("True", Some(true)),
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_without_quotes_is_told_its_unit() {
+    fn a_bare_number_gets_an_error_that_suggests_a_unit() {
         let wrong = serde_json::from_value::<TimeSpan>(600.into()).expect_err("no unit");
         assert!(wrong.to_string().contains("did you mean 600s?"), "{wrong}");
         let amount: CountOrPercent = serde_json::from_value(2.into()).expect("a count");

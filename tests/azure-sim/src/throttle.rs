@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_is_polled_forty_five_times_at_once_and_fifteen_a_minute() {
+    fn operation_polls_have_a_burst_of_45_and_refill_at_15_per_minute() {
         let mut throttle = Throttle::default();
         for nth in 0..45 {
             let left = throttle.admit(&poll("a"), BEGINNING).expect("a token");
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_take_is_not_refilled_for_us() {
+    fn calls_of_other_clients_reduce_the_refill_rate() {
         let mut throttle = Throttle::default();
         throttle.set_foreign("GetOperationResource", 5);
         for _ in 0..45 {

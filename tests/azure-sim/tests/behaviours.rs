@@ -156,7 +156,7 @@ fn an_operation_is_followed_by_both_links_and_forgotten_after_a_day() {
 }
 
 #[test]
-fn what_was_made_is_seen_late_and_what_was_deleted_is_seen_still() {
+fn creations_and_deletions_become_visible_after_a_delay() {
     let mut bench = Bench::new(Settings {
         appear_ms: 5000,
         list_ms: 5000,
@@ -297,7 +297,7 @@ fn tokens_expire_and_rights_are_denied() {
 }
 
 #[test]
-fn an_answer_can_be_lost_after_the_deed_and_before_it() {
+fn a_connection_can_be_cut_before_or_after_the_request_takes_effect() {
     let mut bench = Bench::new(Settings::default());
     let disk = |name: &str| format!("{COMPUTE}/disks/{name}?{DISKS}");
     let body = json!({"location": "westeurope", "properties": {
@@ -317,7 +317,7 @@ fn an_answer_can_be_lost_after_the_deed_and_before_it() {
 }
 
 #[test]
-fn what_is_not_simulated_is_no_type_and_versions_are_checked() {
+fn unknown_resource_types_and_api_versions_are_rejected() {
     let mut bench = Bench::new(Settings::default());
     let cases = [
         (
@@ -548,7 +548,7 @@ fn machine(bench: &mut Bench, name: &str, size: &str, storage: &Value, person: &
 }
 
 #[test]
-fn an_image_says_what_its_machines_may_be() {
+fn an_image_constrains_the_settings_of_its_vms() {
     let mut bench = with_gallery();
     assert_eq!(code(&version_of(&mut bench, "V1")), (409, "Conflict"));
     assert_eq!(version_of(&mut bench, "V2").status, 201);

@@ -74,32 +74,32 @@ fn judged_by(variable: &str, script: &str, https: bool) {
 }
 
 #[test]
-fn disks_and_snapshots_are_found_to_be_azures() {
+fn disks_and_snapshots_match_the_python_sdk() {
     judged("disks.py", false);
 }
 
 #[test]
-fn disks_and_snapshots_are_found_to_be_azures_under_tls() {
+fn disks_and_snapshots_match_the_python_sdk_over_tls() {
     judged("disks.py", true);
 }
 
 #[test]
-fn galleries_and_versions_are_found_to_be_azures() {
+fn galleries_and_versions_match_the_python_sdk() {
     judged("galleries.py", false);
 }
 
 #[test]
-fn machines_and_images_are_found_to_be_azures() {
+fn vms_and_images_match_the_python_sdk() {
     judged("machines.py", false);
 }
 
 #[test]
-fn secrets_of_a_vault_are_found_to_be_azures() {
+fn vault_secrets_match_the_python_sdk() {
     judged("secrets.py", true);
 }
 
 #[test]
-fn scale_sets_and_rolling_upgrades_are_found_to_be_azures() {
+fn scale_sets_and_rolling_upgrades_match_the_python_sdk() {
     judged("sets.py", false);
 }
 

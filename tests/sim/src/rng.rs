@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_hold_their_ends() {
+    fn ranges_include_both_ends() {
         let mut rng = Rng::new(1);
         let rolls: Vec<u64> = (0..1000).map(|_| rng.range(3, 5)).collect();
         assert!(rolls.iter().all(|roll| (3..=5).contains(roll)));

@@ -49,8 +49,8 @@ pub(super) fn line(file: &Path, with: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_signs_in_with_a_code_and_on_the_pages_and_is_what_the_teams_say() -> Result<()> {
-    let test = "a_person_signs_in_with_a_code_and_on_the_pages";
+async fn a_user_signs_in_by_device_code_and_on_the_web_and_gets_their_team_roles() -> Result<()> {
+    let test = "a_user_signs_in_by_device_code";
     let Some(oast) = need::oast(test) else {
         return Ok(());
     };

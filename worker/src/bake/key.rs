@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_in_by_a_secret_or_a_kept_folder_stays_in_its_team_and_on_its_branches() {
+    fn keys_of_steps_with_secrets_or_caches_depend_on_the_team_and_trust_level() {
         let parent = Digest::of(b"parent");
         let ads = KeyScope {
             team: "ads",

@@ -212,7 +212,7 @@ async fn an_instance_is_replaced_with_its_own_version_once_however_often_the_bat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shut_gate_keeps_the_instance_out_of_rotation_and_going_back_works() {
+async fn a_failed_gate_keeps_the_instance_out_of_rotation_and_a_rollback_works() {
     let bench = Bench::new().await;
     let one = ["web-0"];
     let (attempt, _) = bench.attempt(10, 11, true);
@@ -272,7 +272,7 @@ async fn a_crashed_instance_is_started_again_without_a_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_contact_to_the_leader_nothing_is_changed_and_an_ended_lease_stops() {
+async fn a_batch_changes_nothing_without_leader_contact_and_stops_when_its_lease_ends() {
     let bench = Bench::new().await;
     let (attempt, ended) = bench.attempt(10, 11, false);
     let batch = bench.batch(&["web-0"], Some(1), Vec::new());
@@ -391,7 +391,7 @@ impl FleetProvider for Meddled {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_replaced_the_judged_instance_is_not_put_into_rotation() {
+async fn an_instance_replaced_after_its_health_check_is_not_put_into_rotation() {
     let mut bench = Bench::new().await;
     let one = ["web-0"];
     let (attempt, _) = bench.attempt(10, 11, true);

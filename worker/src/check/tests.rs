@@ -149,7 +149,7 @@ async fn every_kind_of_check_passes_once_it_is_true_and_closed_ports_are_last() 
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_with_what_was_seen_last() {
+async fn a_failed_check_reports_its_last_observation() {
     let port = server().await;
     let wrong = [
         (http(port, Some("bye")), "without the text \"bye\""),
@@ -203,7 +203,7 @@ async fn a_unit_that_failed_is_not_waited_for_and_says_why() {
 }
 
 #[tokio::test]
-async fn a_service_that_ends_again_and_again_is_not_waited_for_and_says_why() {
+async fn a_crash_looping_service_fails_the_check_early_with_its_error() {
     let loops = "Id=app.service\nActiveState=activating\nNRestarts=6\nFragmentPath=/etc/systemd/system/app.service\n";
     let shell = Here::answers(vec![
         ("is-active", Ok((0, "active\n"))),
@@ -229,7 +229,7 @@ async fn a_service_that_ends_again_and_again_is_not_waited_for_and_says_why() {
 }
 
 #[test]
-fn a_page_is_told_by_the_beginning_of_its_text() {
+fn a_page_is_summarized_by_the_start_of_its_text() {
     let page = b"<!doctype html><title>Fault</title>\n<p class=x>no <b>such</b> table: users</p>";
     assert_eq!(page_text_excerpt(page), "Fault no such table: users");
     assert!(page_text_excerpt(&b"long ".repeat(500)).len() <= PAGE_MAX);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_that_failed_or_end_again_and_again_are_found_the_images_own_first() {
+    fn failed_and_crash_looping_units_are_listed_with_the_images_own_first() {
         let unit = |name: &str, state: &str, restarts: u32, folder: &str| {
             format!(
                 "Id={name}\nActiveState={state}\nNRestarts={restarts}\nFragmentPath={folder}{name}"

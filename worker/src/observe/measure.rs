@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_told_which_fleet_gets_which_version_on_which_instances() {
+    fn the_webhook_payload_names_the_fleet_version_and_instances() {
         let probe = GateProbe {
             rollout: RolloutId(Seq::from_u64(9)),
             batch: 1,
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_no_number_are_unknown_and_end_a_good_stretch() {
+    fn a_missing_metric_value_is_unknown_and_resets_the_passing_period() {
         let gate = below("1", 10, 0);
         let mut memory = GateHistory::new(second(0));
         let mut ask = |metric, at| {
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_counts_from_the_first_look_and_its_answer_stands() {
+    fn a_comparison_counts_from_the_first_sample_and_its_verdict_is_final() {
         let gate = RolloutGate::Compare(CompareGate {
             errors: Some("e".to_owned()),
             requests: Some("r".to_owned()),

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_reads_what_is_missing_fails_and_is_named() {
+    fn only_a_step_that_reads_a_missing_path_fails_and_is_named() {
         let gaps = [TreeGap::submodule("site/theme".to_owned())];
         let other = "    - copy: { from: site/themes, to: /srv }\n    - run: make\n";
         assert_eq!(check_gaps(&pipeline(other), &gaps, |_| None), Ok(()));

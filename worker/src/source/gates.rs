@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_told_from_functions_labels_and_words() {
+    fn metric_names_are_extracted_without_functions_labels_and_keywords() {
         let query = r#"sum by (instance) (rate(http_errors_total{instance=~"$instances", path!="}"}[5m] offset 1h))
             / on(job) group_left sum(http_requests_total) > bool 0.01 or job:late:rate5m unless up == 1 and http_errors_total"#;
         assert_eq!(

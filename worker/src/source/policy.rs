@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_policy_cannot_have_is_refused_and_the_run_waits() {
+    fn an_invalid_policy_file_makes_the_attempt_errored() {
         for (steps, why) in [
             ("  - env: { A: b }", "cannot set `env`"),
             ("  - copy: { from: a, to: /a }", "has no repository"),

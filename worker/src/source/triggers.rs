@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn triggers_want_their_branches_and_paths_only() {
+    fn triggers_match_only_their_branches_and_paths() {
         let web = "{ git: { branches: [main], paths: [web], excludePaths: ['**/*.md'] } }";
         let all = "{ git: { excludePaths: [docs] } }";
         let inner = "{ git: { paths: ['theme/css/**'] } }";

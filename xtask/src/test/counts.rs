@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_simulator_has_passed_nothing() {
+    fn a_simulation_without_output_counts_no_passed_tests() {
         let text = "ok one\nnoise\nok two\n";
         assert_eq!(TestCounts::of_simulation(text, true).passed, 2);
         assert_eq!(TestCounts::of_simulation(text, false).failed, 1);

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_may_hold_resources_stops_only_pruning() {
+    fn an_unrecognized_entry_in_the_directory_is_an_error_only_when_pruning() {
         for name in [
             "b.yaml.txt",
             "b",

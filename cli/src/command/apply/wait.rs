@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_no_rollout_brings_are_stuck() {
+    fn unreleased_settings_without_a_pending_rollout_count_as_stuck() {
         // The active rollout, the target revision, whether settings are unreleased, and queued.
         for (active, target, is_unreleased, is_queued, expected) in [
             ("", 1, false, false, SettingsProgress::Done),

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_reached_is_told() {
+    fn the_revocation_summary_lists_the_step_and_the_affected_versions() {
         let mut revoked = RevokeOutput {
             layers: 2,
             versions: vec!["web:3".to_owned(), "web:4".to_owned()],

@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comparison_reads_as_a_list_of_what_happened() {
+    fn an_image_diff_lists_package_file_and_size_changes() {
         let package = |name: &str, change, from: &str, to: &str| PackageChange {
             name: name.to_owned(),
             arch: "amd64".to_owned(),

@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_short_or_wrong_leaves_nothing() {
+    fn a_truncated_or_corrupt_download_leaves_no_file() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("disk.raw");
         for (data, why) in [(&b"dis"[..], "incomplete"), (&b"dusk"[..], "BLAKE3")] {
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_said_in_words() {
+    fn a_full_disk_gets_a_readable_error_message() {
         let err = write_failure(Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
         assert!(err.to_string().contains("no space is left"), "{err}");
     }

@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_in_another_form_is_no_forgery() {
+    fn hashing_a_qcow2_file_fails_with_an_error_that_names_the_format() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), b"QFI\xfb\0\0\0\x03 and so on").expect("written");
         let refused = hash_of_file(file.path()).expect_err("not the raw disk");

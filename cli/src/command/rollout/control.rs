@@ -434,7 +434,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_with_something_to_do_ends_with_2_when_that_is_asked_for() {
+    fn a_plan_with_changes_exits_with_2_only_if_detailed_exit_codes_are_requested() {
         let nothing = v1::RolloutPlan::default();
         let something = v1::RolloutPlan {
             batches: vec![v1::PlannedBatch::default()],

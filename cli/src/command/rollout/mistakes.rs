@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_leads_to_its_rollouts() {
+    fn the_hint_for_a_run_id_lists_its_rollouts() {
         let ids = ["ro-1".to_owned(), "ro-2".to_owned()];
         assert!(rollouts_hint(&[]).contains("oast rollout list"));
         assert!(rollouts_hint(&ids[..1]).starts_with("use ro-1,"));

@@ -39,7 +39,7 @@ fn the_next_step_depends_on_how_far_the_run_came() {
 }
 
 #[test]
-fn only_a_run_that_did_what_it_should_ends_with_0() {
+fn only_a_succeeded_or_skipped_run_exits_with_0() {
     let exit = |phase: &str| {
         exit_of(&v1::Run {
             phase: phase.into(),

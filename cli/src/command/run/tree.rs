@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_no_repository_is_told_the_way_out() {
+    fn a_directory_that_is_not_a_repository_or_has_no_files_is_an_error() {
         let folder = tempfile::tempdir().expect("a folder");
         let err = collect_working_tree(folder.path()).expect_err("no repository");
         assert!(err.to_string().contains("not a Git working tree"), "{err}");
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_checkout_is_uploaded_as_it_was_committed_whatever_the_machine_makes_of_it() {
+    fn a_clean_checkout_is_uploaded_as_committed_despite_local_line_endings_and_modes() {
         let folder = repository();
         let root = folder.path();
         let attributes =
@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_became_folders_and_repositories_inside_are_taken_as_git_takes_them() {
+    fn files_replaced_by_directories_and_nested_repositories_are_handled_as_in_git() {
         let folder = repository();
         let root = folder.path();
         fs::write(root.join("a"), "1").expect("write");

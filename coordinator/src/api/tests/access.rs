@@ -1216,7 +1216,7 @@ async fn sign_in(table: &mut Table) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_method_lets_in_whom_the_table_says() {
+async fn every_method_enforces_the_access_table() {
     let (mut table, run) = table().await;
     insights::add_rows(&mut table).await;
     runs(&mut table, &run).await;
@@ -1239,7 +1239,7 @@ async fn every_method_lets_in_whom_the_table_says() {
 /// Every page by the same callers but the worker: nobody is sent to sign in, and what is another
 /// team's is not there. A new page is in the list by itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_page_shows_a_team_its_own_and_nobody_anything() {
+async fn every_page_requires_sign_in_and_hides_the_objects_of_other_teams() {
     let (table, run) = table().await;
     let get = v1::GetFleetRequest {
         fleet: "web-prod".into(),

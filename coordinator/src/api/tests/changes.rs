@@ -64,7 +64,7 @@ async fn run(member: &Member, commit: char) -> oast_model::ids::RunId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_change_comes_once_and_a_watch_goes_on_behind_any_position() {
+async fn a_watch_delivers_each_change_once_and_resumes_from_any_position() {
     let member = Member::start().await;
     let from = member.farm.view().seq();
     let mut live = watch(&member, 0, v1::WatchFilter::default()).await.unwrap();
@@ -115,7 +115,7 @@ async fn every_change_comes_once_and_a_watch_goes_on_behind_any_position() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_filter_leaves_the_rest_out_and_says_how_far_it_is_all_the_same() {
+async fn a_filtered_watch_omits_other_changes_but_still_advances_its_position() {
     let member = Member::start().await;
     member
         .apply("apiVersion: oast/v1\nkind: Team\nname: ads\nspec: {}\n")
@@ -179,7 +179,7 @@ fn filter(set: impl FnOnce(&mut v1::WatchFilter)) -> v1::WatchFilter {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn positions_that_cannot_be_served_are_refused_with_what_can_be() {
+async fn an_out_of_range_watch_position_is_refused_with_the_newest_position() {
     let member = Member::start().await;
     let newest = member.farm.view().seq().as_u64();
     let rows = [

@@ -319,7 +319,7 @@ async fn a_write_through_one_follower_is_read_through_the_other_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_alone_answers_as_old_as_it_is_allowed_and_says_how_old() {
+async fn a_member_without_quorum_serves_reads_within_the_allowed_staleness_and_reports_it() {
     let mut members = Member::farm_of(3).await;
     let rest = members.split_off(1);
     let member = &members[0];
@@ -430,7 +430,7 @@ async fn a_member_is_healthy_while_it_knows_a_leader_and_needs_no_token_to_say_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_was_passed_on_is_not_passed_on_again() {
+async fn a_forwarded_call_is_not_forwarded_again() {
     let members = Member::farm_of(3).await;
     let follows = |member: &&Member| member.farm.leading().is_none();
     // On a busy machine another one may lead by the time of the answer.

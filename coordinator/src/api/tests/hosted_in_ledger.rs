@@ -485,7 +485,7 @@ async fn deleting_the_cache_does_not_disturb_a_push() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_without_quorum_sends_what_it_has_and_denies_nothing() {
+async fn a_member_without_quorum_serves_known_objects_and_reports_others_as_unavailable() {
     let mut members = in_ledger(3).await;
     let copy = WorkTree::new().await;
     let (known, unknown) = (copy.commit("first").await, "1".repeat(40));

@@ -105,7 +105,7 @@ pub(super) async fn baked_base(member: &Member) -> CachedLayer {
 /// Of a finished step everything is told, of a layer whose record is gone or old what the ledger
 /// has, of an open step its phase.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_keys_of_a_bake_are_told_with_what_they_were_made_of() {
+async fn bake_keys_are_returned_with_their_inputs() {
     let member = Member::start().await;
     member.apply(FLEET).await.unwrap();
     let begin = Command::BeginIncarnation {

@@ -192,7 +192,7 @@ async fn a_replayed_request_gets_its_first_answer_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_without_a_token_or_with_a_wrong_one_is_let_in_anywhere() {
+async fn calls_with_a_missing_or_invalid_token_are_rejected() {
     let member = Member::start().await;
     let seq = member.farm.view().seq();
     let long = "x".repeat(4096);
@@ -256,7 +256,7 @@ async fn nobody_without_a_token_or_with_a_wrong_one_is_let_in_anywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_on_the_port_is_refused_and_the_member_goes_on() {
+async fn a_malformed_request_is_refused_and_the_member_keeps_serving() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let member = Member::start().await;
     let seq = member.farm.view().seq();

@@ -48,7 +48,7 @@ fn asked(set: impl FnOnce(&mut v1::ListRunsRequest)) -> v1::ListRunsRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn filters_find_what_is_open_and_what_is_over_alike() {
+async fn filters_match_both_open_and_finished_runs() {
     let member = Member::start().await;
     let mut runs = Vec::new();
     for (branch, commit) in [("main", 'a'), ("dev", 'b'), ("main", 'c'), ("dev", 'd')] {
@@ -115,7 +115,7 @@ async fn filters_find_what_is_open_and_what_is_over_alike() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_stay_where_they_are_while_runs_begin_and_end() {
+async fn pagination_is_stable_while_runs_start_and_finish() {
     let member = Member::start().await;
     let mut wanted = Vec::new();
     for commit in "abcdef".chars() {
@@ -145,7 +145,7 @@ async fn pages_stay_where_they_are_while_runs_begin_and_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_index_of_what_is_over_is_made_again_when_it_is_lost() {
+async fn a_lost_history_index_is_rebuilt() {
     let member = Member::start().await;
     let mut ended = Vec::new();
     for commit in "abc".chars() {
@@ -210,7 +210,7 @@ async fn a_run_that_was_pruned_is_gone_from_lists_and_stays_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancel_may_be_repeated_and_what_ended_otherwise_is_told() {
+async fn cancelling_is_idempotent_and_an_unknown_run_is_not_found() {
     let member = Member::start().await;
     let run = see(&member, "main", 'a').await;
     let cancel = |id: &str| v1::CancelRunRequest {

@@ -33,7 +33,7 @@ fn texts(lines: &v1::LogLines) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tail_shows_every_attempt_goes_on_where_it_was_and_ends_with_the_run() {
+async fn a_tail_shows_every_attempt_resumes_at_its_position_and_ends_with_the_run() {
     let member = Member::start().await;
     let CommandReply::Run(run) = member.see('a').await else {
         panic!("a run begins");

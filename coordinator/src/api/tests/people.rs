@@ -12,7 +12,7 @@ fn team(name: &str, members: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_may_do_what_their_teams_say_at_each_moment() {
+async fn a_users_permissions_follow_their_current_team_roles() {
     let member = Member::start().await;
     let members = "{ user: ann, role: admin }, { group: web, role: viewer }";
     member.apply(&team("payments", members)).await.unwrap();

@@ -32,7 +32,7 @@ async fn apply_shows_the_difference_and_changes_only_what_was_shown() {
 /// A scale set on Azure is of cluster version 2, which a new farm reaches a moment after it was
 /// begun.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_farm_takes_everything_at_once_and_an_old_one_after_its_upgrade() {
+async fn a_new_farm_accepts_all_features_at_once_and_an_old_one_after_its_upgrade() {
     let member = Member::start().await;
     let azure = "azure\n  azure:\n    size: Standard_D2s_v5\n    subnet: /subscriptions/00000000-0000-0000-0000-000000000000/resourceGroups/net/providers/Microsoft.Network/virtualNetworks/v/subnets/s";
     let fleet = FLEET
@@ -80,7 +80,7 @@ async fn what_is_listed_can_be_applied_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secrets_value_is_kept_and_stands_in_no_byte_of_the_state_or_the_log() {
+async fn a_secret_value_is_stored_but_never_written_to_the_state_or_the_log() {
     let member = Member::start().await;
     let value = b"hunter2-is-a-secret".to_vec();
     let asked = v1::SetSecretRequest {

@@ -17,7 +17,7 @@ fn branch(request_id: &str, branch: &str) -> v1::SubmitRunRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_request_is_the_same_run_and_an_unseen_branch_is_none() {
+async fn a_repeated_request_returns_the_same_run_and_an_unseen_branch_is_refused() {
     let member = Member::start().await;
     let mut runs = member.runs(ADMIN);
     let unseen = refusal(runs.submit_run(branch("", "main")).await);
@@ -39,7 +39,7 @@ async fn the_same_request_is_the_same_run_and_an_unseen_branch_is_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_without_the_cache_is_asked_for_and_says_so() {
+async fn no_cache_takes_effect_from_cluster_version_2() {
     let member = Member::start().await;
     member.see('a').await;
     let mut runs = member.runs(ADMIN);
@@ -57,7 +57,7 @@ async fn a_run_without_the_cache_is_asked_for_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_and_ended_runs_are_one_list_in_pages() {
+async fn open_and_finished_runs_are_paginated_as_one_list() {
     let member = Member::start().await;
     let mut ids = Vec::new();
     for commit in "abcde".chars() {
@@ -176,7 +176,7 @@ async fn an_uploaded_tree_is_stored_whole_and_can_be_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_that_lies_or_climbs_out_is_refused() {
+async fn an_upload_with_wrong_sizes_or_conflicting_or_escaping_paths_is_refused() {
     let member = Member::start().await;
     for messages in [
         vec![file("a", 0o644, 1), chunk(b"ab".to_vec())],
@@ -194,7 +194,7 @@ async fn an_upload_that_lies_or_climbs_out_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn how_urgent_a_run_is_can_be_said_and_a_wrong_word_is_refused() {
+async fn a_run_accepts_a_priority_and_an_unknown_one_is_refused() {
     let member = Member::start().await;
     member.see('a').await;
     let mut runs = member.runs(ADMIN);

@@ -52,7 +52,7 @@ async fn stream(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_submission_of_a_stream_is_a_run_and_the_wrong_ones_harm_no_other() {
+async fn each_streamed_submission_creates_a_run_and_invalid_ones_do_not_affect_the_rest() {
     let member = Member::start().await;
     let tree = member.tree("nothing");
     let mut submissions: Vec<_> = (0..3000)

@@ -8,7 +8,7 @@ use tonic::Code;
 use super::{ADMIN, FLEET, Member, refusal};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_sends_each_change_once_resumes_behind_it_and_ends_with_the_run() {
+async fn a_watch_sends_each_change_once_can_be_resumed_and_ends_with_the_run() {
     let member = Member::start().await;
     let CommandReply::Run(run) = member.see('a').await else {
         panic!("a run begins");

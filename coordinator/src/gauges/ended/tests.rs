@@ -21,7 +21,7 @@ async fn end_one(member: &Member, commit: char) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ends_is_counted_once_from_now_on() {
+async fn runs_that_finish_after_counting_starts_are_counted_once() {
     let member = Member::start().await;
     member.apply(FLEET).await.unwrap();
     end_one(&member, 'a').await;

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calendar_comes_due_at_its_time_and_stands_for_what_was_missed() {
+    fn a_schedule_is_due_at_its_time_and_missed_times_are_merged_into_one() {
         let ledger = ledger(&["*/10 * * * *", "5 * * * *"], at(1));
         let mut calendars = CronTriggers::default();
         let (due, rest) = calendars.due(&ledger, at(2));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calendar_that_was_fired_or_changed_is_looked_at_again() {
+    fn a_schedule_is_reevaluated_after_it_fires_or_changes() {
         let mut calendars = CronTriggers::default();
         let before = ledger(&["*/10 * * * *"], at(1));
         assert_eq!(calendars.due(&before, at(10)).0.len(), 1);

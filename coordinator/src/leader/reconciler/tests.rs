@@ -207,7 +207,7 @@ const GRANT: u32 = 10;
 const EXPIRE: u32 = 11;
 
 #[test]
-fn a_ready_task_is_proposed_once_until_its_answer_is_there() {
+fn a_ready_task_is_not_proposed_again_while_its_proposal_is_pending() {
     let mut farm = Farm::new();
     farm.connect();
     let acts = farm.turn();
@@ -224,7 +224,7 @@ fn a_ready_task_is_proposed_once_until_its_answer_is_there() {
 }
 
 #[test]
-fn a_submission_takes_a_slot_along_that_nobody_waits_for_and_none_is_given_twice() {
+fn a_submission_is_offered_only_a_spare_slot_and_no_slot_is_offered_twice() {
     let mut farm = Farm::new();
     farm.apply(Command::BeginIncarnation {
         worker: name("w2"),
@@ -253,7 +253,7 @@ fn a_submission_takes_a_slot_along_that_nobody_waits_for_and_none_is_given_twice
 }
 
 #[test]
-fn what_was_refused_rests_before_it_is_proposed_again() {
+fn a_rejected_proposal_is_repeated_only_after_a_pause() {
     let mut farm = Farm::new();
     farm.connect();
     let acts = farm.turn();
@@ -290,7 +290,7 @@ fn a_new_term_gives_every_lease_its_full_time() {
 /// Found by the simulation: work was given to a worker whose heartbeats were held up, was taken
 /// away at once for its silence, and was given to it again, a hundred times a second.
 #[test]
-fn a_silent_session_is_over_and_gets_no_work() {
+fn a_silent_session_is_closed_and_gets_no_work() {
     let mut farm = Farm::new();
     let session = farm.connect();
     let acts = farm.turn();
@@ -318,7 +318,7 @@ fn a_silent_session_is_over_and_gets_no_work() {
 
 /// The leader before ran ahead by an hour, or our calendar was set back: nothing waits for that.
 #[test]
-fn a_leader_whose_calendar_is_behind_grants_at_once() {
+fn a_leader_whose_wall_clock_is_behind_grants_leases_at_once() {
     let mut farm = Farm::new();
     farm.wall = Timestamp::from_millis(1_000_000 - 400_000);
     farm.connect();
@@ -343,7 +343,7 @@ fn a_second_session_of_a_worker_ends_the_first_and_a_lost_one_keeps_its_lease() 
 }
 
 #[test]
-fn a_worker_has_let_go_when_it_says_so_after_it_was_told() {
+fn a_lease_counts_as_released_only_once_the_notified_worker_confirms_it() {
     let mut farm = Farm::new();
     let session = farm.connect();
     let (worker, token) = (name("w1"), LeaseToken::from_u64(5));
@@ -385,7 +385,7 @@ fn a_worker_has_let_go_when_it_says_so_after_it_was_told() {
 /// Found by the simulation: a worker was heard again while its lease was being taken away for its
 /// silence, took that for the word that the lease lasts, and changed an instance after its end.
 #[test]
-fn a_worker_is_admitted_when_its_leases_are_not_about_to_end() {
+fn a_worker_is_not_admitted_while_the_expiry_of_its_lease_is_pending() {
     let mut farm = Farm::new();
     farm.connect();
     let acts = farm.turn();
@@ -406,7 +406,7 @@ const BEGIN_ROLLOUT: u32 = 17;
 /// Found by the simulation: a batch took an instance out of service and was called off, or a repair
 /// had started one again, and what followed was planned with a look from before that.
 #[test]
-fn nothing_is_planned_with_a_look_from_before_the_end_of_the_last_change() {
+fn planning_waits_for_an_observation_newer_than_the_last_change() {
     let mut farm = Farm::new();
     for to in [1, 2] {
         farm.apply(Command::RaiseVersion { to });
@@ -625,7 +625,7 @@ impl Pool {
 }
 
 #[test]
-fn workers_come_when_work_waits_and_go_when_nobody_needs_them() {
+fn the_worker_pool_grows_when_tasks_wait_and_shrinks_when_idle() {
     let mut pool = Pool::new();
     pool.worker(0);
     for _ in 0..5 {
@@ -656,7 +656,7 @@ fn workers_come_when_work_waits_and_go_when_nobody_needs_them() {
 }
 
 #[test]
-fn a_worker_that_is_not_needed_ends_its_task_before_it_goes() {
+fn a_surplus_worker_finishes_its_task_before_it_is_removed() {
     let mut pool = Pool::new();
     pool.farm.apply(Command::ResizeSet {
         fleet: name("build"),

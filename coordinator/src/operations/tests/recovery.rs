@@ -25,7 +25,7 @@ fn when_free(directory: &Path) -> Result<RecoveredMember, RecoverError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_survivor_of_three_goes_on_with_higher_numbers_and_refuses_the_others() {
+async fn the_survivor_of_three_members_recovers_with_higher_ids_and_refuses_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::started(folder.path(), [1, 2, 3]);
     group.found().await;
@@ -76,7 +76,7 @@ async fn one_survivor_of_three_goes_on_with_higher_numbers_and_refuses_the_other
 
 /// The survivor led and has what it could not tell anybody: it may have been acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_the_survivors_log_holds_counts() {
+async fn recovery_keeps_uncommitted_entries_of_the_survivors_log() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::started(folder.path(), [1, 2, 3]);
     group.found().await;
@@ -107,7 +107,7 @@ async fn what_only_the_survivors_log_holds_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_that_was_killed_is_finished_by_the_next_start_or_by_another() {
+async fn an_interrupted_recovery_is_finished_by_the_next_start_or_recovery() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::started(folder.path(), [1, 2, 3]);
     group.found().await;
@@ -146,7 +146,7 @@ fn state_of(member: &Path) -> PathBuf {
 /// All members lost power at once, and the other machines never came back: the survivor's state is
 /// not believed (0017), and its history is taken over from there because it proves itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_of_a_power_loss_goes_on_with_everything_that_it_had() {
+async fn recovery_after_a_power_loss_keeps_the_survivors_whole_history() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::started(folder.path(), [1, 2, 3]);
     group.found().await;
@@ -191,7 +191,7 @@ async fn a_damaged_state_is_rebuilt_before_it_is_recovered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recovery_refuses_a_running_member_and_a_directory_of_nobody() {
+async fn recovery_refuses_a_running_member_and_a_directory_without_a_member() {
     let folder = tempfile::tempdir().unwrap();
     let nobody = folder.path().join("nobody");
     assert!(matches!(

@@ -40,7 +40,7 @@ impl Group {
 
 /// The farm goes on without a follower whose disk is full, and the follower catches up by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_follower_takes_nothing_and_catches_up_when_there_is_room() {
+async fn a_follower_with_a_full_disk_stops_appending_and_catches_up_when_space_is_free() {
     let folder = tempfile::tempdir().unwrap();
     let group = Group::started(folder.path(), [1, 2, 3]);
     group.found().await;

@@ -148,7 +148,7 @@ async fn a_restore_with_addresses_needs_no_peers_in_the_configuration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_refuses_what_it_cannot_do_right_and_leaves_no_trace() {
+async fn an_invalid_restore_is_refused_and_leaves_no_files_behind() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("farm.oast");
     let mut group = Group::started(&folder.path().join("old"), [1]);

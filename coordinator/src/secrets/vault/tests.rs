@@ -101,7 +101,7 @@ impl Mirror {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_team_has_what_its_vault_has_and_keeps_it_while_the_vault_is_silent() {
+async fn team_secrets_mirror_the_vault_and_survive_its_outage() {
     for version in [3, 4] {
         let mut mirror = Mirror::at(version).await;
         mirror.member.secret("own", b"by hand").await;

@@ -322,7 +322,7 @@ async fn every_host_runs_its_pull_requests_and_tags_and_a_refused_listing_stops_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_run_of_a_fork_ages_only_from_its_permission() {
+async fn the_age_of_a_forks_run_counts_from_when_it_was_permitted() {
     let farm = Connected::start_with(HostApi::Gitea, false, "pullRequests: true,").await;
     farm.connect().await;
     let view = farm.view().await;

@@ -86,7 +86,7 @@ fn a_small_change_stores_only_the_chunks_it_touches() {
 }
 
 #[test]
-fn a_file_that_is_known_but_for_some_bytes_is_the_same_blob_and_mends_the_store() {
+fn an_incremental_put_matches_a_full_put_and_restores_lost_chunks() {
     let (_folder, store, root) = store();
     let path = root.join("disk");
     // The last byte becomes a zero below, which must be a change.

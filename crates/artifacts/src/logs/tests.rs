@@ -50,7 +50,7 @@ fn records_come_back_from_any_offset() {
 }
 
 #[test]
-fn attempts_write_apart_and_once() {
+fn each_attempt_has_its_own_log_segment_that_cannot_be_recreated() {
     let (_folder, store) = store();
     assert_eq!(store.log_attempts("run-7", "bake.web").unwrap(), vec![]);
     drop(store.write_log(&key(10)).unwrap());
@@ -133,7 +133,7 @@ fn damage_inside_is_an_error_with_its_place() {
 }
 
 #[test]
-fn a_long_line_is_split_and_a_small_limit_still_moves_on() {
+fn a_long_line_is_split_and_reading_advances_even_with_a_small_limit() {
     let (_folder, store) = store();
     let mut writer = store.write_log(&key(1)).unwrap();
     let line = vec![b'x'; MAX_PAYLOAD_BYTES * 2 + 7];

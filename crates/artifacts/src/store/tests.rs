@@ -121,7 +121,7 @@ fn a_failed_put_leaves_neither_manifest_nor_temporary_files() {
 }
 
 #[test]
-fn io_errors_are_sorted_by_the_way_out() {
+fn io_errors_are_classified_by_errno() {
     let sorted = |errno: rustix::io::Errno| StoreError::io("write", "/x", errno.into());
     assert!(matches!(
         sorted(rustix::io::Errno::NOSPC),

@@ -670,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_powershell_end_where_they_end() {
+    fn powershell_scripts_escape_quotes_and_keep_the_exit_status() {
         let mut run = RunStep::new("Install-WindowsFeature Web-Server");
         run.env.insert("A".to_owned(), "it's".to_owned());
         let script = render_step(

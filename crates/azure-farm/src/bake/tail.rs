@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_told_once_when_looks_are_close_enough() {
+    fn every_line_is_emitted_once_if_polling_is_frequent_enough() {
         let printed: String = (0..200).map(|number| format!("line {number}\n")).collect();
         let whole: Vec<&str> = printed.lines().collect();
         for between in [1, 7, 50, 99] {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missed_is_said() {
+    fn lines_missed_between_polls_are_marked() {
         let printed: String = (0..200).map(|number| format!("line {number}\n")).collect();
         let lines = told(&printed, 100, 300);
         assert!(lines.iter().any(|line| line == MISSED), "{lines:?}");

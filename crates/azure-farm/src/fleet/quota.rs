@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_scarcest_limit_that_a_machine_counts_against_decides() {
+    fn headroom_is_set_by_the_tightest_quota_that_applies_to_the_vm() {
         let usage = |name: &str, used, limit| QuotaUsage {
             name: name.to_owned(),
             label: name.to_owned(),

@@ -372,7 +372,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_set_reads_as_it_was_written_and_foreign_ones_do_not() {
+    fn set_tags_round_trip_and_foreign_tags_are_not_read_as_a_record() {
         let record = record();
         let mut tags = BTreeMap::from([("owner".to_owned(), "us".to_owned())]);
         assert_eq!(SetTags::read(&tags), None);

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_told_by_phase_and_its_steps_once_with_ids_that_stay() {
+    fn a_run_yields_one_record_per_phase_and_step_with_stable_event_ids() {
         let step = v1::Step {
             title: "run: make".to_owned(),
             phase: "done".to_owned(),

@@ -167,12 +167,12 @@ impl Farm<'_> {
 }
 
 #[tokio::test]
-async fn a_bake_that_dies_before_any_call_goes_on_after_its_last_finished_step() {
+async fn a_bake_that_dies_before_any_call_resumes_after_its_last_finished_step() {
     dies_at_every_call(Death::Before).await;
 }
 
 #[tokio::test]
-async fn a_bake_that_dies_after_any_call_goes_on_after_its_last_finished_step() {
+async fn a_bake_that_dies_after_any_call_resumes_after_its_last_finished_step() {
     dies_at_every_call(Death::After).await;
 }
 
@@ -440,7 +440,7 @@ async fn a_failed_step_says_what_it_printed_and_leaves_no_machine() {
 }
 
 #[tokio::test]
-async fn sizes_that_are_not_to_be_had_are_passed_over() {
+async fn unavailable_vm_sizes_are_skipped() {
     let stage = Stage::new();
     let farm = Farm::new(&stage).await;
     let more = json!({"subnet": network(&farm).await});

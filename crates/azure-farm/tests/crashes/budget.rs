@@ -367,7 +367,7 @@ fn wanted(variable: &str, usual: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn bakes_and_rollouts_side_by_side_are_refused_no_call() {
+async fn concurrent_bakes_and_rollouts_are_never_throttled() {
     let (bakes, rollouts) = (wanted("OAST_BAKES", 24), wanted("OAST_ROLLOUTS", 2));
     let instances = wanted("OAST_INSTANCES", 4);
     let stage = Stage::new();
@@ -400,7 +400,7 @@ async fn bakes_and_rollouts_side_by_side_are_refused_no_call() {
 }
 
 #[tokio::test]
-async fn a_limit_that_all_wait_for_is_used_up() {
+async fn waiting_bakes_use_most_of_the_rate_limit() {
     let bakes = wanted("OAST_BAKES", 100);
     let stage = Stage::new();
     let farm = Farm::new(&stage).await;
@@ -430,7 +430,7 @@ async fn a_limit_that_all_wait_for_is_used_up() {
 }
 
 #[tokio::test]
-async fn others_who_use_up_a_limit_are_survived() {
+async fn bakes_succeed_while_other_clients_exhaust_the_rate_limit() {
     let bakes = wanted("OAST_BAKES", 24);
     let stage = Stage::new();
     let mut farm = Farm::new(&stage).await;

@@ -79,8 +79,7 @@ async fn instances_are_regular_vms_with_premium_disks_and_no_zone() {
 }
 
 #[tokio::test]
-async fn an_image_that_requires_trusted_launch_gets_secure_boot_and_an_ephemeral_disk_is_standard()
-{
+async fn trusted_launch_images_get_secure_boot_and_ephemeral_disks_are_standard() {
     let stage = Stage::new();
     for mode in [Flexible, Uniform] {
         let site = TestSite::new(&stage, json!({})).await;

@@ -8,7 +8,7 @@ use crate::farm::{Death, Farm, Stage};
 const WORKSPACE: &str = "00000000-1111-2222-3333-444444444444";
 
 #[tokio::test]
-async fn a_gate_knows_nothing_while_logs_are_not_to_be_had() {
+async fn a_log_query_has_no_value_while_its_table_or_workspace_is_unavailable() {
     let stage = Stage::new();
     let farm = Farm::new(&stage).await;
     let more = json!({"workspace": WORKSPACE});

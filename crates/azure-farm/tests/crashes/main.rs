@@ -403,7 +403,7 @@ async fn deaths_in_a_rollout(orchestration: OrchestrationMode, check: impl Fn(&F
 }
 
 #[tokio::test]
-async fn a_rollout_that_dies_at_any_call_ends_with_one_machine_made_once() {
+async fn a_flexible_rollout_that_dies_at_any_call_creates_each_vm_once() {
     deaths_in_a_rollout(OrchestrationMode::Flexible, |farm, at| {
         assert_eq!(farm.there("/virtualMachines").len(), 1, "{at}");
         assert_eq!(farm.there("/networkInterfaces").len(), 1, "{at}");
@@ -423,7 +423,7 @@ async fn a_rollout_that_dies_at_any_call_ends_with_one_machine_made_once() {
 }
 
 #[tokio::test]
-async fn where_azure_makes_the_machines_it_ends_with_the_first_one_that_was_made() {
+async fn a_uniform_rollout_that_dies_at_any_call_keeps_the_first_vm() {
     deaths_in_a_rollout(OrchestrationMode::Uniform, |farm, at| {
         assert_eq!(farm.there("/virtualMachines"), ["0"], "{at}");
     })

@@ -389,7 +389,7 @@ async fn what_a_worker_may_not_read_gives_warnings_only() {
 }
 
 #[tokio::test]
-async fn a_full_family_blocks_a_new_fleet_but_not_one_that_fills_it() {
+async fn an_exhausted_family_quota_blocks_a_new_fleet_but_not_the_fleet_that_uses_it() {
     let stage = Stage::new();
     let site = TestSite::new(&stage, json!({})).await;
     let set = site.set(Flexible, SIZE, &json!({}));

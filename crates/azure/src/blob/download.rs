@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn near_runs_are_read_together_and_none_is_too_large() {
+    fn nearby_ranges_are_read_together_up_to_the_size_limit() {
         let span = |from: u64, until: u64| ByteSpan { from, until };
         let there = [span(0, 512), span(4096, 8192), span(1 << 20, 10 << 20)];
         assert_eq!(

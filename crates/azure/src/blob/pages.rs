@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_pages_is_read_with_where_it_goes_on() {
+    fn a_page_list_is_parsed_with_its_continuation_marker() {
         let mut found = Vec::new();
         let body = "\u{feff}<?xml version=\"1.0\"?><PageList><PageRange><Start>0</Start><End>511</End></PageRange>\
             <PageRange><Start>1024</Start><End>2047</End></PageRange><NextMarker>2!4</NextMarker></PageList>";
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_generated_request_goes_where_the_link_leads_with_its_right() {
+    fn the_generated_request_is_sent_to_the_sas_url_with_its_signature() {
         let link = SasUrl::new("https://md-1.blob/c/abcd?sv=1&sig=AAAA").expect("a link");
         let range = BA512Range::new(512, 1023).expect("a range");
         let asked = capture_blob_request(|blob| {

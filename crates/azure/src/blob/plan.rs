@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_not_zero_is_sent_and_near_runs_are_one() {
+    fn only_nonzero_pages_are_sent_and_nearby_ranges_are_merged() {
         let at = 1 << 30;
         let sent = |bytes: &[u8]| pages(at, &data_runs(at, bytes));
         assert_eq!(sent(&window(64, &[])), []);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_never_needs_more_than_its_requests() {
+    fn a_fragmented_window_stays_within_the_request_limit() {
         let every = (0..8192).step_by(16).map(|page| page..page + 1);
         let ragged = window(8192, &every.collect::<Vec<_>>());
         let spans = data_runs(0, &ragged);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_that_touch_are_one() {
+    fn adjacent_and_overlapping_spans_are_merged() {
         let span = |from, until| ByteSpan { from, until };
         let spans = normalize_spans(vec![
             span(10, 20),

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_signed_under_tls_and_prints_without_its_signature() {
+    fn a_sas_url_needs_tls_and_prints_without_its_signature() {
         let disk =
             "https://md-impexp-1.z37.blob.storage.azure.net/c/abcd?sv=2018-03-28&sig=AAAA%3D";
         let link = SasUrl::new(disk).expect("a link");

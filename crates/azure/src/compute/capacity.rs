@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_is_sold_where_no_restriction_says_otherwise() {
+    fn a_vm_size_is_available_unless_a_restriction_excludes_it() {
         let entry = |restrictions: Value| {
             json!({"resourceType": "virtualMachines", "name": "Standard_D2s_v5", "family": "standardDSv5Family",
                 "locationInfo": [{"location": "WestEurope", "zones": ["1", "2", "3"]}],

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_keeps_what_is_not_known_here() {
+    fn an_update_preserves_unknown_fields() {
         let body = json!({
             "id": "/subscriptions/s/x/nic", "etag": "W/1", "somethingNew": 7,
             "properties": {"ipConfigurations": [{"name": "ip", "properties": {

@@ -133,7 +133,7 @@ async fn a_refused_token_is_thrown_away_unless_it_was_renewed_meanwhile() {
 }
 
 #[tokio::test]
-async fn callers_at_once_ask_once() {
+async fn concurrent_callers_share_one_token_request() {
     let bench = Bench::new(managed());
     bench.give("one", "3600");
     let all = futures_util::future::join_all((0..20).map(|_| bench.token())).await;
@@ -145,7 +145,7 @@ async fn callers_at_once_ask_once() {
 }
 
 #[tokio::test]
-async fn the_date_counts_when_the_metadata_service_hands_out_an_older_token() {
+async fn expires_on_is_used_when_the_metadata_service_returns_a_cached_token() {
     let bench = Bench::new(managed());
     // 2026-01-01T00:10:00Z, ten minutes after the clock's beginning, whatever its full life was.
     let ends = (1_767_225_600 + 600).to_string();
@@ -191,7 +191,7 @@ async fn each_identity_is_asked_for_by_its_own_name() {
 }
 
 #[tokio::test]
-async fn a_renewed_file_is_shown_without_a_restart_and_never_printed() {
+async fn a_rotated_token_file_is_reread_and_never_printed() {
     let folder = tempfile::tempdir().expect("a folder");
     let token_file = folder.path().join("token");
     let credential = AzureCredential::WorkloadIdentity {
@@ -233,7 +233,7 @@ async fn a_renewed_file_is_shown_without_a_restart_and_never_printed() {
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_there_is_named_with_the_way_out() {
+async fn an_unreachable_metadata_service_is_reported_with_a_fix() {
     let bench = Bench::new(managed());
     let clock = bench.clock.clone();
     let ask = bench.token();

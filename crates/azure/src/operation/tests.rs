@@ -67,7 +67,7 @@ fn step(operation: &mut LongRunningOperation, answer: &HttpReply) -> PollProgres
 }
 
 #[test]
-fn a_write_is_done_when_its_status_says_so_and_the_resource_is_its_result() {
+fn a_write_finishes_when_its_status_succeeds_and_returns_the_resource() {
     let creating = json!({"properties": {"provisioningState": "Creating"}});
     let answer = reply(201, Some(creating), &[STATUS, ("retry-after", "7")]);
     let mut operation = operation(Method::PUT, &answer);
@@ -100,7 +100,7 @@ fn a_write_is_done_when_its_status_says_so_and_the_resource_is_its_result() {
 }
 
 #[test]
-fn a_failed_operation_is_read_with_200_and_keeps_azures_words() {
+fn a_failure_reported_with_status_200_keeps_azures_code_and_message() {
     let answer = reply(202, None, &[STATUS, RESULT]);
     for (code, class) in [
         ("ZonalAllocationFailed", ErrorClass::Capacity),
@@ -118,7 +118,7 @@ fn a_failed_operation_is_read_with_200_and_keeps_azures_words() {
 }
 
 #[test]
-fn an_action_gives_what_its_location_gives_or_its_output_or_nothing() {
+fn an_action_returns_the_body_of_its_location_or_its_output_or_nothing() {
     let mut both = operation(Method::POST, &reply(202, None, &[STATUS, RESULT]));
     assert_eq!(step(&mut both, &says("Succeeded")), PollProgress::Ask);
     assert!(both.next_url().ends_with("monitor=true"));
@@ -143,7 +143,7 @@ fn an_action_gives_what_its_location_gives_or_its_output_or_nothing() {
 }
 
 #[test]
-fn without_links_the_resource_shows_how_far_it_is() {
+fn without_polling_links_the_resource_itself_is_polled() {
     let creating = json!({"properties": {"provisioningState": "Updating"}});
     let mut write = operation(Method::PUT, &reply(200, Some(creating.clone()), &[]));
     assert_eq!(write.phase, PollPhase::Resource);
@@ -177,7 +177,7 @@ fn without_links_the_resource_shows_how_far_it_is() {
 }
 
 #[test]
-fn an_expired_operation_is_looked_for_in_its_resource_and_an_action_is_lost() {
+fn an_expired_write_is_resolved_from_its_resource_and_an_expired_action_is_lost() {
     let answer = reply(202, None, &[STATUS, RESULT]);
     let unknown = |method: Method| {
         let mut operation = operation(method, &answer);

@@ -44,7 +44,7 @@ fn throttling_is_known_with_and_without_its_envelope() {
 }
 
 #[test]
-fn quota_is_told_from_a_state_rule_of_the_same_code_by_its_text() {
+fn operation_not_allowed_is_classified_as_a_quota_error_by_its_message() {
     let quota = "Operation could not be completed as it results in exceeding approved Total Regional Cores quota. Additional details - Deployment Model: Resource Manager, Location: westeurope, Current Limit: 10, Current Usage: 8, Additional Required: 8, (Minimum) New Limit Required: 16.";
     assert_eq!(
         wrapped(409, "OperationNotAllowed", quota).class,
@@ -118,7 +118,7 @@ fn codes_decide_where_the_status_says_too_little() {
 }
 
 #[test]
-fn a_reference_that_is_not_ready_is_no_limit_of_calls() {
+fn a_429_for_an_unready_reference_is_transient_and_not_throttling() {
     let body = json!({"error": {"code": "RetryableError", "message": "A retryable error occurred.",
         "details": [{"code": "ReferencedResourceNotProvisioned", "message": "Cannot proceed"}]}});
     let problem = AzureError::from_response(&reply(429, &body.to_string(), &[]));
@@ -126,7 +126,7 @@ fn a_reference_that_is_not_ready_is_no_limit_of_calls() {
 }
 
 #[test]
-fn a_not_found_that_azure_does_not_explain_is_nobodys_word_that_something_is_absent() {
+fn a_404_without_an_error_code_is_not_classified_as_not_found() {
     for body in ["", "<html>404</html>", "{}"] {
         let problem = AzureError::from_response(&reply(404, body, &[]));
         assert_eq!(
@@ -141,7 +141,7 @@ fn a_not_found_that_azure_does_not_explain_is_nobodys_word_that_something_is_abs
 }
 
 #[test]
-fn what_failed_inside_of_an_operation_decides() {
+fn the_inner_error_of_an_operation_determines_its_class() {
     let error = json!({"code": "ResourceOperationFailure", "message": "The resource operation completed with terminal provisioning state 'Failed'.",
         "details": [{"code": "ZonalAllocationFailed", "message": "Allocation failed.", "target": "7"}]});
     let problem = AzureError::of_operation(Some(&error), "Failed", &HeaderMap::new());
@@ -158,7 +158,7 @@ fn what_failed_inside_of_an_operation_decides() {
 }
 
 #[test]
-fn the_directorys_and_the_blobs_errors_keep_their_codes() {
+fn entra_and_blob_errors_keep_their_codes() {
     let body = json!({"error": "invalid_client", "error_description": "AADSTS7000215: Invalid client secret provided."});
     let problem = AzureError::from_response(&reply(401, &body.to_string(), &[]));
     assert_eq!(
@@ -175,7 +175,7 @@ fn the_directorys_and_the_blobs_errors_keep_their_codes() {
 }
 
 #[test]
-fn a_wait_is_read_in_each_of_its_forms() {
+fn retry_after_is_parsed_in_each_of_its_forms() {
     let wait = |headers: &[(&'static str, &str)]| retry_after(&reply(429, "", headers).headers);
     assert_eq!(
         wait(&[("retry-after", "17")]),
@@ -192,7 +192,7 @@ fn a_wait_is_read_in_each_of_its_forms() {
 }
 
 #[test]
-fn a_message_loses_its_signatures_and_its_excess() {
+fn error_messages_are_redacted_and_truncated() {
     let link = "cannot read https://md-1.blob/c?sig=AAAA ";
     let problem = wrapped(400, "BadRequest", &link.repeat(1000));
     assert!(!problem.to_string().contains("AAAA"));

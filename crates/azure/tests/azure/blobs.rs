@@ -197,7 +197,7 @@ async fn an_interrupted_upload_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn lost_answers_busy_stores_and_cut_connections_are_survived() {
+async fn an_upload_survives_lost_responses_busy_servers_and_dropped_connections() {
     let bench = Bench::new(Settings::default()).await;
     let (storage, link) = ready(&bench).await;
     for effect in [
@@ -216,7 +216,7 @@ async fn lost_answers_busy_stores_and_cut_connections_are_survived() {
 }
 
 #[tokio::test]
-async fn pages_of_somebody_else_and_other_bytes_are_found() {
+async fn verification_detects_foreign_pages_and_different_bytes() {
     let bench = Bench::new(Settings::default()).await;
     let (storage, link) = ready(&bench).await;
     let source = Memory::new();
@@ -257,7 +257,7 @@ async fn pages_of_somebody_else_and_other_bytes_are_found() {
 }
 
 #[tokio::test]
-async fn a_link_that_ends_meanwhile_is_told_and_a_new_one_goes_on() {
+async fn an_expired_sas_url_is_reported_and_the_upload_resumes_with_a_new_one() {
     let bench = Bench::new(Settings::default()).await;
     let (storage, link) = ready(&bench).await;
     let source = Memory::new();

@@ -109,7 +109,7 @@ async fn ended(bench: &Bench, machine: &ArmName, command: &ArmName) -> ScriptExe
 }
 
 #[tokio::test]
-async fn a_machine_is_made_told_what_to_run_captured_and_copied_to_regions() {
+async fn a_vm_is_created_runs_a_command_and_is_captured_and_replicated() {
     let bench = Bench::new(Settings::default()).await;
     let scope = &bench.scope;
     let subnet = subnet(&bench).await;
@@ -331,7 +331,7 @@ async fn a_region_that_fails_is_named_and_the_others_serve() {
 }
 
 #[tokio::test]
-async fn quota_and_sizes_are_known_before_and_refused_with_their_limit() {
+async fn quotas_and_sizes_can_be_listed_and_exceeding_them_is_refused() {
     let bench = Bench::new(Settings::default()).await;
     let (subscription, region) = (bench.scope.subscription.clone(), name(REGION));
     let subnet = subnet(&bench).await;
@@ -399,7 +399,7 @@ async fn quota_and_sizes_are_known_before_and_refused_with_their_limit() {
 }
 
 #[tokio::test]
-async fn a_link_to_a_disks_bytes_is_given_and_taken_back() {
+async fn disk_access_is_granted_and_revoked() {
     let bench = Bench::new(Settings::default()).await;
     let disk = parse_model(json!({"location": REGION, "properties": {
         "osType": "Linux", "hyperVGeneration": "V2",
@@ -419,7 +419,7 @@ async fn a_link_to_a_disks_bytes_is_given_and_taken_back() {
 }
 
 #[test]
-fn a_plan_says_what_it_means_and_shows_no_password() {
+fn a_vm_plan_builds_its_request_and_never_prints_the_password() {
     let mut plan = plan("/subnet", debian());
     plan.spot = true;
     plan.zone = Some("2".to_owned());

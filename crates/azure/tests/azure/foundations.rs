@@ -119,7 +119,7 @@ async fn without_a_retry_after_polls_are_as_rare_as_with_one() {
 }
 
 #[tokio::test]
-async fn what_is_seen_late_or_as_before_is_waited_for() {
+async fn creation_succeeds_despite_eventually_consistent_reads() {
     for seed in 1..20 {
         let bench = Bench::new(Settings {
             seed,
@@ -138,7 +138,7 @@ async fn what_is_seen_late_or_as_before_is_waited_for() {
 }
 
 #[tokio::test]
-async fn an_answer_that_was_lost_costs_a_write_nothing_and_leaves_a_post_open() {
+async fn a_lost_response_is_retried_for_a_put_but_not_for_a_post() {
     let bench = Bench::new(Settings::default()).await;
     for connection in ["cut", "cutAfter"] {
         bench.fault("PUT", "/disks/", json!({"connection": connection}));
@@ -173,7 +173,7 @@ async fn an_answer_that_was_lost_costs_a_write_nothing_and_leaves_a_post_open() 
 }
 
 #[tokio::test]
-async fn a_wait_that_does_not_end_in_time_is_the_callers_to_spend() {
+async fn a_retry_after_beyond_the_deadline_is_returned_without_waiting() {
     let bench = Bench::new(Settings::default()).await;
     let refuse = |seconds: u64| {
         let answer = json!({"status": 429, "code": "OperationNotAllowed", "retryAfter": seconds});
@@ -198,7 +198,7 @@ async fn a_wait_that_does_not_end_in_time_is_the_callers_to_spend() {
 }
 
 #[tokio::test]
-async fn a_bucket_that_is_empty_is_waited_for_and_counted() {
+async fn a_throttled_call_is_retried_and_counted() {
     let mut bench = Bench::new(Settings::default()).await;
     made(&bench, "d").await.expect("made");
     bench.tell(
@@ -234,7 +234,7 @@ async fn a_token_that_expired_unseen_is_renewed_once() {
 }
 
 #[tokio::test]
-async fn refusals_are_sorted_with_azures_words() {
+async fn errors_are_classified_and_keep_azures_message() {
     let bench = Bench::new(Settings::default()).await;
     bench.tell(
         "denials",
@@ -264,7 +264,7 @@ async fn refusals_are_sorted_with_azures_words() {
 }
 
 #[tokio::test]
-async fn an_operation_that_fails_says_why_and_a_second_try_mends_it() {
+async fn a_failed_operation_reports_its_cause_and_succeeds_on_retry() {
     let bench = Bench::new(Settings::default()).await;
     for (code, wanted) in [
         ("ZonalAllocationFailed", "capacity"),

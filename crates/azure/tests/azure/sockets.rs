@@ -131,7 +131,7 @@ async fn calls_go_through_a_company_proxy_and_metadata_requests_bypass_it() {
 }
 
 #[tokio::test]
-async fn nobody_listening_is_told_from_nobody_answering() {
+async fn a_refused_connection_is_distinguished_from_a_missing_response() {
     let listener = TcpListener::bind(SocketAddr::from(ANYWHERE)).expect("a port");
     let address = listener.local_addr().expect("an address");
     let pool = ConnectionPool::new(b"").expect("a pool");

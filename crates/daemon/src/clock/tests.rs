@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 
 #[tokio::test]
-async fn manual_time_wakes_only_those_who_are_due() {
+async fn the_manual_clock_wakes_only_sleepers_that_are_due() {
     let clock = ManualClock::default();
     let short = clock.sleep(Duration::from_secs(1));
     let long = clock.sleep(Duration::from_secs(5));

@@ -128,7 +128,7 @@ fn a_bad_variable_is_named() {
 }
 
 #[test]
-fn every_broken_relation_is_reported_at_once() {
+fn all_validation_errors_are_reported_together() {
     let error = read("slots = 0\nheartbeat = \"2m\"", &[]).expect_err("two problems");
     assert_eq!(
         error,

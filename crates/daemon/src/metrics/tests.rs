@@ -107,7 +107,7 @@ fn too_many_label_values_are_counted_together() {
 }
 
 #[test]
-fn two_askers_share_one_counter() {
+fn two_lookups_share_one_counter() {
     let metrics = MetricsRegistry::new();
     metrics.counter(Metric::StaleTokens).inc();
     metrics.clone().counter(Metric::StaleTokens).add(2);
@@ -121,7 +121,7 @@ fn asking_with_the_wrong_type_is_a_bug() {
 }
 
 #[test]
-fn the_process_set_is_real() {
+fn process_metrics_have_real_values() {
     let clock = ManualClock::default();
     let tasks = TaskRegistry::new(SystemClock::shared(), CancellationToken::new());
     let shared = Arc::new(clock.clone());

@@ -112,7 +112,7 @@ async fn a_task_that_ignores_shutdown_is_named() {
 }
 
 #[tokio::test]
-async fn a_dropped_job_drops_its_work_and_a_kept_one_gives_its_value() {
+async fn a_job_returns_its_value_and_dropping_it_cancels_its_work() {
     let (tasks, _clock) = tasks();
     assert_eq!(tasks.job("sum", async { 3 + 4 }).value().await, Ok(7));
 
@@ -127,7 +127,7 @@ async fn a_dropped_job_drops_its_work_and_a_kept_one_gives_its_value() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_job_or_in_blocking_work_is_lost_with_its_message() {
+async fn a_panic_in_a_job_or_blocking_work_is_returned_with_its_message() {
     let (tasks, _clock) = tasks();
     let lost = tasks.job("sum", async { panic!("overflow") }).value().await;
     let outcome = TaskExit::Panicked("overflow".to_owned());
@@ -176,7 +176,7 @@ impl Drop for Tell {
 }
 
 #[tokio::test]
-async fn a_lock_is_free_only_after_the_thread_that_works_behind_it() {
+async fn a_lock_is_held_until_its_blocking_thread_finishes() {
     let (tasks, _clock) = tasks();
     let lock = Arc::new(tokio::sync::Mutex::new(()));
     let (begun, has_begun) = oneshot::channel();
@@ -207,7 +207,7 @@ async fn a_lock_is_free_only_after_the_thread_that_works_behind_it() {
 }
 
 #[tokio::test]
-async fn what_a_dropped_job_holds_goes_after_its_own_thread() {
+async fn resources_of_a_dropped_job_are_released_only_after_its_thread_finishes() {
     let (tasks, _clock) = tasks();
     let (tell, dropped) = oneshot::channel();
     let (begun, has_begun) = oneshot::channel();
@@ -232,7 +232,7 @@ async fn what_a_dropped_job_holds_goes_after_its_own_thread() {
 }
 
 #[tokio::test]
-async fn a_background_task_holds_nothing() {
+async fn a_background_task_does_not_keep_its_callers_resources_alive() {
     let (tasks, _clock) = tasks();
     let (tell, dropped) = oneshot::channel();
     run_holding(Tell(Some(tell)), async {

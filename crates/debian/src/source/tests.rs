@@ -269,7 +269,7 @@ fn a_mirror_without_a_keyring_takes_the_one_that_is_known_for_the_suite() {
 }
 
 #[test]
-fn an_archive_of_a_moment_is_frozen_and_has_its_security_updates_beside_it() {
+fn a_snapshot_archive_skips_the_expiry_check_and_has_a_matching_security_source() {
     let (_folder, root) = apt_root(&[("sources.list.d/debian.sources", DEB822)]);
     let found = |url: &str| {
         let mirror = ArchiveMirror {

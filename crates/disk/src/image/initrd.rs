@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modules_come_behind_what_they_need_and_once() {
+    fn modules_are_loaded_once_and_after_their_dependencies() {
         let dep = "kernel/a/virtio.ko:\nkernel/a/virtio_ring.ko: kernel/a/virtio.ko\n\
             kernel/b/virtio_blk.ko.xz: kernel/a/virtio_ring.ko kernel/a/virtio.ko\n\
             kernel/b/virtio_pci.ko: kernel/a/virtio_ring.ko kernel/a/virtio.ko\nkernel/c/sound.ko:\n";

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_change_is_told_in_a_safe_order() {
+    fn each_kind_of_change_is_emitted_in_a_safe_order() {
         let base = LayerIndex::new(vec![
             folder(""),
             folder("a"),

@@ -127,7 +127,7 @@ fn ask(disk: &Utf8Path, request: &str) -> String {
 }
 
 #[test]
-fn a_disk_has_every_file_of_its_layer_and_the_engine_s_defaults() {
+fn a_disk_has_every_file_of_its_layer_and_the_engine_defaults() {
     if !have_program("debugfs") {
         return;
     }
@@ -181,7 +181,7 @@ fn copied(path: &Utf8Path, layers: usize) -> ParentDisk<'_> {
 }
 
 #[test]
-fn a_patched_disk_is_the_disk_of_its_chain() {
+fn a_patched_disk_has_the_content_of_its_layer_chain() {
     if !have_program("debugfs") {
         return;
     }
@@ -276,7 +276,7 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
 }
 
 #[test]
-fn a_vhd_is_what_other_tools_take_for_one() {
+fn qemu_img_accepts_the_generated_vhd() {
     if !have_program("debugfs") || !have_program("qemu-img") {
         return;
     }

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_says_nothing() {
+    fn a_truncated_or_damaged_undo_log_is_rejected() {
         let good = file(&[(1, 4096), (9, 8192)]);
         assert!(read(&good).is_some());
         assert_eq!(read(b""), None);

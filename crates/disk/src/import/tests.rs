@@ -235,7 +235,7 @@ fn a_link_that_is_removed_is_not_followed() {
 }
 
 #[test]
-fn bombs_end_at_a_limit() {
+fn decompression_bombs_stop_at_the_size_limit() {
     let place = Place::new();
     let zeros = "\0".repeat(8 << 20);
     let bomb = gzip(&archive(&[file("zeros", &zeros)]));
@@ -289,7 +289,7 @@ fn devices_and_strange_owners_are_refused() {
 }
 
 #[test]
-fn what_is_no_archive_is_said_to_be_none() {
+fn a_file_that_is_not_an_archive_is_reported_as_such() {
     let place = Place::new();
     let text = "<html>not found</html>\n".repeat(100);
     for bytes in [text.as_bytes(), &gzip(text.as_bytes()), b"BZh91AY&SY...."] {
@@ -473,7 +473,7 @@ fn a_saved_image_is_taken_too() {
 }
 
 #[test]
-fn a_replaced_directory_leaves_its_mode_to_nothing() {
+fn the_mode_of_a_replaced_directory_is_not_applied_to_its_replacement() {
     let place = Place::new();
     let outside = place.path("outside");
     let mode = |path: &Utf8Path| fs::metadata(path).unwrap().mode() & 0o7777;

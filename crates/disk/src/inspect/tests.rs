@@ -594,7 +594,7 @@ fn signed_stub(name: &str) -> Vec<u8> {
 
 /// A certificate of Microsoft's in the loader's table means that Secure Boot takes it.
 #[test]
-fn a_signed_loader_fits_more_than_an_unsigned_one() {
+fn the_loaders_signature_determines_the_supported_security_types() {
     if !have_program("debugfs") {
         return;
     }

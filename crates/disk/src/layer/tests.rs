@@ -89,7 +89,7 @@ fn open_up(folder: &Utf8Path) {
 }
 
 #[test]
-fn a_layer_comes_back_with_everything() {
+fn pack_and_unpack_preserve_content_and_metadata() {
     let f = fixture();
     let upper = sample(&f.root);
     let (record, index) = pack(&f.store, &upper, &options()).unwrap();
@@ -130,7 +130,7 @@ fn a_layer_comes_back_with_everything() {
 }
 
 #[test]
-fn owners_are_the_image_s_wherever_its_ids_lie() {
+fn owners_are_stored_as_image_ids_whatever_the_host_id_range() {
     let is_root = rustix::process::geteuid().is_root();
     if !oast_daemon::testing::have(is_root, "root, to change owners", "the owners of a layer") {
         return;
@@ -369,7 +369,7 @@ fn a_key_changes_with_every_input() {
 
 /// Every way in which a folder can lack something of its layer is told by the path.
 #[test]
-fn a_folder_that_is_not_its_layer_is_told_from_one_that_is() {
+fn verification_detects_a_directory_that_differs_from_its_layer() {
     type Harm = fn(&Utf8Path);
     let harms: [(&str, Harm); 8] = [
         ("missing", |out| {

@@ -41,7 +41,7 @@ fn the_mode_decides_which_services_run_and_whether_the_instance_is_healthy() {
 }
 
 #[test]
-fn a_crash_is_reported_with_the_services_own_line_and_a_requested_stop_is_none() {
+fn a_crash_is_reported_with_its_error_line_and_a_requested_stop_is_not_a_crash() {
     let daemon = TestDaemon::serving(release());
     daemon.append_journal(JOURNAL);
     let exit = |service: &str, expected| ExitRecord {

@@ -311,7 +311,7 @@ async fn rolling_replacement_with_draining_fails_no_request() {
 
 /// The goal: an instance that dies between two health checks costs clients that connect nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_connection_is_dialled_elsewhere_before_any_byte() {
+async fn a_refused_connection_is_retried_on_another_backend() {
     let tasks = tasks();
     let set = balance(&tasks).await;
     let (dead, alive) = (
@@ -356,7 +356,7 @@ async fn without_a_healthy_instance_a_connection_is_reset_at_once() {
 
 /// The goal: an idle kept-alive connection survives a drain until the time-out, and no longer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_connection_is_closed_at_the_cut_and_not_before() {
+async fn an_idle_connection_is_closed_at_the_drain_timeout_and_not_before() {
     let tasks = tasks();
     let set = balance(&tasks).await;
     let server = Server::start(&tasks, "v1", 1000).await;
@@ -383,7 +383,7 @@ async fn an_idle_connection_is_closed_at_the_cut_and_not_before() {
 
 /// The goal: a cut does not take an answer away that is still being worked on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_in_flight_at_the_cut_is_still_answered() {
+async fn a_request_in_flight_at_the_drain_timeout_is_still_answered() {
     let tasks = tasks();
     let set = balance(&tasks).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -405,7 +405,7 @@ async fn a_request_in_flight_at_the_cut_is_still_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_go_where_the_fewest_are() {
+async fn new_connections_go_to_the_backend_with_the_fewest() {
     let tasks = tasks();
     let set = balance(&tasks).await;
     let mut servers = Vec::new();

@@ -84,7 +84,7 @@ fn units_of_the_base_system_are_left_alone_and_after_orders_the_rest() {
 }
 
 #[test]
-fn a_service_of_a_package_that_the_pipeline_asked_for_is_an_application_also_in_the_base() {
+fn a_service_of_a_requested_package_counts_as_an_application_even_in_the_base() {
     let tree = Tree::new();
     for (package, priority, unit) in [
         ("nginx-common", "optional", "nginx.service"),

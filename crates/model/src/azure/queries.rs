@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_stays_text() {
+    fn query_parameters_are_escaped() {
         let query = LogQuery("T | where A == '{A}' and B == '{B}'");
         let filled = query.with(&[("A", "'{B}' \\\n"), ("B", "b")]);
         assert_eq!(filled, r"T | where A == '\'{B}\' \\ ' and B == 'b'");

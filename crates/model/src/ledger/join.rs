@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lets_one_worker_in_and_answers_its_repetitions_only() {
+    fn a_join_token_admits_one_worker_and_accepts_only_retries_of_that_request() {
         let mut world = World::new();
         assert_eq!(world.create("t1", None), Ok(CommandReply::Done));
         assert_eq!(world.join("t1", "w1", "r1", b"k1"), Ok(CommandReply::Done));
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends_by_the_commands_time() {
+    fn a_join_token_expires_by_the_timestamp_of_the_command() {
         let mut world = World::new();
         world.create("t1", None).expect("made");
         world.create("t2", None).expect("made");
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_for_one_name_is_for_no_other() {
+    fn a_join_token_for_one_worker_name_rejects_other_names() {
         let mut world = World::new();
         world.create("t1", Some("w1")).expect("made");
         let text = refusal(world.join("t1", "w2", "r1", b"k"));
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn only_administrators_make_and_revoke_and_only_members_let_in() {
+    fn only_administrators_manage_join_tokens_and_only_members_admit_workers() {
         let mut world = World::new();
         let make = |ttl_ms| Command::CreateJoinToken {
             hash: "0123456789abcdef".into(),

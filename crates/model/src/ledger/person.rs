@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn teams_say_what_people_may_do_and_a_token_only_narrows_it() {
+    fn team_roles_define_a_users_rights_and_a_token_can_only_narrow_them() {
         let ledger = farm(&[
             (
                 "ads",

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_team_whose_memory_is_full_waits_until_the_oldest_is_forgotten_and_others_do_not() {
+    fn a_team_with_a_full_request_cache_is_refused_until_an_entry_expires_and_others_are_not() {
         let mut ledger = Ledger::new();
         let began = Timestamp::from_millis(1_000);
         let init = Command::InitFarm {

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_leader_raises_and_only_an_administrator_holds() {
+    fn only_the_leader_raises_the_version_and_only_an_administrator_holds_it() {
         let mut ledger = farm();
         let raise = Command::RaiseVersion { to: 2 };
         let hold = |held| Command::HoldVersion { held };
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_belong_to_versions_in_order() {
+    fn command_kinds_are_assigned_to_cluster_versions_in_order() {
         assert_eq!(Command::HoldVersion { held: true }.since(), 1);
         assert!(LAST_KINDS.is_sorted());
         assert_eq!(
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_from_a_lost_stretch_are_told_apart() {
+    fn positions_lost_in_a_restore_are_rejected() {
         let mut ledger = farm();
         let raise = |to| Command::RaiseVersion { to };
         for _ in 0..9 {

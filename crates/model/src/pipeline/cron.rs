@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn calendars_fire_when_cron_would() {
+    fn schedules_fire_when_cron_would() {
         assert_eq!(
             firings("0 3 * * 1", "UTC", "2026-11-23T03:00:00Z", 2),
             ["2026-11-30T03:00:00Z", "2026-12-07T03:00:00Z"]
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_calendar_is_refused_with_the_field() {
+    fn an_invalid_schedule_is_refused_and_names_the_field() {
         for (text, message) in [
             (
                 "0 3 * *",
@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn calendars_of_other_crons_are_read_where_they_have_one_meaning() {
+    fn unambiguous_syntax_of_other_cron_dialects_is_accepted() {
         for (text, fields) in [
             ("0 3 * * 1", "0 3 * * 1"),
             ("  0  3 * *  MON ", "0 3 * * MON"),
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn calendars_of_other_crons_that_mean_something_else_are_refused_with_what_to_write() {
+    fn incompatible_syntax_of_other_cron_dialects_is_refused_with_a_fix() {
         for (text, part) in [
             ("H 3 * * *", "write a value, such as 17"),
             ("H/15 * * * *", "write a value, such as 17"),

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_short_for_the_map() {
+    fn a_dockerfile_path_is_shorthand_for_the_map_form() {
         let short = parse_stage("{ dockerfile: api/Dockerfile }").unwrap();
         let long = parse_stage("{ dockerfile: { path: api/Dockerfile } }").unwrap();
         assert_eq!(short, long);

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_makes_every_other_operation_an_error_also_for_an_older_image() {
+    fn ignore_kernel_operations_rejects_unlisted_operations_even_for_an_older_image() {
         let unset = bake("steps: []");
         assert!(unset.rejects_kernel_operations(true) && !unset.rejects_kernel_operations(false));
         assert!(!unset.features().contains(Feature::KernelOperations));

@@ -110,7 +110,7 @@ fn holds(fleet: &FleetRecord, seen: &ObservedFleet) -> Result<RolloutPlan, Strin
 /// instance gets the version. For every size up to twelve, every budget that can make progress and
 /// every number of extra instances.
 #[test]
-fn every_small_fleet_comes_to_its_end_within_its_budget() {
+fn every_small_fleet_finishes_its_rollout_within_its_budget() {
     for total in 1..=12_u32 {
         for unavailable in 0..=total {
             for surge in 0..=total - unavailable.min(total - 1) {
@@ -175,7 +175,7 @@ proptest! {
 
 /// With `OAST_UPDATE_GOLDEN=1` the golden file is regenerated.
 #[test]
-fn plans_read_as_people_expect() {
+fn rollout_plans_match_the_golden_file() {
     let count = CountOrPercent::Count;
     let usual = RolloutStrategy::default;
     let soak = |seconds| Some(TimeSpan::from_secs(seconds));

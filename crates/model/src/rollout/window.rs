@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_opens_by_the_clock_on_the_wall_also_when_that_is_put_forward() {
+    fn a_window_follows_local_time_across_a_daylight_saving_change() {
         let gates = [RolloutGate::Window(WindowGate {
             opens: "0 9 * * *".to_owned(),
             length: TimeSpan::from_secs(7 * 3600),

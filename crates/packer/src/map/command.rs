@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_templates_write_is_taken_apart() {
+    fn common_execute_commands_are_parsed() {
         let bash = |options: &str| Some(format!("/bin/bash{options}"));
         for (command, interpreter) in [
             ("chmod +x {{.Path}}; {{.Vars}} {{.Path}}", None),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn unsupported_execute_commands_are_refused() {
         for command in [
             "",
             "true",

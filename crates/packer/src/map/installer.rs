@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disc_is_known_by_its_name() {
+    fn the_release_is_detected_from_the_iso_file_name() {
         let release = |url: &str| installed_release(url).map(|(_, release)| release);
         let debian = "https://cdimage.debian.org/debian-cd/current/amd64/iso-cd/debian-13.1.0-amd64-netinst.iso";
         assert_eq!(release(debian), Some("13"));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_the_answers_is_typed() {
+    fn the_answer_file_is_located_from_the_boot_command() {
         let place = |typed: &str| {
             answer_file_location(typed, SERVER).map(|(folder, name)| format!("{folder}|{name}"))
         };

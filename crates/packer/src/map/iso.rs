@@ -382,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_installation_says_that_it_ends() {
+    fn installer_answers_are_recognized_as_ending_in_a_reboot() {
         assert!(ends_with_shutdown(
             "d-i debian-installer/locale string en_US\n"
         ));

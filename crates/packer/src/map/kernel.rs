@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_works_or_is_configured_for_the_boot_gets_no_warning() {
+    fn supported_or_persisted_kernel_operations_get_no_warning() {
         for script in [
             "echo ip_vs > /etc/modules-load.d/a.conf\nmodprobe ip_vs",
             "swapon /swap\necho '/swap none swap sw' >> /etc/fstab",

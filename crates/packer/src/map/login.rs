@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_uses_an_account_by_more_than_its_name() {
+    fn use_of_an_account_is_distinguished_from_a_mention_of_its_name() {
         for line in [
             "chown -R ubuntu:ubuntu /opt/app",
             "sudo -u ubuntu pm2 start",

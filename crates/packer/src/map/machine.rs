@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_lines_that_need_a_machine_are_idle() {
+    fn only_lines_that_consist_of_vm_specific_commands_are_skipped() {
         for line in [
             "cloud-init status --wait",
             "sudo cloud-init status --wait > /dev/null || true",

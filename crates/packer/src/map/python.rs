@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_values_are_what_python_takes_them_for() {
+    fn plain_yaml_scalars_get_the_same_types_as_in_python() {
         let of = |text: &str| {
             let value = YamlValue::Scalar {
                 text: text.to_owned(),

@@ -131,7 +131,7 @@ mod tests {
     const RUN: &str = "& $env:SystemRoot\\System32\\Sysprep\\Sysprep.exe /oobe /generalize /quit";
 
     #[test]
-    fn it_is_left_out_with_what_waits_for_it() {
+    fn sysprep_is_removed_together_with_its_wait_loops() {
         let wait = "while ($true) { $s = (Get-ItemProperty $key).ImageState; Start-Sleep 5 }";
         let agent = "while ((Get-Service RdAgent).Status -ne 'Running') { Start-Sleep 5 }";
         assert_eq!(strip_sysprep(&["Get-Date"]), Ok(None));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_around_it_ends_as_before() {
+    fn sysprep_inside_a_block_is_replaced_by_an_exit() {
         let lines = [
             "choco install git",
             "if ($azure) {",
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_something_behind_it_is_named() {
+    fn commands_with_side_effects_after_sysprep_are_reported() {
         for other in [
             "del x",
             "& other.exe",

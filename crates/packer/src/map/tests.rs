@@ -65,7 +65,7 @@ fn runs(read: &LoadedTemplate) -> Vec<RunStep> {
 }
 
 #[test]
-fn a_mistake_in_user_data_is_an_error_at_its_line_and_nothing_is_done_by_halves() {
+fn a_mistake_in_user_data_is_an_error_at_its_line_and_produces_no_steps() {
     for (user_data, place) in [
         (
             "#cloud-config\npackages: [jq]\nruncmd:\n\t- id\n",

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calendar_that_jumps_moves_no_deadline() {
+    fn a_wall_clock_jump_moves_no_deadline() {
         let mut clock = LedgerTime::default();
         assert_eq!(clock.read(4, SECOND, at(5_000), at(9_000)), at(9_000));
         // The calendar is set back by an hour and forward by a day.
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_from_entries_that_a_fast_leader_stamped_before() {
+    fn time_continues_from_entries_of_a_leader_whose_clock_was_ahead() {
         let mut clock = LedgerTime::default();
         assert_eq!(clock.read(4, SECOND, at(5_000), at(4_000)), at(5_000));
         // Entries of the term before are applied now; their leader was four minutes ahead.

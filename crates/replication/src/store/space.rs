@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_leaves_a_worse_state_only_with_room_to_spare() {
+    fn the_space_level_improves_only_with_a_margin() {
         let reserve = 400;
         let walk = [
             (1_000, SpaceLevel::Room),

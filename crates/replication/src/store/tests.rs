@@ -376,7 +376,7 @@ fn a_snapshot_file_with_any_damaged_byte_is_refused() {
 }
 
 #[test]
-fn files_that_never_became_current_do_not_push_out_our_own() {
+fn snapshots_that_never_became_current_do_not_evict_the_current_one() {
     let directory = tempfile::tempdir().unwrap();
     let snapshot_store = SnapshotStore::open(directory.path().to_owned()).unwrap();
     let write = |index| {

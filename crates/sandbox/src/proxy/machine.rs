@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_keeps_its_address_and_the_address_its_name() {
+    fn names_map_to_stable_addresses_and_back() {
         let names = ResolvedNames::default();
         let one = names.address("deb.debian.org").unwrap();
         let other = names.address("example.com").unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn names_have_addresses_and_nothing_else() {
+    fn dns_answers_only_ipv4_address_queries_with_a_record() {
         let names = ResolvedNames::default();
         let found = dns_response(&question(1), |name| names.address(name)).unwrap();
         assert_eq!(found[..8], [7, 7, 0x81, 0x80, 0, 1, 0, 1]);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_question_has_no_answer() {
+    fn a_truncated_query_or_a_response_gets_no_dns_reply() {
         for length in 0..question(1).len() {
             assert_eq!(
                 dns_response(&question(1)[..length], |_| Some(NETWORK)),

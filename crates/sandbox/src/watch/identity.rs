@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fill_is_told_from_a_swap_file() {
+    fn the_size_that_dd_writes_is_computed_from_its_arguments() {
         let bytes = |line: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             requested_bytes(&words)

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_assignments_of_sysctl_are_told_from_its_questions() {
+    fn sysctl_assignments_are_distinguished_from_queries() {
         for (seen, wanted) in [
             ("sysctl -w vm.a 7 fs.b -1", "sysctl -w vm.a=7 fs.b=-1"),
             (

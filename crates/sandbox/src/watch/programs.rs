@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_change_counts_and_a_failed_question_does_not() {
+    fn a_failed_modifying_command_counts_and_a_failed_query_does_not() {
         for (line, wanted) in [
             ("modprobe -q dummy", Some(Modules)),
             ("modprobe -qr cramfs", None),

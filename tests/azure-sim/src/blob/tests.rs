@@ -53,7 +53,7 @@ fn code(reply: &Reply) -> (u16, &str) {
 }
 
 #[test]
-fn whole_pages_inside_the_blob_of_at_most_four_mebibytes_are_taken() {
+fn page_writes_must_be_aligned_in_range_and_at_most_four_mebibytes() {
     let mut bench = bench();
     assert_eq!(bench.put(0, 4 << 20, &[]).status, 201);
     assert_eq!(
@@ -100,7 +100,7 @@ fn the_page_list_says_what_was_written_and_not_cleared() {
 }
 
 #[test]
-fn a_link_ends_with_its_time_and_reading_gives_no_right_to_write() {
+fn a_sas_url_expires_and_a_read_only_one_cannot_write() {
     let mut bench = bench();
     let request = Request::at(Method::Get, &format!("{}&comp=pagelist", bench.link));
     let late = bench

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_state_at_the_same_index_is_wrong() {
+    fn different_states_at_the_same_index_are_a_violation() {
         let mut digests = Digests::default();
         let point = |digest| Point {
             term: 2,

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_leader_of_a_term_is_wrong_and_a_later_term_is_not() {
+    fn two_leaders_in_one_term_are_a_violation() {
         let mut leaders = Leaders::default();
         assert_eq!(leaders.elected(2, 1), None);
         assert_eq!(leaders.elected(3, 2), None);
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_was_taken_out_may_be_elected_and_must_not_lead() {
+    fn a_removed_member_may_be_elected_but_must_not_lead() {
         let mut leaders = Leaders::default();
         assert_eq!(leaders.elected(5, 3), None);
         assert_eq!(leaders.on_removed(3), None);

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_nobody_was_told_of_may_count_or_not() {
+    fn a_write_with_an_unknown_outcome_may_or_may_not_take_effect() {
         for (revision, value) in [(1, "begun"), (2, "v0-1")] {
             let mut registers = Registers::default();
             write(&mut registers, (0, 9), 1, Outcome::Unknown);

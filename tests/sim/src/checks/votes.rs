@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_vote_may_come_twice_and_another_one_in_its_term_may_not() {
+    fn a_vote_may_be_repeated_but_not_changed_within_a_term() {
         let mut votes = Votes::default();
         assert_eq!(votes.on_vote(1, 2, 3), None);
         assert_eq!(votes.on_vote(1, 2, 3), None);

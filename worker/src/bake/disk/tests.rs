@@ -104,7 +104,7 @@ fn silent(_: String) {}
 /// Each chain's disk from a cache full of other disks is that from an empty one, and no two chains
 /// share one.
 #[test]
-fn a_disk_is_a_function_of_its_chain_whatever_the_cache_has() {
+fn a_disk_depends_only_on_its_layers_and_not_on_the_cache() {
     if !have_program("debugfs") {
         return;
     }
@@ -165,7 +165,7 @@ fn a_disk_is_a_function_of_its_chain_whatever_the_cache_has() {
 
 /// Of an image that was baked elsewhere there is only a disk.
 #[test]
-fn who_has_only_the_disk_finds_the_same_packages_on_it() {
+fn the_sbom_of_a_disk_matches_the_sbom_of_its_layers() {
     if !have_program("debugfs") {
         return;
     }
@@ -271,7 +271,7 @@ fn many_images_stay_within_the_bound_and_a_disk_in_use_stays() {
 /// A disk that others are made of is not checked, and may lack what it starts from. An image of the
 /// very same layers is not that disk.
 #[test]
-fn a_disk_made_for_others_is_no_image_by_itself() {
+fn an_intermediate_disk_is_not_reused_as_a_finished_image() {
     if !have_program("debugfs") {
         return;
     }

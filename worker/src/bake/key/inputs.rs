@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_key_was_made_of_is_noted_by_name() {
+    fn key_inputs_are_recorded_by_name() {
         let notes = KeyInputs::default();
         let mut state = StepEnvironment::fresh();
         state.env.insert("A".to_owned(), "1".to_owned());
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_and_still_told_apart_and_too_much_is_left_out() {
+    fn long_inputs_are_truncated_but_stay_distinct_and_oversized_records_are_dropped() {
         let notes = KeyInputs::default();
         let mut state = StepEnvironment::fresh();
         let long = |end: &str| {

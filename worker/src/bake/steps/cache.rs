@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_kept_before_a_boot_is_gone_after_it() {
+    async fn step_caches_are_cleared_after_a_reboot() {
         let folder = tempfile::tempdir().unwrap();
         for (boot, kept) in [(None, true), (Some("another boot"), false)] {
             let held = caches(&folder, 1 << 20).take("a", &paths(&["/x"])).await;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_longest_unused_go_first_and_never_one_in_use() {
+    async fn eviction_removes_the_least_recently_used_caches_and_never_one_in_use() {
         let folder = tempfile::tempdir().unwrap();
         let caches = caches(&folder, 24 << 10);
         let mut folders = Vec::new();

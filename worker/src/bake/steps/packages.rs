@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_commands_ask_for_the_same() {
+    fn download_and_install_commands_use_the_same_packages_and_options() {
         let packages = PackagesStep {
             install: vec!["jq".to_owned(), "curl=7.88.1-10".to_owned()],
             recommends: false,

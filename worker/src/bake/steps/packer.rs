@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_what_packer_says_and_not_its_records() {
+    fn only_ui_messages_of_packers_machine_readable_output_are_shown() {
         let rows = [
             (
                 "1600000000,,ui,say,==> qemu: one%!(PACKER_COMMA) two",
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_the_new_file_that_can_be_one() {
+    fn the_output_disk_is_found_among_the_newly_created_files() {
         let folder = tempfile::tempdir().unwrap();
         let folder = Utf8Path::from_path(folder.path())
             .unwrap()

@@ -245,8 +245,7 @@ async fn following_continues_through_outages_and_replacements_without_repeating_
 }
 
 #[tokio::test]
-async fn a_thousand_instances_and_a_stalled_reader_take_bounded_memory_and_every_line_is_accounted_for()
- {
+async fn many_instances_and_a_stalled_reader_use_bounded_memory_and_account_for_every_line() {
     let fleet = Fleet::new(1_000);
     let (asked, (to, mut from)) = (request(0, true), mpsc::channel(64));
     let merger = fleet.merger(&asked);

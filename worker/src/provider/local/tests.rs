@@ -266,7 +266,7 @@ async fn a_restarted_cloud_brings_its_instances_back() {
 
 /// The creating worker may die before the gates are evaluated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instance_that_is_made_held_serves_nobody_until_it_is_admitted() {
+async fn an_instance_created_as_held_gets_no_traffic_until_it_is_admitted() {
     let (_keep, dir) = dir();
     let before = farm(&dir).await;
     let set = before.provider.ensure_set("set", &spec("web")).await;
@@ -440,7 +440,7 @@ async fn calls_without_the_token_are_denied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_set_whose_port_is_taken_is_refused_with_the_way_out() {
+async fn a_set_whose_port_is_taken_is_refused_with_a_fix() {
     let (_keep, dir) = dir();
     let farm = farm(&dir).await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -173,7 +173,7 @@ async fn a_team_gets_no_commit_from_the_cache_of_another() {
 }
 
 #[tokio::test]
-async fn half_a_cache_and_one_from_before_a_loss_of_power_are_made_anew() {
+async fn an_incomplete_cache_or_one_from_before_a_power_loss_is_recreated() {
     let bench = Bench::new();
     bench.fetch("one").await;
     let cache = bench.cache();
@@ -188,7 +188,7 @@ async fn half_a_cache_and_one_from_before_a_loss_of_power_are_made_anew() {
 }
 
 #[test]
-fn a_lock_in_the_cache_is_no_server_that_refuses_a_commit() {
+fn a_lock_error_is_not_mistaken_for_a_refused_commit() {
     let failed = |complaint: &str| ProcessError::Failed {
         verb: "fetch".to_owned(),
         status: std::process::ExitStatus::default(),

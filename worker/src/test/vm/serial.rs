@@ -205,7 +205,7 @@ mod tests {
 
     /// An emulated machine takes longer for a command than calls are apart.
     #[tokio::test]
-    async fn a_slow_machine_is_heard() {
+    async fn a_slow_vm_still_gets_its_response_through() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await;
         let (unit, _) = listener.accept().await.unwrap();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read_and_noise_is_not() {
+    fn a_response_is_parsed_and_console_noise_is_ignored() {
         let ran = GuestOutput {
             status: 3,
             output: "no such unit".to_owned(),

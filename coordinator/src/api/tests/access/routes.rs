@@ -19,7 +19,7 @@ fn letter(code: u16) -> char {
 
 /// Read-only callers cannot push.
 #[tokio::test(flavor = "multi_thread")]
-async fn git_gets_and_gives_what_the_role_of_the_token_allows() {
+async fn git_fetch_and_push_follow_the_role_of_the_token() {
     const BATCH: &str = "{\"operation\": \"download\", \"objects\": []}";
     // The SHA-256 of `abc`.
     const OBJECT: &str =

@@ -38,7 +38,7 @@ fn examine(farm: &mut Farm) -> (Vec<FleetName>, Duration) {
 }
 
 #[test]
-fn every_resting_fleet_is_examined_within_the_longest_turn_and_stays_watched() {
+fn every_idle_fleet_is_examined_within_the_maximum_interval_and_stays_watched() {
     let (mut farm, _, fleets) = large_farm();
     let (mut examined, mut took) = (BTreeSet::new(), Duration::ZERO);
     for _ in 0..ROUNDS {
@@ -62,7 +62,7 @@ fn every_resting_fleet_is_examined_within_the_longest_turn_and_stays_watched() {
 }
 
 #[test]
-fn a_changed_record_a_new_observation_and_a_lost_watcher_end_the_rest_at_once() {
+fn an_idle_fleet_is_examined_at_once_after_a_change_an_observation_or_a_lost_watcher() {
     let (mut farm, session, fleets) = large_farm();
     // These have just had their turn.
     let (last, _) = examine(&mut farm);

@@ -286,7 +286,7 @@ fn a_revoked_blob_is_known_everywhere() {
 }
 
 #[test]
-fn a_log_is_carried_while_it_grows_and_goes_with_its_end() {
+fn a_log_is_uploaded_as_it_grows_and_removed_locally_when_finished() {
     let ground = Ground::new();
     let cache = ground.cache("one");
     let key = SegmentKey {
@@ -316,7 +316,7 @@ fn a_log_is_carried_while_it_grows_and_goes_with_its_end() {
 }
 
 #[test]
-fn trimming_takes_what_was_unused_for_longest() {
+fn trimming_evicts_the_least_recently_used_chunks() {
     let ground = Ground::new();
     let cache = ground.cache("one");
     let content = noise(3 << 20);

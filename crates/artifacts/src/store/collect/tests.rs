@@ -42,7 +42,7 @@ impl Bench {
 }
 
 #[test]
-fn addresses_are_found_wherever_they_stand() {
+fn addresses_are_found_in_json_and_messagepack() {
     let (one, two) = (Digest::of(b"1"), Digest::of(b"2"));
     let json = format!("{{\"disk\":\"{one}\",\"sha256\":\"ab12\",\"all\":[\"{two}\",\"{one}\"]}}");
     assert_eq!(
@@ -58,7 +58,7 @@ fn addresses_are_found_wherever_they_stand() {
 }
 
 #[test]
-fn what_is_named_stays_with_all_that_it_names() {
+fn referenced_blobs_are_kept_with_everything_that_they_reference() {
     let mut bench = Bench::new();
     let file = |path: &str, size: usize| SourceFile {
         path: path.to_owned(),
@@ -96,7 +96,7 @@ fn what_is_named_stays_with_all_that_it_names() {
 }
 
 #[test]
-fn what_is_needed_again_comes_back_from_the_trash() {
+fn a_blob_that_is_needed_again_is_restored_from_the_trash() {
     let mut bench = Bench::new();
     let [read, named, stored] = ["read", "named", "stored"].map(|text| bench.text(text));
     bench.now += MONTH + DAY;
@@ -116,7 +116,7 @@ fn what_is_needed_again_comes_back_from_the_trash() {
 /// Whatever is stored, named, forgotten and stored again in any order: what is named can always be
 /// read.
 #[test]
-fn nothing_that_is_named_is_ever_lost() {
+fn no_referenced_blob_is_lost_under_random_operations() {
     let mut bench = Bench::new();
     let mut state = 7_u64;
     let mut roll = |sides: u64| {

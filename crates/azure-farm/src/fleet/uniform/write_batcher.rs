@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_comes_together_is_written_once_and_each_is_told() {
+    async fn concurrent_writes_are_batched_and_each_caller_gets_its_result() {
         let batcher = WriteBatcher::default();
         let writes = AtomicUsize::new(0);
         let all = (0..50_u32).map(|number| {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_for_a_writer_that_was_stopped_hears_of_it() {
+    async fn a_caller_gets_no_result_if_the_writer_is_dropped() {
         let batcher = WriteBatcher::default();
         let stopped = |together: Vec<Asked<i32, ()>>| async { drop(together) };
         let told = batcher.write(1, yield_now(), stopped);

@@ -108,7 +108,7 @@ fn every_form_that_qemu_img_writes_is_the_same_disk() {
 }
 
 #[test]
-fn what_cannot_be_taken_is_named_with_the_way_out() {
+fn unsupported_disk_images_are_refused_with_a_fix() {
     if !have_program("qemu-img") {
         return;
     }
@@ -161,7 +161,7 @@ fn what_cannot_be_taken_is_named_with_the_way_out() {
 
 /// Whatever is done to a file, it is read or refused, and no more is written than allowed.
 #[test]
-fn damaged_files_end_in_words() {
+fn damaged_files_are_read_or_refused_with_a_user_error() {
     if !have_program("qemu-img") {
         return;
     }

@@ -353,7 +353,7 @@ stripes = [ "pv0", 11 ]
     }
 
     #[test]
-    fn a_volume_in_one_piece_has_a_place_wherever_its_text_begins() {
+    fn a_contiguous_volume_is_located_at_any_metadata_offset() {
         for from in [512, 3000, 8000] {
             let found = found(physical_volume(TEXT, from));
             assert_eq!(found, Some(vec![(9 * MIB, 16 * MIB)]), "{from}");
@@ -361,7 +361,7 @@ stripes = [ "pv0", 11 ]
     }
 
     #[test]
-    fn what_is_no_physical_volume_or_damaged_has_no_volumes() {
+    fn a_missing_or_damaged_physical_volume_yields_no_volumes() {
         assert_eq!(found(vec![0; 16 << 10]), None);
         for end in (0..TEXT.len()).step_by(7) {
             // Without a panic; a text that ends early may still say where a volume is.

@@ -76,7 +76,7 @@ fn binary_data_is_not_taken_for_text() {
 }
 
 #[test]
-fn a_space_that_is_none_is_named_where_it_stands() {
+fn unicode_spaces_in_indentation_are_reported_with_their_position() {
     for (text, place) in [
         ("a:\n\u{a0}\u{a0}b: 1\n", "f:2:1"),
         ("a:\n  b: 1\n \u{a0}c: 1\n", "f:3:2"),

@@ -145,7 +145,7 @@ impl World {
 
 /// Whichever is started and read first.
 #[test]
-fn what_copies_a_program_is_baked_after_the_run_that_compiles_it() {
+fn a_consumer_is_baked_after_the_run_that_produces_its_input() {
     for [first, second] in [["web", "app"], ["app", "web"]] {
         let mut world = world(3);
         let runs: BTreeMap<&str, RunId> = [first, second]
@@ -196,7 +196,7 @@ fn what_copies_a_program_is_baked_after_the_run_that_compiles_it() {
 }
 
 #[test]
-fn what_waits_for_a_program_that_does_not_compile_is_skipped_with_the_reason() {
+fn a_consumer_is_skipped_with_the_reason_when_its_producer_fails() {
     let mut world = world(3);
     let (build, app) = (push(&mut world, "web", "c1"), push(&mut world, "app", "c1"));
     read(&mut world, build, BUILD);
@@ -213,7 +213,7 @@ fn what_waits_for_a_program_that_does_not_compile_is_skipped_with_the_reason() {
 
 /// Nothing that it compiles was changed, so the program that is there is the right one.
 #[test]
-fn what_waits_goes_on_when_there_is_nothing_to_compile() {
+fn a_consumer_proceeds_when_its_producer_is_skipped() {
     let mut world = world(3);
     let (build, app) = (push(&mut world, "web", "c1"), push(&mut world, "app", "c1"));
     read(&mut world, app, APP);
@@ -232,7 +232,7 @@ fn what_waits_goes_on_when_there_is_nothing_to_compile() {
 /// An older push of another repository: its image is a base that may be a version older, but not a
 /// program.
 #[test]
-fn a_failed_run_of_another_push_keeps_back_only_who_copies_of_it() {
+fn a_failed_run_of_another_push_blocks_only_pipelines_that_copy_from_it() {
     for (file, goes_on) in [(APP, false), (CHILD, true)] {
         let mut world = world(3);
         let build = push(&mut world, "web", "c1");
@@ -259,7 +259,7 @@ fn a_failed_run_of_another_push_keeps_back_only_who_copies_of_it() {
 
 /// Each needs the image of the other, in one concurrency group: somebody has to begin.
 #[test]
-fn pipelines_that_need_each_other_do_not_stand_still() {
+fn mutually_dependent_pipelines_do_not_deadlock() {
     let group = "concurrency: { group: all }\n";
     let copies = "    - copy: { image: app, channel: candidate, from: /a, to: /a }\n";
     let build = BUILD.replace("publish:", &format!("{copies}{group}publish:"));

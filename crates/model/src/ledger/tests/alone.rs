@@ -5,7 +5,7 @@ use super::*;
 /// Its layers lie on layers that no other run has, so no other run may take them; a member of
 /// version 1 would give them to all.
 #[test]
-fn what_a_run_without_the_cache_makes_is_its_own_from_version_2_on() {
+fn layers_of_a_no_cache_run_are_not_shared_from_cluster_version_2() {
     for (version, alone) in [(1, false), (2, true)] {
         let mut world = World::new(1);
         for to in 1..=version {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_is_baked_on_azure_is_for_workers_that_reach_it_and_starts_nowhere_else() {
+fn an_azure_bake_needs_a_worker_with_azure_access_and_its_image_runs_only_there() {
     let mut world = World::new(3);
     for to in [1, 2] {
         world.farm(Command::RaiseVersion { to });

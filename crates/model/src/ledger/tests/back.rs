@@ -43,7 +43,7 @@ fn family(version: u32) -> World {
 }
 
 #[test]
-fn a_version_that_fell_with_its_base_is_restored_with_the_base_alone() {
+fn a_version_revoked_through_its_base_is_restored_only_with_that_base() {
     let mut world = family(3);
     revoke(&mut world, "web:1", Some("CVE")).expect("it is there");
     let refused = revoke(&mut world, "app:1", None);
@@ -63,7 +63,7 @@ fn a_version_that_fell_with_its_base_is_restored_with_the_base_alone() {
 
 /// In whatever order they came and go.
 #[test]
-fn of_two_revocations_the_other_one_stays() {
+fn lifting_one_of_two_revocations_keeps_the_other() {
     for first in ["web:1", "app:1"] {
         for lifted in ["web:1", "app:1"] {
             let mut world = family(3);
@@ -344,7 +344,7 @@ fn a_changed_health_check_says_that_it_waits_for_a_rollout() {
 
 /// The farm was off for a night while a batch was replaced.
 #[test]
-fn time_in_which_nobody_led_is_no_lack_of_progress() {
+fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
     let mut world = served(3);
     first_batch(&mut world, "c5");
     world.now += Duration::from_secs(8 * 60 * 60);

@@ -59,7 +59,7 @@ pub(super) fn forbids(answer: &Result<CommandReply, CommandRejection>) -> bool {
 }
 
 #[test]
-fn a_repository_of_the_farm_is_its_teams_whoever_names_it() {
+fn only_the_owning_team_can_use_a_hosted_repository() {
     let mut world = two_teams();
     let own = |called| Resource::Repository(repository(called, "payments", "farm:shop"));
     for called in ["site", "pages"] {
@@ -99,7 +99,7 @@ fn a_repository_of_the_farm_is_its_teams_whoever_names_it() {
 }
 
 #[test]
-fn two_teams_that_name_one_repository_since_an_older_version_leave_it_to_its_owner() {
+fn a_hosted_repository_that_two_teams_named_before_the_upgrade_runs_only_for_its_owner() {
     let mut world = World::of_version(2);
     let team = resource::TeamSpec::new(name("ads"));
     apply(&mut world, Principal::farm(), Resource::Team(team)).expect("made");
@@ -192,7 +192,7 @@ fn a_fleet_follows_images_of_its_own_team_only() {
 }
 
 #[test]
-fn only_the_farms_administrator_makes_machines_that_join_it() {
+fn only_a_farm_administrator_can_create_a_worker_fleet() {
     let mut world = two_teams();
     let mut pool = fleet(1);
     pool.name = name("build");
@@ -231,7 +231,7 @@ fn token(
 }
 
 #[test]
-fn tokens_end_and_the_last_administrator_of_the_farm_stays() {
+fn tokens_expire_and_the_last_farm_administrator_token_needs_force_to_revoke() {
     let mut world = two_teams();
     let revoke = |who: &str| Command::RevokeToken {
         name: who.into(),
@@ -267,7 +267,7 @@ fn tokens_end_and_the_last_administrator_of_the_farm_stays() {
 }
 
 #[test]
-fn a_team_that_left_something_cannot_go() {
+fn a_team_with_secrets_or_tokens_cannot_be_deleted() {
     let mut world = two_teams();
     let delete = || Command::DeleteResource {
         kind: ResourceKind::Team,
@@ -327,7 +327,7 @@ fn gives(world: &mut World, origin: RunOrigin, secret: &str) -> bool {
 }
 
 #[test]
-fn steps_get_no_secret_of_a_repository_and_those_for_some_branches_only_there() {
+fn steps_get_no_repository_secrets_and_branch_secrets_only_on_their_branches() {
     let mut world = two_teams();
     let mut web = repository("web", "payments", "http://127.0.0.1/git/web.git");
     web.webhook_secret = Some(SecretRef {
@@ -455,7 +455,7 @@ fn a_removed_workers_name_joins_no_more() {
 }
 
 #[test]
-fn who_changed_what_is_in_the_history_once() {
+fn each_change_is_audited_once_with_its_author() {
     let mut world = two_teams();
     let set = || Command::SetSecret {
         team: name("payments"),

@@ -9,7 +9,7 @@ use crate::resource::TeamRole;
 use crate::task::{AttemptOutcome, BatchAction, TaskReport};
 
 #[test]
-fn a_push_becomes_the_running_fleet_and_a_bad_one_comes_back() {
+fn a_push_is_rolled_out_and_a_bad_one_is_rolled_back() {
     let mut world = World::new(6);
     world.push("c1");
     world.settle();
@@ -51,7 +51,7 @@ fn a_push_becomes_the_running_fleet_and_a_bad_one_comes_back() {
 }
 
 #[test]
-fn after_a_failed_batch_the_next_one_waits_for_a_younger_look() {
+fn after_a_failed_batch_the_next_one_waits_for_a_newer_observation() {
     let mut world = World::new(6);
     world.push("c1");
     world.settle();
@@ -113,7 +113,7 @@ fn a_stale_token_changes_nothing() {
 }
 
 #[test]
-fn a_new_incarnation_frees_what_its_predecessor_held() {
+fn a_new_incarnation_releases_the_leases_of_its_predecessor() {
     let mut world = World::new(1);
     let run = world.push("c1");
     let task = world.ledger.runs().get(&run).expect("open").tasks[0];
@@ -141,7 +141,7 @@ fn a_new_incarnation_frees_what_its_predecessor_held() {
 }
 
 #[test]
-fn errors_of_ours_are_tried_again_and_then_given_up() {
+fn infrastructure_errors_are_retried_up_to_a_limit() {
     let mut world = World::new(1);
     let run = world.push("c1");
     let task = world.ledger.runs().get(&run).expect("open").tasks[0];
@@ -261,7 +261,7 @@ fn a_crashed_instance_is_started_again_without_a_rollout() {
 }
 
 #[test]
-fn an_instance_that_a_called_off_batch_left_drained_is_put_back_without_a_rollout() {
+fn an_instance_left_drained_by_a_cancelled_batch_is_restored_without_a_rollout() {
     let mut world = World::new(3);
     world.push("c1");
     world.settle();
@@ -292,7 +292,7 @@ fn instances_that_missed_a_rollout_get_the_good_version_within_the_budget() {
 }
 
 #[test]
-fn a_snapshot_is_the_same_ledger() {
+fn a_ledger_loaded_from_a_snapshot_equals_the_original() {
     let mut world = World::new(3);
     world.push("c1");
     world.settle();

@@ -146,7 +146,7 @@ fn only_the_teams_administrators_change_its_members() {
 }
 
 #[test]
-fn they_apply_their_team_only_from_version_4_and_only_with_its_other_keys_unchanged() {
+fn team_administrators_can_apply_only_member_changes_and_only_from_version_4() {
     for version in [3, 4] {
         let mut world = World::of_version(version);
         let mut spec = team(&world);

@@ -462,7 +462,7 @@ fn sources_accept_the_listed_repositories_or_the_first_one_that_published_the_im
 }
 
 #[test]
-fn an_ancestor_comes_from_accepted_sources_or_from_the_default_branch_of_its_home() {
+fn an_ancestor_must_come_from_an_accepted_source_or_its_own_default_branch() {
     let parent: VersionRef = name("base:2");
     let other_branch = UnmetRule::ParentBranch {
         parent: parent.clone(),
@@ -585,7 +585,7 @@ fn a_version_that_the_preceding_fleet_rejected_is_refused_on_every_path() {
 }
 
 #[test]
-fn a_manual_rollback_of_the_preceding_fleet_withdraws_its_proof() {
+fn a_manual_rollback_of_the_preceding_fleet_makes_the_version_unpromotable() {
     let mut world = farm(&[TRIAL], "after: { fleet: trial }");
     for commit in ["c1", "c2"] {
         world.publish_commit(commit);
@@ -603,7 +603,7 @@ fn a_manual_rollback_of_the_preceding_fleet_withdraws_its_proof() {
 }
 
 #[test]
-fn a_rollout_that_waits_for_approval_loses_its_proof_with_the_preceding_fleet() {
+fn a_rollout_awaiting_approval_loses_eligibility_if_the_preceding_fleet_rolls_back() {
     let policy = "after: { fleet: trial }, gates: [{ approval: { when: before } }]";
     let mut world = farm(&[TRIAL], policy);
     for commit in ["c1", "c2"] {

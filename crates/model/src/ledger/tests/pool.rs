@@ -48,7 +48,7 @@ fn begun() -> World {
 }
 
 #[test]
-fn a_set_keeps_the_size_that_the_queue_gave_it_when_its_file_is_applied_again() {
+fn reapplying_a_worker_fleet_keeps_its_autoscaled_size() {
     let mut world = begun();
     assert_eq!(size(&world), (1, 0));
     assert_eq!(resize(&mut world, 4, 0), Ok(CommandReply::Done));
@@ -82,7 +82,7 @@ fn need(world: &World, workers: u32) -> PoolDemand {
 }
 
 #[test]
-fn a_pool_needs_as_many_as_the_queue_and_as_its_file_allows() {
+fn the_pool_size_follows_the_queue_within_the_configured_limits() {
     let mut world = begun();
     assert_eq!(need(&world, 1).wanted, 1, "the least");
     for commit in 0..7 {

@@ -625,7 +625,7 @@ fn put(bytes: &mut Vec<u8>, field: &[u8]) {
 
 /// With `OAST_RECORD=1`, as `cargo xtask record` sets it, this replaces the newest recording.
 #[test]
-fn the_same_life_is_recorded_in_the_same_bytes() {
+fn recording_the_same_commands_gives_the_same_bytes() {
     let recorded = record(&everything());
     let again = record(&everything());
     assert_eq!(recorded.digests, again.digests);

@@ -165,7 +165,7 @@ pub(super) fn admin(role: TeamRole, team: Option<TeamName>) -> Principal {
 /// The layer itself, what was made over it in this run and in others, the versions, and a child
 /// image of another pipeline.
 #[test]
-fn a_revoked_layer_takes_with_it_what_lies_on_it() {
+fn revoking_a_layer_revokes_the_layers_and_versions_built_on_it() {
     let mut world = World::of_version(2);
     let base = layer("base", None, "1");
     let first = layer("first", Some(&base), "1");
@@ -282,7 +282,7 @@ fn a_revoked_layer_takes_with_it_what_lies_on_it() {
 /// It had the layer before, or made the very same again: nothing comes of it, and the next attempt
 /// begins below.
 #[test]
-fn a_worker_that_was_away_brings_a_revoked_layer_in_vain() {
+fn a_revoked_layer_that_a_worker_reports_again_is_rejected() {
     let mut world = World::of_version(2);
     let base = layer("base", None, "1");
     let (run, token) = world.bake(STEPS);
@@ -379,7 +379,7 @@ fn an_image_with_a_revoked_layer_is_not_published_and_a_retry_makes_it_again() {
 /// Two workers made one key at once. The first result is the farm's; what lies on the second is its
 /// run's alone.
 #[test]
-fn of_two_results_of_one_key_one_is_the_farms_and_nothing_of_it_lies_on_the_other() {
+fn the_first_of_two_results_for_a_key_is_cached_and_layers_on_the_second_are_not() {
     for version in [1, 2] {
         let mut world = World::of_version(version);
         let base = layer("base", None, "1");

@@ -326,7 +326,7 @@ fn impossible_scaling_is_an_error() {
 }
 
 #[test]
-fn only_a_fleet_of_workers_is_printed_with_most() {
+fn max_count_is_printed_as_most_only_for_a_worker_fleet() {
     for (keys, printed) in [("workers: {}", "most"), ("scale: { cpu: 60% }", "maxCount")] {
         let fleet = parse(&format!("{ONE_SET}, {keys}")).expect("a fleet");
         let value = resource::file::to_value(&Resource::Fleet(fleet));

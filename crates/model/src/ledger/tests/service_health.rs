@@ -194,7 +194,7 @@ fn an_instance_whose_services_were_left_stopped_is_resumed() {
 }
 
 #[test]
-fn changing_figures_are_told_from_changing_states() {
+fn metric_changes_are_distinguished_from_state_changes() {
     let mut before = serving().seen;
     before.instances[0].merge_guest(report(ServiceCondition::Active, None));
     let mut after = before.clone();

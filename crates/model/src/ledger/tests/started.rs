@@ -23,7 +23,7 @@ fn start(
 }
 
 #[test]
-fn a_run_begins_with_its_submission_where_a_worker_is_free() {
+fn a_submission_is_leased_at_once_if_a_worker_is_free() {
     let mut world = World::new(1);
     let (first, task) = start(&mut world, "q1", 1);
     let token = world.ledger.tasks().get(&task).and_then(Task::token);

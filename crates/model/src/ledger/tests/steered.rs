@@ -83,7 +83,7 @@ fn running(world: &World, number: u32) -> usize {
 }
 
 #[test]
-fn a_pause_lets_no_further_batch_begin_and_resuming_goes_on() {
+fn a_pause_prevents_new_batches_until_the_rollout_is_resumed() {
     let mut world = world(4, RolloutStrategy::default(), Vec::new());
     world.push("c2");
     while world.ledger.rollouts().is_empty() {
@@ -110,7 +110,7 @@ fn a_pause_lets_no_further_batch_begin_and_resuming_goes_on() {
 }
 
 #[test]
-fn a_gate_that_can_never_open_stops_a_run_only_where_something_runs() {
+fn a_gate_that_can_never_pass_stops_a_run_unless_it_is_the_fleets_first_version() {
     let mut world = World::new(2);
     world.farm(Command::RaiseVersion { to: 2 });
     world.doubts = vec![RolloutConcern {
@@ -262,7 +262,7 @@ fn another_spelling_of_a_name_is_the_same_approver_from_cluster_version_4() {
 }
 
 #[test]
-fn people_are_told_what_an_open_rollout_waits_for() {
+fn an_open_rollout_reports_what_it_waits_for() {
     let approval = RolloutGate::Approval(ApprovalGate {
         people: 2,
         by_others: false,
@@ -300,7 +300,7 @@ fn people_are_told_what_an_open_rollout_waits_for() {
 }
 
 #[test]
-fn people_are_told_why_a_rollout_is_paused_and_until_when_it_soaks() {
+fn a_rollout_reports_its_pause_reason_and_the_end_of_its_soak() {
     let strategy = RolloutStrategy {
         soak: TimeSpan::from_secs(3600),
         ..RolloutStrategy::default()
@@ -327,7 +327,7 @@ fn people_are_told_why_a_rollout_is_paused_and_until_when_it_soaks() {
 }
 
 #[test]
-fn a_promotion_ends_a_soak_and_a_full_one_all_of_them() {
+fn a_promotion_skips_one_soak_and_a_full_promotion_skips_all() {
     let strategy = RolloutStrategy {
         soak: TimeSpan::from_secs(3600),
         ..RolloutStrategy::default()
@@ -357,7 +357,7 @@ fn a_promotion_ends_a_soak_and_a_full_one_all_of_them() {
 }
 
 #[test]
-fn a_freeze_stops_what_is_new_and_never_the_way_back() {
+fn a_freeze_blocks_new_rollouts_but_not_rollbacks() {
     let mut world = world(4, RolloutStrategy::default(), Vec::new());
     freeze(&mut world, None, Some("a holiday"));
     world.push("c2");
@@ -399,7 +399,7 @@ fn batches_begin_only_while_a_window_is_open() {
 }
 
 #[test]
-fn what_is_revoked_is_taken_back_and_not_rolled_out_again() {
+fn a_revoked_version_is_rolled_back_and_not_rolled_out_again() {
     let mut world = world(4, RolloutStrategy::default(), Vec::new());
     world.push("c2");
     while running(&world, 2) == 0 {
@@ -459,7 +459,7 @@ fn extra_instances_keep_the_fleet_complete_and_are_deleted_in_the_end() {
 }
 
 #[test]
-fn a_second_set_takes_over_and_the_first_one_can_take_over_again_at_once() {
+fn blue_green_switches_sets_as_a_whole_and_rolls_back_without_replacements() {
     let strategy = RolloutStrategy {
         blue_green: true,
         ..RolloutStrategy::default()
@@ -512,7 +512,7 @@ fn a_smaller_set_loses_its_last_instances() {
 }
 
 #[test]
-fn what_is_asked_for_during_the_canary_comes_on_the_good_version() {
+fn instances_added_during_the_canary_get_the_stable_version() {
     let strategy = RolloutStrategy {
         steps: vec![CanaryStep {
             instances: CountOrPercent::Count(1),
@@ -535,7 +535,7 @@ fn what_is_asked_for_during_the_canary_comes_on_the_good_version() {
 }
 
 #[test]
-fn a_channel_asks_the_fleets_that_follow_it_and_goes_back_the_same_way() {
+fn moving_a_channel_forward_or_back_rolls_out_to_its_fleets() {
     let mut world = world(2, RolloutStrategy::default(), Vec::new());
     world.push("c2");
     rest(&mut world);
@@ -565,7 +565,7 @@ fn a_channel_asks_the_fleets_that_follow_it_and_goes_back_the_same_way() {
 }
 
 #[test]
-fn a_plan_holds_until_something_moves() {
+fn a_plan_id_is_invalid_after_the_fleet_changes() {
     let mut world = world(2, RolloutStrategy::default(), Vec::new());
     world.push("c2");
     rest(&mut world);
@@ -644,7 +644,7 @@ fn two_fleets_of_one_run_get_rollouts_of_their_own() {
 }
 
 #[test]
-fn the_instances_of_a_batch_that_was_taken_away_wait_until_its_worker_has_let_go() {
+fn instances_of_a_withdrawn_batch_wait_until_its_worker_releases_the_lease() {
     let mut world = world(3, RolloutStrategy::default(), Vec::new());
     world.push("c2");
     while world.ledger.rollouts().is_empty() {

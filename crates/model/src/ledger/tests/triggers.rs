@@ -96,7 +96,7 @@ fn commit(world: &World, branch: &str) -> Option<String> {
 
 /// Two members look at once. The answer of the one that began first comes last.
 #[test]
-fn a_look_that_was_overtaken_does_not_bring_the_older_commit_back() {
+fn a_stale_scan_does_not_restore_an_older_commit() {
     let mut world = World::of_version(3);
     let first = world.ledger.seq();
     assert!(matches!(
@@ -129,7 +129,7 @@ fn a_look_that_was_overtaken_does_not_bring_the_older_commit_back() {
 }
 
 #[test]
-fn a_push_that_starts_no_run_switches_its_calendar_on_from_version_3_on() {
+fn a_push_that_starts_no_run_enables_its_schedule_from_version_3() {
     for version in [2, 3] {
         let mut world = World::of_version(version);
         push(&mut world, "main", "c1", unwanted(FILE));
@@ -141,7 +141,7 @@ fn a_push_that_starts_no_run_switches_its_calendar_on_from_version_3_on() {
 /// Whatever became of the push: the calendar has the times of the newest file, and runs the newest
 /// commit.
 #[test]
-fn a_calendar_follows_the_newest_file_and_commit() {
+fn a_schedule_follows_the_newest_file_and_commit() {
     let mut world = World::of_version(3);
     push(&mut world, "main", "c1", baked(FILE));
     assert_eq!(due(&mut world).as_deref(), Some("c1"));
@@ -174,7 +174,7 @@ fn a_calendar_follows_the_newest_file_and_commit() {
 type End = Box<dyn Fn(&mut World)>;
 
 #[test]
-fn a_calendar_ends_with_whatever_defined_it() {
+fn a_schedule_ends_when_its_definition_is_removed() {
     let none = FILE.replace(
         "cron: { cron: \"0 3 * * *\" }",
         "git: { branches: [release] }",
@@ -258,7 +258,7 @@ fn a_calendar_ends_with_whatever_defined_it() {
 
 /// Its repository was deleted while the farm was of the version before, which kept the calendar.
 #[test]
-fn a_calendar_that_was_left_behind_ends_when_it_is_due() {
+fn an_orphaned_schedule_is_removed_when_it_is_due() {
     let mut world = World::of_version(2);
     push(&mut world, "main", "c1", baked(FILE));
     let delete = Command::DeleteResource {
@@ -275,7 +275,7 @@ fn a_calendar_that_was_left_behind_ends_when_it_is_due() {
 
 /// It was due just before the commit that has no calendar, and waited for a worker.
 #[test]
-fn a_run_of_the_calendar_that_is_read_late_does_not_bring_it_back() {
+fn a_late_scheduled_run_does_not_restore_a_removed_schedule() {
     let mut world = World::of_version(3);
     push(&mut world, "main", "c1", baked(FILE));
     assert!(due(&mut world).is_some());
@@ -286,7 +286,7 @@ fn a_run_of_the_calendar_that_is_read_late_does_not_bring_it_back() {
 }
 
 #[test]
-fn the_main_branch_keeps_the_calendar() {
+fn other_branches_do_not_take_the_schedule_from_main() {
     let mut world = World::of_version(3);
     push(&mut world, "try", "c1", unwanted(FILE));
     assert_eq!(due(&mut world).as_deref(), Some("c1"));

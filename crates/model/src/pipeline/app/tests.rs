@@ -46,7 +46,7 @@ fn an_app_has_defaults_needs_version_four_and_is_printed_as_it_was_read() {
 }
 
 #[test]
-fn the_step_of_an_app_is_the_last_and_cannot_be_written() {
+fn the_app_step_is_appended_last_and_cannot_be_declared_by_hand() {
     let mut pipeline = parsed("debian-13, steps: [{ run: id }]", APP)
         .value
         .expect("valid");
@@ -112,7 +112,7 @@ fn mistakes_in_an_app_are_named() {
 }
 
 #[test]
-fn windows_has_needs_but_no_daemon() {
+fn a_windows_app_may_have_needs_but_no_services_or_commands() {
     assert_rejected(WINDOWS, APP, "Windows images cannot have `app.services`");
     assert_rejected(WINDOWS, APP, "Windows images cannot have `app.commands`");
     let mut pipeline = parsed(WINDOWS, "app: { needs: [A] }").value.expect("valid");

@@ -61,7 +61,7 @@ fn stages_follow_what_they_need_and_all_steps_are_numbered() {
 }
 
 #[test]
-fn the_rest_of_the_farm_sees_what_stages_use() {
+fn images_secrets_and_features_of_stages_count_for_the_whole_pipeline() {
     let pipeline = read(THREE).unwrap();
     let images = pipeline.bake.images().into_iter();
     let images: Vec<String> = images.map(|(image, _)| image.to_string()).collect();

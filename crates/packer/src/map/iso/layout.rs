@@ -181,7 +181,7 @@ mod tests {
     };
 
     #[test]
-    fn the_root_s_file_system_is_read_from_the_answers() {
+    fn the_root_file_system_is_read_from_the_installer_answers() {
         let found = |text: &str| unsupported_layout(text).unwrap_or_default();
         for plain in [
             "part / --size=1 --grow --asprimary --fstype=ext4",
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_changed_is_refused() {
+    fn encrypted_or_unsupported_partition_layouts_are_refused() {
         for text in [
             "autopart --encrypted --passphrase=x\n%packages\n%end\n",
             "d-i partman-auto/method string crypto\n",

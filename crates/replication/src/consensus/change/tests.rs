@@ -81,7 +81,7 @@ fn remove(member: u64) -> MembershipChange {
 }
 
 #[test]
-fn every_refusal_says_the_way_out() {
+fn every_refusal_suggests_a_fix() {
     let table: &[(MembershipChange, &[u64], &str)] = &[
         (
             remove(2),
@@ -301,7 +301,7 @@ fn a_repeated_call_gets_the_first_answer_and_takes_effect_once() {
 }
 
 #[test]
-fn a_directory_joins_once_and_may_ask_again() {
+fn joining_is_idempotent_for_the_same_data_directory_only() {
     let mut scene = scene();
     let ask = |stamp| MembershipChange::Join {
         address: address(5),

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exchange_of_notes_measures_the_offset_whatever_the_delay() {
+    fn a_gossip_exchange_measures_the_clock_offset_regardless_of_latency() {
         // B is 700 ms ahead of A; each note takes 80 ms.
         let (mut a, mut b) = (PeerClocks::default(), PeerClocks::default());
         let first = GossipMessage {
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_odd_one_out_is_outvoted_and_a_tie_is_not_decided() {
+    fn the_majority_digest_wins_and_a_tie_is_undecided() {
         let (a, b) = ([1; 32], [2; 32]);
         let reports = |values: &[(u64, DigestBytes)]| values.iter().copied().collect();
         assert_eq!(

@@ -533,7 +533,7 @@ async fn a_new_leader_is_there_within_a_second_and_a_half_at_default_timing() {
 /// Commands from several clients while messages get lost, come late, and members restart in turn:
 /// what was acknowledged is there, once, and the members agree.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_acknowledged_command_is_lost_in_bad_weather_with_restarts() {
+async fn no_acknowledged_command_is_lost_under_network_faults_and_restarts() {
     let tasks = TaskRegistry::new(
         SystemClock::shared(),
         tokio_util::sync::CancellationToken::new(),

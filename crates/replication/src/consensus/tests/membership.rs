@@ -107,7 +107,7 @@ fn voters(group: &Group, member: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_grows_to_five_and_shrinks_to_three_in_bad_weather() {
+async fn a_group_grows_to_five_and_shrinks_to_three_under_network_faults() {
     for seed in 51..=53 {
         say(&format!("seed {seed}"));
         let mut group = Group::of_three(seed, eager());
@@ -170,7 +170,7 @@ async fn a_group_grows_to_five_and_shrinks_to_three_in_bad_weather() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_member_is_replaced_and_its_id_and_directory_are_of_no_use_any_more() {
+async fn a_dead_member_is_replaced_and_cannot_rejoin_with_its_id_or_directory() {
     let mut group = Group::of_three(54, eager());
     let leader = group.leader().await;
     let writer = Writer::start(&group);
@@ -341,7 +341,7 @@ async fn one_change_at_a_time_and_none_without_a_majority() {
 
 /// One that was stopped for a while does not know that the group went on without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_no_majority_confirms_says_nothing_about_the_group() {
+async fn a_leader_without_quorum_answers_no_membership_request() {
     let group = Group::of_three(59, options());
     let add = MembershipChange::AddLearners(vec!["a:1".to_owned()]);
     let unknown = MembershipChange::Join {

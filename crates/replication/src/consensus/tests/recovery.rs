@@ -197,7 +197,7 @@ impl LogStore for Failing {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_fails_stops_its_member_with_the_way_out_and_acknowledges_nothing() {
+async fn a_disk_failure_stops_its_member_with_advice_and_acknowledges_nothing() {
     for how in [WRITE_FAILS, FSYNC_FAILS] {
         let mut group = Group::of_three(36, options());
         group
@@ -237,7 +237,7 @@ async fn a_disk_that_fails_stops_its_member_with_the_way_out_and_acknowledges_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_only_directory_and_a_damaged_log_are_refused_with_the_way_out() {
+async fn a_read_only_directory_and_a_damaged_log_are_refused_with_advice() {
     let mut group = Group::of_three(37, options());
     group
         .must_apply(Command::Append { list: 1, value: 1 })

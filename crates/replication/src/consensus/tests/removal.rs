@@ -110,7 +110,7 @@ fn hears(
 }
 
 #[test]
-fn a_leader_that_has_to_go_takes_nothing_more_and_tells_the_others() {
+fn a_removed_leader_refuses_proposals_and_steps_down_after_informing_the_others() {
     let options = RaftOptions::default();
     let mut core = RaftCore::new(US, &options, log(), None, 0, Default::default()).unwrap();
     core.campaign();

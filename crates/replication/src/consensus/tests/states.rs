@@ -102,7 +102,7 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_the_odd_one_out_stops_itself() {
+async fn a_leader_whose_state_differs_from_the_majority_stops_itself() {
     let mut group = Group::of_three(63, compared_often());
     write(&group, 0..5).await;
     group.converge().await;

@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_the_same_at_every_step_of_every_fold_and_after_each_opening() {
+    fn records_stay_consistent_during_every_fold_and_after_reopening() {
         let folder = tempfile::tempdir().unwrap();
         let db = sled::open(folder.path()).unwrap();
         let mut pages = RecordPages::open(db.clone()).unwrap();

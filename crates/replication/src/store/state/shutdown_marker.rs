@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_believed_after_peace_and_after_a_kill_and_not_after_another_boot() {
+    fn state_is_trusted_after_a_clean_stop_or_a_kill_but_not_after_a_reboot() {
         let folder = tempfile::tempdir().unwrap();
         let life = ShutdownMarker::in_directory(folder.path());
         assert_eq!(life.trust().unwrap(), StateTrust::Whole, "never opened");

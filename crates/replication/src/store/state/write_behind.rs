@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_see_what_was_written_wherever_it_is() {
+    fn readers_see_writes_before_and_after_a_flush() {
         let dir = tempfile::tempdir().unwrap();
         let db = sled::open(dir.path()).unwrap();
         let behind = WriteBehind::new(db.clone()).unwrap();

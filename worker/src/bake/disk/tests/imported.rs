@@ -301,7 +301,7 @@ fn what_other_partitions_hold_is_not_changed_by_steps() {
 }
 
 #[test]
-fn a_root_is_found_by_type_fstab_or_label_and_else_asked_for() {
+fn the_root_partition_is_found_by_type_fstab_or_label_or_else_refused() {
     if !have_program("mke2fs") {
         return;
     }
@@ -367,7 +367,7 @@ fn a_root_is_found_by_type_fstab_or_label_and_else_asked_for() {
 }
 
 #[test]
-fn a_disk_without_a_root_that_can_be_changed_is_refused_by_what_it_has() {
+fn a_disk_without_a_supported_root_is_refused_with_what_it_contains() {
     let place = Place::new();
     let cases: [(u64, &[u8], &str); 6] = [
         (0, b"LUKS\xba\xbe", "encrypted (LUKS)"),

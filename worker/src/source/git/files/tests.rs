@@ -166,7 +166,7 @@ async fn files_of_lfs_are_in_the_tree_and_one_without_its_object_is_named() {
 }
 
 #[tokio::test]
-async fn a_submodule_is_left_to_those_who_need_it() {
+async fn a_submodule_is_recorded_as_a_gap_and_does_not_fail_the_fetch() {
     let bench = Bench::new(&[]);
     let commit = bench.commit(&[("page", "1")]);
     let module = format!("160000,{commit},site/theme");

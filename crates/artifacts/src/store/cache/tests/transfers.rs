@@ -23,7 +23,7 @@ fn tree_of(bytes: &[u8]) -> Vec<SourceFile> {
 }
 
 #[test]
-fn puts_that_belong_together_take_one_call_or_none() {
+fn grouped_puts_are_uploaded_in_one_call_or_not_at_all() {
     let ground = Ground::new();
     let cache = ground.cache("one");
     let put_both = |store: &ArtifactStore| {

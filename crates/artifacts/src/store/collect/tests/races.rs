@@ -191,7 +191,7 @@ fn an_address_across_two_chunks_of_a_list_counts() {
 }
 
 #[test]
-fn a_made_up_store_loses_exactly_its_garbage() {
+fn collection_removes_exactly_the_garbage_of_a_synthetic_store() {
     let (site, backend) = (Site::account(), Arc::new(SyntheticBackend::new(24_000)));
     let store = ArtifactStore::on_backend(backend.clone(), &LocalSpace::new(site.path("local")));
     let stats = store

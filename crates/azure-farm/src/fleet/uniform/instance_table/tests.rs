@@ -85,7 +85,7 @@ fn a_full_set_fits_its_tags_and_reads_as_it_was_written() {
 }
 
 #[test]
-fn machines_are_whose_they_are_made_for_and_stay_it() {
+fn vms_are_assigned_to_their_instances_and_keep_the_assignment() {
     let none = machines(&[]);
     let orders = [
         order(0, "a", made(1)),
@@ -128,7 +128,7 @@ fn machines_are_whose_they_are_made_for_and_stay_it() {
 }
 
 #[test]
-fn an_operation_counts_once_and_a_late_one_not_at_all() {
+fn a_repeated_operation_counts_once_and_a_stale_one_is_rejected() {
     let mut table = noted(
         &InstanceTable::default(),
         &machines(&[]),
@@ -172,7 +172,7 @@ fn an_operation_counts_once_and_a_late_one_not_at_all() {
 }
 
 #[test]
-fn the_model_changes_when_nobody_is_on_the_way_to_the_last_one() {
+fn the_model_changes_only_when_no_instance_is_still_upgrading_to_the_previous_one() {
     let orders = [order(0, "a", made(1)), order(1, "b", made(1))];
     let mut table = noted(&InstanceTable::default(), &machines(&[]), &orders);
     let mut there = machines(&[0, 1]);
@@ -215,7 +215,7 @@ fn the_model_changes_when_nobody_is_on_the_way_to_the_last_one() {
 }
 
 #[test]
-fn a_broken_machine_with_the_right_image_starts_anew() {
+fn a_broken_vm_with_the_right_image_is_started_after_a_reimage() {
     let mut table = noted(
         &InstanceTable::default(),
         &machines(&[]),
