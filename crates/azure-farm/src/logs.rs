@@ -115,7 +115,7 @@ impl Validate for ShipConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ShipError {
     /// The cloud's addresses.
-    #[error("read cloud")]
+    #[error("read the cloud settings")]
     Cloud(#[from] CloudConfigError),
     /// TLS.
     #[error("prepare connections to Azure")]
@@ -124,7 +124,7 @@ pub enum ShipError {
     #[error("use the data collection rule")]
     Rule(#[from] IngestionError),
     /// The folder.
-    #[error("keep records")]
+    #[error("buffer records on disk")]
     Spool(#[from] SpoolError),
 }
 

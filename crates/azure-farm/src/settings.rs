@@ -123,7 +123,7 @@ pub enum SettingsError {
     #[error(transparent)]
     Container(#[from] oast_azure::container::ContainerUrlError),
     /// The threads that talk to the storage account.
-    #[error("start the threads of the storage account")]
+    #[error("start the storage account client's threads")]
     Threads(#[source] std::io::Error),
     /// The same in a member's `[export]`.
     #[error("read `export.azure`")]
@@ -144,10 +144,10 @@ pub enum SettingsError {
         problem: AzureError,
     },
     /// A tag, with the rule that it breaks.
-    #[error("use `{0}` of azure.tags: {1}")]
+    #[error("use `{0}` in azure.tags: {1}")]
     Tag(String, &'static str),
     /// The file with certificates.
-    #[error("read azure.authorities, {path}")]
+    #[error("read {path} (azure.authorities)")]
     Authorities {
         /// Which.
         path: PathBuf,

@@ -83,7 +83,7 @@ pub enum AttestationError {
     Signer(String),
     #[error("the attested document was issued for another connection")]
     Nonce,
-    #[error("the attested document is valid from {from} to {until}; check the worker's clock")]
+    #[error("the attested document is valid only from {from} to {until}; check the worker's clock")]
     Time { from: Timestamp, until: Timestamp },
     #[error("the attested document has the {field} {found}, but Azure reports {expected}")]
     OtherMachine {

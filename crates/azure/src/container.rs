@@ -139,7 +139,9 @@ impl BlobContainer {
             let part = from..facts.size.min(from + READ_BYTES_MAX);
             let part = self.read_part(name, part, &same).await?.body;
             if part.is_empty() {
-                return Err(unreadable_error("a blob that is shorter than its length"));
+                return Err(unreadable_error(
+                    "a blob that is shorter than its reported size",
+                ));
             }
             whole.extend_from_slice(&part);
         }

@@ -44,7 +44,7 @@ impl ParsedDockerfile {
         let (escape, lines) = split_instructions(path, text).map_err(|error| vec![error])?;
         if let Some(excess) = lines.get(INSTRUCTIONS_MAX) {
             let message = format!("the file has more than {INSTRUCTIONS_MAX} instructions");
-            let error = InstructionError::new(message, "join some, or split the file");
+            let error = InstructionError::new(message, "combine some, or split the file");
             return Err(vec![error.at(path, excess.line)]);
         }
         let mut file = ParsedDockerfile {

@@ -119,7 +119,7 @@ impl<'a> WordExpander<'a> {
             self.depth += 1;
             if self.depth > DEPTH_MAX {
                 let message = format!("nests more than {DEPTH_MAX} substitutions");
-                return instruction_error(message, "give the inner ones names with ARG");
+                return instruction_error(message, "define the inner ones with ARG");
             }
             result.push_str(&self.substitution()?);
             self.depth -= 1;

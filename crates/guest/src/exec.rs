@@ -47,7 +47,7 @@ pub(crate) fn serve_exec(
     let program = command.get_program().display().to_string();
     if let Err(error) = instance.mark_modified() {
         sys::log(format_args!(
-            "<4>The instance is marked as modified only until a restart: {error}."
+            "<4>The instance's modified flag will not survive a restart: {error}."
         ));
     }
     let session = match &exec.terminal {
@@ -122,7 +122,7 @@ fn unrunnable_exit(program: &str, user: &str, error: &io::Error) -> Option<(i32,
         }
         io::ErrorKind::PermissionDenied => Some((
             126,
-            format!("{program}: permission denied; it is not a program that `{user}` may run"),
+            format!("{program}: permission denied; it is not executable by `{user}`"),
         )),
         _ => None,
     }

@@ -105,7 +105,7 @@ impl RequestHandler {
                 return self.watch(interval_ms.max(500), link);
             }
             GuestRequest::Logs(query) => {
-                let _slot = stream(1, "readers of its logs")?;
+                let _slot = stream(1, "log readers")?;
                 return logs::serve_logs(instance, &query, link);
             }
             GuestRequest::Exec(command) => {
@@ -113,7 +113,7 @@ impl RequestHandler {
                 return exec::serve_exec(instance, &command, link);
             }
             GuestRequest::Run(run) => {
-                let _slot = stream(3, "readers of commands")?;
+                let _slot = stream(3, "command output readers")?;
                 return self.operations.serve(instance, &run, link);
             }
         }

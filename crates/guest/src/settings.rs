@@ -77,7 +77,7 @@ fn validate_variable(name: &str, value: &str) -> Result<(), String> {
     let problem = if !is_name {
         "needs a name of letters, digits and underscores"
     } else if value.contains(is_forbidden) {
-        "contains a character that no variable can hold; use `settings.files`"
+        "contains a character that is not allowed in variables; use `settings.files`"
     } else if name.len() + 1 + value.len() > MAX_VARIABLE {
         "is larger than 128 KiB; use `settings.files`"
     } else {

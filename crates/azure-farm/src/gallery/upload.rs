@@ -88,7 +88,10 @@ impl PublishJob<'_> {
         if matches!(state, Some("ReadyToUpload" | "ActiveUpload")) {
             match self.grant().await {
                 Ok(granted) => return Ok(Some(granted)),
-                Err(error) => self.log_line(format!("upload to a new disk: {}", reason_of(&error))),
+                Err(error) => self.log_line(format!(
+                    "starting over with a new disk: {}",
+                    reason_of(&error)
+                )),
             }
         }
         // A disk cannot be deleted while it has an active SAS.
@@ -100,7 +103,7 @@ impl PublishJob<'_> {
         let call = disks::delete(scope, &self.disk);
         self.copies
             .ask
-            .run_to_completion("delete a disk of an earlier attempt", call, SHORT)
+            .run_to_completion("delete the disk from an earlier attempt", call, SHORT)
             .await?;
         Ok(None)
     }

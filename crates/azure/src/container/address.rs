@@ -16,7 +16,7 @@ pub enum ContainerUrlError {
     Form,
     /// It holds what may be a secret.
     #[error(
-        "the URL has a query or a user: remove it, and put the signature in \
+        "the URL has a query or a user name: remove it, and put the signature in \
          `store_azure.sas_file`"
     )]
     Secret,

@@ -208,7 +208,7 @@ catalogue! {
     StoreRequestSeconds = Histogram(FAST), "oast_store_request_duration_seconds", ["operation"],
         "Latency of requests to the storage account.";
     StoreFailures = Counter, "oast_store_failures_total", [],
-        "Requests to the storage account that were unreachable, denied, full or failed. Each triggers a check of the account.";
+        "Storage account requests that ended as unreachable, denied, full or failed. Each triggers a check of the account.";
 
     BackupTime = Gauge, "oast_backup_timestamp_seconds", [],
         "Time when this member last served a snapshot or a complete backup, since the Unix epoch in seconds.";
@@ -285,7 +285,7 @@ catalogue! {
     FleetServing = Gauge, "oast_fleet_serving_instances", ["team", "fleet"],
         "Instances that are healthy and in rotation; absent while the fleet is not observed.";
     FleetDesired = Gauge, "oast_fleet_desired_instances", ["team", "fleet"],
-        "Instances that the fleet declares, or to which it has scaled.";
+        "Desired number of instances, as declared or as set by scaling.";
     FleetMinInstances = Gauge, "oast_fleet_min_instances", ["team", "fleet"],
         "Minimum number of instances of a fleet with `scale`.";
     FleetMaxInstances = Gauge, "oast_fleet_max_instances", ["team", "fleet"],
@@ -295,7 +295,7 @@ catalogue! {
     FleetDemandKnown = Gauge, "oast_fleet_demand_known", ["team", "fleet"],
         "1 if the demand of a fleet with `scale` is known, and 0 while it holds its size for lack of measurements.";
     ReleaseInstances = Gauge, "oast_release_instances", ["team", "fleet", "release"],
-        "Instances of a release whose guest daemon reports. A fleet exports its four latest releases at most.";
+        "A release's instances with a reporting guest daemon. Covers only a fleet's four latest releases.";
     ReleaseMemory = Gauge, "oast_release_memory_bytes", ["team", "fleet", "release"],
         "Memory of a release's services on all instances, without the page cache.";
     ReleaseCpu = Counter, "oast_release_cpu_seconds_total", ["team", "fleet", "release"],
@@ -313,7 +313,7 @@ catalogue! {
     FleetSettingsRevision = Gauge, "oast_fleet_settings_revision", ["team", "fleet"],
         "The settings revision of the fleet's stable release; 0 without settings.";
     FleetOutdatedSecrets = Gauge, "oast_fleet_outdated_secrets", ["team", "fleet"],
-        "Secrets of the fleet that have a newer version than its stable release.";
+        "Secrets with a newer version than the one that the fleet's stable release uses.";
     CommandOutcome = Gauge, "oast_fleet_command_outcome", ["team", "fleet", "command", "cause", "outcome"],
         "Always 1; the labels give the cause (before, after, job, manual) and outcome of the last execution of each named command.";
     CommandLastSuccess = Gauge, "oast_fleet_command_last_success_timestamp_seconds", ["team", "fleet", "command"],
@@ -345,7 +345,7 @@ catalogue! {
     InstanceEvidence = Counter, "oast_instance_evidence_total", ["outcome"],
         "Failed instances by the evidence that this worker collected (complete, partial, skipped).";
     DiagnosisCalls = Counter, "oast_diagnosis_calls_total", ["kind", "outcome"],
-        "Calls for a fleet's logs and commands in instances on this worker, by kind (logs, exec) and outcome (accepted, refused).";
+        "Requests to this worker to read logs or run commands on instances, by kind (logs, exec) and outcome (accepted, refused).";
     FleetLogLines = Counter, "oast_fleet_log_lines_total", ["outcome"],
         "Lines of instances' logs that this worker read for users, by outcome (sent, dropped).";
     GateEvaluations = Counter, "oast_gate_evaluations_total", ["result"],
@@ -399,7 +399,7 @@ catalogue! {
     ExportDelay = Gauge, "oast_export_delay_seconds", ["destination"],
         "How long the oldest finished run, rollout or audit record has waited for its export.";
     ExportLosses = Gauge, "oast_export_losses", ["destination", "cause"],
-        "Losses of an export since it started, by cause (pruned, rejected, unreadable, gap).";
+        "Data losses since the export started, by cause (pruned, rejected, unreadable, gap).";
     SecretProblems = Gauge, "oast_secret_problems", ["kind"],
         "1 while this member cannot use secrets or sign, by cause (encryption_key, files).";
     VaultProblems = Gauge, "oast_key_vault_problems", ["team", "kind"],

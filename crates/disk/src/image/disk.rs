@@ -124,7 +124,7 @@ pub enum DiskError {
     )]
     Apart { path: String, folder: String },
     #[error(
-        "the root file system of the base disk has {mib} MiB and is full; enlarge it in the base disk"
+        "the root file system of the base disk ({mib} MiB) is full; enlarge it in the base disk"
     )]
     KeptFull { mib: u64 },
     #[error(

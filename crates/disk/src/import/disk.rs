@@ -180,7 +180,8 @@ fn find_root_file_system(disk: &DiskReader) -> Result<Ext4Reader, DiskImportErro
     }
     if roots.len() > 1 {
         return Err(refused_error(
-            "has several systems, and no partition type, /etc/fstab or label identifies the root; give one partition the root type (sgdisk --typecode N:8304)",
+            "has several operating systems, and no partition type, /etc/fstab or label \
+             identifies the root; give one partition the root type (sgdisk --typecode N:8304)",
         ));
     }
     Err(refused_error(match others.first() {

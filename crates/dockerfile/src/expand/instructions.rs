@@ -231,7 +231,7 @@ impl StageExpander<'_> {
         for (map, key) in secrets.chain(contexts).chain(bases) {
             if !self.used.contains(&(map, key.clone())) {
                 let message = format!(
-                    "no needed stage of {} uses `{}` of `{map}`",
+                    "no built stage of {} uses `{}` from `{map}`",
                     file.path,
                     shorten_for_message(key)
                 );

@@ -169,7 +169,7 @@ impl<'a> StageExpander<'a> {
         let name = scope.word(&stage.from.image)?;
         if self.request.build.contexts.contains_key(&name) {
             let message = format!(
-                "`{}` is a directory of `dockerfile.contexts`",
+                "`{}` is a directory in `dockerfile.contexts`",
                 shorten_for_message(&name)
             );
             return instruction_error(
@@ -178,13 +178,14 @@ impl<'a> StageExpander<'a> {
             );
         }
         let earlier = self.file.stage_named(&name).filter(|own| *own < index);
-        self.resolve(&name, earlier, stage.header.line).map_err(|mut error| {
-            if stage.from.image.contains('$') {
-                "give its variables values, with ARG before the first FROM or in `dockerfile.args`"
-                    .clone_into(&mut error.hint);
-            }
-            error
-        })
+        self.resolve(&name, earlier, stage.header.line)
+            .map_err(|mut error| {
+                if stage.from.image.contains('$') {
+                    "set its variables with ARG before the first FROM or in `dockerfile.args`"
+                        .clone_into(&mut error.hint);
+                }
+                error
+            })
     }
 
     /// The stage that holds the files of a `--from` in stage `index`.
@@ -198,7 +199,7 @@ impl<'a> StageExpander<'a> {
         if name.contains('$') {
             let hint = "add a stage `FROM $VARIABLE AS NAME`, and use that name";
             return instruction_error(
-                format!("`--from` cannot have a variable, found `{short_name}`"),
+                format!("`--from` cannot contain a variable, found `{short_name}`"),
                 hint,
             );
         }
@@ -289,7 +290,7 @@ fn check_platform(platform: &str, arch: &str) -> InstructionResult<()> {
     };
     if platform_arch != arch {
         let message = format!(
-            "the platform `{}` is not the bake's, linux/{arch}",
+            "the platform `{}` does not match the bake's (linux/{arch})",
             shorten_for_message(platform)
         );
         return instruction_error(message, "remove `--platform`, or set `bake.arch`");

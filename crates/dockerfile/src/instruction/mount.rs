@@ -111,7 +111,7 @@ impl MountOptions {
         match id.or_else(file_name) {
             Some(id) if id.contains('$') => instruction_error(
                 format!(
-                    "the secret's id `{}` has a variable",
+                    "the secret's id `{}` contains a variable",
                     shorten_for_message(id)
                 ),
                 "write a fixed id, and choose the secret in `dockerfile.secrets`",

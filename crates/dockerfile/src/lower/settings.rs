@@ -162,7 +162,10 @@ fn expand_pairs(
     for (written, value) in pairs {
         let name = scope.word(written)?;
         if name.is_empty() {
-            let message = format!("the name `{}` is empty", shorten_for_message(written));
+            let message = format!(
+                "the name `{}` expands to nothing",
+                shorten_for_message(written)
+            );
             return instruction_error(message, "declare its variable with ARG");
         }
         expanded.insert(name, scope.word(value)?);

@@ -63,7 +63,7 @@ impl ContainerEntry {
             )?;
             report_failure(
                 self.change_user(),
-                c"The container's USER cannot be assumed. The local cloud supports IDs up to \
+                c"Cannot switch to the container's USER. The local cloud supports IDs up to \
                  65535.\n",
             )
         };

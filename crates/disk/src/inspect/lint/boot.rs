@@ -125,7 +125,7 @@ fn describe_signer(pe: &[u8]) -> String {
         let name = name.as_bytes();
         signature.windows(name.len()).any(|part| part == name)
     });
-    names.map_or_else(|| "somebody else".to_owned(), |name| (*name).to_owned())
+    names.map_or_else(|| "an unknown signer".to_owned(), |name| (*name).to_owned())
 }
 
 fn read_unified_kernel(disk: &DiskReader, pe: &[u8]) -> Option<InstalledKernel> {

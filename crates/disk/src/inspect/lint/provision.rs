@@ -73,7 +73,7 @@ pub fn check_provisioning(
         findings.push(LintFinding::warning(
             "leftovers",
             MONITOR_AGENT,
-            "Azure does not support copies of a VM that has Azure Monitor Agent",
+            "Azure does not support cloning a VM that has Azure Monitor Agent",
             "remove it, and let the fleet install it",
         ));
     }

@@ -294,10 +294,7 @@ fn what_other_partitions_hold_is_not_changed_by_steps() {
     let err = place
         .make(&place.chain(&raw, &["huge"]), "full")
         .unwrap_err();
-    assert!(
-        err.contains("of the base disk has 60 MiB and is full"),
-        "{err}"
-    );
+    assert!(err.contains("of the base disk (60 MiB) is full"), "{err}");
 }
 
 #[test]
@@ -333,7 +330,7 @@ fn the_root_partition_is_found_by_type_fstab_or_label_or_else_refused() {
     table(&place.blank(), [LINUX, LINUX]);
     place.format("tree", one, &[]);
     place.format("other", two, &[]);
-    place.refused("several systems");
+    place.refused("several operating systems");
 
     place.format("other", two, &["-L", "cloudimg-rootfs"]);
     assert_eq!(found(&place), "ID=two\n");
