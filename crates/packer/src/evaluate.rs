@@ -493,7 +493,7 @@ impl<'a> HclEvaluator<'a> {
                     }
                 }
                 let why = last.map_or(String::new(), |problem| format!(": {}", problem.message));
-                return eval_error(span, format!("`try` has no argument with a value{why}"));
+                return eval_error(span, format!("no argument of `try` can be evaluated{why}"));
             }
             "can" => {
                 let [only] = arguments else {

@@ -649,7 +649,7 @@ fn map_post_processors(
                 .map_or(String::new(), |(label, _)| label.clone()),
             span: cleanup.span,
             fate: PartOutcome::Nothing,
-            notes: vec!["a failed step leaves nothing that could be cleaned up".to_owned()],
+            notes: vec!["a failed step leaves nothing to clean up".to_owned()],
         });
     }
     for row in &build.processors {

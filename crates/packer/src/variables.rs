@@ -519,7 +519,7 @@ impl ValueResolver<'_> {
                     // The error could contain the value.
                     Err(_) if variable.is_sensitive => {
                         let message = format!(
-                            "the condition of variable `{}` has no result",
+                            "the condition of variable `{}` cannot be evaluated",
                             variable.name
                         );
                         self.problems

@@ -130,7 +130,7 @@ impl ManifestDocument {
         if let Some(config) = &self.config {
             let kind = config.media_type.as_str();
             if !kind.is_empty() && !CONFIG_TYPES.contains(&kind) {
-                let reason = format!("it is an artifact of the type {kind}, not a container image");
+                let reason = format!("it is an artifact of type {kind}, not a container image");
                 return Err(RegistryError::invalid(reason));
             }
             return Ok(NextDocument::Config(&config.digest));

@@ -32,7 +32,7 @@ pub(crate) const STAGE_NAME: FixedText<StageName> =
     hint("base image", "the key is `from`"),
     hint("run copy workdir user", "it is a step: put it in `steps:` as `- run: ...`"),
     hint("needs dependsOn", "a stage waits for the stages that it starts from or copies from"),
-    hint("arch mirror sources engine disk", "it belongs to `bake`, beside `stages`"),
+    hint("arch mirror sources engine disk", "it belongs in `bake`, beside `stages`"),
 )]
 pub struct BuildStage {
     /// The stage's key in `stages`.

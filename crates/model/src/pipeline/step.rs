@@ -419,7 +419,7 @@ fn check_secrets(reader: &mut DocumentReader, node: &YamlNode, keys: &ActionKeys
         "value",
         "do not write the value in the file: `oast secret set NAME --team TEAM` reads it from standard input"
     ),
-    hint("allowSecretsInImage", "it belongs to the step, beside `secrets`"),
+    hint("allowSecretsInImage", "it belongs in the step, beside `secrets`"),
 )]
 pub struct SecretUse {
     /// Name of a team secret, set with `oast secret set NAME --team TEAM`.

@@ -190,7 +190,7 @@ fn check_setup(
         return;
     }
     let message = format!(
-        "`app.needs` lists {}, which the test lacks",
+        "`app.needs` lists {}, which the test does not set",
         missing.join(", ")
     );
     let hint = "add it to the test's `settings.env` or `settings.files`";

@@ -223,7 +223,7 @@ fn option_violations(
         ),
         (
             workers && vm.user_data.is_some(),
-            "the user data of a worker holds its join token",
+            "a worker's user data is reserved for its join token",
             "remove `azure.userData`",
         ),
         (

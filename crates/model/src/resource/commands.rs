@@ -16,7 +16,7 @@ const HOOK_LIST: BoundedList<CustomFormat<FleetHook>> =
     what = "`hooks`",
     hint(
         "when",
-        "it belongs to one hook: `before: [{ command: migrate, when: always }]`"
+        "set it on each hook: `before: [{ command: migrate, when: always }]`"
     ),
     hint("pre release", "write `before: [migrate]`"),
     hint("post", "write `after: [warm]`")
@@ -40,7 +40,7 @@ pub struct FleetHooks {
     what = "a hook",
     hint(
         "timeout irreversible",
-        "it belongs to the command in the pipeline's `app.commands`"
+        "set it on the command in the pipeline's `app.commands`"
     )
 )]
 pub struct FleetHook {
@@ -95,10 +95,7 @@ const HOOK: CustomFormat<FleetHook> = CustomFormat {
         "write `{ command: $TEXT, cron: \"0 3 * * *\" }`"
     ),
     hint("schedule", "the key is `cron`"),
-    hint(
-        "timeout",
-        "it belongs to the command in the pipeline's `app.commands`"
-    )
+    hint("timeout", "set it on the command in the pipeline's `app.commands`")
 )]
 pub struct FleetJob {
     /// Name of an entry of the pipeline's `app.commands`.
@@ -175,7 +172,7 @@ mod tests {
     fn mistakes_in_hooks_and_jobs_name_their_fix() {
         for (keys, fix) in [
             ("hooks: { before: [node migrate.js] }", "app.commands"),
-            ("hooks: { before: [migrate], when: always }", "one hook"),
+            ("hooks: { before: [migrate], when: always }", "each hook"),
             (
                 "hooks: { after: [{ command: warm, timeout: 1m }] }",
                 "app.commands",

@@ -48,7 +48,7 @@ pub struct GitHostSpec {
     hint("key secret", "the key is `privateKey: { secret: NAME }`"),
     hint(
         "installation installationId",
-        "the farm finds the installation; remove this key"
+        "the farm finds the installation automatically; remove this key"
     )
 )]
 pub struct GithubAppSpec {
@@ -276,7 +276,7 @@ pub(super) fn check_host_is_known(
             "remove the key, or use a repository on a Git host",
         ),
         (false, true) => (
-            "`url` does not name a repository on it",
+            "`url` does not name a repository on that host",
             "write the clone URL that the host shows; a local path also needs `host.api`",
         ),
         (false, false) => (

@@ -160,12 +160,12 @@ fn check_signing_key(reader: &mut DocumentReader, node: &YamlNode, rule: &Notifi
     let (key, message, hint) = match (&rule.webhook, &rule.signing_key) {
         (Some(_), None) => (
             "webhook",
-            "a webhook needs a key that signs its requests",
+            "a webhook needs a key to sign its requests",
             "add `signingKey: { secret: NAME }`",
         ),
         (None, Some(_)) => (
             "signingKey",
-            "only the requests of `webhook` are signed",
+            "only `webhook` requests are signed",
             "remove `signingKey`",
         ),
         _ => return,

@@ -73,7 +73,7 @@ fn chart_of(place: u16, gate: &RolloutGate, readings: &[&GateReading]) -> GateCh
                 .iter()
                 .filter(|one| one.outcome == GateOutcome::Open);
             vec![GateFigure {
-                name: "Instances that pass",
+                name: "Passing instances",
                 new: passed.count() as f64,
                 min: Some(readings.len() as f64),
                 ..GateFigure::default()
@@ -156,7 +156,7 @@ fn logged_errors(measured: &str) -> Option<GateFigure> {
     };
     let minutes = minutes.max(1.0);
     Some(GateFigure {
-        name: "Errors per instance and minute",
+        name: "Errors per instance per minute",
         old,
         new: errors / minutes,
         max: max.map(|max| max / minutes),

@@ -81,7 +81,7 @@ pub fn compare_log_errors(
         let silence = batch.describe_silence(new.len(), "new");
         return (
             GateOutcome::Unknown,
-            format!("{silence}; each needs {} of them", gate.period),
+            format!("{silence}; each must send heartbeats for {}", gate.period),
         );
     }
     let counted = format!(

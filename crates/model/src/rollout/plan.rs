@@ -748,7 +748,7 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
         .chain(serving.into_iter().take(room))
         .collect();
     if instances.is_empty() {
-        return wait_decision(format!("{budget} instances may be out of service"));
+        return wait_decision(format!("at most {budget} instances may be out of service"));
     }
     repair_decision(situation, instances, BatchAction::Deploy(good.clone()))
 }

@@ -108,7 +108,7 @@ impl HealthSituation<'_> {
             return wait("the fleet's version is revoked: roll out another one", None);
         }
         if !self.input.has_worker {
-            return wait("no connected worker has `instance-replacement`", None);
+            return wait("no connected worker supports `instance-replacement`", None);
         }
         let is_widespread = are_most_unhealthy(self.fleet, self.seen);
         let failed = self.fleet.failed_replacement.as_ref();

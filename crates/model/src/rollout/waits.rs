@@ -193,7 +193,7 @@ impl RolloutWait {
         let way = self.unblock_command(fleet);
         match self {
             RolloutWait::Failure(_) => format!("{self}: `{way}` tries again, `abort` rolls back"),
-            RolloutWait::Held(_) => format!("{self}; `{way}` lets it go on"),
+            RolloutWait::Held(_) => format!("{self}; `{way}` continues it"),
             RolloutWait::Approval { .. } => format!("{self}: `{way}`"),
             RolloutWait::Frozen(_)
             | RolloutWait::Window(_)

@@ -169,7 +169,7 @@ fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary 
     match status.level {
         StatusLevel::Active => {
             let reason = match rollout.restarts.is_empty() {
-                true => format!("{id} deploys {}", rollout.new_release()),
+                true => format!("{id} is deploying {}", rollout.new_release()),
                 false => format!("{id} is restarting instances"),
             };
             StatusSummary::new("rolling_out", status.level, reason)

@@ -154,7 +154,7 @@ fn missing_field(
     let message = match &of.kind {
         ExprKind::Name(root) if root == "var" => format!("no variable `{name}` is declared"),
         ExprKind::Name(root) if root == "local" => format!("no local `{name}` is declared"),
-        _ => format!("there is no `{name}` in it"),
+        _ => format!("the object has no `{name}`"),
     };
     let problem = TemplateProblem::reference(span, message);
     match nearest_match(name, items.keys().map(String::as_str)) {

@@ -9,7 +9,7 @@ fn boolean_items(args: &CallArguments<'_>) -> Result<Vec<bool>> {
     let truth = |item: &HclValue| match item {
         HclValue::Bool(truth) => Ok(*truth),
         HclValue::Text(text) => Ok(text == "true"),
-        other => Err(format!("the list has {}", other.kind())),
+        other => Err(format!("expected booleans, found {}", other.kind())),
     };
     args.list(0)?.iter().map(truth).collect()
 }
@@ -140,7 +140,7 @@ pub(super) fn lookup(args: &CallArguments<'_>) -> Result {
     let value = args.object(0)?.get(name.as_ref()).or_else(|| args.0.get(2));
     value
         .cloned()
-        .ok_or_else(|| format!("there is no `{name}` in it"))
+        .ok_or_else(|| format!("the object has no `{name}`"))
 }
 
 pub(super) fn merge(args: &CallArguments<'_>) -> Result {

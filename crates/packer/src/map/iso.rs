@@ -57,11 +57,7 @@ pub(super) fn map_iso_source(
         let text = mapper.text_of(&line.value, line.span, &FIELDS)?;
         if let Err(why) = keystrokes::parse_keystrokes(&text) {
             let message = format!("`boot_command` {why}");
-            return Err(mapper.refuse(
-                line.span,
-                message,
-                "use only keys that such a keyboard has",
-            ));
+            return Err(mapper.refuse(line.span, message, "use only keys on a US keyboard"));
         }
         keys.push(text);
     }
@@ -196,7 +192,7 @@ fn inline_files(
         for (path, content) in files {
             let text = mapper.text_of(content, setting.span, &[])?;
             let Some(path) = normalize_path(path).filter(|path| !path.is_empty()) else {
-                let message = format!("`{path}` in `{name}` is not a file path inside it");
+                let message = format!("`{path}` in `{name}` is not a valid file path");
                 let problem = TemplateProblem::expression(setting.span, message);
                 return Err(mapper.problems.push(problem));
             };

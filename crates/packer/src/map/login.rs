@@ -85,8 +85,7 @@ fn ssh_username(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Option<
     }
     let may_get_value = mapper.is_open && name.contains("${");
     if mapper.has_logins && !may_get_value {
-        let message =
-            "`ssh_username` has no value that is a user name, so provisioners run as root";
+        let message = "`ssh_username` does not resolve to a user name, so provisioners run as root";
         let hint = "give it a value that is not secret, or set `user` beside `template`";
         let problem = TemplateProblem::reference(span, message).hint(hint);
         mapper.problems.push(problem.warning());

@@ -272,7 +272,7 @@ impl BuildMapper<'_> {
             DeferredReference::Outside(_) if self.is_open => Ok(()),
             DeferredReference::Outside(_) => {
                 let message = format!("`{reference}` is a file on a user's machine");
-                let hint = "put the file into the repository, or make its content a variable";
+                let hint = "put the file in the repository, or make its content a variable";
                 Err(self.refuse(span, message, hint))
             }
             DeferredReference::Plugin(_) => {

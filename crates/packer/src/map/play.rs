@@ -55,27 +55,27 @@ const IGNORED: [&str; 30] = [
 const REFUSED: [(&str, &str); 12] = [
     (
         "collection_paths",
-        "put the collections into `collections/` beside the playbook",
+        "put the collections in `collections/` beside the playbook",
     ),
     (
         "group_vars",
-        "put the files into `group_vars/` beside the playbook",
+        "put the files in `group_vars/` beside the playbook",
     ),
     (
         "host_vars",
-        "put the files into `host_vars/` beside the playbook",
+        "put the files in `host_vars/` beside the playbook",
     ),
     (
         "roles_path",
-        "put the roles into `roles/` beside the playbook",
+        "put the roles in `roles/` beside the playbook",
     ),
     (
         "collections_path",
-        "put the collections into `collections/` beside the playbook",
+        "put the collections in `collections/` beside the playbook",
     ),
     (
         "role_paths",
-        "put the roles into `roles/` beside the playbook",
+        "put the roles in `roles/` beside the playbook",
     ),
     ("playbook_files", "write a provisioner for each playbook"),
     ("playbook_paths", "put what the playbook needs beside it"),
@@ -212,7 +212,7 @@ pub(super) fn map_ansible(
         let is_quiet = QUIET.iter().any(|quiet| item.starts_with(quiet));
         if !is_quiet && !is_beside(mapper, settings, config, "ansible.cfg") {
             let message = format!("the Ansible variable `{item}` is not supported");
-            let hint = "write it into `ansible.cfg` beside the playbook";
+            let hint = "set it in `ansible.cfg` beside the playbook";
             wrong = Some(mapper.refuse(settings.span, message, hint));
         }
     }

@@ -183,7 +183,7 @@ pub(super) fn map_cloud_init(
         let message = format!(
             "`qemuargs` makes cloud-init fetch `/{path}`, which this source does not serve"
         );
-        let hint = "put the file into `http_directory` or `http_content`";
+        let hint = "put the file in `http_directory` or `http_content`";
         return Err(mapper.refuse(span, message, hint));
     }
     if let Some(vendor) = find_seed_file(mapper, settings, "vendor-data", served)? {

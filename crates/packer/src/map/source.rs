@@ -366,9 +366,7 @@ fn map_azure_source(
             .map(|_| "shared_image_gallery")
     }) {
         Some(name) => format!("`{name}` does not identify one of your images"),
-        None => {
-            "`image_publisher`, `image_offer` and `image_sku` do not all have a value".to_owned()
-        }
+        None => "`image_publisher`, `image_offer` and `image_sku` must all have a value".to_owned(),
     };
     Err(mapper.refuse(settings.span, message, FROM))
 }
@@ -576,7 +574,7 @@ pub(super) fn checksum_of(
         _ => raw_checksum,
     };
     Checksum::of(digits.trim()).ok_or_else(|| {
-        let message = format!("`iso_checksum` is {raw_checksum:?}; a remote disk needs one here");
+        let message = format!("`iso_checksum` is {raw_checksum:?}; a remote disk needs a checksum");
         let hint = format!(
             "`curl -L URL | sha256sum` prints it; add it next to `template`: {}",
             download_entry(url)

@@ -49,8 +49,8 @@ const LASTING: [(&str, &str, &str); 7] = [
     ),
     (
         "shutdown_command",
-        "what it does besides shutting down does not reach the image",
-        "move those commands into a last `shell` provisioner",
+        "any other commands in it do not affect the image",
+        "move those commands into a final `shell` provisioner",
     ),
 ];
 

@@ -360,7 +360,7 @@ fn check_source(
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
         _ => {
-            let message = "`sha256` is for a `url`, `channel` for an `image`";
+            let message = "`sha256` applies only to `url`, and `channel` only to `image`";
             reader.error(DiagnosticCode::Contradiction, node.place, message);
         }
     }

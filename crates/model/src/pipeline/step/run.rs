@@ -243,7 +243,7 @@ fn read_exec(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<String>
 
 fn check_args(reader: &mut DocumentReader, node: &YamlNode, _: &[String], chosen: Option<&str>) {
     if let (Some("command"), Some(args)) = (chosen, node.get("args")) {
-        let message = "`args` is for a `script`; a command includes its own arguments";
+        let message = "`args` applies only to `script`; a command includes its own arguments";
         reader.error(DiagnosticCode::Contradiction, args.place, message);
     }
     for key in ["args", "shell"] {

@@ -17,7 +17,7 @@ use crate::map::python::{self, ScalarKind};
 const OTHERS: [(&str, &str); 8] = [
     ("#cloud-config-archive", "an archive of several files"),
     ("#cloud-config-jsonp", "a patch to other user-data"),
-    ("#cloud-boothook", "a script for every boot"),
+    ("#cloud-boothook", "a script that runs at every boot"),
     ("#part-handler", "a program that extends cloud-init"),
     ("#include-once", "a list of URLs to fetch"),
     ("#upstart-job", "an init system job"),
