@@ -88,7 +88,8 @@ impl DiagnosisService {
             service.calls.with(&[kind, outcome]).inc();
             let last = match &order {
                 _ if place.is_none() => Up::Failed(format!(
-                    "the fleet's worker is already serving {CALLS_MAX} calls of `fleet {kind}`; end one"
+                    "the fleet's worker is already serving {CALLS_MAX} `fleet {kind}` calls; stop \
+                     one of them"
                 )),
                 Order::Logs(asked) => service.logs(asked, &mut call).await,
                 Order::Exec(asked) => service.exec(asked, &mut call).await,

@@ -145,7 +145,7 @@ impl JoinOptions {
                 return Ok(());
             }
             Some(name) => name.short(),
-            None => "no worker".to_owned(),
+            None => "an unknown owner".to_owned(),
         };
         Err(WorkerJoinError::Occupied {
             folder: folder.to_owned(),

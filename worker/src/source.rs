@@ -323,7 +323,8 @@ impl SourceExecutor {
         };
         if !added.is_empty() {
             let text = format!(
-                "the image goes to Azure, so its base gets {}; set `publish.azure.agent` to use your own agent instead",
+                "the image is published to Azure, so its base gets {}; set `publish.azure.agent` \
+                 to use your own agent instead",
                 added.join(", ")
             );
             attempt.log.engine(0, text);
@@ -359,7 +360,7 @@ fn log_gaps(attempt: &TaskAttempt, gaps: &[TreeGap]) {
         attempt.log.engine(0, format!("{} {}", gap.path, gap.why));
     }
     if let Some(more @ 1..) = gaps.len().checked_sub(GAPS_SHOWN) {
-        let text = format!("{more} more are not in the tree");
+        let text = format!("{more} more paths are missing from the tree");
         attempt.log.engine(0, text);
     }
 }

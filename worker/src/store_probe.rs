@@ -87,8 +87,8 @@ pub(crate) fn verify_id(store: &ArtifactStore, id: &str) -> Result<(), String> {
         Ok(found) if found.trim() == id => return Ok(()),
         // The worker has just left the folder.
         _ if store.is_cache() => return Ok(()),
-        Ok(_) => "its file `store-id` has another id".to_owned(),
-        Err(err) => format!("its file `store-id` cannot be read ({err})"),
+        Ok(_) => "its `store-id` file has another id".to_owned(),
+        Err(err) => format!("its `store-id` file cannot be read ({err})"),
     };
     Err(format!(
         "the worker's `store_dir` {} is not the farm's store: {cause}; mount the members' store there",

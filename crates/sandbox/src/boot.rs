@@ -147,7 +147,7 @@ fn run_step(
                 "the system went down before the play had finished; use the module `reboot`, or reboot in a step of its own",
             );
         } else if is_interruption(exit) {
-            print_note("the system went down, which ended the script as it ends an SSH session");
+            print_note("the system went down, which ended the script, as it would over SSH");
             exit = SandboxExit::Code(0);
         }
         state = None;

@@ -454,7 +454,7 @@ fn parse_destination(
     let bad = || {
         (
             StatusCode::BAD_REQUEST,
-            format!("{uri} names no host and port"),
+            format!("{uri} must have a host and a port"),
         )
     };
     let authority = uri.authority().ok_or_else(bad)?;

@@ -100,7 +100,7 @@ impl PortAcceptor {
                 let _ = stream.write_all(SAY_HTTPS).await;
                 let _ = stream.shutdown().await;
                 return Err(CertificateProblem::Plain(
-                    "it must call this port with TLS (https://)",
+                    "it must connect to this port with TLS (https://)",
                 ));
             }
             Ok(_) => {}

@@ -280,7 +280,7 @@ impl Certificate {
             ("State", state.to_owned()),
             ("Valid from", self.not_before.to_string()),
             ("Valid until", self.not_after.to_string()),
-            ("Renewed from", self.renew_at().to_string()),
+            ("Renewal due", self.renew_at().to_string()),
             ("Serial", serial),
             ("Key", self.pin()),
         ]

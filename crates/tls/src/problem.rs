@@ -264,7 +264,8 @@ fn unknown_authority_hint(
             "pass the farm's authority with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
         }
         (Some(_), None) => {
-            "it is a farm's own authority; save it in the context: `oast context set NAME --addr ADDRESS --ca FILE` (FILE is ca.pem of a member)"
+            "this is a farm's private authority; save it in the context: `oast context set NAME \
+             --addr ADDRESS --ca FILE` (FILE is ca.pem of a member)"
         }
         (_, Some(_)) => {
             "issue the certificate with this farm's authority, or add the other authority to ca.pem on every member and worker"

@@ -313,7 +313,9 @@ impl ServerCertVerifier for ExternalVerifier {
                         .map_or("?", Certificate::issuer_name)
                         .to_owned(),
                     way_out: format!(
-                        "no root with the pin {pin} was presented; compare it with `oast operator pki show ca.pem` on a member, and the address with the internal port"
+                        "no root with the pin {pin} was presented; compare it with `oast operator \
+                         pki show ca.pem` on a member, and check that the address has the \
+                         internal port"
                     ),
                 },
                 _ => CertificateProblem::of_certificate(

@@ -311,7 +311,7 @@ impl Story {
         let cli = self.farm.cli();
         let without_theme = small::pipeline("demo", "web", WITH_SECRET, KEYS);
         for (files, reason) in [
-            (("notes", "more"), "got no credentials"),
+            (("notes", "more"), "no credentials were sent"),
             (
                 ("oast.yaml", without_theme.as_str()),
                 "needs the secret npm: forks get no secret",

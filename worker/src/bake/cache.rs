@@ -66,7 +66,7 @@ pub enum CacheError {
     #[error(transparent)]
     Unpack(#[from] LayerUnpackError),
     /// A step's output differs from what was packed.
-    #[error("keep a layer whole")]
+    #[error("store a layer intact")]
     Damaged(#[from] LayerDamage),
     /// A bug.
     #[error(transparent)]
@@ -110,7 +110,7 @@ pub(crate) fn open_folder(folder: &Utf8Path) -> Result<(), CacheError> {
     fs::create_dir_all(folder).map_err(io_error_at("make", folder))?;
     // A sandbox's mapped root must traverse it to reach the lower directories.
     fs::set_permissions(folder, fs::Permissions::from_mode(0o711))
-        .map_err(io_error_at("open up", folder))?;
+        .map_err(io_error_at("set the permissions of", folder))?;
     let mark = folder.join(BOOT_FILE);
     let boot = current_boot_id();
     let is_torn = fs::read_to_string(&mark).ok().as_deref() != Some(boot.as_str());
@@ -266,7 +266,7 @@ impl LayerCache {
             );
         }
         let placed = self.lru.place(CacheEntryKind::Layer, unpacked_layer.folder);
-        let pin = placed.map_err(io_error_at("name a layer", &unpacked_layer.layer.root))?;
+        let pin = placed.map_err(io_error_at("cache the layer", &unpacked_layer.layer.root))?;
         let layer = UnpackedLayer {
             held: Some(pin),
             ..unpacked_layer.layer

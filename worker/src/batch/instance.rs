@@ -131,7 +131,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         self.admit(&healthy).await?;
         Ok(match (&self.work.batch.image, &self.acted_on) {
             (Some(image), Some(_)) => format!("runs {} and is in service", image.version),
-            (Some(image), None) => format!("already ran {} and is in service", image.version),
+            (Some(image), None) => format!("already runs {} and is in service", image.version),
             (None, _) => "restarted and is in service".to_owned(),
         })
     }

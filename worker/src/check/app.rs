@@ -53,7 +53,7 @@ pub async fn start_app(
     if installed.status != 0 {
         let reason = match test.setup.before.is_empty() {
             true => "the guest daemon did not accept the test's settings",
-            false => "a command of `before` failed in the boot test",
+            false => "a `before` command failed in the boot test",
         };
         return Err(daemon_failure(reason, &installed));
     }
@@ -78,7 +78,7 @@ pub async fn start_app(
         on_progress(line.to_owned());
     }
     if started.status == 0 {
-        on_progress("app: its services run".to_owned());
+        on_progress("app: its services are running".to_owned());
     } else if !missing.is_empty() {
         on_progress(format!(
             "warning: the services did not start, and the test does not provide {missing}; add `settings` to the test"
@@ -114,7 +114,7 @@ async fn run_with_timeout(
     match with_timeout(clock, limit, machine.shell.run(command)).await {
         Ok(ran) => ran.map_err(|why| AttemptError::errored(format!("start the app: {why}"))),
         Err(_) => Err(AttemptError::failed(
-            "the services of `app` and the commands of `before` took longer than the test's `timeout`",
+            "the services of `app` and the `before` commands took longer than the test's `timeout`",
         )),
     }
 }

@@ -235,7 +235,7 @@ async fn query_load(
             // Six digits after the point keep the fleet's history readable.
             let text = ((value * 1e6).round() / 1e6).to_string();
             let parsed = text.parse().map(QueriedLoad::Value);
-            parsed.unwrap_or_else(|_| unknown(&format!("the query gives {value}")))
+            parsed.unwrap_or_else(|_| unknown(&format!("the query returned {value}")))
         }
         MetricSample::Empty => unknown("the query returned no value"),
         MetricSample::Nothing(why) => QueriedLoad::Unknown(why),

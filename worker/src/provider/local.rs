@@ -222,7 +222,7 @@ impl FleetProvider for LocalProvider {
         Err(ProviderError {
             kind: ErrorKind::Denied,
             doing,
-            reason: "it was not created by this instance for this connection".to_owned(),
+            reason: "the proof was not created by this instance for this connection".to_owned(),
         })
     }
 

@@ -475,7 +475,8 @@ impl CommitFetch<'_> {
             (_, Some(full_ref)) => self.fetch(&[], full_ref).await,
             (_, None) => {
                 return Err(AttemptError::failed(format!(
-                    "{url} does not serve commit {commit}; push it, and let the server serve commits by their ids"
+                    "{url} does not serve commit {commit}; push it, and configure the server to \
+                     allow fetching commits by id"
                 )));
             }
         };
@@ -611,7 +612,8 @@ impl CommitFetch<'_> {
             let hint = if message.contains("not allowed") {
                 "; this worker fetches http, https and ssh only (source.allow_file is off)"
             } else if self.is_submodule && self.secret.is_none() {
-                "; it got no credentials, which go only to the repository's own host and never to a fork's submodules"
+                "; no credentials were sent, because they go only to the repository's own host \
+                 and never to a fork's submodules"
             } else {
                 "; check the repository's `url` and `credentials`"
             };

@@ -42,7 +42,7 @@ pub async fn packages_come_from_the_engine_and_leave_nothing_else(bench: &Bench)
         &[
             "step 1 (tools, line 8 of the pipeline file)",
             "Unable to locate package no-such-package-at-all",
-            "for one that a step has added",
+            "an archive that a step added",
         ],
     )
 }

@@ -152,7 +152,8 @@ pub async fn a_moved_environment_and_a_foreign_module_are_warned_of(bench: &Benc
     contains(
         &done.log,
         &[
-            "6 warning: the virtual environment /opt/venv has a different path in stage other",
+            "6 warning: the virtual environment /opt/venv was created at another path in stage \
+             other",
             "6 warning: /opt/venv/fast.so was built on fedora, and may not load on alpine-3.20",
         ],
     )

@@ -730,7 +730,7 @@ impl<L: LogStore> RaftCore<L> {
     ) -> Result<Result<(ConfState, MemberTable), String>, CoreError> {
         let mut change = ConfChangeV2::default();
         if entry.get_entry_type() == EntryType::EntryConfChange {
-            return Ok(Err("no member ever wrote this kind".to_owned()));
+            return Ok(Err("unsupported entry type".to_owned()));
         } else if let Err(error) = change.merge_from_bytes(&entry.data) {
             return Ok(Err(error.to_string()));
         }

@@ -143,7 +143,7 @@ pub enum ReceiveError {
     #[error(transparent)]
     Stranger(PeerRejection),
     /// The driver has stopped; the sender must reconnect to its successor.
-    #[error("take a batch: this member is stopping")]
+    #[error("accept a batch: this member is stopping")]
     Stopped,
 }
 

@@ -58,7 +58,7 @@ pub fn sync_tree(path: &Path) -> Result<(), FileIoError> {
         let kind = match entry.file_type() {
             Ok(kind) => kind,
             Err(source) if source.kind() == io::ErrorKind::NotFound => continue,
-            Err(source) => return Err(io_error_at("look at", &entry.path())(source)),
+            Err(source) => return Err(io_error_at("inspect", &entry.path())(source)),
         };
         if kind.is_dir() {
             sync_tree(&entry.path())?;

@@ -273,7 +273,7 @@ pub fn check_fill(
     };
     let gap = gap.ok_or_else(|| foreign("nothing is missing here"))?;
     if first != gap.after.last + 1 || records.is_empty() || last > gap.until.last {
-        return Err(foreign("they are not what was requested"));
+        return Err(foreign("it is not the requested range"));
     }
     let reached = records
         .iter()

@@ -27,7 +27,7 @@ const CHECKS: [(&str, &str); 12] = [
         "user, PID and mount namespaces can be created",
     ),
     ("id map", "65,536 ids can be mapped"),
-    ("chown", "files can be given to mapped ids"),
+    ("chown", "mapped ids can own files"),
     ("network", "network namespaces can be created"),
     ("overlay", "overlays work on the data directory"),
     ("proc", "/proc can be mounted"),

@@ -74,7 +74,7 @@ impl SandboxBackend<'_> {
         }
         for (path, text) in &installation.texts {
             let place = inline_file_path(&answers, path).map_err(|why| {
-                AttemptError::failed(format!("{label}: `{path}` of its answers {why}"))
+                AttemptError::failed(format!("{label}: the answer file `{path}` {why}"))
             })?;
             let folder = place.parent().unwrap_or(&answers);
             fs::create_dir_all(folder).map_err(io)?;
@@ -105,11 +105,11 @@ fn inline_file_path(answers: &Utf8Path, path: &str) -> Result<Utf8PathBuf, &'sta
     let mut place = answers.to_owned();
     for part in Utf8Path::new(path).components() {
         let Utf8Component::Normal(part) = part else {
-            return Err("points outside their directory");
+            return Err("is outside the answer directory");
         };
         place.push(part);
         if place.is_symlink() {
-            return Err("is behind a link");
+            return Err("goes through a symbolic link");
         }
     }
     match place.is_dir() {

@@ -256,7 +256,11 @@ async fn with_similar(
         if !similar.is_empty() {
             details.push(format!("did you mean {}?", similar.join(" or ")));
         }
-        details.push("`packages` reads only the base's archives; for one that a step has added, call `apt-get install` in a `run` step".to_owned());
+        details.push(
+            "`packages` reads only the base's archives; to use an archive that a step \
+             added, call `apt-get install` in a `run` step"
+                .to_owned(),
+        );
     }
     AttemptError::Failed { reason, details }
 }

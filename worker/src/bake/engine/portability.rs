@@ -31,7 +31,8 @@ impl SandboxBackend<'_> {
         let number = self.bake.label(at).number;
         if let Some(folder) = moved_environment(paths(), is_in_stage) {
             let text = format!(
-                "warning: the virtual environment /{folder} has a different path in stage {stage}, which its scripts refer to; create it at /{folder}"
+                "warning: the virtual environment /{folder} was created at another path in stage \
+                 {stage}, and its scripts still refer to that path; create it at /{folder}"
             );
             self.attempt.log.engine(number, text);
         }

@@ -159,7 +159,7 @@ impl InstanceReplacement<'_, '_> {
             let frame = match call.next().await? {
                 Some(GuestReply::Lines(frame)) => frame,
                 Some(GuestReply::End) => return Ok(()),
-                _ => return Err(GuestError::Protocol("no end of the log".to_owned())),
+                _ => return Err(GuestError::Protocol("the log is incomplete".to_owned())),
             };
             for mut line in frame {
                 // The daemon has masked the secrets of its own release.

@@ -35,7 +35,7 @@ pub(super) async fn check_selectors(
         let InstanceSelector { metric, label, .. } = selector;
         if !selector.is_pattern {
             warn(format!(
-                "`{label}=` matches only a batch of one instance; write `{label}=~`"
+                "`{label}=` matches only if the batch has a single instance; write `{label}=~`"
             ));
         }
         let values = format!("count by ({label}) (last_over_time({metric}[1d]))");

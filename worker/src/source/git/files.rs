@@ -100,7 +100,7 @@ impl CommitFetch<'_> {
             .filter(|(at, it)| it.is_ok() && !is_kept(**at));
         if let Some((place, _)) = plain.next() {
             let text = format!(
-                "warning: {} is a Git LFS pointer, and stays one because .gitattributes does not give it `filter=lfs`",
+                "warning: {} remains a Git LFS pointer, because .gitattributes does not set `filter=lfs` for it",
                 files[*place].path
             );
             self.attempt.log.engine(0, text);

@@ -203,7 +203,7 @@ impl CommitFetch<'_> {
         let login = self.listed_login(&url)?;
         let egress = self.git.start_egress_filter().map_err(|err| {
             let name = redact_urls(url.as_str());
-            ObjectFailure::retryable(format!("the filter for {name} cannot be opened: {err}"))
+            ObjectFailure::retryable(format!("cannot start the egress filter for {name}: {err}"))
         })?;
         let mut server = HttpServer::own(url, login);
         server.egress = Some(egress);

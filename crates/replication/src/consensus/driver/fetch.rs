@@ -122,7 +122,7 @@ impl<R: StateRoot> SnapshotFetcher<R> {
             .map_err(|source| format_error_chain(&disk::io_error_at("open", path)(source)))?;
         let mut length = file
             .metadata()
-            .map_err(|source| format_error_chain(&disk::io_error_at("look at", path)(source)))?
+            .map_err(|source| format_error_chain(&disk::io_error_at("inspect", path)(source)))?
             .len();
         if length > 0 {
             add_to_counter(&self.counters.snapshots_resumed, 1);

@@ -83,7 +83,10 @@ fn is_path_error(err: &SandboxError) -> bool {
 /// Describes a program that found no service, in one sentence.
 pub(super) fn describe_missing_service(missed: &MissingService) -> String {
     format!(
-        "`{}` needs {}, which is not running; start it with `systemctl start` in a step with `machine: true` or with `service NAME start` in any other step, do this at the first boot (a unit), or bake in a VM (`engine: azure-vm`); if the step works without it, list it in the variable {}",
+        "`{}` needs {}, which is not running; start it with `systemctl start` in a step with \
+         `machine: true` or with `service NAME start` in any other step, run the command from a \
+         unit at first boot, or bake in a VM (`engine: azure-vm`); if the step works without it, \
+         list it in the variable {}",
         missed.program,
         missed.service,
         oast_sandbox::OPTIONAL_SERVICES

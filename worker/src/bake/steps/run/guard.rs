@@ -224,7 +224,7 @@ fn describe_unsupported(command: &str, is_machine: bool) -> String {
         true => {
             "this step ran with stand-ins, which do not implement it; use an image with systemd and `sudo`, and a worker that can boot it (`oast doctor` shows what a worker lacks)"
         }
-        false => "a plain step does not boot; set `machine: true`",
+        false => "a plain step does not boot one; set `machine: true`",
     };
     format!(
         "`{command}` needs a booted system, and {way}, bake with `engine: azure-vm`, or list `systemd` in the variable {OPTIONAL_SERVICES}"

@@ -79,7 +79,7 @@ impl StepUpper {
                 .map(|name| format!("/{name}"))
                 .collect();
             let warning = format!(
-                "warning: {} hard-linked files of earlier steps are now separate from their other names, such as {}; to keep large files linked, change them in the step that links them",
+                "warning: {} hard-linked files from earlier steps have become separate copies, such as {}; to keep large files linked, change them in the step that links them",
                 separated.len(),
                 names.join(", ")
             );

@@ -100,8 +100,8 @@ impl LfsClient<'_> {
         };
         if let Some((filter, _)) = &server.egress {
             let filter = ProxyServer::parse(filter);
-            let filter =
-                filter.map_err(|err| ObjectFailure::retryable(format!("the filter: {err}")))?;
+            let filter = filter
+                .map_err(|err| ObjectFailure::retryable(format!("use the egress filter: {err}")))?;
             options.proxies = ProxySettings::always(filter);
         }
         let client = BlockingHttpClient::new(options, cancel);
