@@ -350,7 +350,11 @@ impl CoordinatorConfig {
         if self.tls.is_some() && self.store.is_none() && is_shared && !is_accepted {
             let store_display = self.store_dir.display();
             advice.push(format!(
-                "Hosted repositories, secrets or the signing key are in {store_display}, which workers that share the store can read. Stop the members, run `oast operator move-private --config FILE --to FOLDER` on one of them, and set `private_dir` on each, with no `git_dir` or `secrets_dir` in the store. Where no worker shares the store, set it to {store_display}."
+                "Hosted repositories, secrets or the signing key are in {store_display}, which \
+                 workers that share the store can read. Stop the members, run `oast operator \
+                 move-private --config FILE --to FOLDER` on one of them, and set `private_dir` on \
+                 each, with no `git_dir` or `secrets_dir` in the store. If no worker shares the \
+                 store, set `private_dir` to {store_display}."
             ));
         }
         advice.extend(self.sign_in.iter().flat_map(OidcConfig::advice));

@@ -369,7 +369,7 @@ impl SecretStore {
         // Nothing reads the file any more, so a directory that hangs must not delay the caller.
         let background = async move {
             if let Err(error) = removing.await {
-                warn!(error = %error_chain(&error), "The old file of a deleted secret remains.");
+                warn!(error = %error_chain(&error), "Failed to remove a deleted secret's file.");
             }
         };
         self.tasks

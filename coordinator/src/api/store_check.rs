@@ -206,7 +206,7 @@ fn fleet_findings(
             findings.push(StoreCheckFinding {
                 kind: "fleet".to_owned(),
                 name: name.to_string(),
-                problem: format!("it {verb} {version}, from which new instances may fail to start"),
+                problem: format!("it {verb} {version}, so new instances may fail to start"),
                 fix: format!("repair {version}, or roll out another version"),
                 ..StoreCheckFinding::default()
             });

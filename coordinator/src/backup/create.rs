@@ -93,7 +93,7 @@ pub fn create(
         let mut index = source.plan(&state)?;
         if options.state_only && index.account.is_none() {
             return Err(FarmBackupError::Refused(
-                "a backup of only the state relies on a storage account, and this farm's store is a folder: make a complete backup".to_owned(),
+                "a state-only backup requires a storage account, but this farm's store is a folder: make a complete backup".to_owned(),
             ));
         }
         index.state_only = options.state_only;

@@ -382,7 +382,7 @@ impl WritableBackups {
             let unknown = |err: FarmBackupError| {
                 let (cause, folder) = (error_chain(&err), directory.folder(&id));
                 FarmBackupError::Refused(format!(
-                    "no backup is removed until you repair or delete {}: {cause}",
+                    "backups cannot be pruned until you repair or delete {}: {cause}",
                     folder.display()
                 ))
             };

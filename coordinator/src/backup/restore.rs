@@ -124,7 +124,8 @@ impl BackupRestore {
         let has_store_id = has_id(&*store, &index.store_id)?;
         if let (Some(url), false) = (&summary.relies_on, has_store_id) {
             return Err(Refused(format!(
-                "the backup holds only the state and relies on {url}, and {} is not that store or a copy of it: set `store` to it",
+                "the backup holds only the state and relies on {url}, but {} is neither that \
+                 store nor a copy of it: correct `store`",
                 store.location()
             )));
         }
@@ -440,7 +441,7 @@ fn own_id(
         let own = config.advertise.as_deref().unwrap_or("HOST:PORT");
         Refused(match members.is_empty() {
             true => format!(
-                "the configuration has `join`, so it does not name the new cluster: pass --members, with this member's `advertise` among them, as in --members 1={own}"
+                "the configuration has `join`, so it does not list the members: pass --members, with this member's `advertise` among them, as in --members 1={own}"
             ),
             false => format!(
                 "--members lacks this member's `advertise`, {own}: list the members' internal addresses, not those of their API"

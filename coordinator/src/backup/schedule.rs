@@ -180,7 +180,7 @@ impl MemberSource {
         }
         if let Some(log) = made.newly_lost_logs.first() {
             return Err(FarmBackupError::Refused(format!(
-                "backup {} is saved without {} logs that the farm has lost, such as {}",
+                "backup {} was saved without {} logs that the farm has lost, such as {}",
                 summary.id,
                 made.newly_lost_logs.len(),
                 log.path

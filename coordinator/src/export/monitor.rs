@@ -36,7 +36,8 @@ pub(super) async fn run(
             match before.get(target) {
                 None if !configured.contains(target) => warn!(
                     destination,
-                    "The farm has an export that this leader's `[export]` lacks. Add its keys, or run `oast operator export forget`."
+                    "One of the farm's exports is missing from this leader's `[export]`. \
+                     Configure it, or run `oast operator export forget`."
                 ),
                 Some(before) if export.pruned > before.pruned => {
                     let count = export.pruned - before.pruned;

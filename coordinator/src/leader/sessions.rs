@@ -144,7 +144,7 @@ impl Workers for WorkerService {
     ) -> Result<Response<wire::ReserveCallResponse>, Status> {
         peer_auth::identify_worker(&self.leader.farm, &request)?;
         let params = request.into_inner();
-        let unreadable = |_| Status::invalid_argument("a limit cannot be read");
+        let unreadable = |_| Status::invalid_argument("a rate limit is malformed");
         let limits = params.limits.iter().map(|limit| RateLimit::unpack(limit));
         let limits: Vec<RateLimit> = limits.collect::<Result<_, _>>().map_err(unreadable)?;
         let feedback = params

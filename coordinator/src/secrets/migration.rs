@@ -259,7 +259,7 @@ impl SecretStore {
     /// Encrypts a secret's plain-text file, if it has one. Blocks.
     fn seal_file(&self, team: &TeamName, name: &SecretName) {
         if let Err(error) = self.folder.seal(team, name) {
-            warn!(error = %error_chain(&error), "A secret's file stays unencrypted.");
+            warn!(error = %error_chain(&error), "Failed to encrypt a secret's file.");
         }
     }
 

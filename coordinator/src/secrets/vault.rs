@@ -171,7 +171,7 @@ async fn prune_statuses(
                 status,
             };
             if let Err(error) = secrets.maintain(removal).await {
-                debug!(%error, "The status of a removed key vault remains.");
+                debug!(%error, "Failed to clear a removed key vault's status.");
             }
         }
     }
@@ -244,7 +244,7 @@ impl VaultSync {
                 skipped.extend(self.mirror_fleets(of_fleets, now).await);
                 for (secret, why) in &skipped {
                     if self.skipped.get(secret) != Some(why) {
-                        warn!(%vault, %secret, %why, "A secret of a key vault is not mirrored.");
+                        warn!(%vault, %secret, %why, "A key vault secret is not mirrored.");
                     }
                 }
                 self.skipped = skipped;

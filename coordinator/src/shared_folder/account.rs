@@ -153,7 +153,10 @@ pub(crate) fn verify_account(
         Some(owner) => format!(
             "the cluster {owner} owns it, and this is the cluster {cluster}; if this one replaces it, run `oast operator store take-over`"
         ),
-        None => "no cluster owns it; finish the restore that fills it, or run `oast operator store take-over`".to_owned(),
+        None => {
+            "no cluster owns it; finish restoring into it, or run `oast operator store take-over`"
+                .to_owned()
+        }
     };
     let url = backend.location();
     Err(FolderFault::of_account(FolderState::Foreign, &url, &advice))

@@ -102,7 +102,7 @@ impl PageAction {
         match self {
             PageAction::CancelRun => "Stops the run. Finished steps are kept for the next one.",
             PageAction::PermitRun => {
-                "Runs this commit from a fork on the farm's workers, without secrets. Review its \
+                "Runs this fork's commit on the farm's workers, without secrets. Review its \
                  changes first."
             }
             PageAction::RetryRun => {

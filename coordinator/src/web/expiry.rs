@@ -38,7 +38,10 @@ pub(super) fn expiry_section(expiry: &v1::Expiry) -> Markup {
                 } } }
             }
         } @else if !expiry.image.is_empty() {
-            p.quiet { "All versions are kept. " code { "publish.keep" } " in the pipeline limits them." }
+            p.quiet {
+                "All versions are kept. Set " code { "publish.keep" }
+                " in the pipeline to limit them."
+            }
         }
         @if !expiry.removals.is_empty() {
             h2 { "Deleted, but still in the gallery" }

@@ -149,7 +149,7 @@ impl WebhookState {
             match self.scan_all(repository, timing).await {
                 Some(Ok(began)) => runs.extend(began),
                 _ if !runs.is_empty() => {}
-                None => return Ok(started_nothing("the scan continues")),
+                None => return Ok(started_nothing("the scan is still running")),
                 Some(Err(PollFailure::Remote(why))) => {
                     let why = format!("the scan failed and will be repeated: {why}");
                     return Ok(started_nothing(why));

@@ -302,7 +302,7 @@ fn backend_error(action: &'static str, place: String, problem: &AzureError) -> B
     // An emulator answers so if the URL names no container.
     if problem.status == Some(400) && problem.has_code(ours::NO_CODE) {
         let cause = "the server rejected the request (400) without a reason; check that the URL \
-             ends with the container, for an emulator as in http://127.0.0.1:PORT/ACCOUNT/CONTAINER";
+             ends with the container (for an emulator: http://127.0.0.1:PORT/ACCOUNT/CONTAINER)";
         return BackendError::new(BackendErrorKind::Other, action, place, cause);
     }
     let (kind, fix) = match RequestOutcome::of(problem) {

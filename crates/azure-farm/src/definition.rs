@@ -148,7 +148,7 @@ pub(crate) fn definition_conflict(
             _ => "",
         };
         Some(format!(
-            "the gallery defines `{image}` with the {what} {old}, and this image has {new}: \
+            "the gallery defines `{image}` with the {what} {old}, but this image has {new}: \
              change `{key}` or `publish.image`{or_delete}"
         ))
     })

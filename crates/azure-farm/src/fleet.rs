@@ -520,7 +520,7 @@ impl FleetProvider for AzureProvider {
                 // The set was written concurrently, perhaps with the same settings.
                 Err(error) if matches!(error.kind, ErrorKind::Conflict { .. }) => {
                     reason = format!(
-                        "it keeps changing, or another owner has a set of that name: {}",
+                        "it keeps changing, or someone else owns a set with that name: {}",
                         error.reason
                     );
                 }

@@ -466,7 +466,8 @@ impl PublishJob<'_> {
         }
         if self.region != self.copies.region {
             let why = format!(
-                "the copy in {} must be tested by a worker with that `azure.region`, but this worker's is {}",
+                "the copy in {} must be tested by a worker in that region, but this worker's \
+                 `azure.region` is {}",
                 self.region, self.copies.region
             );
             return Err(AttemptError::errored(why));

@@ -90,7 +90,8 @@ impl StoreMonitor {
             }
             // Until the ledger has it, members may disagree, and pushes would go to `git_dir`.
             (Some(url), None) => {
-                let advice = "the ledger does not have it yet; try again, or see `oast operator store status`";
+                let advice = "the ledger has not recorded it yet; try again, or see `oast \
+                              operator store status`";
                 let fault = FolderFault::of_account(FolderState::Unrecorded, url, advice);
                 store.set_refusal(Some(fault.clone()));
                 git.set_refusal(Some(fault));

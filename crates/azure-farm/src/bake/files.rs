@@ -230,6 +230,6 @@ impl VmBackend<'_> {
         let archive = archive.into_inner();
         archive
             .map(Some)
-            .map_err(|err| AttemptError::errored(format!("pack files of the commit: {err}")))
+            .map_err(|err| AttemptError::errored(format!("pack the commit's files: {err}")))
     }
 }

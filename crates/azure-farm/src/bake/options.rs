@@ -116,7 +116,7 @@ impl AzureBaker {
     ) -> Result<Vec<String>, AttemptError> {
         let planned = PlannedResources {
             key: "bake.azure",
-            size_key: "`sizes` in the `[azure]` table of the workers",
+            size_key: "`sizes` in the workers' `[azure]` table",
             tagged: &[("virtualMachines", &self.options.vm.tags)],
             region: &self.region,
             sizes: &self.settings.sizes,
@@ -222,7 +222,7 @@ impl AzureBaker {
         if vm.disk_encryption_set.is_some() && !own.eq_ignore_ascii_case(other) {
             return Err(AttemptError::failed(
                 "a gallery in another subscription cannot accept an encrypted disk: remove \
-                 `bake.azure.diskEncryptionSet`, or change `azure.gallery` of the workers",
+                 `bake.azure.diskEncryptionSet`, or change the workers' `azure.gallery`",
             ));
         }
         let result = ImageTraits {

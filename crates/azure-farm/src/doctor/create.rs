@@ -248,7 +248,7 @@ impl CreateCheck {
         )?;
         if !self.may_clean_up(&azure).await? {
             let fix = format!("add {DELETE_DEFINITION} to the identity's role");
-            let reason = "the identity could not delete the images, so nothing was created";
+            let reason = "the identity may not delete images, so nothing was created";
             return Ok(vec![new_finding(
                 "cleanup",
                 PreflightOutcome::Failed,
@@ -292,7 +292,7 @@ impl CreateCheck {
                 None,
             ));
         }
-        progress("Deleting the resources of the check");
+        progress("Deleting the check's resources");
         run.findings.push(cleanup.run(&process.clock).await);
         Ok(run.findings)
     }

@@ -103,8 +103,8 @@ fn is_lasting(error: &ProviderError) -> bool {
 fn kind_problem(kind: &str, os: Option<OsFamily>) -> Option<&'static str> {
     match (kind.to_ascii_lowercase().as_str(), os) {
         ("direct", _) => Some("is for `oast ship`, not for agents"),
-        ("linux", Some(OsFamily::Windows)) => Some("is for Linux, and the image is Windows"),
-        ("windows", Some(OsFamily::Linux)) => Some("is for Windows, and the image is Linux"),
+        ("linux", Some(OsFamily::Windows)) => Some("is for Linux, but the image runs Windows"),
+        ("windows", Some(OsFamily::Linux)) => Some("is for Windows, but the image runs Linux"),
         _ => None,
     }
 }
@@ -146,7 +146,7 @@ impl ProviderInner {
         };
         match problem {
             Some(problem) => Err(desired_set.permanent_error(format!(
-                "the rule {rule} {problem}: set `azure.logs.rule` to a rule for agents that workers may read"
+                "the rule {rule} {problem}: set `azure.logs.rule` to an agent rule that the workers can read"
             ))),
             None => Ok(()),
         }

@@ -270,7 +270,8 @@ impl FleetProvider for FleetRouter {
         let Some((group, set)) = self.adopted(&spec.name).await? else {
             return Err(permanent_error(
                 &spec.name,
-                "no scale set is adopted for it: run `oast fleet adopt`, and check the worker's `azure.adopt_groups`",
+                "no scale set has been adopted for it: run `oast fleet adopt`, and check the \
+                 worker's `azure.adopt_groups`",
             ));
         };
         if set.tags.get(TEAM) != spec.tags.get("team") {

@@ -88,7 +88,8 @@ impl UserData {
             Ok("") => NO_TEXT,
             Ok(own) => own,
             Err(_) => {
-                let reason = "the set's user data is binary, so the farm cannot add its line: store it uncompressed, or as custom data";
+                let reason = "the set's user data is binary, so the farm cannot add its own line \
+                              to it: store it uncompressed, or as custom data";
                 return Err(refuse(reason.to_owned()));
             }
         };

@@ -92,7 +92,7 @@ impl VmModel {
                 return None;
             };
         Some(format!(
-            "the Uniform set has the {what} {own}, and the image has {needed}: publish an image \
+            "the Uniform set has the {what} {own}, but the image has {needed}: publish an image \
              with a matching `bake.azure.{key}`, or use a new set (another name in `sets`)"
         ))
     }

@@ -219,7 +219,7 @@ async fn a_rule_that_cannot_work_is_refused_before_anything_is_created() {
         ),
         (
             rule(&site, "events", Some("Windows")).await,
-            "the image is Linux",
+            "the image runs Linux",
         ),
     ] {
         let set = set(&site, Flexible, Some(&rule));

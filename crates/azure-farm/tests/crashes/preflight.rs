@@ -62,7 +62,7 @@ async fn a_bake_that_azure_would_reject_fails_before_its_first_step() {
     })
     .await;
     fails(
-        "architecture Arm64: change `sizes` in the `[azure]`",
+        "architecture Arm64: change `sizes` in the workers' `[azure]`",
         |asked| {
             (asked.bake.engine, asked.bake.arch) = (BakeEngine::Disk, Arch::Arm64);
             asked.publish.boot_test = true;
@@ -70,7 +70,7 @@ async fn a_bake_that_azure_would_reject_fails_before_its_first_step() {
     )
     .await;
     fails("`bake.arch`", |asked| asked.bake.arch = Arch::Arm64).await;
-    fails("generation V2, and this image has V1", |asked| {
+    fails("generation V2, but this image has V1", |asked| {
         base(asked, OsFamily::Linux, "12", &[]);
         asked.image = "web".to_owned();
     })

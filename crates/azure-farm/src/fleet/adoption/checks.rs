@@ -167,7 +167,7 @@ pub(super) fn check_adoption(
         }
     }
     plan.warnings.extend([
-        "The first rollout cannot roll back, because the current image is not a version of the farm.",
+        "The first rollout cannot roll back, because the current image was not built by the farm.",
         "The fleet's `count` determines the capacity. Remove autoscale settings from the set.",
     ].map(str::to_owned));
     match mode {
@@ -266,7 +266,8 @@ fn security_groups(interface: &Value, fleet: &AzureInstances, plan: &mut Adoptio
     let addresses = array_at(interface, "/properties/ipConfigurations").iter();
     for group in addresses.flat_map(|one| array_at(one, "/properties/applicationSecurityGroups")) {
         plan.block(format!(
-            "new VMs would not be in the application security group {}: write its rules for the subnet's addresses, and remove the VMs from it",
+            "new VMs would not be in the application security group {}: rewrite its rules to use \
+             the subnet's addresses, and remove the VMs from it",
             str_at(group, "/id")
         ));
     }

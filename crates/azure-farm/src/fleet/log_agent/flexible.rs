@@ -188,7 +188,7 @@ impl FlexibleSet<'_> {
             return Ok(());
         }
         if result != READY {
-            warn!(machine = %machine.name, problem = result, "An instance sends no logs.");
+            warn!(machine = %machine.name, problem = result, "An instance is not sending logs.");
         }
         self.update_interface(set, machine, |interface| {
             interface.set_tag(RESULT_TAG, &tag)
