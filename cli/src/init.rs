@@ -225,7 +225,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
         (
             SCHEMA_IGNORE_FILE,
             "*\n".to_owned(),
-            "`*` in it keeps the schemas out of commits",
+            "add `*` to it to keep the schemas out of commits",
         ),
         (
             PIPELINE_SCHEMA,
@@ -240,20 +240,20 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
         (
             ".vscode/settings.json",
             editor::settings_json(),
-            "`yaml.schemas` in it can name .oast/schema/*.v1.json",
+            "add .oast/schema/*.v1.json to its `yaml.schemas`",
         ),
         (
             ".vscode/extensions.json",
             editor::extensions_json(),
-            "redhat.vscode-yaml completes and checks the files",
+            "add redhat.vscode-yaml for completion and validation",
         ),
         (
             ".vscode/tasks.json",
             editor::tasks_json(&draft.run_arguments),
-            "`oast validate -o compact` finds the problems",
+            "add a task that runs `oast validate -o compact`",
         ),
     ];
-    let hint = "it must declare the fleet in the pipeline's `rollout`";
+    let hint = "it must declare the fleet that the pipeline's `rollout` names";
     files.extend(draft.farm.map(|farm| (FARM_PATH, farm, hint)));
     // Write the pipeline last, so that if it exists, every file that it refers to exists too.
     files.push((PIPELINE_PATH, draft.pipeline, "it already exists"));

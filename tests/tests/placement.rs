@@ -37,7 +37,7 @@ async fn a_team_stays_in_its_region_and_its_usage_outlasts_the_leader() -> Resul
         ensure!(done.code == 0, "{done:?}");
         Ok(format!("{}{}", done.out, done.err))
     };
-    let warning = "no worker for that team has met";
+    let warning = "none of the team's workers matches";
     let said = notes(&farm, &team(""))?;
     ensure!(said.contains(warning), "{said}");
     let set = ["secret", "set", "key", "--team", "demo"];

@@ -147,7 +147,7 @@ fn verify_audit_log(
             .is_some_and(|text| text.trim().is_empty())
     }) {
         let message = format!(
-            "the export {} has no records, so it proves nothing",
+            "the export {} has no records, so there is nothing to compare",
             path.display()
         );
         let hint =

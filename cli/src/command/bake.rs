@@ -48,7 +48,9 @@ enum BakeCommand {
     },
     /// Open a shell in the image as it was before the step that failed
     #[command(
-        after_help = "The shell runs on any worker while the layers are stored. Changes are discarded; output is saved with the run's logs.\nIt has the step's variables, directory, user and network, but no secrets or cached directories."
+        after_help = "The shell can run on any worker, as long as the layers are in the store. \
+            Changes are discarded; output is saved with the run's logs.\nIt has the step's \
+            variables, directory, user and network, but no secrets or cached directories."
     )]
     Shell {
         /// Run ID, such as r-42

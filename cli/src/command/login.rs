@@ -120,7 +120,7 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
             .hint("add `env: { SYSTEM_ACCESSTOKEN: $(System.AccessToken) }` to the step")
     } else if choice.service_connection.is_some() {
         denied("--service-connection works only in an Azure Pipelines job")
-            .hint("its agent sets SYSTEM_OIDCREQUESTURI")
+            .hint("it needs SYSTEM_OIDCREQUESTURI, which the pipeline agent sets")
     } else if job::is_ci(&process_env) {
         denied("this CI job has no identity token")
             .hint("GitHub: `permissions: { id-token: write }`; GitLab: `id_tokens` with OAST_ID_TOKEN; to sign in as a user: --person")
@@ -148,7 +148,8 @@ async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedI
     if !login.is_device_code() {
         if was_refused {
             print_note(
-                "The provider offers no device code, so the browser must reach this machine.",
+                "The provider does not support device codes, so the browser must reach this \
+                 machine.",
             );
         }
         return login.finish(client).await;

@@ -310,7 +310,8 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
             _ => return Ok(()),
         };
         let hint = format!(
-            "`oast fleet show {name}` shows the reason; `oast resource release fleet {name}` abandons them"
+            "`oast fleet show {name}` shows the reason; `oast resource release fleet {name}` \
+             abandons the scale sets"
         );
         if SystemClock.monotonic() >= deadline {
             let message = format!("the scale sets of fleet {} still exist", fleet.name);

@@ -268,7 +268,7 @@ async fn delete_secret(
     let owner = SecretOwner::find(connect, &client, fleet).await?;
     let risk = fleet.map_or(
         "",
-        |_| " Earlier releases that use it cannot be restored without it.",
+        |_| " Earlier releases that use it can then no longer be restored.",
     );
     if !confirm_action(&format!("Delete secret {name} of {owner}?{risk}"), yes)? {
         return Ok(DECLINED);

@@ -98,7 +98,7 @@ pub(super) fn detect_recipe(
         };
         if detected_recipe.is_some() {
             advice.push(format!(
-                "Note: {marker} was not used; {option} builds from it."
+                "Note: {marker} was not used; to build from it, pass {option}."
             ));
             continue;
         }

@@ -235,7 +235,10 @@ fn timing_line(what: &str, measured: Option<Duration>, target: f64) -> ReportLin
 
 fn failed_requests_line(push: &str, counts: &LoadCounts) -> ReportLine {
     ReportLine {
-        what: format!("{push}: failed requests of {}", counts.good + counts.failed),
+        what: format!(
+            "{push}: failed requests out of {}",
+            counts.good + counts.failed
+        ),
         measured: counts.failed.to_string(),
         target: "0".into(),
         good: Some(counts.failed == 0),
@@ -290,7 +293,7 @@ mod tests {
         assert!(!report.passed());
         assert_eq!(
             report.verdict(),
-            "The demo failed:\n  Push 3: failed requests of 1: 1, expected 0\n  \
+            "The demo failed:\n  Push 3: failed requests out of 1: 1, expected 0\n  \
              Failed request: status 502"
         );
     }

@@ -303,7 +303,7 @@ impl Images for ApiService {
                     params.version
                 ),
                 document => format!(
-                    "{} was baked before versions had a document `{document}`; bake it again",
+                    "{} was baked before Oast recorded the `{document}` document; bake it again",
                     params.version
                 ),
             };

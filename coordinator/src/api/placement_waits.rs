@@ -64,7 +64,8 @@ pub(super) fn placement_note(view: &Ledger, team: &TeamSpec) -> Option<String> {
     });
     (!is_met).then(|| {
         format!(
-            "The placement of team {} requires {rule}, which no worker for that team has met so far. Its tasks wait until one does, including rollbacks and repairs.",
+            "The placement of team {} requires {rule}, but none of the team's workers matches \
+             yet. Its tasks, including rollbacks and repairs, wait until one does.",
             team.name
         )
     })

@@ -146,8 +146,8 @@ pub(super) fn settings_notes(
             "Running instances keep their old `local`. To update them: oast fleet restart {name}"
         ));
         notes.push(
-            "`local` is not part of a release, so a rollback keeps the new one. It must also work \
-             with the current release."
+            "`local` is not part of a release, so a rollback keeps the new value, which must also \
+             work with the current release."
                 .to_owned(),
         );
     }

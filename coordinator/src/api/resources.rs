@@ -537,7 +537,9 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));
     let lenient = lenient.map(|fleet| {
         format!(
-            "The requester of a rollout of fleet {} may approve it, because its last pipeline allows that. Without `allowRequester: true`, this ends when the pipeline runs again.",
+            "The requester of a rollout of fleet {} may approve it, because its last pipeline \
+             allows that. This stops with the pipeline's next run, unless you set \
+             `allowRequester: true`.",
             fleet.spec.name
         )
     });

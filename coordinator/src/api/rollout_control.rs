@@ -156,7 +156,7 @@ impl ApiService {
         let back = fleet.is_way_back(&version, &settings, now);
         let plan =
             forecast(&preview, &observation, &settings.to.of(&version), back).map_err(|why| {
-                let message = format!("this rollout could not finish: {why}");
+                let message = format!("this rollout would be unable to finish: {why}");
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             })?;
         let plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
@@ -250,7 +250,9 @@ fn start_blocker(
     }
     if fleet.barred.contains(version) && !again {
         let by = before.map_or_else(|| "ROLLOUT".to_owned(), |before| before.to_string());
-        return format!("{version} was rolled back here: `oast rollout retry {by}` tries it again");
+        return format!(
+            "{version} was rolled back in this fleet: `oast rollout retry {by}` tries it again"
+        );
     }
     if let Some(open) = &fleet.active {
         return format!("rollout {open} is in progress");

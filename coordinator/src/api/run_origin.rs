@@ -119,7 +119,7 @@ impl ApiService {
         .await;
         let tags = tags.unwrap_or_else(|_| Err("no response in time".to_owned()));
         let mut tags = tags.map_err(|why| {
-            let message = format!("list the tags of repository `{name}`: {why}");
+            let message = format!("cannot list the tags of repository `{name}`: {why}");
             status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
         let tag_target = tags.remove(tag);

@@ -559,7 +559,9 @@ where
 /// The request id, if the caller sent one.
 pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
     if text.len() > REQUEST_ID_MAX || text.chars().any(char::is_control) {
-        let message = format!("a request ID can have at most {REQUEST_ID_MAX} plain characters");
+        let message = format!(
+            "a request ID can have at most {REQUEST_ID_MAX} bytes and no control characters"
+        );
         return Err(status::invalid_field("request_id", message));
     }
     Ok(Some(text.to_owned()).filter(|text| !text.is_empty()))

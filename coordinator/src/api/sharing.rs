@@ -85,7 +85,8 @@ pub(super) fn refuse_guest(view: &Ledger, text: &str, caller: &ApiCaller) -> Res
     };
     caller.aim_at("image", &image.name, &image.team);
     let message = format!(
-        "image `{}` is shared read-only: other teams can list, inspect and export it, and name it in `from` and `copy`; ask team `{}` for anything else",
+        "image `{}` is shared read-only: other teams can list, inspect and export it, and name it \
+         in `from` and `copy`; for anything else, contact team `{}`",
         image.shared_name(),
         image.team
     );

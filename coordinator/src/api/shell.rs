@@ -39,7 +39,7 @@ impl ApiService {
         let Some(Input::Open(request)) = first.and_then(|first| first.input) else {
             return Err(status::invalid_field(
                 "input",
-                "a shell must begin with `open`",
+                "the first message must be `open`",
             ));
         };
         if let Some(leader) = self.leader_connection(&caller)? {
@@ -125,7 +125,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
         |message: String| status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message);
     let run = &record.run;
     let (Some(pipeline), Some(tree)) = (&run.pipeline, run.tree()) else {
-        return Err(wrong(format!("run {} has not read its pipeline", run.id)));
+        return Err(wrong(format!("run {} has not loaded its pipeline", run.id)));
     };
     let bake = record
         .tasks

@@ -136,7 +136,7 @@ impl Evidence {
         let (cli, account) = (farm.cli(), account.simulator());
         let create = || backup(&cli, "create", dir, &["--state-only"]);
         let made = create()?;
-        let has_repositories = made.out.contains("1, as part of the state");
+        let has_repositories = made.out.contains("1, included in the state");
         ensure!(made.code == 0 && has_repositories, "{made:?}");
         let verify = || backup(&cli, "verify", dir, &["--config", &config(farm, 1)]);
         let verified = verify()?;

@@ -56,7 +56,7 @@ pub(super) async fn plan_deletions(
             .await
             .map_err(|status| match status.code() {
                 tonic::Code::Unimplemented => CliError::failed("this farm is too old for --prune")
-                    .hint("upgrade its members, or apply without it and use `oast resource delete`")
+                    .hint("upgrade its members, or omit --prune and use `oast resource delete`")
                     .into(),
                 _ => anyhow::Error::new(status),
             })?;

@@ -82,7 +82,7 @@ fn render_revocation(revoked: &RevokeOutput) -> String {
     }
     let lists = [
         ("Versions with these layers", &revoked.versions),
-        ("Runs that rebuild them or have failed", &revoked.runs),
+        ("Affected runs (restarted or ended)", &revoked.runs),
     ];
     for (title, names) in lists {
         if !names.is_empty() {

@@ -9,7 +9,8 @@ use super::new_finding;
 use crate::client::FarmClient;
 
 const NAME: &str = "machine steps";
-const STAND_INS: &str = "they get stand-ins, which fail on services and most systemd commands";
+const STAND_INS: &str =
+    "they use stand-ins, which do not support services or most systemd commands";
 
 /// Checks a worker's configuration. `host` has the findings of the preflight.
 pub(super) fn of_worker(config: &WorkerConfig, host: &[PreflightFinding]) -> PreflightFinding {
@@ -27,7 +28,7 @@ pub(super) fn of_worker(config: &WorkerConfig, host: &[PreflightFinding]) -> Pre
         let detail = "they run in a booted system".to_owned();
         return new_finding(NAME, PreflightOutcome::Passed, detail, None);
     };
-    let detail = format!("{cause}, so {STAND_INS}; a worker that can boot is preferred");
+    let detail = format!("{cause}, so {STAND_INS}; the farm prefers workers that can boot images");
     new_finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
 }
 

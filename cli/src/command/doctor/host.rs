@@ -231,7 +231,8 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
             None,
         );
     }
-    let detail = format!("no member of this version on another host writes to {path_display}");
+    let detail =
+        format!("no other host runs a member of this version that writes to {path_display}");
     new_finding(
         name,
         PreflightOutcome::Failed,

@@ -81,8 +81,8 @@ pub async fn adopt_scale_set(args: &AdoptArgs, output: OutputArgs) -> anyhow::Re
     let [(name, fleet, set)] = &chosen[..] else {
         let names: Vec<String> = all.map(|(name, ..)| name).collect();
         return Err(
-            CliError::usage(format!("--set must name one set of {file}"))
-                .hint(format!("it has {}", names.join(", ")))
+            CliError::usage(format!("--set must name one scale set in {file}"))
+                .hint(format!("the file declares {}", names.join(", ")))
                 .into(),
         );
     };

@@ -209,8 +209,11 @@ async fn download_and_convert(
                 Utf8Path::from_path(&raw).context("the directory's name is not valid UTF-8")?;
             let disk = DiskReader::open(raw)?;
             let root = disk.root.as_ref();
-            let root =
-                root.map_err(|why| CliError::failed(format!("its root cannot be read: {why}")))?;
+            let root = root.map_err(|why| {
+                CliError::failed(format!(
+                    "the image's root file system cannot be read: {why}"
+                ))
+            })?;
             write_tar(root, io::BufWriter::new(&draft.file)).map_err(|err| match err {
                 TarExportError::Write(err) => failed(err),
                 err => err.into(),

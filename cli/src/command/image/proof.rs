@@ -109,7 +109,7 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
             let client = args.connect.client()?;
             let image_version = fetch_version_summary(&client, version).await?;
             if let Some(why) = super::export::revocation_message(&image_version) {
-                print_note(format!("{why}. The following only shows its origin."));
+                print_note(format!("{why}. Verification proves only its origin."));
             }
             let (key, own) = match keys {
                 Some(keys) => {

@@ -150,7 +150,7 @@ async fn save_backup(
         if let Err(status) = recorded.await {
             let why = status.message();
             print_note(format!(
-                "The backup is complete, but the farm's metrics will not show it: {why}"
+                "The backup is complete, but the farm's metrics will not reflect it: {why}"
             ));
         }
     }
@@ -166,7 +166,8 @@ async fn save_backup(
     }
     let hint = match backup.gaps.is_empty() {
         true => {
-            "a restore works without logs, so the backup counts as complete, and the next one in this directory does not report them again"
+            "a restore works without logs, so the backup counts as complete, and later backups in \
+             this directory will not report these logs again"
         }
         false => "`oast operator store check` shows how to repair or remove the affected records",
     };

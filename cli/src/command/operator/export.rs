@@ -109,7 +109,7 @@ async fn forget_export(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let question =
-        format!("Forget the export to {destination}? Its pending records will never be sent.");
+        format!("Remove the export to {destination}? Its pending records will never be sent.");
     if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }

@@ -203,7 +203,7 @@ async fn show_raft_status(
                     (true, true) => "in progress".to_owned(),
                     (true, false) => {
                         format!(
-                            "in progress from voters {}",
+                            "in progress (previous voters: {})",
                             format_member_ids(&raft_status.outgoing)
                         )
                     }

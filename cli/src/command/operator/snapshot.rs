@@ -303,7 +303,9 @@ fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<Process
             }
         }
         print_note(
-            "The artifact store and the key that decrypts secrets are not in the file; below cluster version 4, neither are the secrets. Never start a member of the old cluster again.",
+            "The file does not contain the artifact store or the key that decrypts secrets. \
+             Before cluster version 4, it does not contain the secrets either. Never start a \
+             member of the old cluster again.",
         );
     }
     Ok(ProcessExit::Ok)

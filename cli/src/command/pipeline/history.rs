@@ -66,7 +66,7 @@ fn render_history(history: &v1::PipelineHistory) -> String {
     if runs.is_empty() {
         return format!("No run of {source} has finished.\n");
     }
-    let mut text = format!("Runs of {source}, without rollouts and approvals:\n");
+    let mut text = format!("Runs of {source}, excluding rollouts and approvals:\n");
     let rows = runs.iter().map(|(timed, run)| {
         let steps = timed.cached_steps + timed.executed_steps;
         [

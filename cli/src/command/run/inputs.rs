@@ -39,7 +39,8 @@ pub(super) fn check_pipeline_inputs(
         if !tree.add_submodule(folder, &module)? {
             let message =
                 format!("{reader} needs {module}, which is a submodule that is not checked out");
-            let hint = "run `git submodule update --init --recursive`; a new one needs `git submodule add` first";
+            let hint = "run `git submodule update --init --recursive`; for a new submodule, run \
+                `git submodule add` first";
             return Err(CliError::failed(message).hint(hint).into());
         }
     }

@@ -335,7 +335,10 @@ impl TreeContents<'_> {
             .stdout(Stdio::piped())
             .spawn()
             .context("cannot run git")?;
-        let output = reading.stdout.take().context("git has no output")?;
+        let output = reading
+            .stdout
+            .take()
+            .context("cannot capture git's output")?;
         let mut output = BufReader::with_capacity(1 << 18, output);
         let mut pointers = Vec::new();
         for (place, blob, is_lfs) in blob_requests {

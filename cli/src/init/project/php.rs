@@ -105,7 +105,7 @@ pub(super) fn php_recipe(
         recipe.migrate = files.has("migrations").then(|| migrate.to_owned());
     }
     if files.has("package.json") && files.text("package.json").contains("\"build\"") {
-        let note = "the assets of package.json are not built; add a stage that builds them";
+        let note = "the assets in package.json are not built; add a stage that builds them";
         recipe.notes.push(note.to_owned());
     }
     Ok(recipe)

@@ -42,7 +42,7 @@ impl ApiService {
         let Some(Input::Open(mut request)) = first.and_then(|first| first.input) else {
             return Err(status::invalid_field(
                 "input",
-                "a command must begin with `open`",
+                "the first message must be `open`",
             ));
         };
         if let Some(leader) = self.leader_connection(caller)? {

@@ -148,7 +148,8 @@ fn check_units(units: &[String], services: &BTreeSet<&str>) -> Result<(), Status
     };
     let service_names: Vec<&str> = services.iter().copied().collect();
     let message = format!(
-        "`{unknown}` is not one of the services ({}); name another unit in full, such as ssh.service",
+        "`{unknown}` is not one of the services ({}); for any other unit, use its full name, such \
+         as ssh.service",
         service_names.join(", ")
     );
     Err(status::invalid_field("units", message))

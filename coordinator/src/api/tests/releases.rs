@@ -110,7 +110,7 @@ async fn a_change_of_local_says_when_it_applies_and_that_a_rollback_keeps_it() {
     let limited = format!("{}  local: {{ memory: 512MiB }}\n", fleet("info"));
     let notes = hold(&member, limited.clone()).await.settings_notes.concat();
     assert!(notes.contains("oast fleet restart web-prod"), "{notes}");
-    assert!(notes.contains("a rollback keeps the new one"), "{notes}");
+    assert!(notes.contains("a rollback keeps the new value"), "{notes}");
     let again = hold(&member, limited).await.settings_notes.concat();
     assert!(!again.contains("`local`"), "{again}");
 }

@@ -103,7 +103,7 @@ pub(super) fn print_backup(
         ("logs", files(summary.logs)),
     ];
     if let Some(number) = summary.repositories_in_ledger {
-        let text = format!("{number}, as part of the state and the artifacts");
+        let text = format!("{number}, included in the state and artifacts");
         lines.push(("repositories", text));
     } else if summary.repositories.files > 0 {
         lines.push(("repositories", files(summary.repositories)));

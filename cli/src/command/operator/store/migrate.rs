@@ -162,7 +162,7 @@ fn progress_line(status: &StoreMigrationStatus) -> String {
         "checking" => "Checking that every member can use the container.".to_owned(),
         "copying" if status.objects == 0 => "Counting the objects in the directory.".to_owned(),
         "copying" => format!("Copied and verified {}.", format_progress(status)),
-        "switching" => "Switching to the account.".to_owned(),
+        "switching" => "Switching to the storage account.".to_owned(),
         _ => "Switched. Members are releasing the directory.".to_owned(),
     }
 }
