@@ -127,7 +127,11 @@ pub fn validate_identity_config(
         validate_lifetime("sign_in.life", people.life, problems);
     }
     let few = workloads.len() <= WORKLOADS_MAX;
-    problems.require(few, "workloads", format!("at most {WORKLOADS_MAX}"));
+    problems.require(
+        few,
+        "workloads",
+        format!("must have at most {WORKLOADS_MAX} entries"),
+    );
     for (place, workload) in workloads.iter().enumerate() {
         let field = |name: &str| format!("workloads[{place}].{name}");
         let trusted = is_trusted(&workload.issuer);

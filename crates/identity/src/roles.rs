@@ -134,7 +134,8 @@ impl OidcConfig {
             ListedKind::Group => ("group", USER),
         };
         Some(format!(
-            "`{entry}` in `sign_in.{key}` means a {is}; otherwise an administrator must write `{other_prefix}{entry}`"
+            "`{entry}` in `sign_in.{key}` is treated as a {is}; to change that, an administrator \
+             must write `{other_prefix}{entry}`"
         ))
     }
 }

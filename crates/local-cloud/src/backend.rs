@@ -149,7 +149,7 @@ impl PoolBackend {
         let Some(target) = target else {
             return Err(io::Error::new(
                 io::ErrorKind::ConnectionRefused,
-                "no boot is running",
+                "the instance is not running",
             ));
         };
         target.dial.dial(port.unwrap_or(target.port)).await

@@ -614,7 +614,7 @@ impl LocalCloud {
                     if set.instances.len() >= spec::INSTANCES_MAX {
                         let max = spec::INSTANCES_MAX;
                         return Err(CloudError::Quota(format!(
-                            "set {} has {max} instances",
+                            "set {} has reached the limit of {max} instances",
                             call.set
                         )));
                     }

@@ -215,7 +215,10 @@ impl LocalSetSpec {
             ));
         }
         if self.tags.len() > TAGS_MAX {
-            return Err(InvalidSpec::new("tags", format!("more than {TAGS_MAX}")));
+            return Err(InvalidSpec::new(
+                "tags",
+                format!("must have at most {TAGS_MAX} entries"),
+            ));
         }
         self.health.validate()?;
         self.model.as_ref().map_or(Ok(()), InstanceImage::validate)

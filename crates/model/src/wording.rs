@@ -130,10 +130,6 @@ const PHRASES: &[(&str, &str)] = &[
         ": choose another address",
     ),
     (
-        " holds from its next rollout on",
-        " takes effect with its next rollout",
-    ),
-    (
         ": let some in again that no longer exist",
         ": readmit those that no longer exist",
     ),

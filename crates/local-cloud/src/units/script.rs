@@ -73,9 +73,9 @@ impl StartupPlan {
         out.push_str("while :; do sleep 3600 & wait $!; done\n");
         if out.len() > SCRIPT_MAX {
             return Err(UnsupportedUnit {
-                unit: "all units together".to_owned(),
-                directive: "their number".to_owned(),
-                why: format!("make a script of more than {SCRIPT_MAX} bytes"),
+                unit: "(all)".to_owned(),
+                directive: "the startup script".to_owned(),
+                why: format!("would exceed {SCRIPT_MAX} bytes"),
             });
         }
         Ok(out)

@@ -97,7 +97,9 @@ impl FleetDemand {
             .filter(|view| view.available())
             .count();
         if (instances as usize) < serving {
-            self.lacks(format!("{instances} of {serving} instances are measured"));
+            self.lacks(format!(
+                "only {instances} of {serving} instances report their CPU usage"
+            ));
         }
     }
 

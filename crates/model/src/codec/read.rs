@@ -34,7 +34,7 @@ pub enum ValueReadError {
     #[error("unexpected MessagePack marker {0:?}")]
     Marker(Marker),
     /// A list or map has more entries than the type.
-    #[error("{left} of {length} entries are too many")]
+    #[error("{left} of {length} entries were not expected")]
     Length {
         /// The total number of entries.
         length: u32,

@@ -617,7 +617,7 @@ pub(super) fn trim_records(
     let is_next = removed + records.len() as u64 == last;
     if !is_next || !records.is_sorted_by(|a, b| a < b) {
         return Err(CommandRejection::WrongState(format!(
-            "records of the audit log go in their order, from {} on",
+            "audit records must be removed in order, starting at {}",
             removed + 1
         )));
     }

@@ -52,7 +52,7 @@ pub(super) fn begin_batch(
     let fleet = ledger.fleets.get(&name).ok_or_else(not_found)?;
     if fleet.generation != begin.generation {
         return Err(CommandRejection::WrongState(format!(
-            "fleet `{name}` is at generation {}, the batch was decided for {}",
+            "fleet `{name}` is at generation {}, but the batch was planned for {}",
             fleet.generation, begin.generation
         )));
     }
@@ -166,7 +166,7 @@ fn check_instances(
         }
         if busy.contains(instance) {
             return Err(CommandRejection::WrongState(format!(
-                "instance `{instance}` is in a batch already"
+                "instance `{instance}` is already in a batch"
             )));
         }
     }
@@ -223,7 +223,7 @@ fn check_budget(
     let count = u32::try_from(out.len()).unwrap_or(u32::MAX);
     if newly_out_count > 0 && count > limit {
         return Err(CommandRejection::Forbidden(format!(
-            "{count} instances of fleet `{}` would be out of service, at most {limit} may be",
+            "{count} instances of fleet `{}` would be out of service, but the limit is {limit}",
             begin.fleet
         )));
     }
@@ -297,7 +297,7 @@ fn check_repair(
                 Ok(())
             } else {
                 Err(CommandRejection::Forbidden(format!(
-                    "a repair brings the good version of fleet `{}`, not {version}",
+                    "a repair must deploy the stable version of fleet `{}`, not {version}",
                     begin.fleet
                 )))
             }
@@ -334,13 +334,13 @@ fn open_batch(
         (BatchAction::Deploy(version), _) | (BatchAction::Hold, Some(version)) => version.clone(),
         _ => {
             return Err(CommandRejection::WrongState(
-                "a rollout's batch brings a version".into(),
+                "a rollout's batch must deploy a version".into(),
             ));
         }
     };
     if rollout.wanted() != Some(&version) {
         return Err(CommandRejection::Forbidden(format!(
-            "rollout {id} does not bring {version} now"
+            "rollout {id} is not currently deploying {version}"
         )));
     }
     let kind = match rollout.phase {
@@ -513,7 +513,7 @@ pub(super) fn apply_verdict(
     };
     let BatchPhase::Soaking { since } = batch.phase else {
         return Err(CommandRejection::WrongState(format!(
-            "batch {place} of rollout {id} does not soak"
+            "batch {place} of rollout {id} is not soaking"
         )));
     };
     let soak = match batch.kind {
@@ -523,7 +523,7 @@ pub(super) fn apply_verdict(
     };
     if verdict.open && cx.now.since(since) < soak {
         return Err(CommandRejection::WrongState(format!(
-            "batch {place} of rollout {id} still soaks"
+            "batch {place} of rollout {id} is still soaking"
         )));
     }
     if verdict.open
@@ -534,7 +534,7 @@ pub(super) fn apply_verdict(
             .any(|r| r.outcome != GateOutcome::Open)
     {
         return Err(CommandRejection::Forbidden(format!(
-            "a gate of rollout {id} is not open"
+            "a gate of rollout {id} has not passed"
         )));
     }
     batch.readings = verdict.readings;

@@ -214,7 +214,7 @@ pub(super) fn evict_layers(
 ) -> Result<CommandReply, CommandRejection> {
     if keys.len() > FORGET_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command forgets at most {FORGET_MAX} layers"
+            "one command evicts at most {FORGET_MAX} layers"
         )));
     }
     let layer_count = ledger.layers.len();

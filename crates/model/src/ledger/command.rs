@@ -875,7 +875,7 @@ pub enum CommandRejection {
         name: String,
     },
     /// The lease has ended; the task is unassigned or held under a higher token.
-    #[error("lease {token} is over")]
+    #[error("lease {token} has ended")]
     StaleToken {
         /// The lease.
         token: LeaseToken,

@@ -134,7 +134,10 @@ impl DependencyIndex {
             .into_iter()
             .flat_map(|tracked_state| tracked_state.2)
         {
-            let runs = self.runs.get_mut(&mark).expect("a run is under its marks");
+            let runs = self
+                .runs
+                .get_mut(&mark)
+                .expect("a run is indexed under its marks");
             runs.remove(&id);
             if runs.is_empty() {
                 self.runs.remove(&mark);

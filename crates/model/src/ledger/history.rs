@@ -123,7 +123,7 @@ impl Ledger {
             }
             let rollout = self.rollouts.iter().find(|(_, r)| r.run == Some(run));
             if let Some((rollout, _)) = rollout {
-                return Some(format!("rollout {rollout} brings its version"));
+                return Some(format!("rollout {rollout} is deploying its version"));
             }
             let fleet = self.fleets.iter().find(|(_, fleet)| {
                 let target = fleet.target.as_ref().and_then(|target| target.run);
@@ -141,7 +141,7 @@ impl Ledger {
         let mut fleets = self.fleets.iter();
         fleets
             .find(|(_, fleet)| last(fleet.last))
-            .map(|(name, _)| format!("it was the last of fleet `{name}`"))
+            .map(|(name, _)| format!("it is the latest rollout of fleet `{name}`"))
     }
 }
 
@@ -157,7 +157,7 @@ pub(super) fn prune_records(
     }
     if !records.is_sorted_by(|a, b| a.number < b.number) {
         return Err(CommandRejection::WrongState(
-            "records are pruned in the order of their numbers, each once".into(),
+            "records must be pruned in ascending order, without duplicates".into(),
         ));
     }
     for record in &records {

@@ -364,7 +364,7 @@ impl TaskIndex {
             let place = self
                 .places
                 .get_mut(&task)
-                .expect("what is later has a place");
+                .expect("a delayed task has an index entry");
             place.at = QueuePosition::Ready;
             let place = place.clone();
             self.enter_lane(place.band, place.lane, place.turn);

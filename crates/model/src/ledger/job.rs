@@ -91,7 +91,9 @@ pub(super) fn start_job(
             "job `{command}` of fleet `{name}` cannot start: {obstacle}"
         )));
     }
-    let release = fleet.good_release().expect("its lack is an obstacle");
+    let release = fleet
+        .good_release()
+        .expect("a missing release is reported as an obstacle");
     let command_spec = ledger.command_of(&release.version, command);
     let timeout = command_spec
         .as_ref()

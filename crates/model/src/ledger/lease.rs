@@ -71,7 +71,7 @@ pub(super) fn grant(
         TaskPhase::Ready { not_before } if not_before <= cx.now => {}
         TaskPhase::Ready { .. } => {
             return Err(CommandRejection::WrongState(format!(
-                "task {id} waits after an error"
+                "task {id} is backing off after an error"
             )));
         }
         TaskPhase::Leased { token } => {
@@ -80,7 +80,7 @@ pub(super) fn grant(
             )));
         }
         TaskPhase::Ended { .. } => {
-            return Err(CommandRejection::WrongState(format!("task {id} is over")));
+            return Err(CommandRejection::WrongState(format!("task {id} has ended")));
         }
     }
     reserved::check_reservation(ledger, &worker, &task.team)?;
@@ -367,7 +367,7 @@ fn step_finished(
     }
     if number != next || next >= task.steps.len() {
         return Err(CommandRejection::WrongState(format!(
-            "step {step} of task {id} cannot finish now, step {next} is next"
+            "step {step} of task {id} cannot finish now: step {next} is next"
         )));
     }
     let owner = task.owner.clone();

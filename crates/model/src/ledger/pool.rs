@@ -88,7 +88,7 @@ pub(super) fn resize_set(
             name: name.to_string(),
         })?;
     if fleet.generation != generation {
-        let why = format!("fleet `{name}` changed since its queue was looked at");
+        let why = format!("fleet `{name}` has changed since its queue was read");
         return Err(CommandRejection::WrongState(why));
     }
     if fleet.spec.scale.is_some() {

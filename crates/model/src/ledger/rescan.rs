@@ -257,7 +257,7 @@ pub(super) fn finish(
     outcome: Result<WorkOutput, String>,
 ) {
     let record = ledger.versions.get_mut(version);
-    let record = record.expect("a rescan is discarded with its version");
+    let record = record.expect("deleting a version discards its rescan");
     let failure = |record: &ImageVersion| record.image.decisive_scan()?.failure.clone();
     let before = failure(record);
     let state = record.rescan.as_mut().expect("it started the task");

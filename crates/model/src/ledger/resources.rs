@@ -207,7 +207,8 @@ impl FleetRecord {
         let name = &now.name;
         (!changed.is_empty()).then(|| {
             format!(
-                "The change of the {} of fleet {name} holds from its next rollout on. To apply it now: oast fleet restart {name}",
+                "The change of the {} of fleet {name} takes effect with its next rollout. To \
+                 apply it now: oast fleet restart {name}",
                 changed.join(" and the ")
             )
         })

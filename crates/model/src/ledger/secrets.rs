@@ -208,7 +208,7 @@ pub(super) fn delete_secret(
     }
     if let Some(repository) = ledger.repository_with(team, name) {
         return Err(CommandRejection::WrongState(format!(
-            "repository `{}` needs secret `{name}`: apply it without that first",
+            "repository `{}` needs secret `{name}`: first apply the repository without that secret",
             repository.name
         )));
     }

@@ -335,7 +335,8 @@ pub(super) fn change_audience(
         }
         AudienceChange::Withdraw(ended) if audience.all && !ended.all => {
             return Err(CommandRejection::WrongState(format!(
-                "image `{image}` is shared with all teams: share it with those that keep it, then run `oast image unshare {image} --all`"
+                "image `{image}` is shared with all teams: share it with the teams that should \
+                 keep access, then run `oast image unshare {image} --all`"
             )));
         }
         AudienceChange::Withdraw(ended) => {

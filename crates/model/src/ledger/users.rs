@@ -129,7 +129,8 @@ impl Ledger {
             ))),
             (None, None) if self.user_bindings().count() >= USERS_MAX => {
                 Err(CommandRejection::Exhausted(format!(
-                    "a farm binds at most {USERS_MAX} user names: free those of former users with `oast operator user release`"
+                    "a farm binds at most {USERS_MAX} user names: release those of former users \
+                     with `oast operator user release`"
                 )))
             }
             (None, None) => Ok(Some(account)),

@@ -324,7 +324,7 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
         ),
         (
             vm.os_disk.disk_size_gb.is_some(),
-            "`bake.azure.osDisk.diskSizeGB` is for fleets",
+            "`bake.azure.osDisk.diskSizeGB` applies only to fleets",
             "set `bake.disk.size`",
         ),
         (
@@ -351,7 +351,8 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
     }
     for region in sets.keys() {
         if !publish.regions.iter().any(|known| known.as_str() == region) {
-            let problem = format!("`publish.azure.diskEncryptionSets` names the region {region}");
+            let problem =
+                format!("`publish.azure.diskEncryptionSets` names the unused region {region}");
             violations.push((problem, "remove it, or add it to `publish.regions`"));
         }
     }

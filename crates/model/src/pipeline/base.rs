@@ -339,7 +339,7 @@ fn check_channel(
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
         (Some("rootfs" | "oci" | "disk" | "registry"), Some(_)) => {
-            let message = "`channel` is for an `image`";
+            let message = "`channel` applies only to an `image`";
             reader.error(DiagnosticCode::Contradiction, node.place, message);
         }
         // The image is right, so this is no `NoEffect`, which fails `oast validate` and a first run.

@@ -135,7 +135,9 @@ fn check_checksums(reader: &mut DocumentReader, node: &YamlNode, location: Optio
             format!("`{key}` is a second checksum: give only one")
         }
         (Some("path"), Some(key), _) => {
-            format!("`{key}` is for a `url`: a file in the repository is pinned by the commit")
+            format!(
+                "`{key}` applies only to a `url`: a file in the repository is pinned by the commit"
+            )
         }
         _ => return,
     };

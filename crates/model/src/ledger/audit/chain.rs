@@ -52,10 +52,10 @@ pub enum BrokenChain {
         found: u64,
     },
     /// A record was modified.
-    #[error("record {0} was changed, or the one after it")]
+    #[error("record {0} or the one after it was changed")]
     Changed(u64),
     /// A signature does not match the chain.
-    #[error("the signature in record {0} is not about the records before it")]
+    #[error("the signature in record {0} does not match the records before it")]
     Seal(u64),
 }
 

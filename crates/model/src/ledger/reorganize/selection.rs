@@ -325,7 +325,8 @@ impl MoveSelection {
         let placement = |team: &TeamName| ledger.teams.get(team).map(|one| &one.spec.placement);
         if placement(from) != placement(to) {
             notes.push(format!(
-                "Team {to} has another placement, which decides from now on which workers receive their tasks and secrets."
+                "Team {to} has a different placement, which now determines which workers receive \
+                 their tasks and secrets."
             ));
         }
         notes.extend(self.lost_bases(ledger));

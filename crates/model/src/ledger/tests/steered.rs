@@ -694,7 +694,7 @@ fn instances_of_a_withdrawn_batch_wait_until_its_worker_releases_the_lease() {
     });
     let refused = world.ask(Principal::farm(), None, begin.clone());
     let refused = refused.expect_err("another worker would change it as well");
-    assert!(refused.to_string().contains("is in a batch already"));
+    assert!(refused.to_string().contains("is already in a batch"));
     let reason = "it has let go".to_owned();
     let gone = Command::ExpireLease { token, reason };
     assert_eq!(world.farm(gone.clone()), CommandReply::Done);
