@@ -25,6 +25,8 @@ async fn the_most_used_commands_print_their_snapshots_at_80_columns() -> Result<
         return Ok(());
     };
     let (clone, cli) = clone_repository(&farm)?;
+    let mistake = "FROM debian:12\nCOPPY app /app\n";
+    std::fs::write(clone.folder().join("typo.Dockerfile"), mistake)?;
     farm.explain(snapshots::compare(&cli))?;
     drop(clone);
     farm.finish().await

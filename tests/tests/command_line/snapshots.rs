@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::{Result, ensure};
+use oast_model::document::DiagnosticCode;
 use oast_tests::cli::{Cli, Done};
 use oast_tests::need;
 
@@ -69,4 +70,26 @@ fn mask_ports(text: &str) -> String {
         masked.extend([LOOPBACK, "#".repeat(part.len() - rest.len()).as_str(), rest]);
     }
     masked
+}
+
+#[test]
+fn every_diagnostic_code_appears_in_a_snapshot() -> Result<()> {
+    let files = [
+        "crates/model/testdata/pipeline_mistakes.txt",
+        "crates/model/testdata/resource_mistakes.txt",
+        "crates/packer/testdata/maps/wrong.txt",
+        "tests/testdata/command_line.txt",
+    ];
+    let mut snapshots = String::new();
+    for file in files {
+        snapshots.push_str(&fs::read_to_string(need::workspace().join(file))?);
+    }
+    let missing: Vec<&str> = DiagnosticCode::ALL
+        .iter()
+        .filter(|code| **code != DiagnosticCode::Other)
+        .map(|code| code.as_str())
+        .filter(|code| !snapshots.contains(&format!("[{code}]")))
+        .collect();
+    ensure!(missing.is_empty(), "no snapshot shows {missing:?}");
+    Ok(())
 }
