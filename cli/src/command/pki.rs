@@ -242,11 +242,21 @@ fn print_certificate(certificate: &Certificate, output: OutputArgs) -> anyhow::R
     let words = certificate.describe(SystemClock.wall());
     let json: Map<String, Value> = words
         .iter()
-        .map(|(what, text)| (to_camel_case(what), Value::from(text.as_str())))
+        .map(|(what, text)| (json_key(what), Value::from(text.as_str())))
         .collect();
     let pairs: Vec<(&str, String)> = words;
     output.one(certificate.subject_name(), &json, || format_facts(&pairs))?;
     Ok(())
+}
+
+/// The JSON key of a certificate's field. Keys stay the same when a label is reworded.
+fn json_key(label: &str) -> String {
+    match label {
+        "Farm identity" => "speaksFor".to_owned(),
+        "Valid for hosts" => "answersForHosts".to_owned(),
+        "Renewal due" => "renewedFrom".to_owned(),
+        _ => to_camel_case(label),
+    }
 }
 
 /// Converts "Valid until" to `validUntil`.
@@ -270,10 +280,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_labels_become_camel_case_json_keys() {
-        assert_eq!(to_camel_case("Valid until"), "validUntil");
-        assert_eq!(to_camel_case("Valid for hosts"), "answersForHosts");
-        assert_eq!(to_camel_case("Key"), "key");
+    fn certificates_have_their_released_json_keys() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = folder.path().join("pki");
+        create_ca(&dir, "acme", None, OutputArgs::default()).expect("created");
+        let bundle = PemBundle::read(&dir.join(AUTHORITY_FILE)).expect("readable");
+        let fields = bundle.chain[0].describe(SystemClock.wall());
+        let keys = Vec::from_iter(fields.iter().map(|(label, _)| json_key(label)));
+        assert_eq!(
+            keys.join(" "),
+            "speaksFor kind answersForHosts subject signedBy state validFrom validUntil \
+             renewedFrom serial key"
+        );
     }
 
     #[test]
