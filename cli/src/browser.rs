@@ -48,8 +48,7 @@ pub fn show_page(
         let error = CliError::usage("--web cannot be used with --output");
         return Err(error.hint("omit one of them").into());
     }
-    // Reports an unknown context or an invalid address.
-    connect.client()?;
+    connect.check_context()?;
     let url = connect.first_url().ok_or(ClientError::NoAddress)? + &strip_control_sequences(path);
     open_url(&url);
     writeln!(anstream::stdout().lock(), "{url}")?;

@@ -230,6 +230,11 @@ impl ConnectArgs {
         is_saved || self.ca.is_some() || process_env("OAST_CA").is_some()
     }
 
+    /// Fails if the selected context does not exist or cannot be read.
+    pub fn check_context(&self) -> anyhow::Result<()> {
+        self.selected_context().map(drop)
+    }
+
     fn entry(&self) -> anyhow::Result<ContextEntry> {
         let mut entry = self.selected_context()?;
         let addresses = if self.addr.is_empty() {
