@@ -161,10 +161,11 @@ impl Evidence {
         lfs_object(farm, "PUT", LARGE.0)?;
 
         let prefix = format!("logs/{}/", self.run);
-        let mut names = account.names(CONTAINER).into_iter();
-        let log = names
-            .find(|name| name.starts_with(&prefix))
-            .context("a log")?;
+        let mut logs = account.names(CONTAINER);
+        logs.retain(|name| name.starts_with(&prefix));
+        logs.sort_by_key(|name| (name.len(), name.clone()));
+        // The first log is that of the source, which is optional.
+        let log = logs.into_iter().nth(1).context("the bake's log")?;
         ensure!(!self.log.contains("is missing from the farm's store"));
         account.remove(CONTAINER, &log);
         create()?.failed(1, &[&log, "counts as complete"])?;
