@@ -74,7 +74,7 @@ mod tests {
         for (wanted, why) in [
             ("4", "no step `4`"),
             ("inst", "more than one"),
-            ("x", "no steps"),
+            ("x", "no step `x`"),
         ] {
             let fail = resolve_step_number(&run, wanted)
                 .expect_err(wanted)

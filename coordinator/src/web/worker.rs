@@ -93,7 +93,7 @@ fn worker_state_label(worker: &v1::Worker) -> Markup {
     html! {
         @if worker.silent_ms > SILENT_MS { span.state.bad { "✖ no heartbeat for " (words::format_duration_ms(worker.silent_ms)) } }
         @else if worker.tasks.is_empty() { span.state.quiet { "○ free" } }
-        @else { span.state.busy { "● works" } }
+        @else { span.state.busy { "● busy" } }
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
         assert!(
             worker_state_label(&worker(30_000))
                 .into_string()
-                .contains("silent for 30 s")
+                .contains("no heartbeat for 30 s")
         );
     }
 }

@@ -575,7 +575,7 @@ fn an_identity_of_another_role_farm_or_name_is_refused_at_the_start() {
             CertificateRole::Worker,
             None,
             Some("w2"),
-            "is worker `w1`'s",
+            "belongs to worker `w1`",
         ),
     ] {
         let text = open(role, farm_name, name).expect_err("refused");

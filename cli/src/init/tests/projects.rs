@@ -281,7 +281,11 @@ fn comments_in_manifests_have_no_effect() {
         ("go.mod", module),
         ("main.go", "package main\nfunc main() {}"),
     ];
-    check(&go, &["go.mod asks", "uses golang:1.23."], &["bookworm"]);
+    check(
+        &go,
+        &["go.mod requires", "uses golang:1.23."],
+        &["bookworm"],
+    );
     let pom = "<!-- <java.version>25</java.version>\n--> spring-boot-maven-plugin";
     check(&[("pom.xml", pom)], &["java -jar"], &["registry"]);
 }

@@ -55,7 +55,7 @@ pub enum LayoutError {
         wanted: String,
     },
     /// The image exceeds a limit.
-    #[error("the image exceeds the limit of {limit} bytes for a base")]
+    #[error("the image has more than {limit} bytes, which exceeds the limit for a base")]
     TooLarge {
         /// The limit.
         limit: u64,

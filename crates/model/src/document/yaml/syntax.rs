@@ -57,7 +57,7 @@ impl TreeBuilder<'_> {
             .rfind(['\n', '\r'])
             .map_or(0, |at| at + 1);
         let purpose = match self.text[line_start..offset].chars().all(is_blank) {
-            true => "indent",
+            true => "be used for indentation",
             false => "replace a space",
         };
         let message = format!(

@@ -197,7 +197,7 @@ fn mistakes_in_containers_are_named() {
         ),
         (
             "commands: { a: { stage: site, command: a, args: [b] } }",
-            "exclude",
+            "exclusive",
         ),
     ] {
         assert_rejected(STAGES, &format!("app: {{ {keys} }}"), expected);

@@ -337,7 +337,7 @@ fn a_member_that_moved_is_found_at_its_new_address() {
     let taken = scene
         .carry_out(Ok(plan_bind(3, 103, "moved:1")))
         .unwrap_err();
-    assert!(taken.contains("member 2's"), "{taken}");
+    assert!(taken.contains("belongs to member 2"), "{taken}");
 }
 
 #[test]
