@@ -127,7 +127,7 @@ fn build_guest_binary(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
         format!(
             "The guest daemon is linked statically, and this machine has no static C library \
              (libc.a).\nInstall it: `libc6-dev` on Debian and Ubuntu, `glibc-static` on Fedora \
-             and RHEL.\nOr set {OVERRIDE} to a static `oast-guest` of the same commit."
+             and RHEL.\nOr set {OVERRIDE} to a static `oast-guest` built from the same commit."
         )
     } else {
         "Failed to build the guest daemon; see the output above.".to_owned()

@@ -372,7 +372,7 @@ impl DesiredSet {
         if observed_set.region != self.region {
             let (now, region) = (&observed_set.region, &self.region);
             let reason =
-                format!("it is in {now}; a set cannot move to {region}: give it another name");
+                format!("it is in {now} and cannot move to {region}: give it another name");
             return Err(self.permanent_error(reason));
         }
         if observed_set.record.is_uniform() != self.record.is_uniform() {

@@ -352,7 +352,7 @@ impl PublishJob<'_> {
         }
         let (id, run) = (existing["id"].as_str().unwrap_or_default(), self.copy.run);
         Err(AttemptError::failed(format!(
-            "{id} belongs to another farm: `oast retry {run}` publishes with a new version \
+            "{id} belongs to another farm: run `oast retry {run}` to publish with a new version \
              number. Give each farm its own `azure.gallery` and `azure.group`"
         )))
     }

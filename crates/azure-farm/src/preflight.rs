@@ -164,7 +164,8 @@ impl PreflightChecks {
             .await;
         (agreement["properties"]["accepted"] == false).then(|| {
             format!(
-                "the terms of the image's purchase plan are not accepted: change `bake.from`, or \
+                "the terms of the image's purchase plan have not been accepted: change \
+                 `bake.from`, or \
                  run `az vm image terms accept --subscription {subscription} --publisher {} \
                  --offer {} --plan {}`",
                 plan.publisher, plan.product, plan.name

@@ -89,7 +89,7 @@ pub(crate) async fn watch_scheduled_events(
                 EVERY
             }
             Err(reason) => {
-                debug!(reason, "Scheduled events for this machine are unavailable.");
+                debug!(reason, "Cannot read this machine's scheduled events.");
                 UNANSWERED
             }
         };

@@ -111,10 +111,10 @@ fn as_published() -> NonZeroU32 {
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// A key is missing, unknown or of another type.
-    #[error("read [azure] of the worker's configuration")]
+    #[error("read [azure] in the worker's configuration")]
     Read(#[source] serde_json::Error),
     /// The same in the table `azure` of a key vault.
-    #[error("read `azure` of a key vault")]
+    #[error("read a key vault's `azure` settings")]
     Vault(#[source] serde_json::Error),
     /// The same in `store_azure`.
     #[error("read `store_azure`")]
@@ -227,10 +227,13 @@ impl AzureSettings {
         if sources.any(|source| begins(source)) {
             return None;
         }
-        let way = "an operator may add it to `sources` in [azure] of the workers' configuration";
+        let way =
+            "ask an operator to add it to `sources` under [azure] in the workers' configuration";
         if begins(&own) || begins(&self.gallery) {
             return Some(format!(
-                "it is in the farm's own resource group or gallery, with other teams' images; refer to your own image with `from: {{ image: NAME, channel: stable }}`, or {way}"
+                "it is in the farm's own resource group or gallery, which also holds other teams' \
+                 images; refer to your own image with `from: {{ image: NAME, channel: stable }}`, \
+                 or {way}"
             ));
         }
         self.sources.as_ref().map(|_| way.to_owned())

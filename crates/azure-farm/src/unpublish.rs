@@ -109,7 +109,7 @@ impl UnpublishJob<'_> {
         if !self.is_ours(&existing) {
             warn!(
                 version = %self.removal.version,
-                place, "A gallery version of the same name belongs to another farm; keeping it."
+                place, "A gallery version with the same name belongs to another farm; keeping it."
             );
             return Ok(());
         }
@@ -143,7 +143,8 @@ impl UnpublishJob<'_> {
         }
         self.attempt.log.engine(0, format!("{doing}: {problem}"));
         if problem.class == ErrorClass::Denied {
-            warn!(definition = %definition.image, %problem, "An image definition was not deleted.");
+            warn!(definition = %definition.image, %problem,
+                "Failed to delete an image definition.");
         }
         Ok(())
     }

@@ -52,7 +52,7 @@ impl AnalyticsClient {
         let answer: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
         // A result that was cut short arrives with status 200, and must not pass for a whole one.
         if answer["error"]["code"] == "PartialError" {
-            let why = format!("the result of the query is incomplete: {}", answer["error"]);
+            let why = format!("the query result is incomplete: {}", answer["error"]);
             return Err(AzureError::ours(
                 ErrorClass::Transient,
                 ours::UNREADABLE,

@@ -77,8 +77,8 @@ pub enum AttestationError {
     #[error("the attested document cannot be read")]
     Unreadable,
     #[error(
-        "the attested document is not signed by {0}; check `azure.cloud.name` and \
-         `azure.attestation.signer` of the worker"
+        "the attested document is not signed by {0}; check the worker's `azure.cloud.name` and \
+         `azure.attestation.signer`"
     )]
     Signer(String),
     #[error("the attested document was issued for another connection")]
@@ -93,13 +93,13 @@ pub enum AttestationError {
     },
     #[error(
         "the attested document's certificates do not chain from `{0}` to a trusted root; check \
-         `roots`, `intermediates` and `issuer_hosts` in `azure.attestation` of the worker"
+         `roots`, `intermediates` and `issuer_hosts` in the worker's `azure.attestation`"
     )]
     Untrusted(String),
     /// The only error that says nothing about the peer.
     #[error(
-        "the intermediate certificate {url} cannot be downloaded ({reason}); let the worker \
-         reach it, or add it to the file `azure.attestation.intermediates`"
+        "the intermediate certificate {url} cannot be downloaded ({reason}); allow the worker to \
+         reach it, or add it to the file set in `azure.attestation.intermediates`"
     )]
     Download { url: String, reason: String },
 }

@@ -165,7 +165,8 @@ impl ArmName {
             return Ok(ArmName(name));
         }
         let why = format!(
-            "'{}' is not a valid resource name: use 1 to {LONGEST_NAME} letters, digits, '-', '_', '.', '(' and ')', and no '.' at either end",
+            "'{}' is not a valid resource name: use 1 to {LONGEST_NAME} letters, digits, '-', \
+             '_', '.', '(' and ')', with no '.' at either end",
             name.escape_debug()
         );
         Err(AzureError::ours(

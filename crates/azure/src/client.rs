@@ -463,7 +463,7 @@ impl AzureClient {
             let mut body = self.read(&page, left).await?;
             match body.get_mut("value").map(Value::take) {
                 Some(Value::Array(elements)) => items.extend(elements),
-                _ => return Err(unreadable_error("a list without a value")),
+                _ => return Err(unreadable_error("the list has no `value` array")),
             }
             let next = match body.get("nextLink").and_then(Value::as_str) {
                 None | Some("") => return Ok(items),
@@ -471,7 +471,7 @@ impl AzureClient {
             };
             visited_pages.push(std::mem::replace(&mut page.target, next));
             if visited_pages.len() >= MOST_PAGES || visited_pages.contains(&page.target) {
-                return Err(unreadable_error("a list with too many pages"));
+                return Err(unreadable_error("the list has too many pages"));
             }
         }
     }

@@ -76,9 +76,7 @@ pub enum CloudConfigError {
         name: String,
     },
     /// Not an address at all.
-    #[error(
-        "{field}: '{given}' is not a valid URL ({why}): write https://HOST or https://HOST:PORT"
-    )]
+    #[error("{field}: '{given}' is not a valid URL ({why}): use https://HOST or https://HOST:PORT")]
     Address {
         /// Which setting.
         field: &'static str,

@@ -140,7 +140,7 @@ impl BlobContainer {
             let part = self.read_part(name, part, &same).await?.body;
             if part.is_empty() {
                 return Err(unreadable_error(
-                    "a blob that is shorter than its reported size",
+                    "the blob is shorter than its reported size",
                 ));
             }
             whole.extend_from_slice(&part);
@@ -418,7 +418,7 @@ fn parse_blob_facts(
     let size = size.and_then(|text| text.parse().ok());
     let (Some(size), Some(modified), Some(etag)) = (size, modified, etag) else {
         return Err(unreadable_error(
-            "a blob without a length, a time or an ETag",
+            "the blob's length, time or ETag is missing",
         ));
     };
     let trashed = trashed.and_then(|seconds| seconds.parse().ok());

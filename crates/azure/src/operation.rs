@@ -425,15 +425,18 @@ fn parse_json_body(reply: &HttpReply) -> Result<Option<Value>, AzureError> {
 pub(crate) fn trusted_link(link: &str, cloud: &CloudEndpoints) -> Result<String, AzureError> {
     let refuse = |why: String| AzureError::ours(ErrorClass::Permanent, ours::FOREIGN_LINK, why);
     if link.len() > LONGEST_LINK {
-        return Err(refuse(format!("a link of {} bytes", link.len())));
+        return Err(refuse(format!(
+            "the link is too long ({} bytes)",
+            link.len()
+        )));
     }
     // Some services return only a path.
     let url = cloud.manager.join(link);
-    let url = url.map_err(|error| refuse(format!("an invalid link: {error}")))?;
+    let url = url.map_err(|error| refuse(format!("the link is invalid: {error}")))?;
     match cloud.is_manager(&url) {
         true => Ok(Url::into(url)),
         false => Err(refuse(format!(
-            "a link to {}, which is not the Resource Manager's host {}: the token is not sent there",
+            "refusing to send the token to {}, which is not the Resource Manager's host {}",
             url.host_str().unwrap_or("nowhere"),
             cloud.manager.host_str().unwrap_or_default(),
         ))),

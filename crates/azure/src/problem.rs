@@ -277,7 +277,7 @@ impl RawError {
         if raw_error.message.is_empty() {
             let body = String::from_utf8_lossy(&reply.body);
             raw_error.message = match body.trim().is_empty() {
-                true => format!("a {} response without a body", reply.status),
+                true => format!("received a {} response without a body", reply.status),
                 false => body.trim().to_owned(),
             };
         }

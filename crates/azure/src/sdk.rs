@@ -121,7 +121,7 @@ pub(crate) fn to_http_request(url: Url, sdk_request: &Request) -> Result<HttpReq
         let name = HeaderName::from_bytes(name.as_str().as_bytes());
         let value = HeaderValue::from_str(value.as_str());
         let (Ok(name), Ok(value)) = (name, value) else {
-            return Err(bad("a header of the generated client is invalid"));
+            return Err(bad("the generated client set an invalid header"));
         };
         headers.insert(name, value);
     }
@@ -131,7 +131,7 @@ pub(crate) fn to_http_request(url: Url, sdk_request: &Request) -> Result<HttpReq
     request.headers = headers;
     match sdk_request.body() {
         Body::Bytes(bytes) => request.body = bytes.clone(),
-        Body::SeekableStream(_) => return Err(bad("a body that is a stream")),
+        Body::SeekableStream(_) => return Err(bad("streamed bodies are not supported")),
     }
     Ok(request)
 }

@@ -126,7 +126,7 @@ impl VaultClient {
                 .map_err(|_| unreadable_error("the link to the next page is invalid"))?;
             if url.origin() != self.address.origin() {
                 // The token must be sent only to this vault.
-                return Err(unreadable_error("the next page is at another address"));
+                return Err(unreadable_error("the next page is on a different host"));
             }
         }
         Err(unreadable_error("the list has too many pages"))

@@ -55,15 +55,18 @@ const BOILERPLATE: [&str; 9] = [
 const SSH_ADVICE: [(&str, &str); 3] = [
     (
         "Host key verification failed",
-        "the server's SSH host key is not the expected one: verify its new key, and list it in the Repository's `hostKeys`",
+        "the server's SSH host key is not the expected one: verify its new key, and add it to the \
+         Repository's `hostKeys`",
     ),
     (
         "Load key",
-        "the secret in `credentials` is not a private SSH key without a passphrase; a token needs an https:// URL",
+        "the secret in `credentials` must be a private SSH key without a passphrase; to use a \
+         token, use an https:// URL",
     ),
     (
         "Permission denied (",
-        "the server rejects the SSH key: authorize the key in `credentials`, which must have no passphrase",
+        "the server rejected the SSH key: authorize the key in `credentials`, which must have no \
+         passphrase",
     ),
 ];
 
@@ -104,7 +107,7 @@ mod tests {
         let changed = "@@@@\r\n@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\r\nHost key verification failed.";
         for (output, expected) in [
             (denied, "authorize the key"),
-            (&unreadable, "not a private SSH key"),
+            (&unreadable, "must be a private SSH key"),
             (changed, "`hostKeys`"),
             (
                 "ssh: connect to host a port 22: Connection refused",

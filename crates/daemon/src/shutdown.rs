@@ -47,7 +47,10 @@ pub fn on_signals(tasks: &TaskRegistry) -> io::Result<()> {
         );
         cancel.cancel();
         let name = signals.next().await;
-        warn!(signal = name, "Second signal; exiting without draining.");
+        warn!(
+            signal = name,
+            "Received a second signal; exiting without draining."
+        );
         std::process::exit(ProcessExit::Interrupted.code());
     });
     Ok(())

@@ -56,9 +56,7 @@ pub fn parse_print_uris(text: &str) -> Result<Vec<AptFile>, AptAnswer> {
             why,
         };
         let rest = line.get(1..).unwrap_or_default();
-        let (address, rest) = rest
-            .split_once('\'')
-            .ok_or_else(|| wrong("has no address"))?;
+        let (address, rest) = rest.split_once('\'').ok_or_else(|| wrong("has no URL"))?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
         let [name, size, digest] = fields[..] else {
             return Err(wrong("does not have three fields after the URL"));
@@ -66,7 +64,7 @@ pub fn parse_print_uris(text: &str) -> Result<Vec<AptFile>, AptAnswer> {
         let sha256 = digest
             .strip_prefix("SHA256:")
             .filter(|digits| digits.len() == 64 && digits.bytes().all(|b| b.is_ascii_hexdigit()))
-            .ok_or_else(|| wrong("has no SHA-256"))?;
+            .ok_or_else(|| wrong("has no SHA-256 digest"))?;
         if name.contains('/') || name.starts_with('.') {
             return Err(wrong("has a path instead of a file name"));
         }

@@ -67,7 +67,8 @@ impl AptLogins {
                 Ok(text) => logins.add(&text),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
-                    tracing::warn!(%path, %error, "Cannot use apt's logins; let the worker's user read this file.");
+                    tracing::warn!(%path, %error, "Cannot use apt's credentials; give the \
+                        worker's user read access to this file.");
                 }
             }
         }

@@ -137,7 +137,9 @@ impl VerifiedArchives {
         let warning = |vendor: &ReleaseFile| {
             let source = &vendor.source;
             format!(
-                "warning: using the vendor archive {} ({}, in {}), because the distribution lacks a required package; list it under [[bake.mirrors]]; otherwise the image depends on this worker's apt sources",
+                "warning: using the vendor archive {} ({}, in {}), because the distribution lacks \
+                 a required package; list it under [[bake.mirrors]] so that the image does not \
+                 depend on this worker's apt sources",
                 source.url, source.suite, source.named_by
             )
         };
@@ -449,7 +451,7 @@ fn read_verified_index(
     let limit = index.plain.size;
     if limit > INDEX_BYTES_MAX {
         return Err(format!(
-            "it has {limit} bytes, more than the limit of {INDEX_BYTES_MAX}"
+            "it is {limit} bytes, which exceeds the limit of {INDEX_BYTES_MAX}"
         ));
     }
     let (give, pieces) = mpsc::sync_channel(PIECES_AHEAD);
@@ -480,7 +482,7 @@ fn read_verified_index(
     let digest = to_hex(&hasher.finalize());
     if bytes.len() as u64 != limit || digest != index.plain.sha256 {
         return Err(format!(
-            "its text has SHA-256 {digest}, but the signed release file lists {}",
+            "its content has SHA-256 {digest}, but the signed release file lists {}",
             index.plain.sha256
         ));
     }

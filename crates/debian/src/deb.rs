@@ -65,7 +65,7 @@ impl DebFile {
         }
         loop {
             let Some(member) = ArMember::read(&mut file).map_err(read)? else {
-                return Err(malformed("it has no control part".to_owned()));
+                return Err(malformed("it has no control archive".to_owned()));
             };
             let mut body = Read::take(&mut file, member.size);
             if member.name.starts_with("control.tar") {
@@ -98,7 +98,7 @@ impl DebFile {
         };
         loop {
             let Some(member) = ArMember::read(&mut self.file).map_err(fail)? else {
-                let problem = "it has no data part".to_owned();
+                let problem = "it has no data archive".to_owned();
                 return Err(DebError::Malformed { path, problem }.into());
             };
             let mut body = Read::take(&mut self.file, member.size);
@@ -214,7 +214,7 @@ fn read_control(stream: impl Read) -> std::io::Result<BTreeMap<String, Vec<u8>>>
         let mut bytes = Vec::new();
         entry.take(CONTROL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
         if bytes.len() as u64 > CONTROL_BYTES_MAX {
-            let what = format!("the control file {name} is too long");
+            let what = format!("the control file {name} is too large");
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, what));
         }
         files.insert(name.to_owned(), bytes);

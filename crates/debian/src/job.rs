@@ -408,7 +408,7 @@ pub(super) fn run_stage<T>(
     context.progress.event(BootstrapEvent::Began(stage));
     let result = work()?;
     let took = context.clock.monotonic().saturating_sub(began);
-    tracing::info!(?stage, ?took, "A stage of the base is done.");
+    tracing::info!(?stage, ?took, "Finished a stage of the base build.");
     context
         .progress
         .event(BootstrapEvent::Ended { stage, took });

@@ -182,7 +182,7 @@ pub struct UnpackedBase {
 /// A base cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BaseError {
-    #[error("build a base from `{name}`: the engine supports {known}")]
+    #[error("build a base from `{name}`: the engine supports only {known}")]
     Distribution { name: String, known: String },
     #[error("build a base for {wanted}: this worker runs only {native} programs")]
     Architecture {
@@ -286,7 +286,7 @@ pub async fn configure(
 fn remove_unfinished(folder: &Utf8Path) {
     match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(%folder, %error, "An unfinished directory could not be removed.");
+            tracing::warn!(%folder, %error, "Failed to remove an incomplete directory.");
         }
         _ => {}
     }

@@ -25,7 +25,7 @@ pub enum ListsError {
         source: io::Error,
     },
     #[error(
-        "write the image's package sources: `{line}` is not a line like \
+        "write the image's package sources: `{line}` must have the form \
          `deb http://host/debian suite component`"
     )]
     Line { line: String },

@@ -37,11 +37,11 @@ pub enum ReleaseError {
         source: SignatureError,
     },
     #[error(
-        "use {url}: it expired on {valid_until}. The mirror is stale (or the clock of this \
-         machine is wrong); use a current mirror, or `Check-Valid-Until: no` for a frozen snapshot"
+        "use {url}: it expired on {valid_until}. The mirror is stale (or this machine's clock is \
+         wrong); use a current mirror, or `Check-Valid-Until: no` for a frozen snapshot"
     )]
     Expired { url: String, valid_until: String },
-    #[error("use {url}: it is dated {date}, in the future; check the clock of this machine")]
+    #[error("use {url}: it is dated {date}, which is in the future; check this machine's clock")]
     Future { url: String, date: String },
     #[error(
         "use {url}: it is for suite {found}, not {expected}; the mirror serves the wrong release file"
@@ -52,8 +52,8 @@ pub enum ReleaseError {
         found: String,
     },
     #[error(
-        "use {url}: it lists no packages of component {component} for {architecture}. \
-         It has: {available}"
+        "use {url}: it lists no packages in component {component} for {architecture}. Available: \
+         {available}"
     )]
     NoIndex {
         url: String,
@@ -398,7 +398,7 @@ fn parse_release(
         field(key)
             .map(|value| {
                 parse_date(value)
-                    .ok_or_else(|| malformed(format!("`{key}: {value}` is not a date")))
+                    .ok_or_else(|| malformed(format!("`{key}: {value}` is not a valid date")))
             })
             .transpose()
     };
@@ -443,7 +443,7 @@ fn parse_release(
         let hexadecimal = digest.len() == 64 && digest.bytes().all(|b| b.is_ascii_hexdigit());
         let (true, Ok(size)) = (hexadecimal, size.parse()) else {
             return Err(malformed(format!(
-                "its list of digests has the line `{line}`"
+                "its list of digests has the invalid line `{line}`"
             )));
         };
         let listing = ListedFile {

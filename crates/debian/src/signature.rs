@@ -33,7 +33,7 @@ pub enum SignatureError {
     #[error("check the signature of {what}: the keyring {keyring} is not an OpenPGP keyring")]
     Keyring { what: String, keyring: String },
     #[error(
-        "trust {what}: it is not signed by any key of {keyring} ({detail}). Either the archive was \
+        "trust {what}: it is not signed by any key in {keyring} ({detail}). Either the archive was \
          tampered with, or the keyring does not belong to this archive"
     )]
     Untrusted {
@@ -60,7 +60,7 @@ pub fn verify_clear(
     if !message.starts_with(start) || starts != 1 {
         return Err(SignatureError::Bad {
             what: what.to_owned(),
-            detail: "it is not one clear-signed message".to_owned(),
+            detail: "it is not a single clear-signed message".to_owned(),
         });
     }
     let folder = GpgHome::new(what)?;
@@ -230,7 +230,7 @@ impl GpgVerdict {
             .take(DETAIL_LINES)
             .collect();
         if lines.is_empty() {
-            "it carries no signature".to_owned()
+            "it has no signature".to_owned()
         } else {
             lines.join("; ")
         }

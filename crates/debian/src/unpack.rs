@@ -503,7 +503,7 @@ fn checked_owner_id(value: std::io::Result<u64>) -> std::io::Result<u32> {
     match u32::try_from(value?) {
         Ok(id) if id <= ID_MAX => Ok(id),
         _ => Err(std::io::Error::other(
-            "its owner is outside the 65,536 ids of an image",
+            "its owner is outside the 65,536 IDs available to an image",
         )),
     }
 }

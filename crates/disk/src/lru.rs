@@ -392,10 +392,7 @@ impl LruCache {
             while total > limit {
                 let free = things.all.iter().filter(|(_, thing)| thing.pins == 0);
                 let Some((path, _)) = free.min_by_key(|(_, thing)| thing.used) else {
-                    debug!(
-                        total,
-                        limit, "Everything in the cache of layers and disks is in use."
-                    );
+                    debug!(total, limit, "All cached layers and disks are in use.");
                     break;
                 };
                 let path = path.clone();

@@ -187,7 +187,7 @@ impl ExpansionRequest<'_> {
     }
 
     fn missing_file_hint(&self, path: &str) -> String {
-        const RULE: &str = "`dockerfile` is relative to the repository root";
+        const RULE: &str = "set `dockerfile` to a path relative to the repository root";
         let beside = self.pipeline_file.rsplit_once('/');
         let beside = beside.map(|(directory, _)| join_inside(directory, path));
         match beside.filter(|beside| beside != path && self.files.may_have(beside)) {

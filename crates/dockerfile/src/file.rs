@@ -44,7 +44,7 @@ impl ParsedDockerfile {
         let (escape, lines) = split_instructions(path, text).map_err(|error| vec![error])?;
         if let Some(excess) = lines.get(INSTRUCTIONS_MAX) {
             let message = format!("the file has more than {INSTRUCTIONS_MAX} instructions");
-            let error = InstructionError::new(message, "combine some, or split the file");
+            let error = InstructionError::new(message, "combine instructions, or split the file");
             return Err(vec![error.at(path, excess.line)]);
         }
         let mut file = ParsedDockerfile {
@@ -83,7 +83,7 @@ impl ParsedDockerfile {
             {
                 return instruction_error(
                     format!("two stages have the name `{name}`"),
-                    "rename one",
+                    "rename one of them",
                 );
             }
             self.stages.push(ParsedStage {
@@ -175,7 +175,7 @@ impl ParsedDockerfile {
 pub(crate) fn check_size(values: &BTreeMap<String, String>) -> InstructionResult<()> {
     let sizes = values.iter().map(|(name, value)| name.len() + value.len());
     if sizes.sum::<usize>() > VARIABLES_BYTES_MAX {
-        let message = format!("the values have more than {VARIABLES_BYTES_MAX} bytes in total");
+        let message = format!("the values exceed {VARIABLES_BYTES_MAX} bytes in total");
         return instruction_error(message, "keep long values in a file");
     }
     Ok(())

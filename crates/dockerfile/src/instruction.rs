@@ -111,7 +111,7 @@ impl CommandForm {
     fn parse_filled(keyword: &str, text: &str) -> InstructionResult<CommandForm> {
         let command = CommandForm::parse(text)?;
         if text.is_empty() || command == CommandForm::Exec(Vec::new()) {
-            return instruction_error(format!("{keyword} has no command"), "add one");
+            return instruction_error(format!("{keyword} has no command"), "add a command");
         }
         Ok(command)
     }
@@ -166,7 +166,7 @@ impl Instruction {
                 CommandForm::Exec(shell) => Self::Shell(shell),
                 CommandForm::Shell(_) => {
                     let hint = r#"write `SHELL ["/bin/bash", "-c"]`"#;
-                    return instruction_error("SHELL takes a JSON list", hint);
+                    return instruction_error("SHELL requires a JSON list", hint);
                 }
             },
             "USER" => Self::User(rest.to_owned()),
@@ -239,8 +239,8 @@ fn parse_from(flags: &InstructionFlags, rest: &str) -> InstructionResult<FromIns
         }
         _ => {
             let hint =
-                "write `FROM IMAGE` or `FROM IMAGE AS NAME`, with comments on their own lines";
-            return instruction_error("FROM takes one image", hint);
+                "use `FROM IMAGE` or `FROM IMAGE AS NAME`, and put any comment on its own line";
+            return instruction_error("FROM requires exactly one image", hint);
         }
     };
     let is_allowed = |next: char| next.is_ascii_alphanumeric() || "-_.".contains(next);
@@ -249,7 +249,7 @@ fn parse_from(flags: &InstructionFlags, rest: &str) -> InstructionResult<FromIns
             && name.chars().all(is_allowed)
             && name.len() <= 64)
     {
-        let message = format!("`{}` is not a stage name", shorten_for_message(name));
+        let message = format!("`{}` is not a valid stage name", shorten_for_message(name));
         let hint = "start with a letter, and use at most 64 letters, digits, `-`, `_` and `.`";
         return instruction_error(message, hint);
     }
@@ -316,10 +316,10 @@ fn parse_pairs(
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => instruction_error(
             format!(
-                "{keyword} takes `NAME=value`, found `{}`",
+                "{keyword} expects `NAME=value`, found `{}`",
                 shorten_for_message(word)
             ),
-            "put a value with spaces in quotes, and a comment on its own line",
+            "quote values that contain spaces, and put any comment on its own line",
         ),
     });
     pairs.collect()
@@ -331,7 +331,7 @@ fn parse_health_check(rest: &str) -> InstructionResult<Option<CommandForm>> {
         "NONE" if command.is_empty() => Ok(None),
         "CMD" => CommandForm::parse_filled("HEALTHCHECK", command).map(Some),
         _ => instruction_error(
-            "HEALTHCHECK takes `CMD` with a command, or `NONE` alone",
+            "HEALTHCHECK must be followed by `CMD` and a command, or by `NONE` alone",
             "write `HEALTHCHECK [OPTIONS] CMD COMMAND`",
         ),
     }

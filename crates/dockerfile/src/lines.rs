@@ -96,7 +96,10 @@ pub(crate) fn split_instructions(
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let numbered = || (1u32..).zip(text.split_inclusive('\n'));
     if let Some((line, _)) = numbered().find(|(_, text)| text.contains('\0')) {
-        let error = InstructionError::new("the line has a NUL character", "save the file as UTF-8");
+        let error = InstructionError::new(
+            "the line contains a NUL character",
+            "save the file as UTF-8",
+        );
         return Err(error.at(file, line));
     }
     let mut escape = '\\';
@@ -180,7 +183,10 @@ fn apply_directive(
     escape: &mut char,
 ) -> InstructionResult<()> {
     if seen_directives.contains(&name) {
-        return instruction_error(format!("the directive `{name}` is repeated"), "keep one");
+        return instruction_error(
+            format!("the directive `{name}` is repeated"),
+            "specify it only once",
+        );
     }
     seen_directives.push(name);
     match (name, value) {
@@ -188,7 +194,7 @@ fn apply_directive(
         ("escape", "`") => *escape = '`',
         ("escape", _) => {
             let message = format!(
-                "`{}` is not an escape character",
+                "`{}` is not a valid escape character",
                 shorten_for_message(value)
             );
             return instruction_error(message, "use a backslash or a backtick");
@@ -198,7 +204,7 @@ fn apply_directive(
                 "the frontend `{}` is not supported",
                 shorten_for_message(value)
             );
-            return instruction_error(message, "write the file for `docker/dockerfile:1`");
+            return instruction_error(message, "use the `docker/dockerfile:1` syntax");
         }
         // `check` configures Docker's linter, which does not change an image.
         _ => {}

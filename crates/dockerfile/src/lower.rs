@@ -111,7 +111,7 @@ impl StageState {
                                 "the base {} has ONBUILD triggers, such as `{first}`",
                                 stage.from
                             ),
-                            "use a base without triggers, and write those instructions here",
+                            "use a base without triggers, and add those instructions here",
                         ),
                         None => self.lower_stored(stored),
                     };

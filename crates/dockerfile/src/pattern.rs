@@ -52,10 +52,12 @@ impl PathRule {
     fn new(rule: &str) -> Result<PathRule, String> {
         let pattern = rule.strip_prefix('!').unwrap_or(rule).trim();
         if pattern.is_empty() {
-            return Err("`!` needs a pattern after it".to_owned());
+            return Err("`!` must be followed by a pattern".to_owned());
         }
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes"));
+            return Err(format!(
+                "a pattern can be at most {PATTERN_BYTES_MAX} bytes"
+            ));
         }
         // A rule for a path outside the context matches nothing in it.
         let pattern = match pattern.starts_with("../") {

@@ -217,7 +217,8 @@ impl<'a> WordExpander<'a> {
         let (value_max, pattern_max) = MATCHED_BYTES_MAX;
         if value.len() > value_max || pattern.len() > pattern_max {
             let message = format!(
-                "has a pattern of more than {pattern_max} bytes, or applies one to more than {value_max}"
+                "has a pattern of more than {pattern_max} bytes, or applies a pattern to more \
+                 than {value_max} bytes"
             );
             return instruction_error(message, "compute the value in RUN");
         }
@@ -273,7 +274,7 @@ fn match_length(ends: &[usize], is_longest: bool) -> usize {
 
 fn unclosed_error<T>(end: char) -> InstructionResult<T> {
     let hint = "add it, or escape the opening character";
-    instruction_error(format!("lacks a closing `{end}`"), hint)
+    instruction_error(format!("is missing a closing `{end}`"), hint)
 }
 
 #[cfg(test)]
@@ -317,9 +318,9 @@ mod tests {
     fn mistakes_are_explained() {
         let nested = "${U:-".repeat(1000);
         for (text, expected) in [
-            ("'a", "lacks a closing `'`"),
-            ("\"a", "lacks a closing `\"`"),
-            ("${A", "lacks a closing `}`"),
+            ("'a", "is missing a closing `'`"),
+            ("\"a", "is missing a closing `\"`"),
+            ("${A", "is missing a closing `}`"),
             ("${}", "without a name"),
             ("${A:1:2}", "does not support"),
             ("${U:?set it}", "needs a value for U: set it"),

@@ -279,7 +279,8 @@ impl GitHostClient {
         let title = self.project.api.title();
         match error {
             HttpError::InvalidRequest { .. } => GitHostError::permission(format!(
-                "cannot call {title}: {error}; check `host.api`, and that the secret holds a token on one line"
+                "cannot call {title}: {error}; check `host.api`, and that the secret contains a \
+                 token on a single line"
             )),
             _ => refused_address(error)
                 .unwrap_or_else(|| GitHostError::retry(format!("cannot call {title}: {error}"))),

@@ -84,7 +84,7 @@ impl GitHostClient {
     pub async fn post_deployment(&self, report: &DeploymentReport) -> Result<u32, GitHostError> {
         require_commit_id(&report.commit)?;
         if self.project.api != HostApi::Github {
-            let message = "cannot post deployments: only GitHub has them";
+            let message = "cannot post deployments: only GitHub supports them";
             return Err(GitHostError::permanent(message));
         }
         github::post_deployment(self, report).await

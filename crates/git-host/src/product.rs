@@ -82,7 +82,8 @@ impl HostPermission {
                 "`Deployments: write` (classic tokens: `repo_deployment`)"
             }
             (HostApi::Github, Self::Webhooks) => {
-                "`Webhooks: write` (classic tokens: `write:repo_hook`) of a repository administrator"
+                "`Webhooks: write` (classic tokens: `write:repo_hook`) and repository \
+                 administrator access"
             }
             (HostApi::AzureDevops, Self::Statuses) => "the scope `Code: Status`",
             (HostApi::AzureDevops, Self::Webhooks) => {

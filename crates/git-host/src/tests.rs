@@ -378,6 +378,6 @@ async fn an_address_is_checked_after_it_is_resolved() {
     let error = client.post_status(&status(CommitState::Success)).await;
     let error = error.unwrap_err();
     assert_eq!(error.kind, HostFailure::Permission, "{error}");
-    assert!(error.message.contains("write `localhost`"), "{error}");
+    assert!(error.message.contains("use `localhost`"), "{error}");
     assert!(bench.host.requests().is_empty());
 }

@@ -34,7 +34,9 @@ pub(super) async fn check_pools(
             let fix = match outcome {
                 PreflightOutcome::Passed => None,
                 PreflightOutcome::Failed => Some(format!("correct `{key}`")),
-                _ => Some("give the identity read access to its load balancer or gateway".into()),
+                _ => Some(
+                    "give the identity read access to the pool's load balancer or gateway".into(),
+                ),
             };
             let (name, text) = (format!("pool of {label}"), format!("{id} {text}"));
             findings.push(new_finding(&name, outcome, text, fix.as_deref()));

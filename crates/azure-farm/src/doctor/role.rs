@@ -98,7 +98,7 @@ pub const FEATURE_ACTIONS: &[(&str, &str)] = &[
     ),
     (
         "Microsoft.Network/publicIPPrefixes/join/action",
-        "adopted instances with an address from a public prefix",
+        "adopted instances with an address from a public IP prefix",
     ),
     (
         "Microsoft.Network/loadBalancers/inboundNatRules/join/action",

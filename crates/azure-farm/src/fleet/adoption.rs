@@ -179,7 +179,7 @@ impl SetAdopter {
         let Some((group, name)) = set.split_once('/').filter(|(_, name)| !name.contains('/'))
         else {
             return Err(AdoptionError::Refused(format!(
-                "`{set}` does not name a scale set: write RESOURCE_GROUP/NAME"
+                "`{set}` is not a valid scale set name: use RESOURCE_GROUP/NAME"
             )));
         };
         let is_group = |scope: &&GroupScope| scope.group.as_str().eq_ignore_ascii_case(group);

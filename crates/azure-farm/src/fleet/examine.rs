@@ -114,7 +114,7 @@ impl FleetRouter {
             let keeps = azure.adopt && azure.orchestration == OrchestrationMode::Uniform;
             if let (None, Some(group), false) = (declared, group, keeps) {
                 let problem = format!(
-                    "instances have the security group {group}, which the fleet does not name"
+                    "instances have the security group {group}, which the fleet does not specify"
                 );
                 findings.push(FleetFinding::warning(
                     problem,
@@ -227,7 +227,7 @@ fn add_required_actions(
         || scope.path(),
         |found_set| scope.compute("virtualMachineScaleSets", &found_set.set.name),
     );
-    let group_key = "`azure.group` or `azure.adopt_groups` of the workers";
+    let group_key = "the workers' `azure.group` or `azure.adopt_groups`";
     needed.add(group_key, &set, &[SET_WRITE]);
     let is_flexible = azure.orchestration == OrchestrationMode::Flexible;
     if is_flexible {

@@ -94,7 +94,7 @@ impl FlexibleSet<'_> {
             let call = extensions::put(&inner.scope, &machine.name, &set.region, extension);
             let call = call.map(|call| options::with_tags(call, &set_options.fleet.vm));
             let call = call.map_err(|problem| provider_error(&*doing, &problem))?;
-            let subject = format!("`{}` of `azure.extensions`", extension.name);
+            let subject = format!("`{}` in `azure.extensions`", extension.name);
             let failure =
                 match installed_extension.and_then(|one| one["provisioningState"].as_str()) {
                     Some("Succeeded") => continue,

@@ -95,7 +95,7 @@ impl FlexibleSet<'_> {
             return Ok(());
         };
         change(&mut interface);
-        let doing = format!("update the interface of {}", machine.name);
+        let doing = format!("update the network interface of {}", machine.name);
         self.write_interface(set.name.as_str(), machine, &interface.put(), doing)
             .await
     }

@@ -194,7 +194,7 @@ impl ProviderInner {
             }
             Err(problem) => {
                 let error = provider_error("associate the rule", &problem);
-                warn!(set = %set.name, error = %error_chain(&error), "The rule association of `azure.logs` cannot be written; will retry.");
+                warn!(set = %set.name, error = %error_chain(&error), "Failed to associate the `azure.logs` rule; will retry.");
                 if is_lasting(&error) {
                     progress.problem = Some(association_problem(&error));
                     progress.next = now + RETRY;

@@ -64,7 +64,7 @@ impl ProviderInner {
         let needed = needed + usize::from(spec.health.options != Default::default());
         if needed > RESOURCE_TAGS_MAX {
             return Err(desired_set.permanent_error(format!(
-                "it needs {needed} tags, and Azure allows {RESOURCE_TAGS_MAX}: use fewer \
+                "it needs {needed} tags, but Azure allows {RESOURCE_TAGS_MAX}: use fewer \
                  `azure.tags` in the fleet or the worker's configuration"
             )));
         }
@@ -93,7 +93,7 @@ impl ProviderInner {
             .and_then(|set| vm_model::fixed_key(set, &desired_set))
         {
             return Err(desired_set.permanent_error(format!(
-                "the change of `{key}` cannot be applied to an existing scale set: undo it, or \
+                "the change to `{key}` cannot be applied to an existing scale set: undo it, or \
                  use a new set (another name in `sets`)"
             )));
         }
@@ -151,7 +151,7 @@ impl ProviderInner {
             && self.preflight.read_optional(call).await["tags"][NO_VM_AGENT_TAG].is_string()
         {
             return Err(desired_set.permanent_error(
-                "waagent does not run in this version, so Azure could not install \
+                "waagent does not run in this version, so Azure cannot install \
                  `azure.extensions`: remove that key, or see `oast image lint --azure`"
                     .to_owned(),
             ));

@@ -75,7 +75,7 @@ impl QuotaCache {
                 match rooms.fetch_quota(&region, region_quota).await {
                     Ok(region_quota) => drop(rooms.regions().insert(normalize_region(&region), region_quota)),
                     Err(problem) => {
-                        warn!(region, error = %error_chain(&problem), "Azure quotas are unavailable; creating surge instances may fail.");
+                        warn!(region, error = %error_chain(&problem), "Cannot read Azure quotas; creating surge instances may fail.");
                     }
                 }
             });
@@ -151,7 +151,7 @@ fn compute_headroom(
         region: region.to_owned(),
         instances: u32::try_from(scarcest.free() / size.cores.max(1)).unwrap_or(u32::MAX),
         limit: format!(
-            "{} of {} are free in the quota `{}`, and an instance needs {}",
+            "{} of {} are free in the quota `{}`, and each instance needs {}",
             scarcest.free(),
             scarcest.limit,
             scarcest.label,

@@ -84,7 +84,8 @@ impl SetTags {
         }
         if probe_tag(&spec.health.options).len() > TAG_MAX {
             return Err(format!(
-                "`host` and `headers` of the health check do not fit in a scale set tag of {TAG_MAX} bytes"
+                "the health check's `host` and `headers` do not fit in a scale set tag of \
+                 {TAG_MAX} bytes"
             ));
         }
         let options = std::mem::take(&mut machines.options);

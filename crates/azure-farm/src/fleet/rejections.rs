@@ -155,7 +155,8 @@ impl ProviderInner {
         if matches!(error.kind, ErrorKind::Conflict { .. }) {
             return;
         }
-        warn!(%set, instance = etag, error = %error_chain(error), "Updating an instance failed; will retry.");
+        warn!(%set, instance = etag, error = %error_chain(error),
+            "Failed to update an instance; will retry.");
         let is_recent = |change: &FailedChange| now.saturating_sub(change.last) < PAUSE;
         failed.retain(|_, change| is_recent(change));
         let first = earlier.filter(is_recent).map_or(now, |change| change.first);

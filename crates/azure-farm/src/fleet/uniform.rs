@@ -632,7 +632,8 @@ impl UniformSet<'_> {
             return Ok(());
         }
         if members.upgrades_itself && set.adopted_as().is_some() {
-            let reason = "Azure would upgrade all instances: set the upgrade mode back to Manual";
+            let reason =
+                "Azure would upgrade all instances at once: set the upgrade mode back to Manual";
             return Err(ProviderError {
                 kind: ErrorKind::Permanent,
                 doing,

@@ -97,7 +97,7 @@ impl PublishJob<'_> {
             true => self.ensure_image(&self.disk, traits, None).await?,
             false => self.source_id(),
         };
-        self.log_line("create the full replica; this takes Azure 6 to 13 minutes");
+        self.log_line("create the full replica; this takes 6 to 13 minutes");
         Ok(source)
     }
 

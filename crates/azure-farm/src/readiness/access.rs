@@ -63,14 +63,14 @@ impl NeededAccess {
             "Microsoft.Compute/galleries/images/versions/read",
             "Microsoft.Compute/galleries/images/versions/write",
         ];
-        self.add("`azure.gallery` of the workers", gallery, &versions);
+        self.add("the workers' `azure.gallery`", gallery, &versions);
         if uploads {
             let disks = [
                 "Microsoft.Compute/disks/write",
                 "Microsoft.Compute/disks/beginGetAccess/action",
                 "Microsoft.Compute/disks/endGetAccess/action",
             ];
-            self.add("`azure.group` of the workers", group, &disks);
+            self.add("the workers' `azure.group`", group, &disks);
         }
     }
 }

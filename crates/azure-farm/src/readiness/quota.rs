@@ -14,7 +14,7 @@ use super::{MAX_AGE, ReadinessChecks, array_or_empty, unchecked_warning};
 /// How long the list of VM sizes is kept. It is large and rarely changes.
 const SIZES_MAX_AGE: Duration = Duration::from_secs(10 * 60);
 /// How to allow the reads of this module.
-pub(crate) const GRANT: &str = "give workers the role Reader on the subscription";
+pub(crate) const GRANT: &str = "give workers the Reader role on the subscription";
 
 /// The sizes and quotas of a region.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl RegionQuotas {
             SizeRoom {
                 machines: usage.limit.saturating_sub(others) / cores,
                 limit: format!(
-                    "{name} needs {cores} vCPUs of the quota {} in {}, where {} of {} are free",
+                    "{name} needs {cores} vCPUs from the quota {} in {}, where {} of {} are free",
                     usage.name,
                     self.region,
                     usage.free(),
@@ -133,7 +133,7 @@ impl RegionQuotas {
                 (desired_count, existing)
             };
             let SizeRoom { machines, limit } = self.room(&azure.size, false, own)?;
-            let problem = format!("the quota has no room for the VM of a hook or job ({limit})");
+            let problem = format!("the quota has no room for a hook or job VM ({limit})");
             return (machines <= regular)
                 .then(|| FleetFinding::warning(problem, "request quota for one more VM"));
         }

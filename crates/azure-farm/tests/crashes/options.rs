@@ -345,7 +345,7 @@ async fn a_failed_extension_fails_its_instance() {
     let seen = site.deploy(&site.worker, &set, &version(1), "first").await;
     assert_eq!(seen.phase, ProvisioningPhase::Failed);
     assert!(
-        seen.note.contains("`agent` of `azure.extensions`") && seen.note.contains("exit 1"),
+        seen.note.contains("`agent` in `azure.extensions`") && seen.note.contains("exit 1"),
         "{}",
         seen.note
     );

@@ -64,7 +64,10 @@ pub async fn put_page(
 ) -> Result<(), AzureError> {
     let bad = |why: String| AzureError::ours(ErrorClass::Permanent, ours::BAD_REQUEST, why);
     if span.is_empty() || span.len() > LARGEST_WRITE || span.len() != bytes.len() as u64 {
-        return Err(bad(format!("a write of {} bytes to {span:?}", bytes.len())));
+        return Err(bad(format!(
+            "cannot write {} bytes to {span:?}",
+            bytes.len()
+        )));
     }
     let range = BA512Range::new(span.from, span.until - 1);
     let range = range.map_err(|error| bad(error.to_string()))?;
@@ -127,18 +130,19 @@ pub(super) async fn page_ranges_and_size(
         if marker.is_none() {
             let size = reply.headers.get("x-ms-blob-content-length");
             let size = size.and_then(|size| size.to_str().ok()?.parse().ok());
-            let size =
-                size.ok_or_else(|| unreadable_error("a page list without the blob's size"))?;
+            let size = size.ok_or_else(|| {
+                unreadable_error("the page list does not include the blob's size")
+            })?;
             return Ok((normalize_spans(spans), size));
         }
     }
-    Err(unreadable_error("an endless page list"))
+    Err(unreadable_error("the page list does not end"))
 }
 
 /// Parses one part of a page list and returns the continuation marker.
 fn read_list(body: &str, spans: &mut Vec<ByteSpan>) -> Result<Option<String>, AzureError> {
     if !body.contains("<PageList") {
-        return Err(unreadable_error("an invalid page list"));
+        return Err(unreadable_error("the page list is invalid"));
     }
     let between = |text: &str, name: &str| {
         let inside = text.split_once(&format!("<{name}>"))?.1;
@@ -151,7 +155,7 @@ fn read_list(body: &str, spans: &mut Vec<ByteSpan>) -> Result<Option<String>, Az
                 let until = last + 1;
                 spans.push(ByteSpan { from, until });
             }
-            _ => return Err(unreadable_error("a page range without an end")),
+            _ => return Err(unreadable_error("a page range has no end")),
         }
     }
     Ok(between(body, "NextMarker").filter(|marker| !marker.is_empty()))
@@ -170,7 +174,8 @@ pub async fn read_range(
 ) -> Result<Bytes, AzureError> {
     let mut request = HttpRequest::new(Method::GET, link.signed_url(""));
     let range = format!("bytes={}-{}", span.from, span.until.saturating_sub(1));
-    let range = HeaderValue::from_str(&range).map_err(|_| unreadable_error("no range"))?;
+    let range =
+        HeaderValue::from_str(&range).map_err(|_| unreadable_error("invalid byte range"))?;
     request.headers.insert("x-ms-range", range);
     let version = HeaderValue::from_static(BLOB_VERSION);
     request.headers.insert("x-ms-version", version);
@@ -178,7 +183,7 @@ pub async fn read_range(
     match reply.body.len() as u64 == span.len() {
         true => Ok(reply.body),
         false => Err(unreadable_error(
-            "a range whose length differs from the request",
+            "the returned range does not have the requested length",
         )),
     }
 }

@@ -99,7 +99,8 @@ pub enum UploadError {
     },
     /// The blob has pages that this upload did not write: another image was uploaded to it.
     #[error(
-        "the blob has bytes from {from} to {until} that do not belong to this image: upload to a new disk"
+        "the blob contains bytes from {from} to {until} that do not belong to this image: upload \
+         to a new disk"
     )]
     Foreign {
         /// The start offset, inclusive.

@@ -12,7 +12,7 @@ pub struct ContainerUrl(Url);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContainerUrlError {
     /// It is not the URL of a container.
-    #[error("it is not a container's URL: write https://ACCOUNT.blob.core.windows.net/CONTAINER")]
+    #[error("it is not a container URL: use https://ACCOUNT.blob.core.windows.net/CONTAINER")]
     Form,
     /// It holds what may be a secret.
     #[error(

@@ -17,7 +17,7 @@ pub struct BlobPage {
 pub(super) fn read_page(body: &str) -> Result<BlobPage, AzureError> {
     // Garbage collection must never take a part of a listing for the whole.
     if !body.trim_end().ends_with("</EnumerationResults>") {
-        return Err(unreadable_error("an incomplete listing"));
+        return Err(unreadable_error("the listing is incomplete"));
     }
     let mut page = BlobPage::default();
     // A name that XML cannot hold has an attribute. The store writes no such name.

@@ -280,7 +280,7 @@ async fn read_signature(path: &Path) -> Result<Secret<String>, AzureError> {
     match is_signed && !query.contains("://") {
         true => Ok(Secret::new(query.to_owned())),
         false => Err(unusable(
-            "it must hold only the query, such as sv=...&sig=...",
+            "it must contain only the query string, such as sv=...&sig=...",
         )),
     }
 }

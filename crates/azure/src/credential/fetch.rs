@@ -102,7 +102,7 @@ const METADATA: TokenService = TokenService {
 
 const DIRECTORY: TokenService = TokenService {
     name: "the directory",
-    refused: "Check tenant, client_id and the secret or the federated credential of the application",
+    refused: "Check tenant, client_id and the application's secret or federated credential",
     unreachable: "Check the cloud's authority and this network's outbound access",
 };
 

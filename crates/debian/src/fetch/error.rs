@@ -31,7 +31,7 @@ pub enum FetchError {
         expected: String,
         found: String,
     },
-    #[error("fetch {}: its checksum {said}; if the file was meant to change, update the checksum", redact_urls(.url))]
+    #[error("fetch {}: its checksum {said}; if the change is expected, update the checksum", redact_urls(.url))]
     OtherContent {
         url: String,
         /// The actual and expected values.

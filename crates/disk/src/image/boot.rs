@@ -143,7 +143,7 @@ pub(crate) fn read_menu(text: &str) -> Option<(String, String)> {
 /// The missing part of a shim-based signed boot chain, if any.
 pub(super) fn missing_boot_chain_part(has: &dyn Fn(&str) -> bool) -> Option<&'static str> {
     if !MENUS.iter().any(|menu| has(menu)) {
-        return Some("menu of grub");
+        return Some("GRUB menu");
     }
     [GRUB, KERNEL, RAM_DISK].into_iter().find(|path| !has(path))
 }

@@ -58,7 +58,9 @@ pub fn check_disk(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
     if has_footer {
         vhd::check_footer(&file, len).map_err(bad)?;
     } else if len == 0 || len % MIB != 0 {
-        return Err(bad(format!("it has {len} bytes, not a multiple of 1 MiB")));
+        return Err(bad(format!(
+            "its size ({len} bytes) is not a multiple of 1 MiB"
+        )));
     }
     let disk = if has_footer {
         len - vhd::FOOTER_BYTES
@@ -88,8 +90,8 @@ pub fn check_disk(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
                 ))
             },
         )?;
-    let sections =
-        uki::check_sections(&loader).map_err(|err| bad(format!("its boot loader: {err}")))?;
+    let sections = uki::check_sections(&loader)
+        .map_err(|err| bad(format!("its boot loader is invalid: {err}")))?;
     let has = |name: &str| {
         let mut with_content = sections.iter().filter(|section| section.virtual_size > 0);
         with_content.any(|section| section.name == name)

@@ -128,7 +128,8 @@ pub enum DiskError {
     )]
     KeptFull { mib: u64 },
     #[error(
-        "the kernel's command line has {bytes} bytes, but the limit is {}; shorten `bake.disk.kernelArgs` or the image's GRUB settings",
+        "the kernel command line is {bytes} bytes, but the limit is {}; shorten \
+         `bake.disk.kernelArgs` or the image's GRUB settings",
         command_line::BYTES_MAX
     )]
     CommandLine { bytes: usize },

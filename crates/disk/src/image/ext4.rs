@@ -49,7 +49,7 @@ pub enum Ext4Error {
         "the root file system of {mib} MiB is full; raise the image's disk size with `bake.disk.size`"
     )]
     Full { mib: u64 },
-    #[error("{path:?} cannot be written to a disk: its line would be too long for debugfs")]
+    #[error("{path:?} cannot be written to a disk: the command would be too long for debugfs")]
     TooLong { path: String },
     #[error("debugfs could not apply a change: {said}")]
     Script { said: String },

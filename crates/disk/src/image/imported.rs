@@ -107,7 +107,9 @@ pub fn check_imported(
     let file = File::open(path).map_err(io)?;
     let len = file.metadata().map_err(io)?.len();
     if len == 0 || len % MIB != 0 {
-        return Err(bad(format!("it has {len} bytes, not a multiple of 1 MiB")));
+        return Err(bad(format!(
+            "its size ({len} bytes) is not a multiple of 1 MiB"
+        )));
     }
     // A legacy partition table has no checksums.
     if let Ok(partitions) = gpt::read_table(&file, len, false)

@@ -56,7 +56,7 @@ fn parse_pe_header(pe: &[u8]) -> Result<PeHeader, UkiError> {
     if pe.get(..2) != Some(b"MZ") {
         return Err(UkiError::NotPe("no MZ signature"));
     }
-    let at = read_u32_le(pe, 0x3c).ok_or(UkiError::NotPe("cut off"))? as usize;
+    let at = read_u32_le(pe, 0x3c).ok_or(UkiError::NotPe("truncated"))? as usize;
     if pe.get(at..at + 4) != Some(b"PE\0\0") {
         return Err(UkiError::NotPe("no PE signature"));
     }

@@ -17,7 +17,8 @@ const COOKIE: &[u8; 8] = b"conectix";
 #[derive(Debug, thiserror::Error)]
 pub enum VhdError {
     #[error(
-        "{path} has {len} bytes; a VHD requires a multiple of 1 MiB (1048576 bytes), so resize the disk"
+        "{path} is {len} bytes, but a VHD must be a multiple of 1 MiB (1048576 bytes); resize the \
+         disk"
     )]
     NotAligned { path: Utf8PathBuf, len: u64 },
     #[error("write {path}")]

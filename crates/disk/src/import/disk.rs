@@ -134,9 +134,7 @@ fn open_raw_disk(raw: &Utf8Path) -> Result<DiskReader, DiskImportError> {
             doing: "read the raw disk",
             err,
         },
-        DiskOpenError::Short { len, .. } => {
-            refused_error(format!("has {len} bytes, too few for a disk"))
-        }
+        DiskOpenError::Short { len, .. } => refused_error(format!("is too small ({len} bytes)")),
         DiskOpenError::Form { form, .. } => {
             refused_error(format!("is a {form} inside another image"))
         }
@@ -189,7 +187,9 @@ fn find_root_file_system(disk: &DiskReader) -> Result<Ext4Reader, DiskImportErro
             "contains Windows (NTFS), but steps can change only Linux file systems".to_owned()
         }
         Some(what) => format!(
-            "has no root that steps can change: a partition is {what}, but only ext4 in a partition or a contiguous LVM volume is supported; provide the root file system as `rootfs`"
+            "has no root file system that steps can change: a partition is {what}, but only ext4 \
+             in a partition or a contiguous LVM volume is supported; provide the root file system \
+             as `rootfs`"
         ),
         None => "has no root file system: no partition has an ext4 file system with /etc in it"
             .to_owned(),

@@ -61,7 +61,7 @@ pub enum LayoutError {
         limit: u64,
     },
     /// An I/O error on the host.
-    #[error("store a part of the image at {path}")]
+    #[error("store part of the image at {path}")]
     Store {
         /// The affected path.
         path: Utf8PathBuf,
@@ -272,7 +272,7 @@ impl OciParts {
             err,
         })?;
         if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-            let why = format!("is longer than {DOCUMENT_BYTES_MAX} bytes");
+            let why = format!("is larger than {DOCUMENT_BYTES_MAX} bytes");
             return Err(invalid_part(name, why));
         }
         Ok(bytes)
@@ -392,7 +392,7 @@ fn digest_hex(digest: &str) -> Result<&str, LayoutError> {
     digits.ok_or_else(|| {
         invalid_part(
             "manifest",
-            format!("names {digest:?}, which is not a SHA-256 digest"),
+            format!("refers to {digest:?}, which is not a SHA-256 digest"),
         )
     })
 }

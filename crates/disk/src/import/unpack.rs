@@ -260,7 +260,8 @@ impl<'a> TarUnpacker<'a> {
                         .map_err(|err| write_error(path, err.into()))?;
                 }
                 None if self.left_out.len() < TOLD_MAX => self.left_out.push(format!(
-                    "skipped the ACL of /{}, which names an account that has no numeric ID up to {highest}; set it with setfacl in a step",
+                    "skipped the ACL of /{}, which refers to an account without a numeric ID of \
+                     at most {highest}; set it with setfacl in a step",
                     String::from_utf8_lossy(path)
                 )),
                 None => {}
@@ -550,7 +551,7 @@ fn normalize_entry_path(raw: &[u8]) -> Result<String, TarUnpackError> {
         ));
     };
     if text.len() > PATH_BYTES_MAX {
-        let why = format!("has a path of more than {PATH_BYTES_MAX} bytes");
+        let why = format!("has a path longer than {PATH_BYTES_MAX} bytes");
         return Err(refused_entry_error(
             &path_display[..path_display.floor_char_boundary(200)],
             why,

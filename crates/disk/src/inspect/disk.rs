@@ -55,7 +55,7 @@ pub enum DiskOpenError {
         form: &'static str,
     },
     /// The file is too short to be a disk.
-    #[error("{path} has {len} bytes, too few for a disk")]
+    #[error("{path} is too small to be a disk ({len} bytes)")]
     Short {
         /// The file.
         path: Utf8PathBuf,
@@ -458,7 +458,7 @@ fn file_systems(
             _ => {}
         }
     }
-    let mut why = "it has no partition for a Linux root".to_owned();
+    let mut why = "it has no Linux root partition".to_owned();
     for partition in candidates {
         match open(partition) {
             Ok(system) => match system.find("etc") {

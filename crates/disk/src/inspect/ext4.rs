@@ -292,7 +292,7 @@ impl Ext4Reader {
     fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), Ext4ReadError> {
         let end = at.checked_add(into.len() as u64);
         if end.is_none_or(|end| end > self.len) {
-            return Err(Ext4ReadError::Damaged("it points past its end"));
+            return Err(Ext4ReadError::Damaged("a block reference is past its end"));
         }
         Ok(self.file.fill(into, self.start + at)?)
     }

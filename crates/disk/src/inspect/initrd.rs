@@ -44,7 +44,7 @@ fn decompress_archive(bytes: &[u8]) -> Result<Vec<u8>, String> {
         [0x02, 0x21, 0x4c, 0x18, ..] => {
             return Err("it is compressed with lz4, which is not supported".to_owned());
         }
-        _ => return Err("it is not a cpio archive with a supported compression".to_owned()),
+        _ => return Err("it is not a cpio archive in a supported compression format".to_owned()),
     };
     let mut reader = reader.take(UNPACKED_MAX);
     // Some decoders report trailing padding as an error after they have decompressed everything.

@@ -33,7 +33,7 @@ pub struct LayerDiff {
 #[derive(Debug, thiserror::Error)]
 pub enum LayerDiffError {
     /// A layer is a disk snapshot, which has no index.
-    #[error("an image that was baked on an Azure VM has no list of files")]
+    #[error("an image that was baked on an Azure VM has no file list")]
     Snapshot,
     /// The indexes exceed the limit.
     #[error("the images have too many files")]

@@ -247,7 +247,8 @@ fn os_states(agent: bool) -> Vec<FeatureFit> {
             true => FeatureFit::yes("Generalized", ""),
             false => FeatureFit::no(
                 "Generalized",
-                "nothing in it reports to Azure that it is ready, so a deployment would time out",
+                "nothing in the image reports to Azure that the VM is ready, so a deployment \
+                 would time out",
             ),
         },
         FeatureFit::yes(

@@ -602,13 +602,13 @@ fn the_loaders_signature_determines_the_supported_security_types() {
         (
             "CN=Microsoft Corporation UEFI CA 2011",
             true,
-            "also with Secure Boot",
+            "with or without Secure Boot",
             true,
         ),
         (
             "CN=Microsoft Corporation UEFI CA 2011",
             false,
-            "also with Secure Boot",
+            "with or without Secure Boot",
             false,
         ),
         ("CN=my own key", true, "signed by an authority", false),

@@ -199,7 +199,7 @@ pub fn read_index(store: &ArtifactStore, blob: Digest) -> Result<LayerIndex, Lay
     let index: LayerIndex =
         rmp_serde::from_slice(&record).map_err(|err| broken(err.to_string()))?;
     if index.version != VERSION {
-        return Err(broken(format!("it has version {}", index.version)));
+        return Err(broken(format!("it has format version {}", index.version)));
     }
     let mut below_leaf: Option<&str> = None;
     for (at, entry) in index.entries.iter().enumerate() {

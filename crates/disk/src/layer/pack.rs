@@ -58,7 +58,8 @@ pub enum PackError {
     )]
     LineBreak { path: String },
     #[error(
-        "{path} belongs to {id}, outside the ids of the image ({base} and above); files were put there by something other than the step"
+        "{path} belongs to {id}, which is outside the image's ID range ({base} and above); files \
+         were put there by something other than the step"
     )]
     ForeignOwner {
         path: Utf8PathBuf,
@@ -66,7 +67,8 @@ pub enum PackError {
         base: u32,
     },
     #[error(
-        "/{path} is a sparse file of {gib} GiB, and a layer holds at most {} GiB of holes per file; remove it in the same step (for lastlog and faillog, use `useradd --no-log-init`)",
+        "/{path} is a sparse file of {gib} GiB, but a layer can hold at most {} GiB of holes per \
+         file; remove it in the same step (for lastlog and faillog, use `useradd --no-log-init`)",
         HOLE_BYTES_MAX >> 30
     )]
     TooSparse { path: String, gib: u64 },

@@ -102,7 +102,7 @@ pub(super) fn read_text(
         return Ok(None);
     };
     if bytes.len() > DOCKERFILE_BYTES_MAX {
-        let why = format!("it has more than {DOCKERFILE_BYTES_MAX} bytes");
+        let why = format!("it is larger than {DOCKERFILE_BYTES_MAX} bytes");
         return Err(unreadable(why));
     }
     decode_dockerfile(&bytes)
@@ -219,7 +219,7 @@ impl LoadedContext {
                 },
             };
             let message = format!(
-                "`{short_source}` is not in the context: there is no {}",
+                "`{short_source}` is not in the context: {} does not exist",
                 shorten_for_message(&path)
             );
             return instruction_error(message, hint);

@@ -43,7 +43,7 @@ impl StageExpander<'_> {
                     "the repository has no directory {}",
                     shorten_for_message(&directory)
                 );
-                let hint = "a context is relative to the repository root";
+                let hint = "use a path relative to the repository root";
                 return Err(request.key_error(message, hint));
             }
             let context = LoadedContext::load(request.files, &directory, rules)?;
@@ -219,7 +219,7 @@ impl StageExpander<'_> {
             if !declared.contains(&name.as_str()) && !is_proxy_argument(name) {
                 let hint = match nearest_match(name, declared.iter().copied()) {
                     Some(meant) => format!("did you mean `{meant}`?"),
-                    None => "declare it there, or remove it from `args`".to_owned(),
+                    None => "declare it with ARG, or remove it from `args`".to_owned(),
                 };
                 let message = format!("{} has no `ARG {}`", file.path, shorten_for_message(name));
                 self.result.warnings.push(request.key_error(message, hint));

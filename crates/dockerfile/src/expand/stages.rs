@@ -119,7 +119,7 @@ impl<'a> StageExpander<'a> {
             }
         }
         if let Some(why) = too_many_layers(stage.from.fewest_layers(), &stage.steps) {
-            let error = InstructionError::new(why, "join commands into one RUN");
+            let error = InstructionError::new(why, "combine commands into one RUN");
             self.report(error, parsed.header.line);
         }
         stage
@@ -172,10 +172,7 @@ impl<'a> StageExpander<'a> {
                 "`{}` is a directory in `dockerfile.contexts`",
                 shorten_for_message(&name)
             );
-            return instruction_error(
-                message,
-                "write `FROM scratch`, and copy from that directory",
-            );
+            return instruction_error(message, "use `FROM scratch`, and copy from that directory");
         }
         let earlier = self.file.stage_named(&name).filter(|own| *own < index);
         self.resolve(&name, earlier, stage.header.line)
@@ -209,7 +206,7 @@ impl<'a> StageExpander<'a> {
             .or_else(|| self.file.stage_named(name));
         if own.is_some_and(|own| own >= index) {
             let message = format!("`{short_name}` is not an earlier stage");
-            return instruction_error(message, "name a stage that is defined above this one");
+            return instruction_error(message, "use a stage that is defined above this one");
         }
         let base = match self.resolve(name, own, line)? {
             NamedBase::Own(own) => return Ok(self.need(own)),
@@ -254,7 +251,7 @@ impl<'a> StageExpander<'a> {
             (None, None) if name == "scratch" => BaseImage::Scratch,
             (None, None) => {
                 if let Err(why) = image.parse() {
-                    let hint = "name an earlier stage, or an image such as `node:22`";
+                    let hint = "use an earlier stage, or an image such as `node:22`";
                     return instruction_error(
                         format!("the image `{}` {why}", shorten_for_message(name)),
                         hint,
@@ -290,7 +287,7 @@ fn check_platform(platform: &str, arch: &str) -> InstructionResult<()> {
     };
     if platform_arch != arch {
         let message = format!(
-            "the platform `{}` does not match the bake's (linux/{arch})",
+            "the platform `{}` does not match the bake's platform (linux/{arch})",
             shorten_for_message(platform)
         );
         return instruction_error(message, "remove `--platform`, or set `bake.arch`");

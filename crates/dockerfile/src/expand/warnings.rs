@@ -73,7 +73,7 @@ impl StageExpander<'_> {
         let short_name = shorten_for_message(name);
         let hint = match nearest_match(name, earlier) {
             Some(meant) => {
-                format!("did you mean `{meant}`? For the image, write `{short_name}:latest`")
+                format!("did you mean `{meant}`? To use the image, write `{short_name}:latest`")
             }
             None if line == stages[index].header.line => return,
             None => {

@@ -37,7 +37,10 @@ impl InstructionFlags {
                 return instruction_error(message, suggestion_hint(name, &known_flags));
             }
             if !REPEATABLE.contains(&name) && flags.get(name).is_some() {
-                return instruction_error(format!("`--{name}` is repeated"), "keep one");
+                return instruction_error(
+                    format!("`--{name}` is repeated"),
+                    "specify it only once",
+                );
             }
             let value = match word.split_once('=') {
                 Some((_, value)) => value,

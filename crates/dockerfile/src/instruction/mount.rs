@@ -74,7 +74,10 @@ impl MountOptions {
         let mut kinds = KINDS.into_iter();
         let Some((_, kind, own)) = kinds.find(|(name, ..)| name.eq_ignore_ascii_case(spelling))
         else {
-            let message = format!("`{}` is not a mount type", shorten_for_message(spelling));
+            let message = format!(
+                "`{}` is not a valid mount type",
+                shorten_for_message(spelling)
+            );
             return instruction_error(
                 message,
                 suggestion_hint(spelling, &KINDS.map(|(name, ..)| name)),
@@ -114,7 +117,7 @@ impl MountOptions {
                     "the secret's id `{}` contains a variable",
                     shorten_for_message(id)
                 ),
-                "write a fixed id, and choose the secret in `dockerfile.secrets`",
+                "use a fixed id, and choose the secret in `dockerfile.secrets`",
             ),
             Some(id) if !id.is_empty() => Ok(id),
             _ => instruction_error("the secret mount has no id", "add `id=NAME`"),

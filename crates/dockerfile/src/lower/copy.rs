@@ -127,7 +127,7 @@ fn lower_sources(
     for (marker, content) in &copy.heredocs {
         if marker.name.contains('/') || matches!(marker.name.as_str(), "." | "..") {
             let message = format!(
-                "the heredoc's name `{}` is not a file name",
+                "the heredoc name `{}` is not a valid file name",
                 shorten_for_message(&marker.name)
             );
             return instruction_error(message, "use a name such as EOF");
@@ -161,7 +161,7 @@ fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
     }
     if copy.paths.len() + copy.heredocs.len() > 1 {
         return instruction_error(
-            "`--checksum` applies to only one source",
+            "`--checksum` can only be used with one source",
             "give each URL its own ADD",
         );
     }
@@ -186,7 +186,7 @@ fn download_source(url: &str, checksum: &str) -> InstructionResult<CopySource> {
                 "`{}` is not a SHA-256 checksum",
                 shorten_for_message(checksum)
             ),
-            "write `sha256:` and the 64 digits that sha256sum prints",
+            "use `sha256:` followed by the 64 hex digits that sha256sum prints",
         ),
     }
 }

@@ -29,7 +29,10 @@ impl StageState {
             "none" => StepNetwork::None,
             "host" => StepNetwork::Host,
             other => {
-                let message = format!("`{}` is not a network", shorten_for_message(other));
+                let message = format!(
+                    "`{}` is not a valid network mode",
+                    shorten_for_message(other)
+                );
                 return instruction_error(
                     message,
                     suggestion_hint(other, &["default", "none", "host"]),
@@ -111,8 +114,8 @@ impl StageState {
         // Before the bake, a relative target is not yet known to be the root.
         if target == "/" && !self.is_base_unknown {
             return instruction_error(
-                "a mount cannot replace the root",
-                "set a WORKDIR, or another `target`",
+                "a mount cannot replace the root directory",
+                "set a WORKDIR, or use another `target`",
             );
         }
         let is_writable = switch("rw")?.or(switch("ro")?.map(|is_read_only| !is_read_only));
@@ -196,10 +199,7 @@ fn parse_id(text: Option<&str>) -> InstructionResult<u32> {
     let text = text.unwrap_or("0");
     text.parse().or_else(|_| {
         let message = format!("`{}` is not a numeric id", shorten_for_message(text));
-        instruction_error(
-            message,
-            "a mount's `uid` and `gid` are numbers, such as 1000",
-        )
+        instruction_error(message, "set `uid` and `gid` to numbers, such as 1000")
     })
 }
 
@@ -218,7 +218,7 @@ fn parse_size(text: &str) -> InstructionResult<u64> {
     match parsed.and_then(|(number, shift)| number.checked_mul(1 << shift)) {
         Some(size) => Ok(size),
         None => instruction_error(
-            format!("`{}` is not a size", shorten_for_message(text)),
+            format!("`{}` is not a valid size", shorten_for_message(text)),
             "use a size such as `64m`",
         ),
     }

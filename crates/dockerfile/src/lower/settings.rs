@@ -48,7 +48,7 @@ impl StageState {
                         "`{}` is not a valid variable name",
                         shorten_for_message(name)
                     );
-                    return instruction_error(message, "remove its `=`");
+                    return instruction_error(message, "remove the `=` from the name");
                 }
                 self.set_env(pairs);
                 check_size(&self.variables)?;
@@ -97,10 +97,10 @@ impl StageState {
             Instruction::User(user) => {
                 let user = scope.word(user)?;
                 if user.contains(char::is_whitespace) {
-                    let message = format!("`{}` is not a user", shorten_for_message(&user));
+                    let message = format!("`{}` is not a valid user", shorten_for_message(&user));
                     return instruction_error(
                         message,
-                        "write `USER NAME[:GROUP]`, and a comment on its own line",
+                        "use `USER NAME[:GROUP]`, and put any comment on its own line",
                     );
                 }
                 self.config.user = Some(user).filter(|user| !user.is_empty());
@@ -108,10 +108,11 @@ impl StageState {
             Instruction::StopSignal(signal) => {
                 let signal = scope.word(signal)?;
                 if !is_signal(&signal) {
-                    let message = format!("`{}` is not a signal", shorten_for_message(&signal));
+                    let message =
+                        format!("`{}` is not a valid signal", shorten_for_message(&signal));
                     return instruction_error(
                         message,
-                        "write a name such as SIGTERM, or its number",
+                        "use a signal name such as SIGTERM, or a signal number",
                     );
                 }
                 self.config.stop_signal = Some(signal);
@@ -177,7 +178,10 @@ fn expand_pairs(
 fn check_volume_path(path: String) -> InstructionResult<String> {
     match path.len() {
         1..=VOLUME_BYTES_MAX => Ok(path),
-        _ => instruction_error("a volume's path is empty or too long", "name a directory"),
+        _ => instruction_error(
+            "a volume's path is empty or too long",
+            "specify a directory",
+        ),
     }
 }
 
@@ -192,8 +196,8 @@ fn parse_ports(word: &str) -> InstructionResult<Vec<String>> {
             .map(|port| format!("{port}/{protocol}"))
             .collect()),
         _ => instruction_error(
-            format!("`{}` is not a port", shorten_for_message(word)),
-            "write `80`, `53/udp` or `8000-8010`",
+            format!("`{}` is not a valid port", shorten_for_message(word)),
+            "use a form such as `80`, `53/udp` or `8000-8010`",
         ),
     }
 }
@@ -225,7 +229,10 @@ fn health_check(
             Some(Ok(0)) => Ok(None),
             Some(Ok(millis)) => Ok(Some(TimeSpan::from_millis(millis))),
             _ => instruction_error(
-                format!("`--{name}={}` is not a duration", shorten_for_message(text)),
+                format!(
+                    "`--{name}={}` is not a valid duration",
+                    shorten_for_message(text)
+                ),
                 "use a duration such as `30s` or `1m30s`",
             ),
         }

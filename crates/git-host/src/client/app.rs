@@ -97,7 +97,8 @@ impl GitHostClient {
         if reply.status == StatusCode::UNAUTHORIZED {
             let why = reply.explanation.as_deref().unwrap_or("no reason given");
             return Err(GitHostError::permission(format!(
-                "GitHub rejects App {id} ({why}): check the App ID, its private key and the member's clock"
+                "GitHub rejected App {id} ({why}): check the App ID, its private key and the \
+                 member's clock"
             )));
         }
         Ok(reply)

@@ -63,7 +63,7 @@ pub(super) fn refused_address(error: &HttpError) -> Option<GitHostError> {
     .into_iter();
     let refusal = refusals.find(|it| reason.contains(&HttpDialError::Blocked(*it).to_string()))?;
     let fix = match refusal {
-        EgressRefusal::Loopback => "write `localhost` or `127.0.0.1` in `host.api`",
+        EgressRefusal::Loopback => "use `localhost` or `127.0.0.1` in `host.api`",
         _ => "correct `url` or `host.api`",
     };
     let message = format!("the Git host's API at {host} has {refusal}: {fix}");

@@ -96,7 +96,7 @@ impl HostReply {
             203 | 302 | 401 if is_azure => denied(format!(
                 "the token is invalid or has expired, or it lacks {permission}"
             )),
-            401 => denied("the token is invalid or has expired: set its secret again".to_owned()),
+            401 => denied("the token is invalid or has expired: update its secret".to_owned()),
             403 => denied(format!("the token needs {permission}")),
             404 if self.is_about_commit() => (HostFailure::Permanent, String::new()),
             404 => denied(format!(

@@ -204,7 +204,8 @@ pub(crate) async fn check_app_permission(
         return Ok(());
     }
     Err(GitHostError::permission(format!(
-        "cannot {}: the GitHub App needs `{label}: {level}`; add it, and accept it for the installation",
+        "cannot {}: the GitHub App needs `{label}: {level}`; add the permission, and approve it \
+         for the installation",
         permission.action()
     )))
 }

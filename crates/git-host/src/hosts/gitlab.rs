@@ -106,7 +106,9 @@ pub(crate) async fn register_webhook(
     let reply = client.send(&call).await?;
     if reply.mentions("invalid url") {
         return Err(GitHostError::permanent(format!(
-            "{}; GitLab must be able to resolve the farm's name, and a private address needs its setting `Allow requests to the local network from webhooks and integrations`",
+            "{}; GitLab must be able to resolve the farm's name, and a private address requires \
+             the GitLab setting `Allow requests to the local network from webhooks and \
+             integrations`",
             reply.error()
         )));
     }

@@ -137,7 +137,7 @@ pub(super) fn check_adoption(
     }
     if tags::from_resource(body).len() + new_tags > TAGS_MAX {
         plan.block(format!(
-            "the farm needs {new_tags} of the set's {TAGS_MAX} tags: remove some of yours"
+            "the farm needs {new_tags} of the set's {TAGS_MAX} tags: remove some of your own tags"
         ));
     }
     let declared = fleet.pool.iter().chain(fleet.options.pools());
@@ -255,12 +255,21 @@ fn check_uniform_set(
 
 /// Blocks an adoption after which a VM's replacement would admit other traffic than the VM.
 fn security_groups(interface: &Value, fleet: &AzureInstances, plan: &mut AdoptionPlan) {
-    match (network::security_group(interface), &fleet.options.network_security_group) {
-        (Some(actual), Some(declared)) => plan.compare("azure.networkSecurityGroup", declared, actual),
+    match (
+        network::security_group(interface),
+        &fleet.options.network_security_group,
+    ) {
+        (Some(actual), Some(declared)) => {
+            plan.compare("azure.networkSecurityGroup", declared, actual)
+        }
         (Some(actual), None) => plan.block(format!(
-            "new VMs need the security group of the old ones: set `azure.networkSecurityGroup: {actual}`"
+            "new VMs must use the same security group as the old ones: set \
+             `azure.networkSecurityGroup: {actual}`"
         )),
-        (None, Some(_)) => plan.warn("New VMs get `azure.networkSecurityGroup`. The old ones have no group of their own."),
+        (None, Some(_)) => plan.warn(
+            "New VMs get `azure.networkSecurityGroup`. The old VMs have \
+            no security group of their own.",
+        ),
         (None, None) => {}
     }
     let addresses = array_at(interface, "/properties/ipConfigurations").iter();

@@ -155,7 +155,8 @@ impl FlexibleSet<'_> {
                 error.reason
             )),
             Err(error) => {
-                warn!(machine = %machine.name, error = %error_chain(&error), "Installing the log agent failed; will retry.");
+                warn!(machine = %machine.name, error = %error_chain(&error),
+                    "Failed to install the log agent; will retry.");
                 None
             }
         };
@@ -166,7 +167,8 @@ impl FlexibleSet<'_> {
             {
                 Ok(()) => progress.next = now + RETRY,
                 Err(error) => {
-                    warn!(machine = %machine.name, error = %error_chain(&error), "Recording the log agent's state failed; will retry.");
+                    warn!(machine = %machine.name, error = %error_chain(&error),
+                        "Failed to record the log agent's state; will retry.");
                 }
             }
         }

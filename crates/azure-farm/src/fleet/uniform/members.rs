@@ -120,7 +120,7 @@ impl SetMembers {
         interfaces: Vec<Value>,
     ) -> Result<SetMembers, AzureError> {
         let unread = |what: &str| {
-            let why = format!("a scale set without {what}");
+            let why = format!("the scale set is missing {what}");
             AzureError::ours(ErrorClass::Transient, ours::UNREADABLE, why)
         };
         let set = ObservedSet::of(body).ok_or_else(|| unread("the farm's tags"))?;

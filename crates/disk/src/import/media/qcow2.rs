@@ -58,7 +58,7 @@ pub fn read_disk(source: &File, target: &mut RawTarget<'_>) -> Result<u64, Media
     let per_table = cluster / 8;
     let tables = image.size.div_ceil(cluster * per_table);
     if image.l1_entries < tables {
-        return Err(damaged_error("its first table is too short"));
+        return Err(damaged_error("its L1 table is too short"));
     }
     let l1 = image.table(image.l1_at, tables)?;
     for (at, entry) in (0..image.size)
@@ -101,7 +101,7 @@ impl<'a> Qcow2Header<'a> {
         if version == 3 {
             let features = read_u64_be(&header, 72);
             if features & CORRUPT != 0 {
-                return Err(damaged_error("it is marked as corrupt; see qemu-img check"));
+                return Err(damaged_error("it is marked as corrupt; run qemu-img check"));
             }
             if features & EXTERNAL != 0 {
                 return Err(needs_feature_error(
@@ -110,7 +110,8 @@ impl<'a> Qcow2Header<'a> {
             }
             if features & EXTENDED != 0 {
                 return Err(needs_feature_error(
-                    "has extended tables; convert it: qemu-img convert -O qcow2 FILE disk.qcow2",
+                    "uses extended L2 entries; convert it: qemu-img convert -O qcow2 FILE \
+                     disk.qcow2",
                 ));
             }
             if features & !UNDERSTOOD != 0 {

@@ -122,7 +122,7 @@ fn unsupported_disk_images_are_refused_with_a_fix() {
         (&["-O", "vmdk"], "is VMDK"),
         (
             &["-O", "qcow2", "-o", "extended_l2=on,cluster_size=64k"],
-            "has extended tables",
+            "uses extended L2 entries",
         ),
         (
             &["-O", "qcow2", "-o", "data_file=data,data_file_raw=on"],

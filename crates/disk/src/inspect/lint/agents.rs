@@ -82,7 +82,7 @@ impl<'d> InstalledAgents<'d> {
         for (key, value) in identify.lines().filter_map(|line| line.split_once(':')) {
             let is_off = key == "policy" && value.trim().starts_with("disabled");
             if is_off || (key == "datasource" && !value.contains("Azure")) {
-                let reason = "cloud-init does not look for Azure";
+                let reason = "cloud-init does not check for the Azure data source";
                 return obstacle_verdict(DS_IDENTIFY, reason, format!("remove `{key}`"));
             }
         }

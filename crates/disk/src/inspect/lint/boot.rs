@@ -200,7 +200,8 @@ fn check_drivers(
                 continue;
             }
             DriverLocation::Later => {
-                "only a module on the root file system, which cannot be mounted without it"
+                "available only as a module on the root file system, which cannot be mounted \
+                 without it"
             }
             DriverLocation::Missing => "neither built in nor among its modules",
         };
@@ -217,7 +218,8 @@ fn check_drivers(
             "hyperv-drivers",
             &place,
             format!(
-                "{NETWORK}, which drives Azure's network, is neither built in nor among its modules"
+                "{NETWORK}, the driver for Azure networking, is neither built in nor among its \
+                 modules"
             ),
             "install a kernel with Hyper-V support, such as linux-image-cloud-amd64",
         ));
@@ -242,7 +244,7 @@ fn check_serial_console(kernel: &InstalledKernel, place: &str, findings: &mut Ve
         findings.push(LintFinding::warning(
             "serial-console",
             place,
-            "its command line was not found (no boot/grub/grub.cfg that names it)",
+            "its command line was not found (no boot/grub/grub.cfg refers to it)",
             "run update-grub in a step; without console=ttyS0 the boot diagnostics stay empty",
         ));
         return;
@@ -298,7 +300,7 @@ impl DetectedBoot {
         };
         let trusted = match (&self.uefi, believed) {
             (Err(_), _) => FeatureFit::no("TrustedLaunch", "it needs generation 2"),
-            (Ok(()), true) => FeatureFit::yes("TrustedLaunch", "also with Secure Boot"),
+            (Ok(()), true) => FeatureFit::yes("TrustedLaunch", "with or without Secure Boot"),
             (Ok(()), false) => FeatureFit::yes(
                 "TrustedLaunch",
                 format!("only with secureBootEnabled=false: {unsigned}"),

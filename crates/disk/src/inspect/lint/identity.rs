@@ -31,11 +31,11 @@ const LEFT: [(&str, &str); 8] = [
     ),
     (
         "var/lib/dhcp/dhclient.leases",
-        "it has another machine's addresses",
+        "it contains another machine's addresses",
     ),
     (
         "etc/udev/rules.d/70-persistent-net.rules",
-        "it names the network cards of another machine",
+        "it refers to another machine's network interfaces",
     ),
 ];
 
@@ -78,7 +78,8 @@ pub fn check_identities(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadE
             findings.push(LintFinding::error(
                 "host-keys",
                 format!("/{SSH}/{name}"),
-                "every VM from this image would have the same host key, and anyone with the image has it too",
+                "every VM from this image would have the same host key, and anyone with the image \
+                 can read it",
                 "run `rm /etc/ssh/ssh_host_*` in the last step; cloud-init and waagent generate new keys",
             ));
         }

@@ -24,7 +24,8 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "vhd-fixed",
             file,
             "it has no VHD footer: Azure accepts only fixed VHDs",
-            "oast image export NAME --format vhd, or qemu-img convert -O vpc -o subformat=fixed,force_size",
+            "run `oast image export NAME --format vhd` or `qemu-img convert -O vpc -o \
+             subformat=fixed,force_size`",
         )),
         (_, UploadMethod::Exported) => {}
     }
@@ -33,7 +34,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-aligned",
             file,
             format!(
-                "the disk has {} bytes, which is not a whole number of MiB: Azure rejects it",
+                "the disk is {} bytes, which is not a whole number of MiB: Azure rejects it",
                 disk.len
             ),
             format!(
@@ -47,7 +48,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-allowed",
             file,
             format!(
-                "the disk has {} bytes; an upload must be at least 20 MiB",
+                "the disk is {} bytes, but an upload must be at least 20 MiB",
                 disk.len
             ),
             "make the disk larger",
@@ -58,7 +59,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-allowed",
             file,
             format!(
-                "the disk has {} GiB; an OS disk can have at most 4,095",
+                "the disk is {} GiB, but an OS disk can be at most 4,095 GiB",
                 disk.len / GIB
             ),
             "shrink it; it grows to the size of the VM's disk at boot",
@@ -68,7 +69,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         PartitionTable::None { why } => findings.push(LintFinding::error(
             "partition-table",
             "partition table",
-            format!("none is readable: {why}"),
+            format!("it is missing or unreadable: {why}"),
             "rebuild the image; a bare file system does not boot",
         )),
         PartitionTable::Gpt {
@@ -77,7 +78,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "partition-table",
             "the GPT at the end of the disk",
             format!("it differs from the primary GPT: {why}"),
-            "sgdisk --move-second-header FILE, after the disk has its final size",
+            "run `sgdisk --move-second-header FILE` once the disk has its final size",
         )),
         _ => {}
     }

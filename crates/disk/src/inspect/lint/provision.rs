@@ -48,14 +48,12 @@ pub fn check_provisioning(
     if let Some(StartObstacle { place, reason, fix }) = problem {
         let other = match own_agent {
             Some(_) => "correct `publish.azure.agent`",
-            None => "name your own agent's unit in `publish.azure.agent`",
+            None => "set `publish.azure.agent` to your own agent's unit",
         };
         findings.push(LintFinding::error(
             PROVISIONING,
             place,
-            format!(
-                "{reason}, so no VM reports ready and Azure fails it with OSProvisioningTimedOut"
-            ),
+            format!("{reason}, so VMs never report ready and fail with OSProvisioningTimedOut"),
             format!("{fix}; or {other}"),
         ));
     }
@@ -123,8 +121,9 @@ fn known_agents_obstacle(agents: &InstalledAgents<'_>, units: &InstalledUnits<'_
         Some((_, problem)) => Ok(problem),
         None => obstacle_verdict(
             "/usr",
-            "none of cloud-init, waagent and azure-init is installed",
-            "install cloud-init and waagent in a step; a distribution base gets them if `publish.regions` names an Azure region",
+            "none of cloud-init, waagent or azure-init is installed",
+            "install cloud-init and waagent in a step; a distribution base gets them if \
+             `publish.regions` includes an Azure region",
         ),
     }
 }

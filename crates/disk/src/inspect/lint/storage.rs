@@ -58,7 +58,7 @@ pub fn check_storage(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadErro
             found.push(LintFinding::error(
                 "no-swap",
                 at,
-                format!("swap on {device}, on the OS disk"),
+                format!("swap on {device} uses the OS disk"),
                 SWAP_FIX,
             ));
         } else if device.starts_with("/dev/")

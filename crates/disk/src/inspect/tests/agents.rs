@@ -122,7 +122,7 @@ fn an_agent_that_will_not_run_counts_as_missing() {
         (&[("etc/cloud/cloud-init.disabled", "")], "is disabled"),
         (
             &[("etc/cloud/ds-identify.cfg", "policy: disabled\n")],
-            "does not look for Azure",
+            "does not check for the Azure data source",
         ),
         (&[("usr/bin/python3", "-")], "interpreter"),
         (
