@@ -21,6 +21,7 @@ const CONFIG: &str = "coordinator.toml";
 const PEOPLE: u16 = 7443;
 const FARM: u16 = 7444;
 
+// deploy/azure/azuredeploy.json removes the comment by its first words.
 const FOLDER_KEYS: &str = "# One directory that all members see, such as an NFS share. Workers may mount `store`, never `private`.
 store_dir = \"/var/lib/oast/shared/store\"
 private_dir = \"/var/lib/oast/shared/private\"

@@ -167,9 +167,14 @@ fn a_member_leaves_the_share_only_after_the_migration_and_never_returns() {
     member.deploy(&account).expect_err("no migration");
     write(member.root(), CONFIG, &config);
 
+    // The comment above the keys goes with them, as a release and as this version words it.
+    let comments = "# One folder that all members see, such as\n\
+                    # One directory that all members see, such as\n";
+    write(member.root(), CONFIG, &format!("{comments}{config}"));
     let status = format!("{:#}", json!({"account": member.url}));
     write(member.root(), "status", &status);
     member.deploy(&account).expect("a migrated farm");
+    assert!(!member.read(CONFIG).contains("all members see"));
     let moved = member.config();
     assert_eq!(moved["store"], member.url);
     assert!(moved["store_dir"].is_null() && moved["private_dir"].is_null());
