@@ -263,7 +263,8 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
             .lines()
             .any(is_range)
     });
-    let name = "ID ranges";
+    // Scripts select a check by its name in `-o json` and `-o name`.
+    let name = "id ranges";
     if lacking.is_empty() {
         return Some(new_finding(
             name,
