@@ -106,7 +106,7 @@ async fn a_farm_with_an_account_is_restored_into_it_into_another_and_into_a_fold
                 dir,
                 &["--config", &config(&farm, 1)],
             )?;
-            unasked.failed(64, &["old members stopped"])?;
+            unasked.failed(64, &["old members permanently stopped"])?;
             more.push("--yes");
         }
         restore_members(&farm, dir, &more)?;

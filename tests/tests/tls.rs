@@ -95,7 +95,7 @@ async fn runs_complete_over_mutual_tls_and_strangers_are_refused() -> Result<()>
     // Another farm's worker with a certificate that is as good, but not ours: it does not believe
     // us; and one that believes everybody is told by us.
     let said = [
-        ("foreign", "belongs to the farm `test`, this is `evil`"),
+        ("foreign", "belongs to the farm `test`, but this is `evil`"),
         (
             "gullible",
             "the peer does not trust the certificate's issuer",
