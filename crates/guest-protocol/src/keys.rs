@@ -41,7 +41,7 @@ impl FromStr for GuestPublicKey {
         let bytes = STANDARD.decode(text).ok();
         bytes
             .and_then(|bytes| Self::from_slice(&bytes))
-            .ok_or("a public key is 32 bytes in base64")
+            .ok_or("a public key must be 32 bytes, encoded in base64")
     }
 }
 

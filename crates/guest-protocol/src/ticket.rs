@@ -62,7 +62,7 @@ impl fmt::Display for GuestTicketError {
             Self::OtherHolder => f.write_str("the ticket was issued to another worker"),
             Self::Expired { seconds_ago } => write!(
                 f,
-                "the ticket expired {seconds_ago} s ago by the instance's clock"
+                "the ticket expired {seconds_ago} s ago according to the instance's clock"
             ),
         }
     }

@@ -109,10 +109,14 @@ impl<'a> GuestContainer<'a> {
         variables: &BTreeMap<String, String>,
     ) -> io::Result<Vec<String>> {
         match argv {
-            [shell, option, line] if shell == "/bin/sh" && option == "-c" && !self.tree.has(shell) => {
+            [shell, option, line]
+                if shell == "/bin/sh" && option == "-c" && !self.tree.has(shell) =>
+            {
                 words::split_simple_command(line, variables).ok_or_else(|| {
                     io::Error::other(format!(
-                        "the container `{}` has no /bin/sh, so it runs only one program with its arguments; `oast fleet exec --host` opens the instance's own shell",
+                        "the container `{}` has no /bin/sh, so it can only run a single program \
+                         with arguments; to open a shell on the instance, use `oast fleet exec \
+                         --host`",
                         self.name
                     ))
                 })

@@ -20,7 +20,7 @@ pub(crate) fn get(
     let values = headers.iter().map(|(_, value)| *value);
     if path.contains(' ') || values.chain([path]).any(|it| it.contains(char::is_control)) {
         return Err(io::Error::other(
-            "the path or host has a forbidden character",
+            "the path or host contains an invalid character",
         ));
     }
     let deadline = now_ms() + timeout_ms;

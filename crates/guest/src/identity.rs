@@ -48,7 +48,8 @@ impl IdentitySource {
             return match address.trim().parse::<SocketAddr>() {
                 Ok(address) if address.ip().is_loopback() => Ok(Self::Metadata(address)),
                 _ => Err(io::Error::other(
-                    "a simulated metadata service needs a loopback address, such as 127.0.0.1:8169",
+                    "a simulated metadata service must use a loopback address, such as \
+                     127.0.0.1:8169",
                 )),
             };
         }

@@ -21,7 +21,7 @@ use crate::store::{self, StoredRelease};
 use crate::sys::{self, error_context, lock_ignoring_poison};
 use crate::{hosts, settings, systemd};
 
-const NO_COUNTER: &str = "it has no request counter yet; `metrics.requests` can name one";
+const NO_COUNTER: &str = "it has no request counter yet; to specify one, set `metrics.requests`";
 const TALLY_FILE: &str = "tally";
 const MODIFIED_FILE: &str = "modified";
 
@@ -167,7 +167,7 @@ impl GuestInstance {
         };
         let stored = store::load_release(&instance.machine).unwrap_or_else(|error| {
             // A worker can deliver it again.
-            sys::log(format_args!("<3>The stored release is ignored: {error}."));
+            sys::log(format_args!("<3>Ignoring the stored release: {error}."));
             None
         });
         if stored.is_some() {
@@ -330,7 +330,7 @@ impl GuestInstance {
             stored.release.metrics.clone_from(&probes.metrics);
         });
         if let Err(error) = saved {
-            sys::log(format_args!("<4>The probes could not be stored: {error}."));
+            sys::log(format_args!("<4>Failed to store the probes: {error}."));
         }
         self.update(|state| {
             // Changing the check must not take a healthy instance out of rotation before it runs.

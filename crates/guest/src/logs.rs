@@ -52,7 +52,7 @@ pub(crate) fn serve_logs(
     for wanted in &query.units {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.@\\".contains(c);
         if wanted.is_empty() || wanted.len() > 240 || !wanted.chars().all(is_allowed) {
-            let message = format!("{wanted:?} is not the name of a service or a unit");
+            let message = format!("{wanted:?} is not a valid service or unit name");
             return Err(new_refusal(GuestRefusalKind::Invalid, message).into());
         }
         let service = services.iter().find(|(_, name)| name == wanted);

@@ -159,7 +159,7 @@ pub(crate) fn run_scrapes(instance: &GuestInstance) -> ! {
         drop(state);
         let result = scrape_counters(&endpoint).map_err(|error| {
             let GuestMetricsEndpoint { port, path, .. } = &endpoint;
-            format!("failed to read the metrics at port {port}, {path}: {error}")
+            format!("failed to read the metrics from port {port} at {path}: {error}")
         });
         instance.update(|state| {
             if state.probes.metrics.as_ref() == Some(&endpoint) {

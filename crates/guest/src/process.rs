@@ -87,7 +87,7 @@ pub(crate) fn missing_program_hint(program: &str) -> &'static str {
     if program.contains([' ', '|', ';', '&', '<', '>', '$', '=']) {
         "the command does not run in a shell, so pass its words separately, or use `sh -c '...'`"
     } else if program.contains('/') {
-        "check the path, and the interpreter in its first line"
+        "check the path and the interpreter on the script's first line"
     } else {
         "give its full path, or use `sh -c '...'` for a shell built-in"
     }

@@ -81,7 +81,7 @@ impl RequestHandler {
         drop(body);
         let right = request.right();
         if rights.is_some_and(|rights| !rights.contains(&right)) {
-            let message = format!("the ticket lacks the right {right:?}");
+            let message = format!("the ticket does not grant the {right:?} permission");
             return Err(new_refusal(GuestRefusalKind::Denied, message).into());
         }
         self.dispatch(request, link)

@@ -75,7 +75,7 @@ fn validate_variable(name: &str, value: &str) -> Result<(), String> {
         c == '\0' || ('\u{fdd0}'..='\u{fdef}').contains(&c) || u32::from(c) & 0xfffe == 0xfffe
     };
     let problem = if !is_name {
-        "needs a name of letters, digits and underscores"
+        "has an invalid name: use only letters, digits and underscores"
     } else if value.contains(is_forbidden) {
         "contains a character that is not allowed in variables; use `settings.files`"
     } else if name.len() + 1 + value.len() > MAX_VARIABLE {

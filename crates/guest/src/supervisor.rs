@@ -85,7 +85,7 @@ impl<'a> UnitSupervisor<'a> {
                 self.instance.update(|state| {
                     let fault = Some(error.to_string());
                     if state.fault != fault {
-                        sys::log(format_args!("<3>The units cannot be managed: {error}."));
+                        sys::log(format_args!("<3>Failed to manage the units: {error}."));
                     }
                     std::mem::replace(&mut state.fault, fault) != state.fault
                 });

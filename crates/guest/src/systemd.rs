@@ -44,7 +44,9 @@ pub(crate) fn query_unit_facts(
     )?;
     let facts: Vec<UnitFacts> = text.trim().split("\n\n").map(parse_unit_facts).collect();
     if facts.len() != units.len() {
-        return Err(io::Error::other("systemctl did not describe every unit"));
+        return Err(io::Error::other(
+            "systemctl did not report the state of every unit",
+        ));
     }
     Ok(facts)
 }

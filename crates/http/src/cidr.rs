@@ -31,7 +31,9 @@ impl CidrBlock {
 
 /// An invalid CIDR block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an address block: write 10.0.0.0/8 or a single address")]
+#[error(
+    "{text:?} is not an address block: use CIDR notation, such as 10.0.0.0/8, or a single address"
+)]
 pub struct BadBlock {
     text: String,
 }

@@ -185,7 +185,7 @@ impl HttpClient {
         }
         Err(HttpError::Redirect {
             host: request.host().to_owned(),
-            reason: "there are too many redirects",
+            reason: "too many redirects",
         })
     }
 

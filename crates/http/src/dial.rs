@@ -46,7 +46,7 @@ pub enum HttpDialError {
     ProxyCredentials { proxy: String },
     #[error("the proxy {proxy} responded with {response}")]
     ProxyRefusal { proxy: String, response: String },
-    #[error("it is {0}, which the operator's rules for outbound connections do not allow")]
+    #[error("it is {0}, which the operator's rules for outbound connections block")]
     Blocked(EgressRefusal),
 }
 
@@ -259,7 +259,8 @@ impl PoolConnector {
         let Some(addresses) = checked else {
             return self.dialer.connect(host, port).await;
         };
-        let mut failure = HttpDialError::Tcp("the name has no address".to_owned());
+        let mut failure =
+            HttpDialError::Tcp("the host name did not resolve to any address".to_owned());
         for address in addresses {
             match self.dialer.connect(&address.to_string(), port).await {
                 Ok(stream) => return Ok(stream),

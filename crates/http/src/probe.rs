@@ -203,7 +203,8 @@ impl InstanceProbe<'_> {
                 match connecting {
                     Some(connecting) => connecting.await,
                     None => Err(io::Error::other(format!(
-                        "a redirect leads there, but only the served port {own} can be reached"
+                        "a redirect points to that port, but only the served port {own} can be \
+                         reached"
                     ))),
                 }
             }

@@ -40,7 +40,7 @@ pub struct ProxyServer {
 /// An unusable proxy URL. The message omits the URL, because a malformed one cannot be redacted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProxy {
-    #[error("write it as http://[USER:PASSWORD@]HOST:PORT, and percent-encode the password")]
+    #[error("use the form http://[USER:PASSWORD@]HOST:PORT, and percent-encode the password")]
     Syntax,
     #[error("only http:// and https:// proxies are supported")]
     Scheme,

@@ -102,7 +102,7 @@ impl HttpRequest {
         let (Ok(key), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
         else {
             return Err(HttpError::InvalidRequest {
-                reason: format!("the header {name:?} has an invalid character"),
+                reason: format!("the header {name:?} contains an invalid character"),
             });
         };
         value.set_sensitive(is_secret);

@@ -105,7 +105,7 @@ impl VerifiedClaims {
             .text("email")
             .filter(|_| is_used && self.is_unverified())?;
         Some(format!(
-            "the provider has not verified the address `{}`, so it grants nothing",
+            "the provider has not verified the address `{}`, so it does not grant a role",
             address.escape_debug()
         ))
     }
@@ -155,7 +155,9 @@ impl VerifiedClaims {
         };
         let claim = claims.iter().find(is_left_out)?;
         Some(format!(
-            "the provider left out the claim `{claim}` because it has too many values (Entra ID: more than 200): use app roles, or limit the token to groups that are assigned to the application"
+            "the provider omitted the claim `{claim}` because it has too many values (Entra ID: \
+             more than 200): use app roles, or limit the token to groups that are assigned to the \
+             application"
         ))
     }
 
@@ -179,7 +181,7 @@ impl VerifiedClaims {
         });
         let claim_texts: Vec<String> = claim_texts.collect();
         format!(
-            "no rule under `[[workloads]]` of this farm admits this job: {}",
+            "no rule under `[[workloads]]` matches this job: {}",
             claim_texts.join(", ")
         )
     }
@@ -188,7 +190,7 @@ impl VerifiedClaims {
 /// Checks that a name is suitable for lists and logs.
 fn validate_name(name: &str) -> Result<String, IdentityError> {
     if name.len() > NAME_MAX || name.chars().any(char::is_control) {
-        let why = format!("the provider's name for you is longer than {NAME_MAX} characters");
+        let why = format!("your user name at the provider is longer than {NAME_MAX} characters");
         return Err(IdentityError::Refused(why));
     }
     Ok(name.to_owned())

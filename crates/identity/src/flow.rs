@@ -131,7 +131,8 @@ impl SignIn {
         let of = provider.discovery_document()?;
         if of.device_authorization_endpoint.is_empty() {
             return Err(IdentityError::Refused(format!(
-                "{} does not support sign-in with a code: use `oast login --browser` of version 0.2.0 or later",
+                "{} does not support sign-in with a code: use `oast login --browser` with version \
+                 0.2.0 or later",
                 people.issuer
             )));
         }
@@ -304,7 +305,7 @@ impl SignIn {
         };
         let claims = provider.verify(&token, &people.client_id, now)?;
         if nonce.is_some_and(|nonce| !claims.claim_equals("nonce", nonce)) {
-            let why = "this sign-in belongs to another browser: start again";
+            let why = "this sign-in was started in another browser: start again";
             return Err(IdentityError::Refused(why.to_owned()));
         }
         let place = provider.discovery_document()?.userinfo_endpoint;

@@ -64,7 +64,7 @@ pub struct AdmittedIdentity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The provider does not respond correctly. Existing tokens keep working.
-    #[error("the sign-in provider {issuer} does not respond: {why}")]
+    #[error("the sign-in provider {issuer} is not responding: {why}")]
     Unreachable {
         /// The provider's issuer URL.
         issuer: String,
@@ -75,7 +75,7 @@ pub enum IdentityError {
     #[error("{0}")]
     Refused(String),
     /// The user has not completed the sign-in yet.
-    #[error("the sign-in is not confirmed yet")]
+    #[error("the sign-in has not been confirmed yet")]
     Pending {
         /// The provider asks for a longer polling interval.
         slow_down: bool,

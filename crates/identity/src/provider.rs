@@ -71,10 +71,11 @@ fn issuer_mismatch(place: &str, issuer: &str) -> String {
     const TENANT: &str = "{tenantid}";
     match issuer.contains(TENANT) {
         true => format!(
-            "{place} serves many tenants, but a farm accepts only one: set `issuer` to `{}` with the ID of your directory",
+            "{place} serves multiple tenants, but a farm accepts only one: set `issuer` to `{}` \
+             with the ID of your directory",
             issuer.replace(TENANT, "TENANT-ID")
         ),
-        false => format!("{place} belongs to `{issuer}`: set `issuer` to that"),
+        false => format!("{place} belongs to `{issuer}`: set `issuer` to that value"),
     }
 }
 

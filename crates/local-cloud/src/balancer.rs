@@ -229,7 +229,8 @@ pub struct BalancerBindError {
 fn bind_error_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::AddrInUse => {
-            "another program listens there; stop it or give the set another `listen` address"
+            "another program is using that address; stop it or give the set another `listen` \
+             address"
         }
         io::ErrorKind::PermissionDenied => {
             "ports below 1024 require privileges; give the set a higher port"

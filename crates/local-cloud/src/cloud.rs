@@ -59,7 +59,7 @@ pub enum CloudError {
     #[error("{0} already exists")]
     Exists(String),
     /// The resource changed since the caller read it.
-    #[error("{what} has etag {current} now; read it again before retrying")]
+    #[error("{what} now has etag {current}; read it again before retrying")]
     Etag {
         /// The resource.
         what: String,
@@ -700,7 +700,8 @@ impl LocalCloud {
             if let Err(err) = self.remove_instance(identity).await {
                 // The record is marked as deleting, so the next start of the cloud resumes the
                 // deletion.
-                tracing::error!(set = %identity.set, instance = %identity.id, %err, "Record of a deleted instance could not be removed.");
+                tracing::error!(set = %identity.set, instance = %identity.id, %err, "Failed to \
+                    remove the record of a deleted instance.");
             }
             return;
         }
@@ -711,14 +712,16 @@ impl LocalCloud {
                 .save(move |s| s.prune_guest_state(&record))
                 .await
             {
-                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "The state of a replaced instance could not be removed.");
+                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "Failed to \
+                    remove the state of a replaced instance.");
             }
         }
         if instance.on_report(report) {
             let saved = instance.record.clone();
             if let Err(err) = self.shared.save(move |s| s.save_instance(&saved)).await {
                 // Only the measured gap is lost; the operation itself is durable.
-                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "Measured gap could not be recorded.");
+                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "Failed to \
+                    record a measured gap.");
             }
         }
         if let Some(set) = self.sets.get(&identity.set) {
@@ -814,7 +817,7 @@ fn validate_operation_id(operation_id: &str) -> Result<(), InvalidSpec> {
     if operation_id.is_empty() || operation_id.len() > OPERATION_ID_MAX {
         return Err(InvalidSpec::new(
             "operation_id",
-            "must be 1 to 128 characters",
+            "must be 1 to 128 characters long",
         ));
     }
     Ok(())

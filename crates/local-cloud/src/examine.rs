@@ -21,7 +21,8 @@ pub fn of_listener(permits: &AddressPermits, address: SocketAddr) -> Option<SetO
     (!permits.allows_listener(address)).then(|| SetObstacle {
         problem: format!("the local cloud does not permit listening on {address}"),
         fix: format!(
-            "write `listen: 127.0.0.1:{}`, or ask the operator to add \"{}\" to `permit.listen` in the local cloud's configuration",
+            "set `listen: 127.0.0.1:{}`, or ask the operator to add \"{}\" to `permit.listen` in \
+             the local cloud's configuration",
             address.port(),
             address.ip()
         ),
@@ -69,7 +70,9 @@ pub fn set_obstacles(
     if let (Some(_), Some(cause)) = (spec.memory, memory_problem) {
         obstacles.push(SetObstacle {
             problem: format!("the local cloud cannot limit memory: {cause}"),
-            fix: "remove `local.memory`, or run the local cloud as root or, with cgroup v2, under its systemd unit".to_owned(),
+            fix: "remove `local.memory`, or run the local cloud either as root or under its \
+                systemd unit (requires cgroup v2)"
+                .to_owned(),
         });
     }
     obstacles

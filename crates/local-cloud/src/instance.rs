@@ -125,7 +125,8 @@ impl SandboxRuntime {
         } = options;
         let groups = cgroup::check_available();
         if let (BootPolicy::Init, Err(fault)) = (boot, &groups) {
-            let reason = format!("{fault}; `boot = \"auto\"` runs the enabled units instead");
+            let reason =
+                format!("{fault}; to run the enabled units instead, set `boot = \"auto\"`");
             return Err(BootError::system(
                 "give an image's init a control group",
                 reason,
@@ -192,7 +193,7 @@ impl Drop for InstanceFiles {
         let folder = std::mem::take(&mut self.folder);
         self.tasks.detach("remove root", move || {
             if let Err(err) = remove_tree(&folder) {
-                tracing::warn!(%folder, %err, "The files that an instance wrote could not be removed.");
+                tracing::warn!(%folder, %err, "Failed to remove the files written by an instance.");
             }
         });
     }
@@ -265,7 +266,7 @@ impl RuntimeHost {
                 .blocking("remove root", move || remove_tree(&path))
                 .await;
             if let Ok(Err(err)) = removed {
-                tracing::warn!(%folder, %err, "Root of an instance could not be removed.");
+                tracing::warn!(%folder, %err, "Failed to remove an instance's root directory.");
             }
         })
     }
@@ -371,7 +372,7 @@ impl ReadySandbox {
         write_instance_files(&overlay, &hostname, self.host.idmap)
             .map_err(|err| BootError::system("write the instance's host name", err))?;
         hold_agents(&overlay, &self.tree, self.host.idmap)
-            .map_err(|err| BootError::system("keep Azure's agents from starting", err))?;
+            .map_err(|err| BootError::system("prevent Azure's agents from starting", err))?;
         let root = SandboxRoot::Overlay(overlay);
         let mut spec = match mode {
             BootMode::Init => {

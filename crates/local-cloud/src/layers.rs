@@ -126,7 +126,8 @@ impl StoreLayers {
             return Ok(root);
         }
         if let Some(Err(err)) = self.farm.as_ref().map(FarmArtifacts::follow) {
-            tracing::warn!(error = %oast_daemon::telemetry::error_chain(&err), "The store has moved; still reading its folder.");
+            tracing::warn!(error = %oast_daemon::telemetry::error_chain(&err), "The store has \
+                moved; still reading from the old folder.");
         }
         let record =
             manifest::read_record(&self.store, address).map_err(|err| LayerError::Manifest {

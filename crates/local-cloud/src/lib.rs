@@ -149,7 +149,7 @@ impl Validate for LocalCloudConfig {
         problems.require(
             self.farm.chars().all(plain),
             "farm",
-            "must be letters, digits and dashes",
+            "must contain only letters, digits and dashes",
         );
         problems.require(
             !self.permit.allows_target(&self.listen.to_string()),
@@ -203,7 +203,7 @@ pub enum StartError {
     #[error("restore the durable state")]
     Cloud(#[from] CloudError),
     /// Instances cannot get their own ID range.
-    #[error("find ids for instances")]
+    #[error("find IDs for instances")]
     Ids(#[from] IdMapError),
     /// The artifact store cannot be used.
     #[error("open the artifact store")]

@@ -121,7 +121,8 @@ impl FromStr for TargetRule {
         });
         rule.ok_or_else(|| {
             format!(
-                "`{text}` is not a target with one port, such as 127.0.0.1:5432, 10.2.0.0/16:5432 or db.example.com:5432"
+                "`{text}` is not a valid target: use a host or address block with one port, such \
+                 as 127.0.0.1:5432, 10.2.0.0/16:5432 or db.example.com:5432"
             )
         })
     }

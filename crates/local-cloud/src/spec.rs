@@ -48,7 +48,7 @@ impl InstanceImage {
     /// [`InvalidSpec`] names the field.
     pub fn validate(&self) -> Result<(), InvalidSpec> {
         if self.name.is_empty() || self.version.is_empty() {
-            return Err(InvalidSpec::new("image", "needs a name and a version"));
+            return Err(InvalidSpec::new("image", "must have a name and a version"));
         }
         if self.layers.is_empty() || self.layers.len() > LAYERS_MAX {
             return Err(InvalidSpec::new(
@@ -131,7 +131,10 @@ impl LocalHealthCheck {
             ));
         }
         if !(100..=599).contains(&self.status) {
-            return Err(InvalidSpec::new("health.status", "must be 100 to 599"));
+            return Err(InvalidSpec::new(
+                "health.status",
+                "must be between 100 and 599",
+            ));
         }
         if self.interval < CHECK_INTERVAL_MIN {
             return Err(InvalidSpec::new(
@@ -206,7 +209,10 @@ impl LocalSetSpec {
     pub fn validate(&self) -> Result<(), InvalidSpec> {
         validate_name("set", &self.name, SET_NAME_MAX)?;
         if self.service_port == 0 && self.listen.is_some() {
-            return Err(InvalidSpec::new("service_port", "must be 1 to 65535"));
+            return Err(InvalidSpec::new(
+                "service_port",
+                "must be between 1 and 65535",
+            ));
         }
         if self.drain_timeout > DRAIN_TIMEOUT_MAX {
             return Err(InvalidSpec::new(
@@ -261,7 +267,10 @@ pub fn validate_name(field: &'static str, value: &str, max: usize) -> Result<(),
     {
         return Err(InvalidSpec::new(
             field,
-            format!("{value:?} must be 1 to {max} lower-case letters, digits and inner dashes"),
+            format!(
+                "{value:?} must be 1 to {max} lowercase letters, digits or dashes, and cannot \
+                 start or end with a dash"
+            ),
         ));
     }
     Ok(())

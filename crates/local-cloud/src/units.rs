@@ -109,7 +109,7 @@ pub fn plan_startup(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
             }
             _ => {
                 plan.left_out.push(format!(
-                    "{name}: only services run without the image's init"
+                    "{name}: only services can run without the image's init"
                 ));
                 continue;
             }

@@ -160,6 +160,6 @@ fn usable_observation<'a>(input: &ScalingInput<'a>) -> Result<&'a ObservedFleet,
         _ if input.fleet.good.is_none() => Err("no rollout has succeeded yet"),
         _ if input.revoked => Err("the stable version is revoked"),
         Some(seen) if seen.error.is_none() => Ok(seen),
-        _ => Err("its instances are not observed"),
+        _ => Err("the state of the fleet's instances is unknown"),
     }
 }

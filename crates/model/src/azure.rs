@@ -307,7 +307,7 @@ impl DataDiskOptions {
     what = "an extension",
     hint(
         "protectedSettings",
-        "an extension cannot receive secrets: have it use `azure.identity`"
+        "an extension cannot receive secrets: use `azure.identity` instead"
     )
 )]
 pub struct VmExtension {

@@ -58,7 +58,7 @@ impl fmt::Display for UsageMonth {
 
 /// A text that names no month.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a month is written like 2026-11")]
+#[error("a month must be in the form YYYY-MM, such as 2026-11")]
 pub struct ParseMonthError;
 
 impl FromStr for UsageMonth {

@@ -912,7 +912,7 @@ rollout:
     let escapes = refused("v", "../../etc");
     assert!(
         escapes.contains(
-            &"at bake.steps[1].copy.from: `a/../../etc` leaves the repository through `..`"
+            &"at bake.steps[1].copy.from: `a/../../etc` uses `..` to point outside the repository"
                 .to_owned()
         ),
         "{escapes:#?}"

@@ -51,15 +51,12 @@ impl ContainerEntry {
 
     pub(super) fn apply_to(self, command: &mut Command) {
         let enter = move || {
-            report_failure(
-                self.change_root(),
-                c"The container's files cannot be mounted.\n",
-            )?;
+            report_failure(self.change_root(), c"Cannot mount the container's files.\n")?;
             // SAFETY: The pointer refers to a text that the closure owns.
             let entered = check_errno(unsafe { libc::chdir(self.workdir.as_ptr()) });
             report_failure(
                 entered.map(drop),
-                c"The container's WORKDIR cannot be entered.\n",
+                c"Cannot change to the container's WORKDIR.\n",
             )?;
             report_failure(
                 self.change_user(),

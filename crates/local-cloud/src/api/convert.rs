@@ -56,7 +56,7 @@ pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec,
 }
 
 fn port_from_wire(field: &'static str, number: u32) -> Result<u16, InvalidSpec> {
-    u16::try_from(number).map_err(|_| InvalidSpec::new(field, "must be 1 to 65535"))
+    u16::try_from(number).map_err(|_| InvalidSpec::new(field, "must be between 1 and 65535"))
 }
 
 pub(super) fn identity_from_wire(document: String) -> Option<String> {
@@ -68,7 +68,7 @@ fn health_check(check: wire::HealthCheck) -> Result<LocalHealthCheck, InvalidSpe
     let status = match check.status {
         0 => default.status,
         status => u16::try_from(status)
-            .map_err(|_| InvalidSpec::new("health.status", "must be 100 to 599"))?,
+            .map_err(|_| InvalidSpec::new("health.status", "must be between 100 and 599"))?,
     };
     let or = |n: u32, default: u32| if n == 0 { default } else { n };
     Ok(LocalHealthCheck {

@@ -430,7 +430,7 @@ async fn a_port_in_use_says_so_and_what_to_do() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let err = bind(taken.local_addr().unwrap()).await.unwrap_err();
     assert!(
-        err.to_string().contains("another program listens there"),
+        err.to_string().contains("another program is using that"),
         "{err}"
     );
 }

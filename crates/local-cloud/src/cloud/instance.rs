@@ -325,7 +325,7 @@ fn instance_goal(
     connect.retain(|port, target| {
         let obstacle = examine::of_connection(&shared.permits, set, *port, target);
         if let Some(obstacle) = &obstacle {
-            tracing::warn!(set = %set.name, problem = %obstacle.problem, fix = %obstacle.fix, "A port of `local.connect` could not be opened.");
+            tracing::warn!(set = %set.name, problem = %obstacle.problem, fix = %obstacle.fix, "Failed to open a port listed in `local.connect`.");
         }
         obstacle.is_none()
     });
@@ -350,7 +350,8 @@ async fn bind_direct(port: Option<u16>) -> Option<TcpListener> {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
             Ok(listener) => return Some(listener),
             Err(err) => {
-                tracing::warn!(port, %err, "Direct address of an instance is in use; using another.");
+                tracing::warn!(port, %err, "An instance's direct address is in use; using \
+                    another.");
             }
         }
     }

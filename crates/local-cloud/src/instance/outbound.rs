@@ -37,7 +37,7 @@ pub(super) async fn forward_ports(
     for (port, target) in targets {
         let v4 = dialer.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, *port)));
         let v4 = v4.await.map_err(|err| {
-            BootError::system(format!("listen on port {port} of `local.connect`"), err)
+            BootError::system(format!("listen on port {port} for `local.connect`"), err)
         })?;
         // Some programs try only the first address of `localhost`. The host may have no IPv6.
         let v6 = dialer.listen(SocketAddr::from((Ipv6Addr::LOCALHOST, *port)));
@@ -111,7 +111,8 @@ impl OutboundRoute {
             }
             Err(err) => {
                 if !was_failing {
-                    tracing::warn!(address = %self.target, %err, "A target of `local.connect` cannot be reached.");
+                    tracing::warn!(address = %self.target, %err, "Cannot reach a target listed in \
+                        `local.connect`.");
                 }
                 reset_on_close(&client);
             }

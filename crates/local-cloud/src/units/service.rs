@@ -355,14 +355,14 @@ fn parse_exec_command(line: &str, unit: &str) -> Result<ExecCommand, String> {
     command.words = split_words(rest)?;
     if command.words.iter().any(|w| w == ";") {
         return Err(
-            "several commands in one line are not supported; write one line for each".into(),
+            "multiple commands on one line are not supported; put each on its own line".into(),
         );
     }
     for word in &mut command.words {
         *word = expand_specifiers(word, unit)?;
     }
     if command.words.is_empty() {
-        return Err("names no program".to_owned());
+        return Err("does not specify a program".to_owned());
     }
     Ok(command)
 }

@@ -39,7 +39,9 @@ pub fn key_name(name: &Ident, options: &AttributeOptions) -> TokenStream {
 /// Returns the text that editors show for a key.
 pub fn key_description(name: &Ident, attributes: &[Attribute]) -> Result<String> {
     let text = Some(doc_summary(attributes)).filter(|text| !text.is_empty());
-    text.ok_or_else(|| Error::new_spanned(name, "a key needs a doc comment: editors show it"))
+    text.ok_or_else(|| {
+        Error::new_spanned(name, "a key must have a doc comment, which editors display")
+    })
 }
 
 /// Returns `T` if the type is `wrapper<T, ...>`.
@@ -98,7 +100,7 @@ pub fn value_code(ty: &Type, options: &AttributeOptions) -> OperationCode {
 /// Generates statements that operate on the variable named like the field.
 pub fn field_code(field: &Field) -> Result<OperationCode> {
     let Some(name) = &field.ident else {
-        return Err(Error::new_spanned(field, "a key needs a named field"));
+        return Err(Error::new_spanned(field, "a key must be a named field"));
     };
     let options = AttributeOptions::parse(&field.attrs, "key", FIELD_OPTIONS)?;
     let ty = &field.ty;

@@ -54,7 +54,10 @@ fn with_features(
 fn expand_file_keyword(input: &DeriveInput) -> Result<proc_macro2::TokenStream> {
     let name = &input.ident;
     let Data::Enum(data) = &input.data else {
-        return Err(Error::new_spanned(name, "`FileKeyword` needs an enum"));
+        return Err(Error::new_spanned(
+            name,
+            "`FileKeyword` can only be derived for enums",
+        ));
     };
     let (mut variants, mut words) = (Vec::new(), Vec::new());
     for variant in &data.variants {
@@ -86,7 +89,7 @@ mod tests {
     #[test]
     fn incomplete_definitions_are_compile_errors() {
         for (definition, expected) in [
-            ("struct A { port: u16 }", "a key needs a doc comment"),
+            ("struct A { port: u16 }", "a key must have a doc comment"),
             ("struct A { #[key(defualt)] port: u16 }", "expected one of"),
             ("enum A { /** Text. */ Window }", "this variant needs"),
         ] {

@@ -79,7 +79,7 @@ impl FleetDemand {
                 .any(|view| view.guest.is_some())
             {
                 true => "no instance has reported its CPU usage yet",
-                false => "CPU is unknown, because the image has no `app` services",
+                false => "CPU usage is unknown because the image has no `app` services",
             };
             return self.lacks(why.to_owned());
         };

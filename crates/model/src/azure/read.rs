@@ -52,7 +52,7 @@ pub(super) struct ApiValues(pub &'static [&'static str]);
 
 impl ValueFormat<String> for ApiValues {
     fn read(&self, reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-        let index = reader.choice(node, "a value of this key", self.0)?;
+        let index = reader.choice(node, "a valid value for this key", self.0)?;
         Some(self.0[index].to_owned())
     }
 
@@ -82,7 +82,7 @@ pub(super) fn read_secure_boot(
     security_type: Option<&Option<String>>,
 ) -> Option<bool> {
     if security_type?.as_deref() != Some("TrustedLaunch") {
-        let message = "`secureBootEnabled` needs `securityType: TrustedLaunch`";
+        let message = "`secureBootEnabled` requires `securityType: TrustedLaunch`";
         reader.error(DiagnosticCode::Contradiction, node.place, message);
     }
     reader.boolean(node)

@@ -116,17 +116,22 @@ impl fmt::Display for RouteObstacle {
             }
             RouteObstacle::OtherRegion => "the image was baked in another region",
             RouteObstacle::LargeBatch => {
-                return write!(f, "a fast copy serves batches of up to {FAST_BATCH_MAX}");
+                return write!(
+                    f,
+                    "a fast copy only supports batches of up to {FAST_BATCH_MAX}"
+                );
             }
             RouteObstacle::Arm64 => "a managed image does not support arm64",
             RouteObstacle::TrustedLaunch => "a managed image does not support Trusted Launch",
             RouteObstacle::NvmeSize => "a managed image does not support NVMe sizes",
-            RouteObstacle::PurchasePlan => "a managed image has no purchase plan",
+            RouteObstacle::PurchasePlan => "a managed image does not support purchase plans",
             RouteObstacle::EncryptionSet => {
                 "a shallow version does not support disk encryption sets"
             }
-            RouteObstacle::NoManagedImage => "no managed image was made (see the publish log)",
-            RouteObstacle::NoShallowVersion => "no shallow version was made (see the publish log)",
+            RouteObstacle::NoManagedImage => "no managed image was created (see the publish log)",
+            RouteObstacle::NoShallowVersion => {
+                "no shallow version was created (see the publish log)"
+            }
         })
     }
 }
@@ -312,7 +317,7 @@ mod tests {
         assert_eq!(plain.clone().for_batch(10).to_string(), "a managed image");
         assert_eq!(
             plain.for_batch(11).to_string(),
-            "the full replica, because a fast copy serves batches of up to 10"
+            "the full replica, because a fast copy only supports batches of up to 10"
         );
         options.bake.vm = vm(r#"{"diskEncryptionSet": "keys"}"#);
         let copies = FastCopies {

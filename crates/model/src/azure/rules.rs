@@ -38,11 +38,11 @@ pub type RuleViolation = (String, &'static str);
 pub fn tag_problem(name: &str, value: &str) -> Option<&'static str> {
     let forbidden = |c: char| c.is_control() || "<>%&\\?/".contains(c);
     if name.is_empty() || name.chars().count() > 512 || name.contains(forbidden) {
-        Some("a tag name has 1 to 512 characters and none of < > % & \\ ? /")
+        Some("a tag name must have 1 to 512 characters and cannot contain < > % & \\ ? /")
     } else if name.to_ascii_lowercase().starts_with("oast-") {
         Some("tag names that start with `oast-` are reserved for the farm")
     } else {
-        (value.chars().count() > 256).then_some("a tag value has at most 256 characters")
+        (value.chars().count() > 256).then_some("a tag value can have at most 256 characters")
     }
 }
 

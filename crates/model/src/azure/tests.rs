@@ -198,7 +198,11 @@ fn validation_names_the_key_that_azure_would_reject() {
     }
     for (bake, publish, expected) in [
         ("securityType: TrustedLaunch", "", "bake.disk.boot"),
-        ("osDisk: { placement: CacheDisk }", "", "no snapshots"),
+        (
+            "osDisk: { placement: CacheDisk }",
+            "",
+            "does not support snapshots",
+        ),
         ("osDisk: { diskSizeGB: 64 }", "", "bake.disk.size"),
         ("diskEncryptionSet: KEYS", "", "eastus has no"),
         (

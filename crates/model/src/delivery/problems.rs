@@ -36,7 +36,7 @@ pub fn delivery_problems(ledger: &Ledger) -> Vec<DestinationProblem<'_>> {
         }
         let waiting = entries.iter().filter(|entry| entry.is_waiting).count();
         let what = match destination {
-            OutboxDestination::Rule { name, .. } => format!("notifications of rule `{name}`"),
+            OutboxDestination::Rule { name, .. } => format!("notifications for rule `{name}`"),
             other => other.kind().to_owned(),
         };
         let (since, cause) = (problem.since, super::one_line(&problem.message));

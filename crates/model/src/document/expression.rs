@@ -49,7 +49,7 @@ pub(crate) fn split_pieces(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
         let inner = &rest[at + OPEN.len()..];
         let end = inner
             .find(CLOSE)
-            .ok_or_else(|| format!("`{OPEN}` has no `{CLOSE}` after it"))?;
+            .ok_or_else(|| format!("`{OPEN}` has no closing `{CLOSE}`"))?;
         let expression = inner[..end].trim();
         let name = expression
             .strip_prefix("inputs.")

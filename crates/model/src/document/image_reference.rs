@@ -32,7 +32,7 @@ impl FromStr for ImageReference {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.contains("://") {
-            return Err("is a URL: write HOST/REPOSITORY:TAG, without the scheme".to_owned());
+            return Err("is a URL: use HOST/REPOSITORY:TAG, without the scheme".to_owned());
         }
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(digest)),
@@ -40,7 +40,7 @@ impl FromStr for ImageReference {
         };
         if digest.is_some_and(|digest| !is_image_digest(digest)) {
             return Err(
-                "has an invalid digest: write `@sha256:` and 64 lowercase hexadecimal digits"
+                "has an invalid digest: use `@sha256:` followed by 64 lowercase hexadecimal digits"
                     .to_owned(),
             );
         }
@@ -54,7 +54,7 @@ impl FromStr for ImageReference {
             ));
         }
         if name.len() > NAME_BYTES_MAX {
-            return Err(format!("has a name of more than {NAME_BYTES_MAX} bytes"));
+            return Err(format!("has a name longer than {NAME_BYTES_MAX} bytes"));
         }
         let (host, repository) = match name.split_once('/') {
             Some((first, rest)) if names_a_host(first) => {
@@ -65,7 +65,7 @@ impl FromStr for ImageReference {
         };
         if !repository.split('/').all(is_path_component) {
             return Err(match repository.contains(char::is_uppercase) {
-                true => "has uppercase letters in its repository: write them in lowercase",
+                true => "has uppercase letters in its repository name: use lowercase",
                 false => "is not an image, such as node:22 or registry.example.com/shop/web:1.4",
             }
             .to_owned());

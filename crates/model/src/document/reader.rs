@@ -296,7 +296,7 @@ impl DocumentReader {
                     "found {c:?} (U+{:04X}) where {intended_text} was probably intended",
                     u32::from(c)
                 );
-                let hint = "text from a web page or word processor often has such characters";
+                let hint = "text from a web page or word processor often contains such characters";
                 let place = self.place_within(node, text, at);
                 self.warn(DiagnosticCode::Text, place, message, hint);
             }
@@ -309,7 +309,7 @@ impl DocumentReader {
                     DiagnosticCode::Path,
                     node.place,
                     message,
-                    "name the file or directory",
+                    "specify the exact file or directory",
                 );
             }
             TextRule::Source | TextRule::SourceGlob if text.contains('\\') => {
@@ -431,7 +431,7 @@ impl DocumentReader {
         if self.team.as_deref() == Some(team) {
             return self.checked_name(node, what, name);
         }
-        self.checked_name(node, "a team's name", team)?;
+        self.checked_name(node, "a team name", team)?;
         self.checked_name(node, what, name).map(|_| text)
     }
 
@@ -447,8 +447,9 @@ impl DocumentReader {
             // The caller reports it as an invalid name.
             return Some(text);
         }
-        let message = format!("`{text}` names team `{team}`, which this file does not belong to");
-        let hint = format!("a file can refer only to its own team's resources: write `{name}`");
+        let message =
+            format!("`{text}` refers to team `{team}`, which this file does not belong to");
+        let hint = format!("a file can refer only to its own team's resources: use `{name}`");
         self.error_hint(DiagnosticCode::Name, node.place, message, hint);
         None
     }

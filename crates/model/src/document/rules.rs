@@ -93,13 +93,13 @@ impl TextRule {
             Self::Request => check_request_path(text),
             Self::Host => request_host(text),
             Self::Header if text.contains(char::is_control) => {
-                Err("has a line break or another control character".to_owned())
+                Err("contains a line break or another control character".to_owned())
             }
             Self::Header => check_path_length(text),
             Self::Unit => check_unit_name(text),
             Self::Command if text.trim().is_empty() => Err("is empty".to_owned()),
             Self::Command if text.len() > COMMAND_BYTES_MAX => Err(format!(
-                "has {} bytes, but the limit is {COMMAND_BYTES_MAX}: copy a script instead",
+                "is {} bytes long, but the limit is {COMMAND_BYTES_MAX}: copy a script instead",
                 text.len()
             )),
             Self::Keys => crate::keystrokes::parse_keystrokes(text).map(drop),
@@ -119,13 +119,13 @@ fn check_path_length(text: &str) -> RuleVerdict {
 fn check_source_path(text: &str) -> RuleVerdict {
     check_path_length(text)?;
     if text.is_empty() {
-        return Err("is empty: write `.` for the whole repository".to_owned());
+        return Err("is empty: use `.` for the whole repository".to_owned());
     }
     if text.starts_with('/') {
         return Err("is absolute, but must be relative to the repository's root".to_owned());
     }
     if text.split('/').any(|part| part == "..") {
-        return Err("leaves the repository through `..`".to_owned());
+        return Err("uses `..` to point outside the repository".to_owned());
     }
     Ok(())
 }
@@ -142,7 +142,7 @@ fn check_exclusion(text: &str) -> RuleVerdict {
         return Err("is not a path below `to`: write it as it would appear there, such as `docs` or `**/*.map`".to_owned());
     }
     if text.split('/').all(|part| matches!(part, "" | ".")) {
-        return Err("names no file or directory below `to`".to_owned());
+        return Err("does not specify a file or directory below `to`".to_owned());
     }
     Ok(())
 }
@@ -178,12 +178,12 @@ fn check_package(text: &str) -> RuleVerdict {
 
 fn source_line(text: &str) -> RuleVerdict {
     if text.lines().count() > 1 {
-        return Err("has several lines: make each a separate item".to_owned());
+        return Err("spans multiple lines: make each line a separate item".to_owned());
     }
     if text.starts_with("deb ") || text.starts_with("deb-src ") {
         return Ok(());
     }
-    Err("is not a line of sources.list: `deb URL SUITE COMPONENTS`".to_owned())
+    Err("is not a valid sources.list entry: use `deb URL SUITE COMPONENTS`".to_owned())
 }
 
 fn check_url(text: &str, schemes: &[&str]) -> RuleVerdict {
@@ -407,8 +407,8 @@ pub fn never_matches(
     pattern: &str,
     subject: PatternSubject,
 ) -> Option<(&'static str, &'static str)> {
-    const TOP: &str = "write it relative to the repository's root, such as `web/**`";
-    const BRANCH: &str = "write the name of a branch, such as `main` or `release/*`";
+    const TOP: &str = "make it relative to the repository's root, such as `web/**`";
+    const BRANCH: &str = "use a branch name or pattern, such as `main` or `release/*`";
     let mut parts = pattern.split('/');
     let why = match subject {
         PatternSubject::Builds => return None,
@@ -422,7 +422,7 @@ pub fn never_matches(
         PatternSubject::Paths => match parts.next() {
             Some(".git") => "is in .git, which is not part of a commit",
             Some("~") => "is in a home directory",
-            Some(first) if first.ends_with(':') => "names a drive or a web address",
+            Some(first) if first.ends_with(':') => "refers to a drive or a web address",
             _ => return None,
         },
         // The rules of `git check-ref-format`.
@@ -436,16 +436,16 @@ pub fn never_matches(
             };
             if pattern.contains(' ') {
                 return Some((
-                    "contains a space, which branch names cannot contain",
-                    "make each branch an item of the list: `[main, develop]`",
+                    "contains a space, which is not allowed in branch names",
+                    "list each branch as a separate item: `[main, develop]`",
                 ));
             }
             if pattern.contains(is_wrong) {
-                "contains a character that branch names cannot contain"
+                "contains a character that is not allowed in branch names"
             } else if pattern.contains("..") || pattern.contains("@{") || pattern == "@" {
                 "is a Git revision or range, not a branch"
             } else if parts.any(is_hidden) {
-                "has a dot or `.lock` where Git allows none in a branch"
+                "has a dot or `.lock` in a position that Git does not allow in branch names"
             } else {
                 return None;
             }

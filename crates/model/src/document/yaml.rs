@@ -134,7 +134,7 @@ struct TreeBuilder<'t> {
 impl<'t> TreeBuilder<'t> {
     fn read(&mut self) -> Result<(), ParseStop> {
         if self.text.len() > FILE_BYTES_MAX {
-            let message = format!("the file has more than {FILE_BYTES_MAX} bytes");
+            let message = format!("the file is larger than {FILE_BYTES_MAX} bytes");
             self.error(DiagnosticCode::TooLarge, start_span(), message, None);
             return Err(ParseStop);
         }
@@ -199,7 +199,7 @@ impl<'t> TreeBuilder<'t> {
                             "a second document begins here, and {} reads only one",
                             self.dialect.program()
                         );
-                        let hint = "remove the line `---`".to_owned();
+                        let hint = "remove the `---` line".to_owned();
                         self.error(DiagnosticCode::Documents, place, message, Some(hint));
                         return Err(ParseStop);
                     }
@@ -484,7 +484,7 @@ impl<'t> TreeBuilder<'t> {
                 Some(hint),
             );
         } else {
-            let hint = format!("it was first given on line {line}: remove one of them");
+            let hint = format!("it was first set on line {line}: remove one of them");
             self.error(DiagnosticCode::DuplicateKey, place, message, Some(hint));
         }
         Ok(())
@@ -497,7 +497,7 @@ impl<'t> TreeBuilder<'t> {
             // Two braces are a map within a map.
             let is_template = self.text[..at].ends_with('{') && self.text[at..].starts_with('{');
             let hint = is_template
-                .then(|| "a string that begins with `{{` needs quotes: \"{{ ... }}\"".to_owned());
+                .then(|| "a string that begins with `{{` must be quoted: \"{{ ... }}\"".to_owned());
             let message = "a key must be a string".to_owned();
             self.error(DiagnosticCode::Syntax, node.place, message, hint);
             return Err(ParseStop);

@@ -17,11 +17,11 @@ const BOOL_PATTERN: &str =
 const DURATION_PATTERN: &str = "^(0|([0-9.]+ *(w|weeks?) *)?([0-9.]+ *(d|days?) *)?([0-9.]+ *(h|hrs?|hours?) *)?([0-9.]+ *(m|mins?|minutes?) *)?([0-9.]+ *(s|secs?|seconds?) *)?([0-9.]+ *(ms|msecs?|millis|milliseconds?))?)$";
 const SIZE_PATTERN: &str = "^(0|[0-9]+([.][0-9]+)? *(B|bytes?|[KkMmGgTt]i[Bb]?))$";
 
-pub(crate) const TEAM_NAME: NameFormat = NameFormat("a team's name");
-pub(crate) const IMAGE_NAME: ScopedNameFormat = ScopedNameFormat("an image's name");
+pub(crate) const TEAM_NAME: NameFormat = NameFormat("a team name");
+pub(crate) const IMAGE_NAME: ScopedNameFormat = ScopedNameFormat("an image name");
 pub(crate) const INPUT_IMAGE: InputImageFormat = InputImageFormat;
-pub(crate) const CHANNEL_NAME: NameFormat = NameFormat("a channel's name");
-pub(crate) const SECRET_NAME: NameFormat = NameFormat("a secret's name");
+pub(crate) const CHANNEL_NAME: NameFormat = NameFormat("a channel name");
+pub(crate) const SECRET_NAME: NameFormat = NameFormat("a secret name");
 pub(crate) const PORT: NumberIn = NumberIn("a port", 1, 65_535);
 pub(crate) const HTTP_STATUS: NumberIn = NumberIn("a status", 100, 599);
 pub(crate) const NO_TIME: TimeSpan = TimeSpan::from_secs(0);
@@ -135,7 +135,8 @@ impl ValueFormat<ImageName> for InputImageFormat {
     }
 
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
-        let description = "An image of the team, or `TEAM/NAME` for one that another team shares.";
+        let description =
+            "One of the team's images, or `TEAM/NAME` for one that another team shares.";
         definitions.scalar(
             "InputImage",
             description,

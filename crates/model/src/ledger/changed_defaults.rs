@@ -26,7 +26,9 @@ impl Ledger {
             && let Some(after) = spec.replace_after()
         {
             notices.push(format!(
-                "an instance that is unhealthy for {after} is replaced, which erases its own disk: set `health.replaceAfter` to `never`, or to a duration to confirm this"
+                "an instance that is unhealthy for {after} is replaced, which erases its own \
+                 disk: set `health.replaceAfter` to `never` to prevent this, or to a duration to \
+                 confirm it"
             ));
         }
         let mut versions = self.versions.iter().map(|(_, version)| version);
@@ -45,7 +47,10 @@ impl Ledger {
         let is_first = followers.next().is_some_and(|(name, _)| *name == spec.name);
         if self.has(Feature::TemplateLogins) && is_first && !is_baked_again {
             notices.push(format!(
-                "the next version of image {} is provisioned as on a real machine: set `bake.packer.user: root` if its template needs root without `sudo`, start only services that can run during a bake, and check the kernel arguments in /etc/default/grub, which take effect",
+                "the next version of image {} is provisioned as on a real machine: set \
+                 `bake.packer.user: root` if its template needs root without `sudo`, start only \
+                 services that can run during a bake, and check the kernel arguments in \
+                 /etc/default/grub, which now take effect",
                 image.bare()
             ));
         }

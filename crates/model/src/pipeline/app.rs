@@ -45,10 +45,12 @@ const OWN_VARIABLES: &str = "OAST_";
     schema = "App",
     extend = json!({ "minProperties": 1 }),
     check = check_app,
-    hint("command unit stopTimeout", "it belongs to a service: `services: { web: { command: ... } }`"),
-    hint("env files settings", "values belong to each fleet's `settings`; list their names in `needs`"),
-    hint("hooks jobs", "a fleet's `hooks` and `jobs` run the entries of `commands`"),
-    hint("port ports health", "a fleet's `serve` and `health` name the ports"),
+    hint("command unit stopTimeout", "move it to a service: `services: { web: { command: ... } }`"),
+    hint("env files settings", "set values in each fleet's `settings`, and list their names in \
+        `needs`"),
+    hint("hooks jobs", "define the command in `commands`, and refer to it in a fleet's `hooks` or \
+        `jobs`"),
+    hint("port ports health", "set ports in the fleet's `serve` and `health`"),
 )]
 pub struct AppSpec {
     /// Working directory of the services and commands that have no `stage`. Default: `/`.
@@ -119,12 +121,14 @@ impl AppSpec {
     check = check_service(command, unit, stage),
     check = check_args(command, stage, args),
     if_text(DiagnosticCode::WrongType, "a service must be a map of keys and values", "write `{ command: $TEXT }`"),
-    hint("workdir user", "it belongs to `app`, beside `services`"),
-    hint("env environment", "variables belong to each fleet's `settings.env`"),
-    hint("restart", "a service always restarts; a process that exits belongs in `commands`"),
-    hint("port ports", "a fleet's `serve` names the port"),
-    hint("image registry dockerfile", "it belongs to a stage in `bake.stages`; name that here with `stage`"),
-    hint("entrypoint cmd", "`command` replaces ENTRYPOINT and CMD, and `args` replaces only CMD"),
+    hint("workdir user", "move it to `app`, next to `services`"),
+    hint("env environment", "set variables in each fleet's `settings.env`"),
+    hint("restart", "a service always restarts; define a process that exits in `commands`"),
+    hint("port ports", "set the port in the fleet's `serve`"),
+    hint("image registry dockerfile", "move it to a stage in `bake.stages`, and refer to that \
+        stage with `stage`"),
+    hint("entrypoint cmd", "use `command` to replace ENTRYPOINT and CMD, or `args` to replace \
+        only CMD"),
 )]
 pub struct AppService {
     /// Shell command that runs the service in the foreground. With `stage`, it replaces `ENTRYPOINT`
@@ -202,9 +206,9 @@ impl AppService {
         "a command must be a map of keys and values",
         "write `{ command: $TEXT }`"
     ),
-    hint("cron schedule", "a fleet's `jobs` schedule a command"),
-    hint("workdir user", "it belongs to `app`, beside `commands`"),
-    hint("env environment", "variables belong to each fleet's `settings.env`")
+    hint("cron schedule", "to schedule a command, add it to a fleet's `jobs`"),
+    hint("workdir user", "move it to `app`, next to `commands`"),
+    hint("env environment", "set variables in each fleet's `settings.env`")
 )]
 pub struct AppCommand {
     /// Shell command. It succeeds if it exits with 0. Default: with `stage`, its `ENTRYPOINT` and
@@ -226,7 +230,7 @@ pub struct AppCommand {
     pub args: Vec<String>,
     /// Maximum duration of the command.
     #[key(
-        DurationIn("a command's timeout", ONE_SECOND, COMMAND_TIMEOUT_MAX),
+        DurationIn("a command timeout", ONE_SECOND, COMMAND_TIMEOUT_MAX),
         default = APP_COMMAND_TIMEOUT,
     )]
     #[since(Feature::AppServices)]
@@ -284,7 +288,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(text.to_owned());
     }
     let message = format!("`{}` is not a user name", shorten_for_message(text));
-    let hint = "write a name such as `www-data`, without a group or number";
+    let hint = "use a name such as `www-data`, without a group or numeric ID";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
@@ -298,17 +302,17 @@ pub(super) fn is_setting_name(text: &str) -> bool {
 }
 
 fn read_need(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a setting's name")?;
+    let text = reader.fixed(node, "a setting name")?;
     // What follows `=` may be a secret, so it is not repeated.
     let name = shorten_for_message(text.split('=').next().unwrap_or_default());
     let (message, hint) = if text.contains('=') {
         (
-            format!("`needs` gives `{name}` a value"),
-            "write only the name; the value belongs to each fleet's `settings`",
+            format!("`needs` cannot assign a value to `{name}`"),
+            "list only the name, and set the value in each fleet's `settings`",
         )
     } else if !is_setting_name(text) {
         (
-            format!("`{name}` is not the name of a variable or file"),
+            format!("`{name}` is not a valid variable or file name"),
             "use letters, digits, `_`, `-` and `.`, such as DATABASE_URL",
         )
     } else if text.starts_with(OWN_VARIABLES) {
@@ -332,9 +336,12 @@ fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let stem = text.strip_suffix(".service").unwrap_or(text);
     let unit = format!("{stem}.service");
     let problem = if OTHER_TYPES.iter().any(|kind| text.ends_with(kind)) {
-        Some("is not a service: name the `.service` unit that it starts".to_owned())
+        Some("is not a service: specify the `.service` unit that it starts".to_owned())
     } else if stem.is_empty() || stem.ends_with('@') || stem.starts_with(['-', '.', '@']) {
-        Some("is not a unit that can start, such as nginx.service or queue@1.service".to_owned())
+        Some(
+            "is not a unit that can be started, such as nginx.service or queue@1.service"
+                .to_owned(),
+        )
     } else if stem.starts_with("oast-") {
         Some("begins with `oast-`, which is reserved for generated units".to_owned())
     } else {
@@ -351,7 +358,7 @@ fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 fn check_entry_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if let Err(error) = crate::names::check(&key.text) {
         let name = shorten_for_message(&key.text);
-        let message = format!("`{name}` cannot name a service or command: {error}");
+        let message = format!("`{name}` is not a valid service or command name: {error}");
         reader.error(DiagnosticCode::Name, key.place, message);
     }
 }
@@ -363,11 +370,12 @@ fn check_service(
     unit: &Option<String>,
     stage: &Option<StageName>,
 ) {
-    let hint = "write `command` to generate a unit, `stage` to run a container, or `unit` to use a unit of the image";
+    let hint = "set `command` to generate a unit, `stage` to run a container, or `unit` to use a \
+        unit from the image";
     let generated = stage.as_ref().map(|_| "stage");
     match (command.as_ref().map(|_| "command").or(generated), unit) {
         (Some(key), Some(_)) => {
-            let message = format!("a service has both `{key}` and `unit`");
+            let message = format!("a service cannot have both `{key}` and `unit`");
             let place = node.place_of("unit");
             reader.error_hint(DiagnosticCode::SeveralChoices, place, message, hint);
         }
@@ -387,7 +395,8 @@ fn check_command(
 ) {
     if command.is_empty() && stage.is_none() {
         let message = "a command needs the key `command`";
-        let hint = "write a shell command, or `stage` to run a container's own command";
+        let hint =
+            "set `command` to a shell command, or set `stage` to run a container's own command";
         reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
     }
 }
@@ -415,14 +424,14 @@ fn check_args(
     } else if command.is_some() {
         "`command` and `args` are mutually exclusive"
     } else if stage.is_none() {
-        "`args` needs `stage`"
+        "`args` requires `stage`"
     } else if args.is_empty() {
         "`args` is empty"
     } else {
         return;
     };
     let hint =
-        "`args` replaces the CMD of a stage and keeps its ENTRYPOINT; `command` replaces both";
+        "use `args` to replace only a stage's CMD, or `command` to replace both ENTRYPOINT and CMD";
     let place = node.place_of("args");
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
 }
@@ -446,8 +455,8 @@ fn check_containers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpe
         if bake.stage(stage).is_none() {
             report_unknown_stage(reader, place, stage, &bake.stages);
         } else if bake.engine == BakeEngine::AzureVm {
-            let message = "a container cannot be placed in an image of `engine: azure-vm`";
-            let hint = "write `engine: disk`, whose images run on Azure too";
+            let message = "containers are not supported with `engine: azure-vm`";
+            let hint = "use `engine: disk`; its images also run on Azure";
             reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
         }
     }
@@ -455,7 +464,7 @@ fn check_containers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpe
         if are_all_containers && node.get(key).is_some() {
             let message = format!("`app.{key}` does not apply to containers");
             let hint =
-                format!("write {instruction} in the Dockerfile, or a `{key}` step in the stage");
+                format!("set {instruction} in the Dockerfile, or add a `{key}` step in the stage");
             reader.warn(DiagnosticCode::NoEffect, node.place_of(key), message, hint);
         }
     }
@@ -476,7 +485,7 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
         if let Some(unit) = &service.unit
             && let Some(other) = owners.insert(unit, name)
         {
-            let message = format!("the services `{other}` and `{name}` are both `{unit}`");
+            let message = format!("the services `{other}` and `{name}` both use `{unit}`");
             let place = node.place_of("services");
             reader.error_hint(DiagnosticCode::Contradiction, place, message, "remove one");
         }
@@ -518,7 +527,8 @@ pub(super) fn check_app_system(
         }
     } else if !app.has_daemon() && (os.is_some() || !lists_only_needs) {
         let message = "`app` has neither services nor commands, so nothing receives the settings";
-        let hint = "write `services: { web: { command: ... } }`, or `{ unit: NAME }` for a unit of the image";
+        let hint = "add `services: { web: { command: ... } }`, or use `{ unit: NAME }` for a unit \
+            from the image";
         reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
     }
 }

@@ -22,7 +22,7 @@ const AZURE_NAME: FixedText<String> = FixedText(read_azure_name);
     schema = "AzureImage",
     order = "publisher offer sku version id",
     extend = json!({ "minProperties": 1 }),
-    hint("urn", "write its parts: `publisher`, `offer`, `sku` and `version`"),
+    hint("urn", "set `publisher`, `offer`, `sku` and `version` separately"),
     hint("osType os_type", "the key is `os`"),
 )]
 pub struct AzureImage {
@@ -70,7 +70,8 @@ impl AzureImageId {
     /// Why `engine: disk` cannot start from a managed image, and the fix.
     pub const MANAGED_IMAGE_AS_DISK: (&'static str, &'static str) = (
         "`engine: disk` needs a disk from `bake.from.azure.id`, but Azure cannot create one from a managed image",
-        "name a gallery version of it (`az sig image-version create --managed-image`), or remove `engine`",
+        "use a gallery version of the image (`az sig image-version create --managed-image`), or \
+         remove `engine`",
     );
 
     /// Whether it names a managed image.
@@ -151,12 +152,13 @@ impl AzureImageKeys {
 }
 
 fn read_image_id(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let id = reader.fixed(node, "an image's id")?;
+    let id = reader.fixed(node, "an image ID")?;
     if id.starts_with("/subscriptions/") || id.starts_with("/SharedGalleries/") {
         return Some(id.to_owned());
     }
     let message = format!("`{}` is not an image ID", shorten_for_message(id));
-    let hint = "it must begin with `/subscriptions/`; `az sig image-version list` prints it";
+    let hint =
+        "it must begin with `/subscriptions/`; to find the ID, run `az sig image-version list`";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
@@ -180,13 +182,13 @@ fn read_azure_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Strin
     schema = "BakeMachine",
     hint(
         "size",
-        "write `sizes: [Standard_D2s_v5]`: the first available one is used"
+        "use `sizes: [Standard_D2s_v5]`; the first available size is used"
     )
 )]
 pub struct BakeMachine {
     /// Acceptable VM sizes in order of preference, such as `Standard_D2s_v5`. The first available
     /// size is used. Default: the worker's setting.
-    #[key(ListOf(AZURE_NAME).at_most(16, "at most $MAX sizes are tried"))]
+    #[key(ListOf(AZURE_NAME).at_most(16, "at most $MAX sizes are allowed"))]
     pub sizes: Vec<String>,
     /// Whether to use a cheaper Spot VM. After an eviction, the interrupted step restarts.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -209,7 +211,8 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         }
         // The source of a template can be an Azure image.
         if bake.machine.is_some() && bake.packer.is_none() {
-            let message = "`machine` is for `engine: azure-vm`; this bake starts no VM";
+            let message =
+                "`machine` applies only to `engine: azure-vm`; this bake does not start a VM";
             reader.error(DiagnosticCode::Contradiction, place, message);
         }
         return;
@@ -221,7 +224,7 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if bake.mirror.is_some() || !bake.sources.is_empty() {
-        let message = "`mirror` and `sources` are for the engine `disk`";
+        let message = "`mirror` and `sources` apply only to the engine `disk`";
         let hint = "change the VM's package sources in a `run` step";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
@@ -263,7 +266,7 @@ fn unsupported_by_disk(azure: &AzureImage) -> Option<(&'static str, &'static str
     match &azure.image {
         AzureImageId::Market { version, .. } if version == "latest" => Some((
             "the engine `disk` needs an exact version of the base image",
-            "write `version: ...` (`az vm image list --all` prints them), or remove `engine`",
+            "set `version` (to list versions, run `az vm image list --all`), or remove `engine`",
         )),
         _ => None,
     }
@@ -285,11 +288,11 @@ fn unsupported_in_vm(action: &StepAction, os: OsFamily) -> Option<(&'static str,
             OsFamily::Windows,
         ) => Some((
             "this step is not supported on Windows",
-            "write a `run` step in PowerShell",
+            "use a `run` step with PowerShell",
         )),
         (StepAction::Run(run), OsFamily::Windows) if !run.exec.is_empty() => Some((
             "`exec` is not available on Windows",
-            "write a `command` in PowerShell",
+            "use `command` with PowerShell",
         )),
         (StepAction::Run(run), _) if !run.caches.is_empty() => {
             Some(("caches are not supported on Azure VMs", "remove `caches`"))
@@ -319,7 +322,7 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
     let mut violations = violated_rules([
         (
             vm.os_disk.placement.is_some(),
-            "an ephemeral OS disk has no snapshots, which a bake needs",
+            "an ephemeral OS disk does not support snapshots, which a bake requires",
             "move `bake.azure.osDisk.placement` to the fleet",
         ),
         (
@@ -352,7 +355,7 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
     for region in sets.keys() {
         if !publish.regions.iter().any(|known| known.as_str() == region) {
             let problem =
-                format!("`publish.azure.diskEncryptionSets` names the unused region {region}");
+                format!("`publish.azure.diskEncryptionSets` lists the unused region {region}");
             violations.push((problem, "remove it, or add it to `publish.regions`"));
         }
     }

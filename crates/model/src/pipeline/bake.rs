@@ -152,8 +152,9 @@ pub(super) fn check_base_packages(
         reader.error_hint(
             DiagnosticCode::Contradiction,
             node.place_of("packages"),
-            "`packages` beside `from` applies only when bootstrapping a distribution, and this base is already built",
-            "make them the first step: `- packages: [...]`",
+            "`packages` next to `from` applies only when bootstrapping a distribution, and this \
+             base is already built",
+            "install the packages in the first step: `- packages: [...]`",
         );
     }
 }
@@ -196,7 +197,8 @@ fn default_engine(from: Option<&BaseImage>) -> BakeEngine {
 fn read_engine(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeEngine> {
     if node.scalar() == Some("azure-disk") {
         let message = "`azure-disk` is not an engine";
-        let hint = "write `engine: disk`: it reads the disk of an Azure image, and starts no VM";
+        let hint =
+            "use `engine: disk`, which reads the disk of an Azure image without starting a VM";
         reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         return None;
     }
@@ -289,16 +291,16 @@ fn read_kernel_argument(reader: &mut DocumentReader, node: &YamlNode) -> Option<
     let has_bare_space = text.split('"').step_by(2).any(|part| part.contains(' '));
     let is_printable = text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     let hint = if text.starts_with("root=") {
-        "remove it: Oast names the root file system by its UUID"
+        "remove it: Oast identifies the root file system by its UUID"
     } else if has_bare_space {
-        "write one argument per item, and put a value with spaces in double quotes"
+        "use one item per argument, and double-quote values that contain spaces"
     } else if text.is_empty() || !is_printable || text.matches('"').count() % 2 == 1 {
-        "write printable ASCII characters, with double quotes in pairs"
+        "use only printable ASCII characters, and close every double quote"
     } else {
         return Some(text.to_owned());
     };
     let message = format!(
-        "`{}` cannot be a kernel argument",
+        "`{}` is not a valid kernel argument",
         shorten_for_message(text)
     );
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
@@ -312,22 +314,22 @@ fn check_kernel_arguments(reader: &mut DocumentReader, node: &YamlNode, bake: &B
         reader.error_hint(
             DiagnosticCode::Contradiction,
             node.place_of("disk"),
-            "`kernelArgs` is for the engine `disk`; an Azure VM keeps its own boot loader",
+            "`kernelArgs` applies only to the engine `disk`; an Azure VM keeps its own boot loader",
             "add a file to /etc/default/grub.d and run `update-grub` in a step",
         );
     }
 }
 
 fn read_disk_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<ByteSize> {
-    let size = reader.size(node, "a disk's size")?;
+    let size = reader.size(node, "a disk size")?;
     if !(DISK_MIN..=DISK_MAX).contains(&size) {
         let message =
-            format!("a disk's size must be between {DISK_MIN} and {DISK_MAX}, found {size}");
+            format!("a disk size must be between {DISK_MIN} and {DISK_MAX}, found {size}");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
         return None;
     }
     if !size.bytes().is_multiple_of(DISK_UNIT) {
-        let message = "a disk's size must be a whole number of MiB";
+        let message = "a disk size must be a whole number of MiB";
         reader.error(DiagnosticCode::Size, node.place, message);
         return None;
     }

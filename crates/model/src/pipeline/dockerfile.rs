@@ -300,7 +300,7 @@ mod tests {
                 "{ dockerfile: Dockerfile, from: debian-12 }",
                 "its own base",
             ),
-            ("{ dockerfile: ../Dockerfile }", "leaves the repository"),
+            ("{ dockerfile: ../Dockerfile }", "outside the repository"),
             (
                 "{ dockerfile: { bases: { a: { stage: none } } } }",
                 "no stage `none`",

@@ -321,7 +321,7 @@ mod tests {
             ("env: { A: null }".to_owned(), "found nothing"),
             ("env: { A: [1] }".to_owned(), "found a list"),
             ("env: { A: { secret: a, b: c } }".to_owned(), "found a map"),
-            ("env: { A: { secret: A_B } }".to_owned(), "a secret's name"),
+            ("env: { A: { secret: A_B } }".to_owned(), "a secret name"),
             ("env: { A: \"a\\0\" }".to_owned(), "NUL"),
             ("files: { /etc/a: x }".to_owned(), "is not a file name"),
             ("files: { \"..\": x }".to_owned(), "is not a file name"),

@@ -27,7 +27,7 @@ impl TreeBuilder<'_> {
         let (message, hint) = match self.dialect {
             YamlDialect::Farm => (
                 "tabs cannot be used for indentation".to_owned(),
-                "YAML indents with spaces: replace each tab with two spaces",
+                "YAML requires spaces for indentation: replace each tab with two spaces",
             ),
             other => (
                 format!(
@@ -65,7 +65,8 @@ impl TreeBuilder<'_> {
             blank_name(c),
             u32::from(c)
         );
-        let hint = "replace it with spaces: text from a web page or word processor often has such characters";
+        let hint = "replace it with spaces: text from a web page or word processor often contains \
+            such characters";
         let place = self.at(offset, c.len_utf8());
         self.error(DiagnosticCode::Tab, place, message, Some(hint.to_owned()));
     }
@@ -106,15 +107,15 @@ impl TreeBuilder<'_> {
         }
         let hint = match error.kind() {
             ErrorKind::UnknownAnchor => {
-                Some("a string that starts with `*` needs quotes: \"*...\"".to_owned())
+                Some("a string that starts with `*` must be quoted: \"*...\"".to_owned())
             }
             _ if line_text.trim_start().starts_with(['%', '@', '`'])
                 || line_text.contains(": @") =>
             {
-                Some("a string that starts with this character needs quotes".to_owned())
+                Some("a string that starts with this character must be quoted".to_owned())
             }
             _ if line_text.matches(": ").count() > 1 && !line_text.contains('{') => {
-                Some("a string that contains `: ` needs quotes".to_owned())
+                Some("a string that contains `: ` must be quoted".to_owned())
             }
             _ => None,
         };

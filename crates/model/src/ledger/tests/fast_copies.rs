@@ -155,7 +155,7 @@ fn a_large_batch_waits_for_the_full_replica_and_the_plan_says_so() {
     world.push("c2");
     let routes = advance(&mut world, is_replica);
     assert_eq!(routes, [Some(CopyRoute::ManagedImage)]);
-    let because = "because a fast copy serves batches of up to 10";
+    let because = "because a fast copy only supports batches of up to 10";
     assert!(
         world
             .waits

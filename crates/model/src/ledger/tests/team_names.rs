@@ -168,7 +168,7 @@ fn a_pipeline_builds_on_its_own_teams_image() {
 fn a_file_names_only_its_own_team() {
     let text = STEPS.replace("image: web", "image: ads/web");
     let problems = crate::pipeline::parse_pipeline("oast.yaml", &text).problems;
-    assert!(problems[0].to_string().contains("names team `ads`"));
+    assert!(problems[0].to_string().contains("refers to team `ads`"));
 
     let document = |team: &str, prefix: &str| {
         format!(

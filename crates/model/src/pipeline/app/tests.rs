@@ -74,7 +74,7 @@ fn mistakes_in_an_app_are_named() {
         ),
         (
             "services: { Web: { command: id } }".to_owned(),
-            "cannot name",
+            "not a valid service or command name",
         ),
         (
             "services: { a: { command: id, unit: a } }".to_owned(),
@@ -86,7 +86,7 @@ fn mistakes_in_an_app_are_named() {
         ),
         (
             "services: { a: { unit: a@.service } }".to_owned(),
-            "can start",
+            "can be started",
         ),
         (
             "services: { a: { unit: oast-guest } }".to_owned(),
@@ -94,7 +94,7 @@ fn mistakes_in_an_app_are_named() {
         ),
         (
             "services: { a: { unit: x }, b: { unit: x.service } }".to_owned(),
-            "are both",
+            "both use",
         ),
         (
             "services: { a: { unit: x, stopTimeout: 2h } }".to_owned(),
@@ -103,9 +103,12 @@ fn mistakes_in_an_app_are_named() {
         (format!("{web}, user: 'www:www'"), "not a user name"),
         (format!("{web}, workdir: srv"), "not absolute"),
         (format!("{web}, needs: [A, A]"), "listed twice"),
-        (format!("{web}, needs: [A=hunter2]"), "gives `A` a value"),
+        (
+            format!("{web}, needs: [A=hunter2]"),
+            "assign a value to `A`",
+        ),
         (format!("{web}, needs: [OAST_FLEET]"), "reserved"),
-        (format!("{web}, needs: [a/b]"), "not the name"),
+        (format!("{web}, needs: [a/b]"), "not a valid variable"),
     ] {
         assert_rejected(LINUX, &format!("app: {{ {keys} }}"), expected);
     }
@@ -189,7 +192,10 @@ fn mistakes_in_containers_are_named() {
         ("commands: { a: { stage: tools } }", "tools"),
         ("services: { a: { stage: site, unit: a } }", "both `stage`"),
         ("services: { a: { command: a, args: [b] } }", "exclusive"),
-        ("services: { a: { unit: a, args: [b] } }", "needs `stage`"),
+        (
+            "services: { a: { unit: a, args: [b] } }",
+            "requires `stage`",
+        ),
         ("services: { a: { stage: site, args: [] } }", "is empty"),
         (
             "commands: { a: { timeout: 1m } }",
