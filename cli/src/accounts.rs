@@ -18,5 +18,5 @@ pub fn account_opener(table: &serde_json::Value) -> AccountOpener {
 pub fn check_account_settings(url: Option<&str>, table: &serde_json::Value) -> anyhow::Result<()> {
     oast_azure_farm::account::check_settings(url, table)
         .map_err(|err| AccountOpenError(telemetry::error_chain(&err).to_string()))
-        .context("cannot use `store` and `store_azure` of the configuration")
+        .context("cannot use the configured `store` and `store_azure`")
 }

@@ -48,7 +48,7 @@ pub struct ConnectArgs {
     /// The farm's CA certificate (PEM) [env: OAST_CA].
     #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// Team to act for [env: OAST_TEAM].
+    /// Team to use [env: OAST_TEAM].
     #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "TEAM")]
     team: Option<String>,
     /// Allow stale reads from a lagging member, optionally with a maximum lag
@@ -64,7 +64,7 @@ fn parse_staleness(text: &str) -> Result<StaleArgs, String> {
     }
     let age: TimeSpan = text
         .parse()
-        .map_err(|why| format!("{why}; write --stale=5s, or --stale for any age"))?;
+        .map_err(|why| format!("{why}; use --stale=5s, or --stale for any age"))?;
     Ok(StaleArgs::For(age.duration()))
 }
 
@@ -116,7 +116,7 @@ impl ConnectArgs {
         match team.parse::<TeamName>() {
             Ok(team) => Ok(client.with_team(&team, is_flag)),
             Err(error) if is_flag => {
-                let message = format!("`--team` needs a team's name: {error}");
+                let message = format!("`--team` requires a valid team name: {error}");
                 Err(CliError::usage(message).into())
             }
             // Commands that need the default team report it.

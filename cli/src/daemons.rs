@@ -182,7 +182,8 @@ fn join_options(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Opt
     };
     let Some(tls) = &config.tls else {
         bail!(
-            "a worker that joins needs a directory for its certificate: set --tls-dir, or [tls] dir in its configuration"
+            "joining a farm requires a directory for the worker's certificate: set --tls-dir, or \
+             [tls] dir in its configuration"
         );
     };
     let folder = tls.dir.clone().into_std_path_buf();

@@ -105,12 +105,14 @@ fn error_output(err: &anyhow::Error) -> Option<ErrorOutput> {
     if let Some(client) = err.downcast_ref::<ClientError>() {
         let hint = match client {
             ClientError::NoAddress => {
-                "`oast quickstart` starts a farm and saves its context; `oast context list` shows the saved contexts"
+                "start a farm with `oast quickstart`, or run `oast context list` to see the saved \
+                 contexts"
             }
             ClientError::Address(_) => "for example: --addr 127.0.0.1:7443",
             ClientError::Clear(_) => "for example: --addr https://m1.example:7443 --ca ca.pem",
             ClientError::Authority(_) | ClientError::Trust(_) => {
-                "`oast context set NAME --addr ADDRESS --ca FILE` saves the CA; FILE is a member's ca.pem"
+                "save the CA with `oast context set NAME --addr ADDRESS --ca FILE`, where FILE is \
+                 a member's ca.pem"
             }
             ClientError::Token => "check OAST_TOKEN or the context's token for extra characters",
         };
@@ -166,54 +168,60 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
     let message = status.message();
     Some(match (status.code(), reason) {
         (Code::Unavailable, Some("NO_LEADER")) => {
-            "the members elect a leader within seconds; `oast operator raft list-peers` shows them"
+            "a leader is usually elected within seconds; try again, or check the members with \
+             `oast operator raft list-peers`"
         }
         (Code::Unavailable, Some("STORE_UNAVAILABLE")) => {
-            "the farm is running, but its store is not working: `oast operator store status` \
-             shows each member's access; see docs/runbooks/shared-store.md"
+            "the farm is running, but its store is not working: check each member's access with \
+             `oast operator store status`, and see docs/runbooks/shared-store.md"
         }
         (Code::Unavailable, Some("PROVIDER")) => {
             "the farm is running, but its members cannot reach the provider: try again, or use an \
              access token"
         }
         (Code::Unauthenticated, Some("NOT_ADMITTED")) => {
-            "a farm administrator sets `[sign_in]` and `[[workloads]]` in the members' configuration"
+            "ask a farm administrator to check `[sign_in]` and `[[workloads]]` in the members' \
+             configuration"
         }
         // HTTP/2 reads a TLS alert as such a frame.
         (Code::Unavailable, None) if failure_cause(status).contains("frame with invalid size") => {
-            "the address may expect TLS: write it as https://HOST:PORT, and add --ca FILE if the \
+            "the address may expect TLS: use https://HOST:PORT, and add --ca FILE if the \
              farm has its own CA"
         }
         (Code::Unavailable | Code::DeadlineExceeded, _) => {
-            "is the farm running? `oast context show` shows its addresses; check `systemctl status oast-coordinator` on those hosts"
+            "is the farm running? find its addresses with `oast context show`, then check \
+             `systemctl status oast-coordinator` on those hosts"
         }
         (Code::Unauthenticated, _) => {
-            "a token comes from OAST_TOKEN or the context: `oast context list` shows the saved contexts"
+            "check the token in OAST_TOKEN or in the context; run `oast context list` to see the \
+             saved contexts"
         }
         (Code::PermissionDenied, Some("POLICY")) => {
-            "`oast fleet show FLEET` lists the policy; a team administrator can add --override-policy REASON"
+            "run `oast fleet show FLEET` to see the policy; a team administrator can add \
+             --override-policy REASON"
         }
-        (Code::PermissionDenied, _) => "`oast whoami` shows your identity and role",
-        (Code::NotFound, _) if message.contains("no run ") => "`oast run list` shows the runs",
+        (Code::PermissionDenied, _) => "run `oast whoami` to see your identity and role",
+        (Code::NotFound, _) if message.contains("no run ") => "run `oast run list` to see the runs",
         (Code::NotFound, _) if message.contains("no image ") => {
-            "`oast image list` shows the images"
+            "run `oast image list` to see the images"
         }
         (Code::NotFound, _) if message.contains("no fleet ") => {
-            "`oast fleet list` shows the fleets"
+            "run `oast fleet list` to see the fleets"
         }
         (Code::NotFound, _) if message.contains("no worker ") => {
-            "`oast worker list` shows the connected workers"
+            "run `oast worker list` to see the connected workers"
         }
         (Code::NotFound, _) if message.contains("no rollout ") => {
-            "`oast rollout list` shows the rollouts"
+            "run `oast rollout list` to see the rollouts"
         }
         (Code::NotFound, _) if message.contains("no team member ") => {
-            "`oast team members TEAM` lists them; `oast team revoke-tokens` also works for a former member"
+            "run `oast team members TEAM` to see the members; to revoke a former member's tokens, \
+             use `oast team revoke-tokens`"
         }
         (Code::NotFound, _)
             if message.contains("no team ") || message.contains("no repository ") =>
         {
-            "`oast resource list` shows the resources; `oast apply -f FILE` creates one"
+            "run `oast resource list` to see the resources, or create one with `oast apply -f FILE`"
         }
         (Code::FailedPrecondition, _)
             if message.contains("is blocked there") || message.contains("is barred there") =>
@@ -221,16 +229,17 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
         }
         (Code::FailedPrecondition, _) if message.contains("has published its image") => {
-            "`oast rollout retry FLEET` repeats a failed rollout without a bake; `oast run show RUN` lists the fleets"
+            "to repeat a failed rollout without a bake, run `oast rollout retry FLEET`; to list \
+             the fleets, run `oast run show RUN`"
         }
         _ if message.contains("is permanently revoked")
             || message.contains("is revoked, and that is for") =>
         {
-            "that is the layer's address, while `oast bake explain` shows keys; `oast image show \
-             VERSION` shows the reason for the revocation"
+            "the layer is identified by its address here, but by its key in `oast bake explain`; \
+             run `oast image show VERSION` to see why it was revoked"
         }
         (Code::Aborted, Some("MOVED")) => {
-            "it was modified concurrently: run the command again to see the new state"
+            "the resource was modified concurrently; run the command again to see the new state"
         }
         (Code::Unknown, Some("OUTCOME_UNKNOWN")) => {
             "the farm lost its leader during the request: check whether it took effect before you retry"
@@ -238,7 +247,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::ResourceExhausted, Some("OVERLOADED")) => "try again in a moment",
         (Code::ResourceExhausted, Some("NO_SPACE")) => "free up space in the artifact store",
         (Code::Unimplemented, _) => {
-            "the members run a different version: `oast version` and `oast whoami` show both"
+            "the members run a different version; compare `oast version` with `oast whoami`"
         }
         (Code::Internal, _) => "see the member's log for details",
         _ => return None,
@@ -299,7 +308,7 @@ mod tests {
                 exit: ProcessExit::NotFound,
                 reason: Some("NOT_FOUND".into()),
                 message: "there is no run `r-9`".into(),
-                hint: Some("`oast run list` shows the runs".into()),
+                hint: Some("run `oast run list` to see the runs".into()),
             }
         );
     }

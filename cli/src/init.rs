@@ -108,8 +108,9 @@ enum FileOutcome {
 fn default_team() -> anyhow::Result<TeamName> {
     let team = ConnectArgs::default().team().ok().flatten();
     let team = team.as_deref().unwrap_or("demo");
-    TeamName::new(team)
-        .with_context(|| format!("cannot use the default team `{team}`; --team sets another"))
+    TeamName::new(team).with_context(|| {
+        format!("cannot use the default team `{team}`; choose another with --team")
+    })
 }
 
 fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
@@ -139,13 +140,13 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let own_path = format!("{prefix}{PIPELINE_PATH}");
     let below_top = (!prefix.is_empty()).then(|| {
         format!(
-            "Note: this is not the top of the Git repository. For pushes, set `path: {own_path}` \
-             in the Repository; the pipeline's paths are then relative to the top."
+            "Note: this is not the root of the Git repository. For pushes, set `path: {own_path}` \
+             in the Repository; the pipeline's paths are then relative to the root."
         )
     });
     if let Some(template) = &args.from_packer {
         let next = format!(
-            "Next: `oast packer explain {}` shows how its steps are translated.",
+            "Next: run `oast packer explain {}` to see how its steps are translated.",
             template.display()
         );
         return Ok(InitDraft {
@@ -169,7 +170,7 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let mut run_arguments = Vec::new();
     if !prefix.is_empty() {
         advice.push(format!(
-            "Note: the paths in {PIPELINE_PATH} are relative to the top of the Git repository, so \
+            "Note: the paths in {PIPELINE_PATH} are relative to the root of the Git repository, so \
              they begin with {prefix}."
         ));
         let up = vec![".."; prefix.matches('/').count()].join("/");
@@ -253,7 +254,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
             "add a task that runs `oast validate -o compact`",
         ),
     ];
-    let hint = "it must declare the fleet that the pipeline's `rollout` names";
+    let hint = "it must declare the fleet named in the pipeline's `rollout`";
     files.extend(draft.farm.map(|farm| (FARM_PATH, farm, hint)));
     // Write the pipeline last, so that if it exists, every file that it refers to exists too.
     files.push((PIPELINE_PATH, draft.pipeline, "it already exists"));

@@ -138,7 +138,7 @@ fn remove_data_directory(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow
         .args(["internal", "farm-remove"])
         .arg(&root)
         .status()
-        .context("cannot start this program again")?;
+        .context("cannot re-execute this program")?;
     if !status.success() {
         bail!("{} could not be removed completely", root.display());
     }
@@ -191,7 +191,7 @@ async fn run_quickstart(
         }
     }
     if !preflight::can_run_farm(&findings) {
-        bail!("this machine cannot run the farm: `oast doctor` shows every check");
+        bail!("this machine cannot run the farm; run `oast doctor` for details");
     }
     let counter = StepCounter::start(tasks)
         .await

@@ -69,7 +69,7 @@ pub enum TerraformError {
         said: String,
     },
     /// The output of `show -json` could not be parsed.
-    #[error("read Terraform's plan")]
+    #[error("cannot read Terraform's plan")]
     Answer(#[source] serde_json::Error),
 }
 

@@ -172,7 +172,7 @@ fn leaver(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         team.replace("user: dev", "user: new"),
     )?;
     let planned = run(root, "apply -f team.yaml --dry-run --revoke-tokens")?;
-    has(&planned, &["Applying this revokes them."])?;
+    has(&planned, &["Applying this change revokes these tokens."])?;
     ensure!(!planned.contains("To revoke them"), "{planned}");
     run(&other, "whoami")?;
     run(root, "apply -f team.yaml --yes --revoke-tokens")?;
@@ -225,9 +225,9 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
     fs::write(&old, repository("shop", "old"))?;
     let renamed = old.with_extension("yaml.txt");
     fs::rename(old, &renamed)?;
-    let unread = ["nothing is read from farm/shop/repository-old.yaml.txt"];
+    let unread = ["skipped farm/shop/repository-old.yaml.txt"];
     fails(lead, "apply -f farm --prune --team shop --yes", 1, &unread)?;
-    has(&run(lead, "apply -f farm")?, &["warning: nothing is read"])?;
+    has(&run(lead, "apply -f farm")?, &["warning: skipped"])?;
     fs::remove_file(renamed)?;
     let foreign = folder.join("farm/renovate.json");
     fs::write(&foreign, r#"{"extends": ["config:recommended"]}"#)?;

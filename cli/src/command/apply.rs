@@ -47,13 +47,13 @@ pub struct Args {
     /// Wait until the fleets run these settings, and fail if one does not
     #[arg(long, conflicts_with_all = ["hold", "dry_run"])]
     wait: bool,
-    /// Also delete what the files do not declare; needs --team or --all-teams
+    /// Also delete resources that the files do not declare; requires --team or --all-teams
     #[arg(long)]
     prune: bool,
     /// Prune in every team, and delete the teams that the files do not name
     #[arg(long, requires = "prune")]
     all_teams: bool,
-    /// Revoke the tokens that removed members hold or have created in their team
+    /// Revoke the team tokens held or created by removed members
     #[arg(long)]
     revoke_tokens: bool,
     /// Skip the confirmation
@@ -121,7 +121,7 @@ async fn confirm_and_apply(
         for departing in &answer.departing {
             members::show_tokens(&answer.name, &departing.user, &departing.tokens);
             if args.revoke_tokens {
-                print_note("Applying this revokes them.");
+                print_note("Applying this change revokes these tokens.");
             } else {
                 members::show_way_to_revoke(&answer.name, &departing.user);
             }
@@ -197,7 +197,7 @@ async fn confirm_and_apply(
                 if !now.rollout.is_empty() && !args.wait {
                     let id = &now.rollout;
                     print_note(format!(
-                        "Rollout {id} deploys its settings. To follow it: oast watch {id}"
+                        "Rollout {id} is deploying its settings. To follow it: oast watch {id}"
                     ));
                 }
                 responses.push(now);
@@ -252,7 +252,8 @@ async fn check_former_names(
                     "{kind} `{name}` is declared twice: `{other}` and `{team}` are names of the \
                      same team"
                 );
-                let hint = format!("keep one of the two, with `team: {current}`");
+                let hint =
+                    format!("remove one declaration, and in the other set `team: {current}`");
                 return Err(CliError::failed(strip_control_sequences(&message))
                     .hint(strip_control_sequences(&hint))
                     .into());
@@ -367,10 +368,13 @@ async fn request_apply(
                 "the farm rejected {label}: {}",
                 strip_control_sequences(status.message())
             ))
-            .hint("the farm may run an older version; compare `oast version` with `oast whoami`")
+            .hint(
+                "the farm may be running an older version; compare `oast version` with `oast \
+                whoami`",
+            )
             .into(),
             tonic::Code::Aborted => CliError::failed(format!("{label} was modified concurrently"))
-                .hint("run the command again to see the difference from its current state")
+                .hint("run the command again to compare against its current state")
                 .into(),
             _ => anyhow::Error::new(status).context(label),
         }

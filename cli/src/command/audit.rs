@@ -253,7 +253,7 @@ impl AuditVerifier {
             seal => {
                 let key =
                     dsse::find_signer(seal.as_bytes(), keys).or_else(|| keys.first().copied());
-                let key = key.ok_or("it has signatures, but the member reports no key")?;
+                let key = key.ok_or("the log is signed, but the member reported no public key")?;
                 let opened = DsseEnvelope::read(seal.as_bytes()).and_then(|seal| seal.open(&key));
                 let opened = opened.map_err(|err| format!("record {}: {err}", record.number))?;
                 let sealed: SealPayload =

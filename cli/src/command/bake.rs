@@ -38,7 +38,7 @@ enum BakeCommand {
         /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
         id: String,
-        /// Run to compare with [default: the pipeline's previous run that reached its steps]
+        /// Run to compare with [default: the pipeline's previous run that reached its bake steps]
         #[arg(long, value_name = "RUN")]
         against: Option<String>,
         #[command(flatten)]
@@ -49,8 +49,8 @@ enum BakeCommand {
     /// Open a shell in the image as it was before the step that failed
     #[command(
         after_help = "The shell can run on any worker, as long as the layers are in the store. \
-            Changes are discarded; output is saved with the run's logs.\nIt has the step's \
-            variables, directory, user and network, but no secrets or cached directories."
+            Changes are discarded; output is saved with the run's logs.\nThe shell uses the step's \
+            variables, directory, user and network, but has no secrets or cached directories."
     )]
     Shell {
         /// Run ID, such as r-42
@@ -113,7 +113,7 @@ fn run_explain(
         if keys.steps.is_empty() {
             return Err(
                 CliError::failed(format!("run {id} did not reach its bake steps"))
-                    .hint(format!("`oast run show {id}` shows the reason"))
+                    .hint(format!("run `oast run show {id}` to see why"))
                     .into(),
             );
         }
@@ -227,7 +227,7 @@ fn explain_cache_use(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> Cache
         let (result, why, changed) = if step.key.is_empty() {
             (
                 CacheOutcome::Open,
-                format!("it is {}, and has no key yet", step.phase),
+                format!("the step is {} and has no cache key yet", step.phase),
                 Vec::new(),
             )
         } else if run.is_setting(place) {

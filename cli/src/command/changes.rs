@@ -109,7 +109,10 @@ impl ChangeOutput {
             }
             if status.code() == Code::OutOfRange {
                 return CliError::failed(strip_control_sequences(status.message()))
-                    .hint("`oast run list` shows the current state; `oast watch --all` follows new changes")
+                    .hint(
+                        "run `oast run list` to see the current state, then `oast watch --all` \
+                        to follow new changes",
+                    )
                     .into();
             }
             // An error from the member is final, but a connection error may be transient.

@@ -16,7 +16,7 @@ use crate::output::{
 /// Compare two releases: commits, settings, packages and files
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A version (web:3), a release of --fleet (web:3+2), or a fleet for its stable release
+    /// A version (web:3), a release (web:3+2, with --fleet), or a fleet name (its stable release)
     #[arg(value_name = "FROM")]
     from: String,
     /// The release to compare it with, in the same notation

@@ -12,7 +12,7 @@ use oast_daemon::exit::ProcessExit;
     after_help = "To install it:\nbash: source <(oast completion bash)\nzsh:  oast completion zsh > \"${fpath[1]}/_oast\"\nfish: oast completion fish > ~/.config/fish/completions/oast.fish"
 )]
 pub struct Args {
-    /// The shell
+    /// Shell to generate completions for
     #[arg(value_enum)]
     shell: Shell,
 }

@@ -47,7 +47,7 @@ enum ContextCommand {
         /// The farm's CA certificate (a member's ca.pem); the file is copied
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
-        /// Team to act for
+        /// Default team for this context
         #[arg(long, value_name = "TEAM")]
         team: Option<String>,
     },
@@ -123,7 +123,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 return Err(match name {
                     Some(name) => unknown_context_error(name),
                     None => CliError::new(ProcessExit::NotFound, "no context is selected")
-                        .hint("`oast context list` shows the saved contexts, and `oast context use NAME` selects one")
+                        .hint(
+                            "list the saved contexts with `oast context list`, then select one \
+                            with `oast context use NAME`",
+                        )
                         .into(),
                 });
             };
@@ -186,6 +189,6 @@ fn unknown_context_error(name: &str) -> anyhow::Error {
         ProcessExit::NotFound,
         format!("there is no context `{name}`"),
     )
-    .hint("`oast context list` shows the saved contexts")
+    .hint("run `oast context list` to see the saved contexts")
     .into()
 }

@@ -223,7 +223,7 @@ fn check_program(name: &str, package: &str) -> PreflightFinding {
         None if package == "uidmap" && root => new_finding(
             name,
             PreflightOutcome::Passed,
-            "not needed by root".to_owned(),
+            "not needed when running as root".to_owned(),
             None,
         ),
         None => {
@@ -262,8 +262,8 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
             } else {
                 PreflightOutcome::Limited
             };
-            let fix =
-                "`oast quickstart` starts a farm; `oast context use NAME` selects a saved one";
+            let fix = "start a farm with `oast quickstart`, or select a saved one with `oast \
+                context use NAME`";
             let why = if none {
                 "none is configured".to_owned()
             } else {
@@ -296,7 +296,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                     "farm version",
                     PreflightOutcome::Limited,
                     differ,
-                    Some("use the farm's version of oast"),
+                    Some("install the same version of oast as the farm"),
                 )
             };
             let mut findings = vec![
@@ -317,7 +317,10 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                 tonic::Code::Unauthenticated => {
                     "select a context with a valid token, or set OAST_TOKEN"
                 }
-                _ => "`oast quickstart` starts a farm; `oast context use NAME` selects another",
+                _ => {
+                    "start a farm with `oast quickstart`, or select another with `oast context use \
+                     NAME`"
+                }
             };
             // The machine is fine; only the most recently used farm is unreachable.
             let why = format!("{members}: {}", strip_control_sequences(status.message()));
@@ -405,7 +408,7 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
                 repository.team
             );
             let fix = format!(
-                "give {name} its own URL and run `oast apply`; until then, it starts no runs"
+                "give {name} its own URL and run `oast apply`; until then, it cannot start runs"
             );
             new_finding(
                 "repository",

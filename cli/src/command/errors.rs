@@ -94,9 +94,13 @@ fn find_error_code<'a>(
             suggest::nearest_match(&normalized_code, all.iter().map(|one| one.code.as_str()));
         let hint = match near {
             Some(near) => format!("did you mean `{near}`?"),
-            None => "`oast errors list` shows all codes".to_owned(),
+            None => "run `oast errors list` to see all codes".to_owned(),
         };
-        CliError::new(ProcessExit::NotFound, format!("there is no code `{code}`")).hint(hint)
+        CliError::new(
+            ProcessExit::NotFound,
+            format!("there is no error code `{code}`"),
+        )
+        .hint(hint)
     })
 }
 

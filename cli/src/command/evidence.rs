@@ -80,8 +80,8 @@ pub async fn list_evidence(
         .map(|one| format_evidence(one, usize::MAX));
     let text = texts.collect::<Vec<_>>().join("\n");
     let all: Vec<json::InstanceEvidence> = response.evidence.into_iter().map(Into::into).collect();
-    let empty =
-        "No evidence is stored. It is collected from failed instances whose pipeline has `app`.";
+    let empty = "No evidence is stored. Evidence is collected from failed instances only if their \
+        pipeline defines `app`.";
     output.list(&all, |one| &one.instance, empty, |_| text)?;
     Ok(ProcessExit::Ok)
 }

@@ -63,7 +63,7 @@ enum FleetCommand {
     Top(top::TopArgs),
     /// Show deployment frequency, lead time, failure rate and time to restore
     Delivery(delivery::DeliveryArgs),
-    /// Show the unit states and last log lines that were stored from failed instances
+    /// Show the unit states and last log lines saved from failed instances
     Evidence(evidence::EvidenceArgs),
     /// Replace instances with new ones of the same version, in batches
     Restart(restart::RestartArgs),
@@ -296,7 +296,7 @@ fn blocked_settings(fleet: &json::Fleet) -> String {
     match revisions.is_empty() {
         true => String::new(),
         false => format!(
-            "settings {} (change them, or `oast rollout start {} {} --again`)",
+            "settings {} (change them, or run `oast rollout start {} {} --again`)",
             revisions.join(", "),
             fleet.name,
             fleet.good
@@ -414,7 +414,8 @@ fn format_fleet_details(fleet: &json::Fleet) -> String {
     text.push_str(&scaling::size_change_table(fleet));
     if !fleet.observed {
         text.push_str(
-            "Its instances are not being observed. Check that a worker for its provider is connected.\n",
+            "The state of the fleet's instances is unknown. Check that a worker for its provider \
+             is connected.\n",
         );
         return text;
     }
@@ -540,7 +541,7 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             ..v1::Fleet::default()
         }));
         for part in [
-            "settings +3 (change them, or `oast rollout start stg shop:1 --again`)",
+            "settings +3 (change them, or run `oast rollout start stg shop:1 --again`)",
             "oast rollout retry ro-9",
         ] {
             assert!(text.contains(part), "{part} in {text}");

@@ -335,7 +335,8 @@ impl<'a> StreamFollower<'a> {
                 () = sleep_if_set(&mut late), if late.is_some() => return Ok(FollowEnd::TimedOut),
                 () = sleep_if_set(&mut last_lines), if last_lines.is_some() => {
                     if self.logs > 0 {
-                        print_note("(the log may be incomplete: `oast logs RUN` prints all of it)");
+                        print_note("(the log may be incomplete; run `oast logs RUN` for the full \
+                            log)");
                     }
                     return Ok(FollowEnd::Itself);
                 }

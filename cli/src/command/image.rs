@@ -105,7 +105,7 @@ enum ImageCommand {
         /// web (the newest), web:3 or web@channel
         #[arg(value_name = "NAME[:V|@CHANNEL]")]
         version: String,
-        /// Print the farm's public key for verifying it instead
+        /// Print the farm's public key instead of the provenance
         #[arg(long)]
         key: bool,
         #[command(flatten)]
@@ -125,7 +125,7 @@ enum ImageCommand {
     Expiry(expiry::ExpiryArgs),
     /// Let other teams build on an image, read-only
     Share(share::ShareImageArgs),
-    /// Stop sharing an image; versions that were built on it stay
+    /// Stop sharing an image; versions already built on it are kept
     Unshare(share::UnshareImageArgs),
     /// List the fleets that run an image or build on it, and whether their version is current
     Usage(share::ImageUsageArgs),
@@ -244,7 +244,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 // Report a mistyped name before writing anything.
                 let image_version = fetch_version_summary(&client, version).await?;
                 if !revoked && let Some(why) = export::revocation_message(&image_version) {
-                    let hint = "add --revoked to export it anyway; `oast image list` shows the other versions";
+                    let hint = "add --revoked to export it anyway; to see the other versions, run \
+                        `oast image list`";
                     return Err(CliError::failed(why).hint(hint).into());
                 }
                 let planned =
@@ -357,7 +358,7 @@ pub async fn list_images(
     }
     if images.is_empty() && !name.is_empty() {
         let fail = CliError::new(ProcessExit::NotFound, format!("there is no image `{name}`"));
-        return Err(fail.hint("`oast image list` shows the images").into());
+        return Err(fail.hint("run `oast image list` to see the images").into());
     }
     let empty = "There are no images yet. Bake one with `oast run`.";
     output.list(

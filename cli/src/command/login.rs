@@ -103,7 +103,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             print_note(format!("warning: {}", strip_control_sequences(warning)));
         }
         if process_env("OAST_TOKEN").is_some() {
-            print_note("OAST_TOKEN is set and takes precedence: unset it.");
+            print_note("OAST_TOKEN is set and takes precedence; unset it to use the new token.");
         }
         Ok(ProcessExit::Ok)
     })
@@ -120,10 +120,12 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
             .hint("add `env: { SYSTEM_ACCESSTOKEN: $(System.AccessToken) }` to the step")
     } else if choice.service_connection.is_some() {
         denied("--service-connection works only in an Azure Pipelines job")
-            .hint("it needs SYSTEM_OIDCREQUESTURI, which the pipeline agent sets")
+            .hint("this option requires SYSTEM_OIDCREQUESTURI, which the pipeline agent sets")
     } else if job::is_ci(&process_env) {
-        denied("this CI job has no identity token")
-            .hint("GitHub: `permissions: { id-token: write }`; GitLab: `id_tokens` with OAST_ID_TOKEN; to sign in as a user: --person")
+        denied("this CI job has no identity token").hint(
+            "on GitHub, set `permissions: { id-token: write }`; on GitLab, add OAST_ID_TOKEN \
+                to `id_tokens`; to sign in as a user, pass --person",
+        )
     } else {
         return Ok(None);
     };
@@ -148,8 +150,8 @@ async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedI
     if !login.is_device_code() {
         if was_refused {
             print_note(
-                "The provider does not support device codes, so the browser must reach this \
-                 machine.",
+                "The provider does not support device codes, so the browser must be able to reach \
+                 this machine.",
             );
         }
         return login.finish(client).await;

@@ -27,7 +27,7 @@ pub fn run(args: &Args, command: Command) -> anyhow::Result<ProcessExit> {
     clap_mangen::generate_to(command, folder)
         .with_context(|| format!("cannot write to {}", folder.display()))?;
     print_note(format!(
-        "`man {}/oast.1` shows the first page.",
+        "To read the main page: man {}/oast.1",
         folder.display()
     ));
     Ok(ProcessExit::Ok)

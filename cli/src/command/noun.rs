@@ -126,7 +126,7 @@ pub fn run_show(args: &ShowArgs) -> anyhow::Result<ProcessExit> {
             ListNoun::Workers => Err(CliError::usage("workers can only be listed")
                 .hint("oast worker list")
                 .into()),
-            ListNoun::Resources => Err(CliError::usage("the kind of resource is missing")
+            ListNoun::Resources => Err(CliError::usage("a resource kind is required")
                 .hint(format!("oast resource show fleet|repository|team {name}"))
                 .into()),
             ListNoun::Secrets => Err(CliError::usage("a secret's value cannot be shown")

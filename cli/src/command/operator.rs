@@ -62,7 +62,7 @@ enum OperatorCommand {
     /// Back up and restore the whole farm
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Inspect the export of the farm's records to Log Analytics and a trace collector
+    /// Inspect exports to Log Analytics and trace collectors
     #[command(subcommand)]
     Export(export::ExportCommand),
     /// Save and restore only the ledger

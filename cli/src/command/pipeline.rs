@@ -37,7 +37,7 @@ enum PipelineCommand {
         #[arg(value_name = "PIPELINE")]
         name: String,
     },
-    /// Show the duration of recent runs by stage, what became slower, and why steps missed the cache
+    /// Show stage durations, slowdowns and cache misses for recent runs
     History(history::HistoryArgs),
 }
 
@@ -81,7 +81,9 @@ pub async fn list_pipelines(
             ProcessExit::NotFound,
             format!("there is no pipeline `{name}`"),
         );
-        return Err(error.hint("`oast pipeline list` shows them").into());
+        return Err(error
+            .hint("run `oast pipeline list` to see the pipelines")
+            .into());
     }
     let empty = "No pipeline has a result yet. Start a run with `oast run`.";
     output.list(&pipelines, |pipeline| &pipeline.name, empty, branch_table)?;

@@ -33,7 +33,7 @@ pub enum PkiCommand {
         /// The farm's name, as in its members' configuration
         #[arg(long, value_name = "FARM", default_value = "oast")]
         name: String,
-        /// URL of the storage account's container for the farm's data [default: a shared directory]
+        /// URL of the storage container for the farm's data [default: a shared directory]
         #[arg(long, value_name = "URL", value_parser = container_url)]
         store: Option<String>,
     },
@@ -63,7 +63,7 @@ pub enum IssueCommand {
         /// Output directory [default: members/NAME next to the CA]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
-        /// Path that the directory will have on the member's machine
+        /// Path of the directory on the member's machine
         #[arg(long, value_name = "DIR", default_value = "/etc/oast/member")]
         at: PathBuf,
         /// Lifetime of the first certificate; the member renews it automatically [default: 30d]
@@ -76,7 +76,7 @@ pub enum IssueCommand {
         /// member issued]
         #[arg(long, value_name = "URL", value_parser = container_url, conflicts_with = "replace")]
         store: Option<String>,
-        /// Renew a member's certificates; its configuration and peer secret are not written again
+        /// Renew a member's certificates; its configuration and peer secret are left unchanged
         #[arg(long)]
         replace: bool,
     },
@@ -120,7 +120,7 @@ fn container_url(text: &str) -> Result<String, &'static str> {
         .or_else(|| url.strip_prefix("http://"));
     match rest.is_some_and(|rest| rest.contains('/') && !rest.contains(['?', '#', '@', ' '])) {
         true => Ok(url.to_owned()),
-        false => Err("write https://ACCOUNT.blob.core.windows.net/CONTAINER, without a SAS token"),
+        false => Err("use https://ACCOUNT.blob.core.windows.net/CONTAINER, without a SAS token"),
     }
 }
 
@@ -203,7 +203,7 @@ fn issue_certificate(
             at.display()
         ),
         false => format!(
-            "Move the files of {} to the member, make them readable only by its user, and set \
+            "Move the files in {} to the member, make them readable only by its user, and set \
              their directory in its configuration: [tls] dir = ...",
             out.display()
         ),

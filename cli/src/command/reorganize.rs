@@ -28,7 +28,7 @@ pub struct MoveResourceArgs {
     kind: MovableArgument,
     /// NAME or TEAM/NAME
     name: String,
-    /// The team that receives it
+    /// Destination team
     #[arg(long, value_name = "TEAM")]
     to: String,
     #[command(flatten)]

@@ -48,7 +48,7 @@ enum RepositoryCommand {
     /// Create or update a Repository, register its webhook and check its token
     ///
     /// The token, or a GitHub App's private key, is read from standard input. With empty input, a
-    /// connected repository keeps its token. Other settings of an existing Repository stay.
+    /// connected repository keeps its token. Other settings of an existing Repository are kept.
     Connect(ConnectOptions),
 }
 
@@ -87,8 +87,8 @@ struct ConnectOptions {
     /// Do not post commit statuses
     #[arg(long)]
     no_statuses: bool,
-    /// Address at which the Git host reaches the farm [default: the members' `public_url`, or this
-    /// CLI's]
+    /// Address at which the Git host reaches the farm [default: the members' `public_url`, or the
+    /// address that this CLI uses]
     #[arg(long, value_name = "URL")]
     farm_url: Option<String>,
 }
@@ -120,8 +120,11 @@ async fn connect_repository(
     let existing = find_repository(&client, &team, &name).await?;
     let (before, revision) = existing.unwrap_or_else(|| (fresh.clone(), 0));
     if before.url != fresh.url {
-        let message = format!("repository `{name}` exists with the URL {}", before.url);
-        let hint = "pass that URL, or another name with --name NAME";
+        let message = format!(
+            "repository `{name}` already exists with the URL {}",
+            before.url
+        );
+        let hint = "pass that URL, or choose another name with --name NAME";
         return Err(CliError::usage(message).hint(hint).into());
     }
     // Find mistakes in the flags before the user types a token.
@@ -160,7 +163,7 @@ async fn connect_repository(
         return Ok(ProcessExit::Ok);
     }
     print_note(
-        "The repository and its token are stored. Correct the problems, then run this again.",
+        "The repository and its token are stored. Fix the problems, then run this command again.",
     );
     Ok(ProcessExit::Failed)
 }
@@ -228,23 +231,25 @@ impl ConnectOptions {
 fn check_is_usable(spec: &RepositorySpec, is_http: bool) -> Result<(), CliError> {
     let (message, hint) = if spec.hosted().is_some() {
         (
-            "the farm itself hosts this repository, so it has no Git host",
+            "this repository is hosted by the farm itself, so it has no Git host",
             "create it with `oast apply -f FILE`",
         )
     } else if spec.git_host().is_none() {
         (
             "the Git host cannot be determined from the URL",
-            "pass the clone URL that the host shows, and --kind github, azure-devops, gitlab, bitbucket or gitea",
+            "pass the clone URL that the host shows, and set --kind to github, azure-devops, \
+             gitlab, bitbucket or gitea",
         )
     } else if spec.host_secret().is_none() {
         (
             "standard input contains no token",
-            "pipe it in, or name its secret with --secret NAME",
+            "pipe the token in, or use a stored one with --secret NAME",
         )
     } else if !is_http && spec.credentials.is_none() {
         (
             "a token cannot be used to fetch from this URL",
-            "pass the HTTPS URL, or the secret of an SSH key with --credentials NAME",
+            "pass the HTTPS URL, or select a secret that contains an SSH key with --credentials \
+             NAME",
         )
     } else {
         return Ok(());

@@ -269,7 +269,7 @@ pub async fn show_resource(
             format!("there is no {} `{name}`", kind.word()),
         )
         .hint(format!(
-            "`oast resource list {}` shows the existing ones",
+            "run `oast resource list {}` to see what exists",
             kind.word().to_lowercase()
         ))
         .into()),
@@ -310,8 +310,8 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
             _ => return Ok(()),
         };
         let hint = format!(
-            "`oast fleet show {name}` shows the reason; `oast resource release fleet {name}` \
-             abandons the scale sets"
+            "run `oast fleet show {name}` to see why, or `oast resource release fleet {name}` to \
+             abandon the scale sets"
         );
         if SystemClock.monotonic() >= deadline {
             let message = format!("the scale sets of fleet {} still exist", fleet.name);
@@ -341,7 +341,8 @@ async fn release_name(
         ReleaseArgument::Image => (
             "Image",
             format!(
-                "Delete every version of image {name}, also from the Azure gallery, and free its name?"
+                "Delete every version of image {name}, including Azure gallery copies, and free \
+                 its name?"
             ),
         ),
         ReleaseArgument::Fleet => (

@@ -223,7 +223,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     let message = format!(
                         "rollout {id} deploys the fleet's first version, so there is nothing to compare"
                     );
-                    let hint = format!("`oast image show {}` shows its contents", rollout.to);
+                    let hint = format!("run `oast image show {}` to see its contents", rollout.to);
                     return Err(CliError::failed(message).hint(hint).into());
                 }
                 for change in &rollout.settings {
@@ -271,7 +271,9 @@ async fn resolve_rollout_id(client: &FarmClient, of: &str, active: bool) -> anyh
         };
         return Err(
             CliError::new(ProcessExit::NotFound, format!("fleet `{of}` {what}"))
-                .hint(format!("`oast fleet show {of}` shows the fleet"))
+                .hint(format!(
+                    "run `oast fleet show {of}` to see the fleet's state"
+                ))
                 .into(),
         );
     }
@@ -395,7 +397,7 @@ pub async fn abort_rollout(
         );
         return Err(CliError::failed(message)
             .hint(format!(
-                "`oast rollout rollback {}` returns the fleet to an earlier version",
+                "run `oast rollout rollback {}` to return the fleet to an earlier version",
                 before.fleet
             ))
             .into());

@@ -131,7 +131,7 @@ enum RunCommand {
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Allow a run of a fork's pull request; each commit needs permission
+    /// Allow a pull request from a fork to run; each commit needs permission
     Permit {
         /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
@@ -366,7 +366,7 @@ async fn prepare_local_run(
         if file.split('/').any(|part| matches!(part, "" | "." | "..")) {
             let message = format!("{file} is not a path within the uploaded directory");
             return Err(CliError::failed(message)
-                .hint("name the file relative to that directory, without `.` or `..`")
+                .hint("use a path relative to that directory, without `.` or `..`")
                 .into());
         }
         let message = format!("{file} is ignored by Git, so it would not be uploaded");
@@ -440,13 +440,14 @@ fn check_inputs_declared(pipeline: &Pipeline, vars: &[(String, String)]) -> anyh
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() {
-        return Err("the name is missing: write NAME=VALUE".to_owned());
+        return Err("the name is missing: use NAME=VALUE".to_owned());
     }
     if pipeline::rules::looks_secret(name) {
         return Err(format!(
-            "`{name}` looks like a secret, and inputs are not hidden: store it with `oast secret set {name}`"
+            "`{name}` looks like a secret, but inputs are not hidden; store it with `oast secret \
+             set {name}`"
         ));
     }
     Ok((name.to_owned(), value.to_owned()))
@@ -505,7 +506,7 @@ pub async fn cancel_run(
     if before.ended {
         let message = format!("run {id} has already ended: {}", before.phase);
         return Err(CliError::failed(message)
-            .hint(format!("`oast run show {id}` shows the result"))
+            .hint(format!("run `oast run show {id}` to see the result"))
             .into());
     }
     let request = v1::CancelRunRequest {

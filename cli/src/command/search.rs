@@ -15,7 +15,7 @@ use crate::output::{
 /// Find a commit, run, version, fleet or package
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// At least 7 digits of a commit, an ID, a version, part of a name, or a package
+    /// A commit hash (at least 7 characters), an ID, a version, part of a name, or a package
     #[arg(value_name = "TEXT")]
     query: String,
     /// Open the page in a browser
@@ -46,8 +46,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         if args.output.is_text() && results.hits.is_empty() && results.packages.is_empty() {
             print_note(
-                "Nothing was found. To find a commit, enter at least 7 digits; only commits that \
-                 have a run are found.",
+                "Nothing was found. To find a commit, enter at least 7 characters of its hash; \
+                 only commits that have a run can be found.",
             );
             print_note("To find a package, enter its full name or a pattern such as 'libssl*'.");
         }

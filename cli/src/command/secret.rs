@@ -49,7 +49,7 @@ enum SecretCommand {
     Set {
         /// Secret name
         name: SecretName,
-        /// Restrict to runs of these branches, never uploads; same syntax as a repository's
+        /// Restrict to runs of these branches (no uploads); same syntax as a repository's
         /// `branches`, or tag:GLOB [default: unchanged; new secrets are unrestricted]
         #[arg(long = "branch", value_name = "PATTERN")]
         branches: Vec<String>,
@@ -113,7 +113,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             if fleet.is_some()
                 && (limit.is_some() || pipelines.is_some() || pull_requests.is_some())
             {
-                let why = "no step receives a fleet's secret, so it has no branches or pipelines";
+                let why = "fleet secrets are never passed to steps, so branch, pipeline and pull \
+                    request options do not apply";
                 return Err(CliError::usage(why).into());
             }
             block_on(set_secret(
@@ -196,8 +197,9 @@ async fn set_secret(
     if value.expose().is_empty() {
         let team = connect.explicit_team();
         let scope = scope_flags(fleet, team.as_deref(), limit.as_ref(), pipelines.as_ref());
-        let hint =
-            format!("pipe it in, such as `pass show {name} | oast secret set {name}{scope}`");
+        let hint = format!(
+            "pipe the value in, for example `pass show {name} | oast secret set {name}{scope}`"
+        );
         return Err(CliError::usage("the value is empty").hint(hint).into());
     }
     let request_id = random::request_id();
@@ -268,7 +270,7 @@ async fn delete_secret(
     let owner = SecretOwner::find(connect, &client, fleet).await?;
     let risk = fleet.map_or(
         "",
-        |_| " Earlier releases that use it can then no longer be restored.",
+        |_| " Earlier releases that use it can no longer be restored afterwards.",
     );
     if !confirm_action(&format!("Delete secret {name} of {owner}?{risk}"), yes)? {
         return Ok(DECLINED);
@@ -336,7 +338,7 @@ pub(super) async fn team_of(
         Ok([team]) => Ok(team),
         Err(teams) => {
             let message = match teams.as_slice() {
-                [] => format!("a {object} belongs to a team, and the farm has none"),
+                [] => format!("a {object} must belong to a team, but the farm has no teams"),
                 teams => format!("choose the {object}'s team: {}", teams.join(", ")),
             };
             Err(CliError::usage(message)

@@ -259,7 +259,10 @@ impl ExportWatch<'_> {
                     }
                 }
                 Err(status) if status.code() == Code::PermissionDenied => {
-                    info!("The audit log is not exported: that needs a farm-wide admin token.");
+                    info!(
+                        "The audit log is not exported: exporting it requires a farm-wide admin \
+                         token."
+                    );
                     self.audits = false;
                 }
                 // The farm is an older version or is not responding.

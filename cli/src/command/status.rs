@@ -34,7 +34,7 @@ const RUNS_MAX: u32 = 10;
 
 /// Show this commit's runs, fleets and pending actions
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Outside a Git repository, it shows all fleets.")]
+#[command(after_help = "Outside a Git repository, this command shows all fleets.")]
 pub struct Args {
     /// Commit, branch or tag of the local repository [default: HEAD]
     commit: Option<String>,

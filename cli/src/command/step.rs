@@ -12,7 +12,7 @@ pub fn resolve_step_number(run: &v1::Run, step_name: &str) -> Result<usize, CliE
     let steps = bake.map(|task| task.steps.as_slice()).unwrap_or_default();
     if steps.is_empty() {
         return Err(CliError::failed(format!(
-            "run {} has no steps: it did not reach its bake",
+            "run {} has no steps: it did not reach the bake stage",
             run.id
         )));
     }

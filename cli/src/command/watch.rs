@@ -23,7 +23,7 @@ pub struct WatchArgs {
     /// A run (r-42), rollout (ro-42), commit or URL [default: the newest run]
     #[arg(conflicts_with = "all")]
     id: Option<String>,
-    /// Follow every change of runs, rollouts and fleets until Ctrl-C
+    /// Follow all changes to runs, rollouts and fleets until Ctrl-C
     #[arg(long)]
     all: bool,
     /// Resume after this position from an earlier watch or list [default: now]
@@ -149,7 +149,7 @@ impl WatchId {
             CliError::usage(format!(
                 "`{text}` is neither a run (r-42) nor a rollout (ro-42)"
             ))
-            .hint("`oast run list` shows the runs, and `oast rollout list` shows the rollouts")
+            .hint("find the ID with `oast run list` or `oast rollout list`")
             .into()
         })
     }
@@ -166,7 +166,7 @@ pub fn run_id(text: &str) -> anyhow::Result<String> {
     match id.parse::<oast_model::ids::RunId>() {
         Ok(id) => Ok(id.to_string()),
         Err(err) => Err(CliError::usage(err.to_string())
-            .hint("`oast run list` shows the runs")
+            .hint("run `oast run list` to see the runs")
             .into()),
     }
 }
@@ -243,7 +243,7 @@ pub async fn follow_run(
         return Ok(exit);
     }
     let Some(run) = last.filter(|run| run.ended) else {
-        bail!("the farm closed the stream of run {id} before the run ended");
+        bail!("the farm closed the event stream for run {id} before the run ended");
     };
     let exit = run::exit_of(&run);
     let next_steps = run::next_steps(&run).filter(|_| output.is_text());
@@ -322,7 +322,7 @@ pub async fn await_rollout(
         return Ok((exit, None));
     }
     let Some(rollout) = last.filter(|rollout| rollout.ended) else {
-        bail!("the farm closed the stream of rollout {id} before the rollout ended");
+        bail!("the farm closed the event stream for rollout {id} before the rollout ended");
     };
     Ok((rollout::exit_of(&rollout), Some(rollout)))
 }

@@ -56,7 +56,7 @@ impl ProjectKind {
             ProjectKind::Gradle => return "has no suitable version of Gradle or Java".to_owned(),
             ProjectKind::Dockerfile | ProjectKind::Php => return "lacks the tools".to_owned(),
         };
-        format!("has {tool}, and {requirement} requires a different version")
+        format!("has {tool}, but {requirement} requires a different version")
     }
 
     /// The recipe, or why the repository has no service of this kind.
@@ -106,13 +106,14 @@ pub(super) fn detect_recipe(
             Ok(recipe) => {
                 let port = recipe.port.map(|port| format!(" on port {port}"));
                 advice.push(format!(
-                    "Found {marker}, and a service{}.",
+                    "Found {marker} and a service{}.",
                     port.unwrap_or_default()
                 ));
                 let images = recipe.registry_images().join(" and ");
                 if !images.is_empty() {
                     advice.push(format!(
-                        "Note: {} {}, so the pipeline uses {images}. Workers must reach Docker Hub or a mirror.",
+                        "Note: {} {}, so the pipeline uses {images}. Workers must be able to reach \
+                         Docker Hub or a mirror.",
                         release.name(),
                         kind.lack(release)
                     ));
@@ -164,7 +165,7 @@ fn projects_below(files: &RepositoryFiles) -> Option<String> {
     projects.truncate(SHOWN);
     (!projects.is_empty()).then(|| {
         format!(
-            "Note: subdirectories have projects: {}{more}. Run `oast init` in one of them.",
+            "Note: found projects in subdirectories: {}{more}. Run `oast init` in one of them.",
             projects.join(", ")
         )
     })

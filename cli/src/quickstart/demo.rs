@@ -291,7 +291,7 @@ impl DemoContext {
         });
         match with_timeout(&SystemClock, WAIT, settled).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => bail!("the watch of the fleet ended"),
+            Ok(Err(_)) => bail!("the fleet's event stream ended unexpectedly"),
             Err(_) => bail!("the fleet did not reach {version} within {WAIT:?}"),
         }
     }

@@ -170,7 +170,10 @@ impl QuickstartLayout {
         for text in permits {
             let rule: TargetRule = text.parse().map_err(anyhow::Error::msg)?;
             if own.iter().any(|address| rule.covers(&address.to_string())) {
-                bail!("--permit {text} is a port of this farm, which instances must not reach");
+                bail!(
+                    "--permit {text} refers to one of the farm's own ports, which instances must \
+                     not reach"
+                );
             }
         }
         Ok(())

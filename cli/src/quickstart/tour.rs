@@ -28,7 +28,7 @@ pub fn welcome_text(
     let url = web_ui_url(layout);
     let sign_in = match link_token {
         Some(token) => format!("{url}sign-in#{}", token.expose()),
-        None => format!("{url}sign-in (with the token in the next file)"),
+        None => format!("{url}sign-in (use the token in the file below)"),
     };
     let name = &context.name;
     let selection = match (&context.replaced, context.current) {
@@ -59,7 +59,8 @@ pub fn second_push(push: &PushResult) -> String {
     let (version, seconds) = (&push.run.version, push.settled.as_secs());
     let baked = push.image_ready.as_secs_f64();
     format!(
-        "✔ Push 2 changed the site. {version} was baked in {baked:.1} s and live after {seconds} s."
+        "✔ Push 2 changed the site. {version} was baked in {baked:.1} s and was live after \
+         {seconds} s."
     )
 }
 

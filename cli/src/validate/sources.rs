@@ -59,10 +59,10 @@ fn missing_paths(
         let short_path = shorten_for_message(path);
         let hint = match selects_something(&beside, path) {
             true => format!(
-                "a push reads paths from the top of the repository: write `{}{short_path}`",
+                "on a push, paths are relative to the repository root; use `{}{short_path}`",
                 place.prefix
             ),
-            false => "correct the path, which is relative to the top of the repository".to_owned(),
+            false => "correct the path, which is relative to the repository root".to_owned(),
         };
         let problem = oast_dockerfile::DockerfileError {
             file: report.file.clone(),
@@ -141,8 +141,8 @@ mod tests {
         check_sources(&mut reports);
         let problems = &reports[0].problems;
         let expected = [
-            (6, "write `vote/Dockerfile`"),
-            (9, "write `vote/src/*.py`"),
+            (6, "use `vote/Dockerfile`"),
+            (9, "use `vote/src/*.py`"),
             (10, "correct the path"),
         ];
         assert_eq!(problems.len(), expected.len(), "{problems:?}");

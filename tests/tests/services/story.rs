@@ -302,7 +302,7 @@ async fn job(shop: &Shop<'_>) -> Result<()> {
     ensure!(output.code == 0, "{}", output.said());
     expect(&output.said(), &["pruned by shop-staging shop:3"])?;
     let mixed = shop.attempt(&format!("fleet run {STAGING} prune -- --all"))?;
-    expect(&mixed.said(), &["takes no arguments"])?;
+    expect(&mixed.said(), &["do not accept arguments"])?;
     let failed = shop.attempt(&format!("fleet run {STAGING} -- false"))?;
     ensure!(failed.code != 0, "{}", failed.said());
     Ok(())

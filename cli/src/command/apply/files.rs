@@ -53,15 +53,16 @@ pub(super) fn read_resources(
             }
             if is_in_directory && is_foreign(&file, &text) {
                 print_note(format!(
-                    "error: {file} has neither `apiVersion` nor `kind`: keep the resources in a \
-                     subdirectory of their own, and apply that directory"
+                    "error: {file} has neither `apiVersion` nor `kind`: move the resource files to \
+                     their own subdirectory and apply that directory"
                 ));
                 is_valid = false;
                 continue;
             }
             if is_pipeline_or_policy(&file, &text) {
                 let message = format!("{file} is a pipeline or policy, not a resource file");
-                let hint = "`oast run` or `git push` runs a pipeline; `oast apply` takes fleets, repositories and teams, usually from farm.yaml";
+                let hint = "run a pipeline with `oast run` or `git push`; use `oast apply` for \
+                    fleets, repositories and teams, usually in farm.yaml";
                 return Err(CliError::failed(message).hint(hint).into());
             }
             let found = resource::parse_resources(&file, &text);
@@ -82,7 +83,8 @@ pub(super) fn read_resources(
         check_unread(&listing.unread, is_pruning)?;
         if is_valid && all.len() == before {
             let message = format!("the directory {} declares no resources", path.display());
-            let hint = "resource files end in .yaml, .yml or .json; `oast resource export --dir DIR` exports the farm's resources";
+            let hint = "resource files must end in .yaml, .yml or .json; to export the farm's \
+                resources, run `oast resource export --dir DIR`";
             return Err(CliError::failed(strip_control_sequences(&message))
                 .hint(hint)
                 .into());
@@ -125,13 +127,13 @@ fn check_unread(paths: &[PathBuf], is_pruning: bool) -> Result<(), CliError> {
         return Ok(());
     }
     let path_list = name_some(paths);
-    let hint = "resource files end in .yaml, .yml or .json and are not hidden; rename these, or move them out of the directory";
+    let hint = "resource files must end in .yaml, .yml or .json and must not be hidden; rename \
+        these files, or move them out of the directory";
     if is_pruning {
-        let message =
-            format!("--prune could delete resources, because nothing is read from {path_list}");
+        let message = format!("--prune could delete resources, because it skipped {path_list}");
         return Err(CliError::failed(message).hint(hint));
     }
-    print_note(format!("warning: nothing is read from {path_list}: {hint}"));
+    print_note(format!("warning: skipped {path_list}: {hint}"));
     Ok(())
 }
 

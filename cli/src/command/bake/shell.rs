@@ -107,7 +107,7 @@ pub fn open_shell(
 
 fn render_banner(opened: &v1::ShellOpened) -> String {
     let text = format!(
-        "{} before step {} ({}); leave with exit or Ctrl-D; changes are discarded",
+        "{} before step {} ({}); type exit or Ctrl-D to leave; changes are discarded",
         strip_control_sequences(&opened.worker),
         opened.step,
         strip_control_sequences(&opened.title)

@@ -41,7 +41,7 @@ fn backup_findings(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFi
     let fix = if is_scheduled { RUNBOOK } else { SCHEDULE };
     let mut findings = vec![match &first.last {
         None => limited(
-            "the farm has no complete backup; a snapshot lacks images, logs and repositories"
+            "the farm has no complete backup; snapshots do not include images, logs or repositories"
                 .to_owned(),
             fix,
         ),

@@ -79,7 +79,7 @@ pub(super) async fn check_connectivity(
                         findings.push(failed(&why.problem.to_string(), fix));
                     }
                     None => {
-                        let fix = "start it, or open its port to this host";
+                        let fix = "start the member, or open its port to this host";
                         unreachable.push(failed(&err.root_cause().to_string(), fix));
                     }
                 }
@@ -116,7 +116,7 @@ async fn call_without_credentials(address: &str, dialer: &MemberDialer) -> anyho
     let answer = StoreClient::new(channel).look(LookRequest::default()).await;
     Ok(answer
         .err()
-        .unwrap_or_else(|| Status::unknown("this is not a member")))
+        .unwrap_or_else(|| Status::unknown("the server is not a farm member")))
 }
 
 /// The member's time, in seconds since 1970.

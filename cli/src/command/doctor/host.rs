@@ -152,7 +152,7 @@ fn check_backup_config(config: &BackupConfig, has_folder: bool) -> Vec<Preflight
     }];
     if config.state_only && has_folder {
         findings.push(failed(
-            "`backup.state_only` relies on a storage account, and this member's store is a folder"
+            "`backup.state_only` requires a storage account, but this member's store is a directory"
                 .to_owned(),
             "remove `state_only`, or migrate the store first",
         ));
@@ -205,7 +205,7 @@ fn check_directory(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
             )
         }
         Err(err) => {
-            let fix = "mount it, or make the service's user its owner";
+            let fix = "mount the directory, or make the service user its owner";
             new_finding(
                 name,
                 PreflightOutcome::Failed,
@@ -231,8 +231,7 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
             None,
         );
     }
-    let detail =
-        format!("no other host runs a member of this version that writes to {path_display}");
+    let detail = format!("no member of this version on another host writes to {path_display}");
     new_finding(
         name,
         PreflightOutcome::Failed,
@@ -269,7 +268,7 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
         return Some(new_finding(
             name,
             PreflightOutcome::Passed,
-            format!("user {user} has them"),
+            format!("allocated to user {user}"),
             None,
         ));
     }

@@ -33,7 +33,7 @@ pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
         faults.any(|fault| fault.name() == member.state)
     });
     let describe = |member: v1::MemberStoreState| {
-        let found = format!("it is {} on member {}", member.state, member.member);
+        let found = format!("the store is {} on member {}", member.state, member.member);
         new_finding("shared store", PreflightOutcome::Failed, found, Some(FIX))
     };
     faulty.map(describe).collect()

@@ -41,8 +41,8 @@ pub struct AdoptArgs {
     /// The file that defines the fleet
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// The entry of `sets` that the scale set becomes, if the file has several; write
-    /// TEAM/FLEET/SET if `oast apply` calls the fleet TEAM/FLEET
+    /// Entry in `sets` to adopt the scale set as, if the file has several; use
+    /// TEAM/FLEET/SET if `oast apply` shows the fleet as TEAM/FLEET
     #[arg(long, value_name = "FLEET/SET")]
     set: Option<String>,
     /// The ID of the fleet's team, if the team reuses the name of a deleted one

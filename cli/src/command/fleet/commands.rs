@@ -28,10 +28,10 @@ use crate::output::{
 pub struct RunCommandArgs {
     /// Fleet name
     fleet: String,
-    /// An entry of the pipeline's `app.commands`
+    /// Name of a command in the pipeline's `app.commands`
     #[arg(required_unless_present = "argv")]
     command: Option<String>,
-    /// Instead of COMMAND, any program with its arguments (team administrators only)
+    /// Program and arguments to run instead of COMMAND (team administrators only)
     #[arg(last = true, value_name = "PROGRAM")]
     argv: Vec<String>,
     /// Stop the command after this long [default: its own timeout, or 10m]
@@ -78,8 +78,8 @@ pub async fn run_fleet_command(
     args: &RunCommandArgs,
 ) -> anyhow::Result<ProcessExit> {
     if args.command.is_some() && !args.argv.is_empty() {
-        let hint = "omit its name, and put the program and its arguments after `--`";
-        let error = CliError::usage("a command of `app.commands` takes no arguments");
+        let hint = "omit the command name, and put the program and its arguments after `--`";
+        let error = CliError::usage("commands defined in `app.commands` do not accept arguments");
         return Err(error.hint(hint).into());
     }
     let client = connect.client()?;
@@ -206,7 +206,7 @@ async fn find_execution(
         let message = format!("fleet `{fleet}` has no execution `{id}`");
         CliError::new(ProcessExit::NotFound, message)
             .hint(format!(
-                "`oast fleet commands {fleet}` lists the recent ones"
+                "run `oast fleet commands {fleet}` to list recent executions"
             ))
             .into()
     })
@@ -233,7 +233,7 @@ async fn follow_execution(
                     }
                 }
                 FollowEvent::Silence => print_note(format!(
-                    "(no output for a minute; `oast fleet commands {fleet}` shows its state)"
+                    "(no output for a minute; check its state with `oast fleet commands {fleet}`)"
                 )),
                 _ => {}
             }

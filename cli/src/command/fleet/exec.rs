@@ -47,7 +47,7 @@ pub struct ExecArgs {
     /// Never use a terminal
     #[arg(short = 'T', long, conflicts_with = "tty")]
     no_tty: bool,
-    /// Give the command an empty input, and leave standard input unread
+    /// Do not read standard input; the command receives empty input
     #[arg(short, long, conflicts_with = "tty")]
     no_stdin: bool,
     /// Terminal type

@@ -67,14 +67,16 @@ fn version_to_promote(from: &v1::Fleet, to: &v1::Fleet) -> Result<String, CliErr
     let name = &from.name;
     if *name == to.name {
         let message = format!("fleet `{name}` cannot be promoted to itself");
-        return Err(CliError::failed(message).hint("name the source first, then the target"));
+        return Err(
+            CliError::failed(message).hint("specify the source fleet first, then the target fleet")
+        );
     }
     let message = match (from.promotable.as_str(), from.good.as_str()) {
         ("", "") => format!("fleet `{name}` has not run any version successfully"),
         ("", good) => format!("{good}, which fleet `{name}` runs, is revoked or being rolled back"),
         (version, _) => return Ok(version.to_owned()),
     };
-    Err(CliError::failed(message).hint(format!("`oast fleet show {name}` shows its state")))
+    Err(CliError::failed(message).hint(format!("run `oast fleet show {name}` to see its state")))
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ pub async fn show_fleet_usage(
 
 fn format_fleet_usage(usage: &v1::FleetUsage) -> String {
     if usage.instances.is_empty() {
-        return "No instance has the guest daemon yet.\n".to_owned();
+        return "No instance is running the guest daemon yet.\n".to_owned();
     }
     let releases = usage.releases.iter().map(|one| {
         let [cpu, memory, restarts, kills, errors] = usage_cells(one.figures);

@@ -79,7 +79,7 @@ pub struct DeleteImageArgs {
     /// Leave the version's copies in the Azure gallery; for a deleted version, stop deleting them
     #[arg(long)]
     keep_copies: bool,
-    /// Skip the confirmation for a channel
+    /// Skip the confirmation when deleting a channel
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -143,7 +143,7 @@ pub async fn revert_channel(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
     let Some((image, channel)) = args.channel.split_once('@') else {
         let message = format!("`{}` is not a channel", args.channel);
         return Err(CliError::usage(message)
-            .hint("write it as IMAGE@CHANNEL, such as web@stable")
+            .hint("use IMAGE@CHANNEL, such as web@stable")
             .into());
     };
     let client = args.connect.client()?;
@@ -195,7 +195,7 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
     for fleet in &fleets {
         if !fleet.other_team.is_empty() {
             print_note(format!(
-                "Fleet {} keeps running it: tell team {} to roll back or rebuild.",
+                "Fleet {} is still running this version: ask team {} to roll back or rebuild.",
                 fleet.fleet, fleet.other_team
             ));
             continue;
@@ -288,13 +288,13 @@ pub async fn list_version_instances(args: &VersionArgs) -> anyhow::Result<Proces
         })
         .await?;
     let mut text = match response.fleets.is_empty() {
-        true => format!("No observed instance runs {}.\n", args.version),
+        true => format!("No known instance runs {}.\n", args.version),
         false => render_affected_fleets(&response.fleets),
     };
     if !response.unseen.is_empty() {
         let _ = writeln!(
             text,
-            "Not currently observed: {}",
+            "Instance state unknown: {}",
             response.unseen.join(", ")
         );
     }
@@ -346,13 +346,15 @@ pub async fn delete_version_or_channel(args: &DeleteImageArgs) -> anyhow::Result
                 print_note("Its gallery copies are deleted.");
             }
         }
-        _ if args.keep_copies => print_note("Its gallery copies stay; Oast does not track them."),
-        _ => {
-            print_note("Any gallery copies stay: Oast deletes them from cluster version 4 onward.")
+        _ if args.keep_copies => {
+            print_note("Its gallery copies are kept; Oast does not track them.")
         }
+        _ => print_note(
+            "Any gallery copies are kept: deleting them requires cluster version 4 or later.",
+        ),
     }
     print_note(
-        "Its files stay in the store until they are collected; see `oast operator store collect`.",
+        "Its files stay in the store until garbage collection; see `oast operator store collect`.",
     );
     Ok(ProcessExit::Ok)
 }

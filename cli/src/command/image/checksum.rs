@@ -93,11 +93,11 @@ impl ChecksumArgs {
             }
             None => {
                 let message = format!(
-                    "the farm signs only the files that it sends, and {} is produced on this \
+                    "the farm signs only the files that it sends, but {} is generated on this \
                      machine",
                     format.word()
                 );
-                let hint = "export raw or vhd, or sign with your own key: --checksum-key FILE";
+                let hint = "export as raw or vhd, or sign with your own key: --checksum-key FILE";
                 return Err(CliError::usage(message).hint(hint).into());
             }
         };
@@ -119,8 +119,9 @@ impl PlannedChecksum {
             }
             ChecksumSigner::Farm { signed, key } => {
                 if !signed.text.starts_with(&hasher.line(&self.name)) {
-                    let message =
-                        format!("{path_display} does not have the SHA-256 that the farm signed");
+                    let message = format!(
+                        "{path_display} does not match the SHA-256 checksum that the farm signed"
+                    );
                     let hint = "do not use it; export it again with --force";
                     return Err(CliError::failed(message).hint(hint).into());
                 }
@@ -134,7 +135,7 @@ impl PlannedChecksum {
         ] {
             fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
         }
-        print_note(format!("Key {key} signed {}.", text.display()));
+        print_note(format!("Used key {key} to sign {}.", text.display()));
         Ok(())
     }
 }

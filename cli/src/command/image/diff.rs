@@ -124,7 +124,8 @@ fn diff_side(subject: &ImageArgument, sizes: ImageSizes) -> DiffSide {
 fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<DiffOutput> {
     let (ImageArgument::Version(old), ImageArgument::Version(new)) = (from, to) else {
         return Err(CliError::usage(
-            "--packages compares the farm's recorded package lists, and a local file has none",
+            "--packages compares the farm's recorded package lists, so it cannot be used with a \
+             local file",
         )
         .hint("omit --packages to compare the contents")
         .into());

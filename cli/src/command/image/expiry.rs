@@ -145,11 +145,11 @@ pub async fn await_removal(
                     "warning: the gallery still has {version} ({state}) {reason}"
                 ));
             }
-            print_note("The farm keeps trying; `oast image expiry` shows the progress.");
+            print_note("The farm will keep retrying; check progress with `oast image expiry`.");
             return Ok(false);
         }
         if !std::mem::replace(&mut is_announced, true) {
-            print_note("Deleting the gallery copies. This continues if you stop waiting.");
+            print_note("Deleting the gallery copies. Deletion continues even if you stop waiting.");
         }
         SystemClock.sleep(REMOVAL_POLL).await;
     }

@@ -36,7 +36,7 @@ pub enum ExportFormat {
     Vhd,
     /// The version's name, number, digest and regions as Terraform variables (no disk).
     TfvarsJson,
-    /// For QEMU and clouds built on it.
+    /// A qcow2 disk image, for QEMU and QEMU-based clouds.
     Qcow2,
     /// A tar archive of the root file system.
     Tar,
@@ -250,7 +250,7 @@ async fn receive_disk(
 ) -> anyhow::Result<(u64, blake3::Hash)> {
     let header = match next_chunk(&mut stream).await? {
         Some(Content::Header(header)) => header,
-        _ => anyhow::bail!("the farm sent no header before the disk"),
+        _ => anyhow::bail!("the farm sent disk data without a header"),
     };
     draft.prepare(header.size)?;
     let bar = progress_bar(header.size);
@@ -296,7 +296,7 @@ impl PartialFile {
     fn new(destination: &Path) -> anyhow::Result<PartialFile> {
         let mut name = destination
             .file_name()
-            .context("the file needs a name")?
+            .context("the output path has no file name")?
             .to_owned();
         name.push(format!(".{:08x}.part", random::number() & 0xffff_ffff));
         let path = destination.with_file_name(name);
@@ -346,7 +346,7 @@ impl PartialFile {
         self.length = self.length.saturating_add(by);
         anyhow::ensure!(
             self.length <= self.expected,
-            "the farm sent more than the announced {}",
+            "the farm sent more data than the expected {}",
             self.expected
         );
         Ok(())
@@ -407,7 +407,7 @@ impl Drop for PartialFile {
 fn write_failure(file: &Path, err: io::Error) -> anyhow::Error {
     if err.kind() == io::ErrorKind::StorageFull || err.kind() == io::ErrorKind::QuotaExceeded {
         let message = format!(
-            "no space is left to write {}, so it was discarded",
+            "no space is left to write {}; the partial file was discarded",
             file.display()
         );
         return CliError::failed(message)

@@ -96,19 +96,20 @@ fn format_found_instances(query: &str, response: &json::FindInstancesResponse) -
     ];
     let mut text = match response.packages.is_empty() {
         true => format!(
-            "No fleet runs a version that lists {}.\nThis covers only the fleets that you may view; \
-             `oast image usage NAME` lists those of other teams on an image that you share.\n",
+            "No fleet runs a version that contains {}.\nThis covers only the fleets that you can \
+             view; to list other teams' fleets that use your shared image, run `oast image usage \
+             NAME`.\n",
             strip_control_sequences(query)
         ),
         false => format_table(heading, rows),
     };
     if response.truncated {
         text.push_str(
-            "More matches are not shown; search for a longer name or a specific version.\n",
+            "Some matches are not shown; search for a longer name or a specific version.\n",
         );
     }
     for (label, names) in [
-        ("Not currently observed", &response.unseen),
+        ("Instance state unknown", &response.unseen),
         (
             "Application packages not recorded (bake again)",
             &response.unlisted,
@@ -133,6 +134,6 @@ mod tests {
     fn an_empty_result_says_which_fleets_were_searched() {
         let found = json::FindInstancesResponse::from(v1::FindInstancesResponse::default());
         let text = format_found_instances("flask", &found);
-        assert!(text.contains("only the fleets that you may view"), "{text}");
+        assert!(text.contains("only the fleets that you can view"), "{text}");
     }
 }

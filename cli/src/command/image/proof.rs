@@ -272,7 +272,10 @@ fn verify_from_files(args: &VerifyArgs, key: &VerifyingKey) -> anyhow::Result<Ve
 fn verify_evidence(what: &str, evidence: ImageEvidence<'_>) -> anyhow::Result<VerifiedClaims> {
     verify(evidence).map_err(|err| {
         CliError::failed(format!("{what} could not be verified: {err}"))
-            .hint("do not use it until you know the cause; `oast image show` names the run that built it")
+            .hint(
+                "do not use it until you know the cause; use `oast image show` to find the run \
+                that built it",
+            )
             .into()
     })
 }
@@ -302,10 +305,10 @@ async fn document_of(
         }
         anyhow::ensure!(
             bytes.len() as u64 <= DOCUMENT_MAX,
-            "the farm sent more data than the document's size"
+            "the farm sent more data than expected for the document"
         );
     }
-    let header = header.context("the farm sent no header before the document")?;
+    let header = header.context("the farm sent the document without a header")?;
     anyhow::ensure!(
         header.size == bytes.len() as u64 && header.digest == blake3::hash(&bytes).to_string(),
         "the document was damaged in transit; try again"
@@ -418,7 +421,7 @@ fn read_document_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     read.with_context(|| format!("cannot read {}", path.display()))?;
     anyhow::ensure!(
         bytes.len() as u64 <= DOCUMENT_MAX,
-        "{} is too large for a document",
+        "{} is too large to be a key, an SBOM or a signed statement",
         path.display()
     );
     Ok(bytes)

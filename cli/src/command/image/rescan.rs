@@ -75,7 +75,7 @@ pub async fn run(args: &RescanArgs) -> anyhow::Result<ProcessExit> {
         }
         Some(scan) if scan.result == "failed" => {
             let error = CliError::failed(format!("{name} failed its rescan"));
-            let hint = format!("`oast image scan {name}` prints the report");
+            let hint = format!("run `oast image scan {name}` to see the report");
             Err(error.hint(hint).into())
         }
         _ => Ok(ProcessExit::Ok),

@@ -40,7 +40,7 @@ pub struct UnshareImageArgs {
     /// Remove only these teams, separated by commas
     #[arg(long, alias = "from", value_name = "TEAM", value_delimiter = ',')]
     with: Vec<String>,
-    /// Undo `share --all`; teams that were added by name stay
+    /// Undo `share --all`; teams that were added by name keep their access
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -92,7 +92,8 @@ pub async fn unshare_image(args: &UnshareImageArgs) -> anyhow::Result<ProcessExi
     };
     let image = change_sharing(&args.connect, args.output, request).await?;
     print_note(format!(
-        "Versions that were built on it stay in use; `oast image usage {}` lists their fleets.",
+        "Versions already built on this image stay in use. To list their fleets, run `oast image \
+         usage {}`.",
         strip_control_sequences(&image)
     ));
     Ok(ProcessExit::Ok)

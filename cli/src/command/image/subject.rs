@@ -47,7 +47,10 @@ impl ImageArgument {
             let path = Utf8PathBuf::from(text);
             if !path.is_file() {
                 return Err(CliError::failed(format!("{path} is not a file"))
-                    .hint("name one of the farm's images as NAME, [TEAM/]NAME:VERSION or [TEAM/]NAME@CHANNEL")
+                    .hint(
+                        "to use one of the farm's images, specify NAME, [TEAM/]NAME:VERSION or \
+                        [TEAM/]NAME@CHANNEL",
+                    )
                     .into());
             }
             return Ok(ImageArgument::File(path));
@@ -62,7 +65,7 @@ impl ImageArgument {
         let version = version.await;
         if version.is_err() && may_be_path(text) {
             print_note(format!(
-                "There is no file {text}, so it was read as TEAM/NAME."
+                "There is no file {text}, so the argument was interpreted as TEAM/NAME."
             ));
         }
         Ok(ImageArgument::Version(Box::new(version?)))

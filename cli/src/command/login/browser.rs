@@ -73,7 +73,8 @@ impl BrowserLogin {
         let patience = Duration::from_millis(self.begun.expires_in_ms);
         let Ok(arrived) = with_timeout(&SystemClock, patience, self.listener.wait()).await else {
             let hint = format!(
-                "the provider must accept the redirect URI {}; the alternative is `oast login --device-code`",
+                "check that the provider accepts the redirect URI {}, or use `oast login \
+                 --device-code`",
                 strip_control_sequences(&self.begun.redirect_uri)
             );
             let error = CliError::new(ProcessExit::Denied, "the sign-in was not completed in time");
@@ -83,7 +84,7 @@ impl BrowserLogin {
         let outcome = self.redeem(client, answer).await;
         let text = match &outcome {
             Ok(signed_in) => format!("Signed in as {}. You can close this tab.", signed_in.name),
-            Err(_) => "The sign-in failed. Your terminal shows the reason.".to_owned(),
+            Err(_) => "The sign-in failed. See your terminal for details.".to_owned(),
         };
         send_text_response(browser, "200 OK", &text).await;
         outcome

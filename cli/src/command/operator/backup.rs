@@ -33,7 +33,7 @@ use crate::output::{OutputArgs, format_bytes, format_count, print_note};
 pub enum BackupCommand {
     /// Back up a running farm: its state, artifacts, logs and hosted repositories
     ///
-    /// Backups in one directory share their files, so only what is new is transferred, also after an
+    /// Backups in one directory share their files, so only new data is transferred, even after an
     /// interruption. The encryption key, certificates and configuration are never in a backup.
     Create(BackupCreateArgs),
     /// List the backups in a directory (offline)
@@ -45,8 +45,8 @@ pub enum BackupCommand {
     Verify(BackupVerifyArgs),
     /// Restore missing and damaged objects to a running farm's store
     ///
-    /// It runs `oast operator store check`, and sends each faulty object that any backup in the
-    /// directory has. Nothing else in the farm changes.
+    /// Runs `oast operator store check` and uploads each affected object found in any backup in the
+    /// directory. Nothing else in the farm changes.
     Repair(repair::Args),
     /// Restore a member's state, and the store and repositories if they are missing (offline)
     ///
@@ -61,10 +61,10 @@ pub struct BackupCreateArgs {
     /// Save only the state, and list the artifacts and logs that stay in the farm's storage account
     #[arg(long)]
     state_only: bool,
-    /// Afterwards, remove all but this many backups [default: keep all]
+    /// Afterwards, keep only this many backups [default: keep all]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// Also read the files that the directory already has, and replace damaged ones
+    /// Also verify the files already in the directory, and replace damaged ones
     #[arg(long, conflicts_with = "state_only")]
     recheck: bool,
 }
@@ -79,7 +79,7 @@ pub struct BackupVerifyArgs {
     /// Check that this `secrets_key_file` or `peer_token_file` holds the backup's encryption key
     #[arg(long, value_name = "FILE", conflicts_with = "config")]
     key_file: Option<PathBuf>,
-    /// Check this member configuration's key, and that its storage account has the objects that the
+    /// Use this member configuration to check the key and the storage account objects that the
     /// backup needs
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -166,10 +166,12 @@ async fn save_backup(
     }
     let hint = match backup.gaps.is_empty() {
         true => {
-            "a restore works without logs, so the backup counts as complete, and later backups in \
+            "logs are not needed for a restore, so the backup counts as complete; later backups in \
              this directory will not report these logs again"
         }
-        false => "`oast operator store check` shows how to repair or remove the affected records",
+        false => {
+            "run `oast operator store check` to see how to repair or remove the affected records"
+        }
     };
     let lacking = [backup.gaps, backup.newly_lost_logs].concat();
     report::fail_on(&lacking, "the backup was saved, but the farm lacks", hint)
@@ -214,26 +216,27 @@ async fn verify_backup(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::R
     };
     let result = match (gaps.is_empty(), keys.is_some()) {
         (true, true) => format!("{intact}, and the key is correct"),
-        (true, false) => format!("{intact}; --key-file also checks your key"),
+        (true, false) => format!("{intact}; pass --key-file to check your key too"),
         (false, _) => format_count(gaps.len(), "problem"),
     };
     report::print_backup(&directory, &summary, more, &[("result", result)], output)?;
     if output.is_text() && summary.relies_on.is_some() && !is_store_checked {
         print_note(
-            "The account was not checked. To check it, pass --config with a member's \
+            "The storage account was not checked. To check it, pass --config with a member's \
              configuration.",
         );
     }
     if output.is_text() && is_store_checked {
         print_note(
-            "The account's objects were compared by name and size; their contents were not read. \
-             `oast operator store check --read-all` reads them.",
+            "Objects in the storage account were compared by name and size; their contents were \
+             not read. To verify them, run `oast operator store check --read-all`.",
         );
     }
     let hint = match summary.relies_on {
-        Some(_) => "`oast operator store check` shows whether the farm still needs them",
+        Some(_) => "run `oast operator store check` to see whether the farm still needs them",
         None => {
-            "`oast operator backup create DIR --recheck` fetches the files that the farm still has"
+            "run `oast operator backup create DIR --recheck` to fetch the files that the farm \
+             still has"
         }
     };
     report::fail_on(&gaps, "the backup lacks", hint)

@@ -76,7 +76,7 @@ async fn list_exports(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Resu
     output.list(
         &exports,
         |export| &export.destination,
-        "The leader exports no records. Set `[export]` in every member's configuration.",
+        "The leader is not exporting records. Set `[export]` in every member's configuration.",
         |exports| {
             let header = ["DESTINATION", "STARTED", "BACKLOG", "DELAY", "LOST"];
             format_table(header, exports.iter().map(export_row))
@@ -123,7 +123,8 @@ async fn forget_export(
     });
     forgotten.await?;
     print_note(format!(
-        "Removed the export to {destination}. A leader that is configured for it starts a new one."
+        "Removed the export to {destination}. If the leader is still configured for this \
+         destination, it will start a new export."
     ));
     Ok(ProcessExit::Ok)
 }

@@ -15,7 +15,7 @@ use crate::output::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum KeysCommand {
-    /// List the keys that the farm signs or has signed with, the current one first
+    /// List the farm's current and previous signing keys, current first
     List {
         /// Print the public keys as PEM, for `--key` and openssl
         #[arg(long)]
@@ -56,8 +56,8 @@ pub async fn run(
             call.await?
         }
         KeysCommand::Rotate { reason, force, yes } => {
-            let question =
-                "Replace the signing key? Consumers need the new public key for new images.";
+            let question = "Replace the signing key? Consumers will need the new public key to \
+                verify new images.";
             if !confirm_action(question, *yes)? {
                 return Ok(DECLINED);
             }

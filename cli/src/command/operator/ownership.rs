@@ -34,7 +34,8 @@ pub(super) fn keeping_owner<T, E: Into<anyhow::Error>>(
     chown_result.with_context(|| {
         let top = top.display();
         format!(
-            "change the owner of {top}; before you start the member: chown -R {user}:{group} {top}"
+            "cannot change the owner of {top}; before you start the member, run: chown -R \
+             {user}:{group} {top}"
         )
     })?;
     Ok(value)
@@ -62,7 +63,7 @@ pub(super) fn give_to_owner<'n>(
         .try_for_each(|path| lchown(path, Some(user), Some(group)));
     chown_result.with_context(|| {
         let folder = folder.display();
-        format!("change the owner of {folder}; run this command as user {user} instead")
+        format!("cannot change the owner of {folder}; run this command as user {user} instead")
     })
 }
 

@@ -261,7 +261,8 @@ async fn add_learners(
     })?;
     if output.is_text() {
         print_note(
-            "Start it with `join` and this address in its configuration, then: oast operator raft promote ID",
+            "Set `join` and this address in the member's configuration, start it, then run: oast \
+             operator raft promote ID",
         );
     }
     Ok(ProcessExit::Ok)

@@ -14,7 +14,7 @@ pub struct Args {
     /// Data directory of a stopped member
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Make this the only member, permanently losing writes that only the lost members had
+    /// Make this the only member, permanently discarding writes stored only on the lost members
     #[arg(long)]
     i_accept_that_acknowledged_writes_may_be_lost: bool,
 }
@@ -63,7 +63,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     if output.is_text() {
         if recovery.history_lost > 0 {
             print_note(format!(
-                "{} records of finished work were only on the lost members.",
+                "{} records of finished work existed only on the lost members.",
                 recovery.history_lost
             ));
         }

@@ -59,7 +59,7 @@ pub enum SnapshotCommand {
         /// lists it under `peers` [default: only this member]
         #[arg(long, value_name = "MEMBERS", value_delimiter = ',', value_parser = parse_member)]
         members: Vec<(u64, Option<String>)>,
-        /// Cluster ID printed by the first restore; required for each further member
+        /// Cluster ID printed by the first restore; required for each additional member
         #[arg(long, value_name = "ID")]
         cluster_id: Option<ClusterId>,
     },
@@ -128,7 +128,7 @@ async fn save_snapshot(
     if file.exists() {
         return Err(
             CliError::usage(format!("{} already exists", file.display()))
-                .hint("choose another name; a snapshot never overwrites a file")
+                .hint("choose another name; existing files are never overwritten")
                 .into(),
         );
     }

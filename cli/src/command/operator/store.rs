@@ -31,7 +31,7 @@ pub enum StoreCommand {
     },
     /// Find missing and damaged objects, and report what they affect
     Check {
-        /// Read and verify every byte, instead of testing that each object is present
+        /// Read and verify every byte, instead of only checking that each object exists
         #[arg(long)]
         read_all: bool,
     },
@@ -45,7 +45,7 @@ pub enum StoreCommand {
     },
     /// Make this cluster the owner of the farm's container, after a recovery or a snapshot restore
     ///
-    /// The cluster that owned it stops using it within a minute.
+    /// The previous owner stops using the container within a minute.
     TakeOver {
         /// Skip the confirmation
         #[arg(long)]
@@ -72,14 +72,16 @@ pub async fn run(
         StoreCommand::Check { read_all } => return check::run(&client, output, read_all).await,
         StoreCommand::Migrate(args) => return migrate::run(&client, output, &args).await,
         StoreCommand::Accept { yes } => {
-            let question = "Accept the leader's store? Objects that it lacks are lost, and artifacts in it that this farm does not use will be deleted.";
+            let question = "Accept the leader's store? Objects missing from it will be lost, and \
+                any artifacts that this farm does not use will be deleted from it.";
             if !confirm_action(question, yes)? {
                 return Ok(DECLINED);
             }
             accept_store(&client, output, false).await?;
         }
         StoreCommand::TakeOver { yes } => {
-            let question = "Take over the container? Its current owner loses it, and artifacts in it that this cluster does not use will be deleted.";
+            let question = "Take over the container? Its current owner will lose access, and any \
+                artifacts that this cluster does not use will be deleted from it.";
             if !confirm_action(question, yes)? {
                 return Ok(DECLINED);
             }
@@ -149,8 +151,8 @@ async fn collect_garbage(
     });
     let (mut stream, _) = opened.await?;
     let summary = stream.message().await?;
-    let summary =
-        summary.context("the member stopped before it finished: run the command again")?;
+    let summary = summary
+        .context("the member stopped before the operation finished; run the command again")?;
     let value = json!({
         "removedFiles": summary.removed_files,
         "removedBytes": summary.removed_bytes,

@@ -51,7 +51,7 @@ pub enum TokenCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Create a new admin token after all were lost (run as root on a member's machine)
+    /// Create a new admin token if all are lost (run as root on a member's machine)
     Recover {
         /// Configuration file of the running member
         #[arg(
@@ -242,7 +242,7 @@ async fn revoke_token(
     force: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    if !confirm_action(&format!("Revoke the token of {name}?"), yes)? {
+    if !confirm_action(&format!("Revoke the token for {name}?"), yes)? {
         return Ok(DECLINED);
     }
     client
@@ -256,6 +256,6 @@ async fn revoke_token(
             }
         })
         .await?;
-    print_note(format!("Revoked the token of {name}."));
+    print_note(format!("Revoked the token for {name}."));
     Ok(ProcessExit::Ok)
 }

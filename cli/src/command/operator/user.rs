@@ -15,7 +15,7 @@ use crate::output::{
 pub enum UserCommand {
     /// List user names with the provider accounts that hold them
     List,
-    /// Release user names for the next account that signs in with them, and end their sessions
+    /// End users' sessions and release their names for other accounts to use
     Release {
         /// User names
         #[arg(required = true, value_name = "NAME")]
@@ -62,7 +62,7 @@ async fn list_users(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result
     output.list(
         &users,
         |user| &user.name,
-        "No name is bound yet. A name is bound when its user signs in.",
+        "No user names are bound to accounts yet. A name is bound at first sign-in.",
         |users| {
             let rows = users.iter().map(|user| {
                 [

@@ -44,12 +44,12 @@ pub enum WorkerAdminCommand {
     },
     /// Reserve a worker for specific teams; it does not need to have joined yet
     Reserve {
-        /// Worker name, or the name of a worker fleet for all its machines
+        /// Worker name, or the name of a worker fleet to reserve all its machines
         name: String,
         /// Teams to reserve it for
         #[arg(value_name = "TEAM", required_unless_present_any = ["everybody", "for_team"])]
         teams: Vec<String>,
-        /// Former way to specify a team
+        /// Deprecated way to specify a team
         #[arg(long, value_name = "TEAM", hide = true)]
         for_team: Vec<String>,
         /// Make the worker available to all teams again
@@ -153,7 +153,8 @@ async fn drain_worker(
         .await?;
     print_note(match reason {
         Some(_) => format!(
-            "Worker {name} is draining. `oast worker list` shows its remaining tasks. To resume: oast operator worker undrain {name}"
+            "Worker {name} is draining. Run `oast worker list` to see its remaining tasks. To \
+             resume: oast operator worker undrain {name}"
         ),
         None => format!("Worker {name} accepts tasks again."),
     });

@@ -117,7 +117,8 @@ impl MembersArgs {
     pub fn set_store(mut self, dir: &Path, url: &str) -> anyhow::Result<()> {
         anyhow::ensure!(
             !self.farm.is_empty(),
-            "{} has no {FILE}, so no configuration is written there: check --dir, or omit --store and set `store` yourself",
+            "{} has no {FILE}, so no configuration will be written: check --dir, or omit --store \
+             and set `store` yourself",
             dir.display()
         );
         self.store = Some(url.to_owned());

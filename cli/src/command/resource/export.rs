@@ -32,9 +32,9 @@ pub(super) async fn run(
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
     if !output.is_text() && output.format != OutputFormat::Yaml {
-        let error = CliError::usage("resources are exported only as YAML");
+        let error = CliError::usage("resources can only be exported as YAML");
         return Err(error
-            .hint("`oast resource list` supports the other formats")
+            .hint("use `oast resource list` for other formats")
             .into());
     }
     let mut stored = fetch_resources(&connect.client()?, args.kind).await?;
@@ -48,7 +48,7 @@ pub(super) async fn run(
     if stored.is_empty() {
         let error = CliError::new(ProcessExit::NotFound, "there are no resources to export");
         return Err(error
-            .hint("`oast resource list` shows what you can see")
+            .hint("run `oast resource list` to see which resources you can access")
             .into());
     }
     let resources = stored
@@ -75,8 +75,9 @@ fn parse_stored_resource(stored: &json::Resource) -> Result<Resource, CliError> 
         problems.join("; ")
     );
     checked.value.and_then(|mut all| all.pop()).ok_or_else(|| {
-        CliError::failed(strip_control_sequences(&message))
-            .hint("use the farm's version of `oast`, or correct the resource and apply it")
+        CliError::failed(strip_control_sequences(&message)).hint(
+            "use the same version of `oast` as the farm, or correct the resource and apply it",
+        )
     })
 }
 
@@ -85,7 +86,7 @@ fn print_resources(resources: &[Resource]) -> anyhow::Result<()> {
     let documents = resources.iter().map(file::to_yaml);
     let text = documents.fold(String::new(), |text, one| text + "---\n" + &one);
     if resources.len() > RESOURCES_MAX || text.len() > FILE_BYTES_MAX {
-        let error = CliError::failed("these resources exceed the size limit of one file");
+        let error = CliError::failed("these resources exceed the size limit for a single file");
         return Err(error.hint("add --dir DIR, or --team TEAM").into());
     }
     let mut out = std::io::stdout().lock();
@@ -100,7 +101,7 @@ fn write_resource_files(directory: &Path, resources: &[Resource]) -> anyhow::Res
     for entry in fs::read_dir(directory).with_context(|| format!("cannot read {dir_display}"))? {
         if !entry?.file_name().as_encoded_bytes().starts_with(b".") {
             let error = CliError::failed(format!("the directory {dir_display} is not empty"));
-            return Err(error.hint("name a new directory").into());
+            return Err(error.hint("specify a new or empty directory").into());
         }
     }
     for resource in resources {

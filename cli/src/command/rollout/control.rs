@@ -354,7 +354,7 @@ pub async fn retry_rollout(
     if before.phase == "succeeded" {
         let message = format!("rollout {id} succeeded, so there is nothing to retry");
         let hint = format!(
-            "`oast rollout list {} --phase rolled_back` shows the rollouts that you can retry",
+            "run `oast rollout list {} --phase rolled_back` to see the rollouts that you can retry",
             before.fleet
         );
         return Err(CliError::failed(message).hint(hint).into());

@@ -30,7 +30,7 @@ pub async fn explain_missing_fleet(
 
 fn rollouts_hint(rollouts: &[String]) -> String {
     match rollouts {
-        [] => "`oast rollout list` shows the rollouts".to_owned(),
+        [] => "run `oast rollout list` to see the rollouts".to_owned(),
         [only] => format!("use {only}, the rollout of that run"),
         several => format!("use one of that run's rollouts: {}", several.join(", ")),
     }
@@ -50,7 +50,7 @@ pub async fn check_version(client: &FarmClient, fleet: &str, version: &str) -> a
 
 fn version_hint(target: &str, number: &str) -> String {
     let image = target.split_once(':').map_or("IMAGE", |(image, _)| image);
-    format!("write it as {image}:{number}")
+    format!("use {image}:{number}")
 }
 
 #[cfg(test)]
@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn a_bare_number_gets_the_image_of_its_fleet() {
-        assert_eq!(version_hint("web:7", "2"), "write it as web:2");
-        assert_eq!(version_hint("", "2"), "write it as IMAGE:2");
+        assert_eq!(version_hint("web:7", "2"), "use web:2");
+        assert_eq!(version_hint("", "2"), "use IMAGE:2");
     }
 
     #[test]

@@ -43,12 +43,12 @@ pub async fn roll_back(
         Some(version) => version.clone(),
         None if fleet.good.is_empty() && !fleet.active_rollout.is_empty() => {
             let message = format!("fleet `{name}` has no stable version yet");
-            let hint = format!("`oast rollout abort {name}` stops its rollout");
+            let hint = format!("to stop its rollout, run `oast rollout abort {name}`");
             return Err(CliError::failed(message).hint(hint).into());
         }
         None if fleet.good.is_empty() => {
             let message = format!("fleet `{name}` has never run a version successfully");
-            let hint = format!("`oast rollout start {name} VERSION` deploys one");
+            let hint = format!("deploy one with `oast rollout start {name} VERSION`");
             return Err(CliError::failed(message).hint(hint).into());
         }
         None if fleet.previous_good.is_empty() => {
@@ -56,7 +56,7 @@ pub async fn roll_back(
                 "fleet `{name}` has no stable version before {}",
                 fleet.good
             ))
-            .hint("choose a version with --to; `oast image list` shows the versions")
+            .hint("choose a version with --to; to see the versions, run `oast image list`")
             .into());
         }
         None => fleet.previous_good.clone(),

@@ -66,7 +66,7 @@ pub async fn run(
             version.version, revoked.by, revoked.reason
         );
         return Err(CliError::failed(message)
-            .hint("`oast image list` shows the versions")
+            .hint("run `oast image list` to see the versions")
             .into());
     }
     let number = version.version.rsplit(':').next().unwrap_or_default();

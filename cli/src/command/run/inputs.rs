@@ -56,7 +56,12 @@ pub(super) fn check_pipeline_inputs(
         if let Some(reader) = reader(path).or(template) {
             let message =
                 format!("{reader} needs {path}, which is stored in Git LFS and was not fetched");
-            return Err(CliError::failed(message).hint("git lfs pull; if its pointer is damaged or needs an LFS extension, commit the file again").into());
+            return Err(CliError::failed(message)
+                .hint(
+                    "run `git lfs pull`; if its pointer is \
+                damaged or needs an LFS extension, commit the file again",
+                )
+                .into());
         }
         print_note(format!(
             "{path} is uploaded as a pointer: it is stored in Git LFS and was not fetched."

@@ -50,10 +50,13 @@ pub async fn find_run(
         .await?;
     let Some(run) = page.runs.into_iter().next() else {
         let (message, hint) = match commit {
-            "" => ("there are no runs yet".to_owned(), "`oast run` starts one"),
+            "" => (
+                "there are no runs yet".to_owned(),
+                "start one with `oast run`",
+            ),
             _ => (
                 format!("there is no run for `{commit}`"),
-                "`oast run list` shows the runs",
+                "run `oast run list` to see the runs",
             ),
         };
         return Err(CliError::new(ProcessExit::NotFound, message)

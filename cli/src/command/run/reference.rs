@@ -16,14 +16,14 @@ use crate::output::{OutputArgs, print_note, short_commit};
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 pub(super) struct RefArgs {
-    /// Branch of that repository [default: its default branch]
+    /// Branch of the --repository to run [default: its default branch]
     #[arg(long, value_name = "NAME", requires = "repository")]
     branch: Option<String>,
-    /// Tag of that repository, which also names the version
+    /// Tag of the --repository to run; it also names the version
     #[arg(long, value_name = "NAME", requires = "repository")]
     tag: Option<String>,
-    /// Commit of that repository; it runs with the permissions of an upload unless it is the head
-    /// of a watched branch
+    /// Commit of the --repository to run; it has the same permissions as an upload unless it is the
+    /// head of a watched branch
     #[arg(long, value_name = "ID", requires = "repository")]
     commit: Option<String>,
 }
@@ -79,8 +79,8 @@ pub(super) async fn permit_fork_run(
         })
         .await?;
     if !run.pull_request.iter().any(|pull| pull.fork) {
-        let message = format!("run {id} is not from a fork, so it needs no permission");
-        let hint = "`oast run list` shows which runs await permission";
+        let message = format!("run {id} is not from a fork, so it does not need permission");
+        let hint = "run `oast run list` to see which runs are awaiting permission";
         return Err(CliError::failed(message).hint(hint).into());
     }
     let text = format!("run {id} may build commit {}\n", short_commit(&run.commit));

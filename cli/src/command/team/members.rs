@@ -33,11 +33,11 @@ pub enum MemberCommand {
     RemoveMember {
         #[command(flatten)]
         member: MemberArgs,
-        /// Also revoke the team's tokens that the user holds or created
+        /// Also revoke the team's tokens held or created by the user
         #[arg(long, conflicts_with = "group")]
         revoke_tokens: bool,
     },
-    /// Revoke the team's tokens that a user holds or created, even a non-member
+    /// Revoke the team's tokens held or created by a user, even a non-member
     RevokeTokens {
         /// The team
         #[arg(value_name = "TEAM")]
@@ -107,7 +107,7 @@ pub(super) async fn run(
                 send_member_change(&client, revocation_request(name, user), true).await?;
             if response.tokens.is_empty() {
                 print_note(strip_control_sequences(&format!(
-                    "Team {name} has no token that {user} holds or created."
+                    "Team {name} has no tokens held or created by {user}."
                 )));
                 response
             } else {
@@ -229,11 +229,12 @@ async fn remove_member(
     }
     if member.group.is_some() {
         print_note(format!(
-            "The tokens that its users created remain valid. To revoke them: oast team revoke-tokens {team} USER"
+            "Tokens created by the group's users remain valid. To revoke them: oast team \
+             revoke-tokens {team} USER"
         ));
     } else if members.iter().any(|member| !member.group.is_empty()) {
         print_note(
-            "The team also lists groups. If the user is in one of them, they keep that group's \
+            "The team also includes groups. If the user is in one of them, they keep that group's \
              role.",
         );
     }
@@ -285,7 +286,7 @@ pub async fn revoke_user_tokens(
 fn show_revoked(tokens: &[v1::AccessToken]) {
     for token in tokens {
         print_note(strip_control_sequences(&format!(
-            "Revoked the token of {}.",
+            "Revoked the token for {}.",
             token.name
         )));
     }

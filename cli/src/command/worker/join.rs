@@ -49,7 +49,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let missing = missing_programs();
     if !missing.is_empty() {
         let message = format!(
-            "these programs, which a worker needs, are missing: {}",
+            "programs that a worker needs are missing: {}",
             missing.join(", ")
         );
         return Err(CliError::failed(message)
@@ -150,8 +150,8 @@ fn check_config(args: &Args, name: &str) -> anyhow::Result<()> {
         return Ok(());
     };
     let path = args.config.display();
-    let message = format!("{path} exists, and its `{key}` differs from this command's value");
-    let hint = "edit or remove the file, or name another one with --config";
+    let message = format!("{path} exists, and its `{key}` differs from the value for this command");
+    let hint = "edit or remove the file, or specify another one with --config";
     Err(CliError::usage(message).hint(hint).into())
 }
 

@@ -40,11 +40,12 @@ pub(super) fn dockerfile_recipe(
     match port {
         Some(port) => recipe.listen_on(port),
         None => recipe.notes.push(format!(
-            "{path} exposes no port; if it serves one, add `listen` and `serve` to the fleet"
+            "{path} exposes no port; if the app listens on one, add `listen` and `serve` to the \
+             fleet"
         )),
     }
     recipe.notes.extend(summary.secrets.iter().map(|id| {
-        format!("{path} mounts the secret `{id}`; name a team secret in `dockerfile.secrets`")
+        format!("{path} mounts the secret `{id}`; map it to a team secret in `dockerfile.secrets`")
     }));
     Ok(recipe)
 }

@@ -55,7 +55,8 @@ pub(super) fn php_recipe(
     let required_version = manifest["require"]["php"].as_str().unwrap_or_default();
     if !requirement::allows_series(required_version, &[8, minor]) {
         recipe.notes.push(format!(
-            "composer.json requires PHP {}, and {} has 8.{minor}; choose another `--base`, or add a Dockerfile",
+            "composer.json requires PHP {}, but {} has 8.{minor}; choose another `--base`, or add \
+             a Dockerfile",
             required_version.escape_debug(),
             release.name()
         ));

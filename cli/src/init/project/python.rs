@@ -40,7 +40,7 @@ pub(super) fn python_recipe(
     let procfile = ProcfileEntries::read(files);
     let start = detect_start_command(files, &procfile).ok_or(
         "no Django, Flask or FastAPI application and no app.py, main.py or server.py was found; \
-         name the command as `web:` in a Procfile",
+         define a `web:` command in a Procfile",
     )?;
     let project = toml::from_str::<toml::Table>(&files.text("pyproject.toml"));
     let project = project.map_err(|error| format!("pyproject.toml: {}", error.message()))?;

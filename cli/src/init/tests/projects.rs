@@ -321,6 +321,6 @@ fn a_directory_without_a_project_names_those_below_it() {
         ("vote/ui/package.json", ""),
         ("services/api/go.mod", ""),
     ];
-    let found = "projects: vote/Dockerfile, services/api/go.mod.";
+    let found = "subdirectories: vote/Dockerfile, services/api/go.mod.";
     check(&files, &[found], &[]);
 }

@@ -24,7 +24,7 @@ use crate::output::{
 pub struct Args {
     /// Backup directory; all its backups are searched
     dir: PathBuf,
-    /// Read every byte of the store to find damaged objects, and not only missing ones
+    /// Read every byte of the store to find damaged objects as well as missing ones
     #[arg(long)]
     read_all: bool,
 }
@@ -64,7 +64,7 @@ pub(super) async fn run(
     if output.is_text() {
         for problem in &outcome.unread {
             print_note(format!(
-                "A backup was not searched: {}",
+                "Skipped a backup: {}",
                 strip_control_sequences(problem)
             ));
         }
@@ -136,7 +136,8 @@ fn parse_objects(names: &[String]) -> Result<Vec<StoreObject>, FarmBackupError> 
     let parse = |name: &String| {
         StoreObject::from_name(name).ok_or_else(|| {
             FarmBackupError::Refused(format!(
-                "the farm reported the unknown object {name:?}: use the farm's version of `oast`"
+                "the farm reported an unknown object, {name:?}; use the same version of `oast` as \
+                 the farm"
             ))
         })
     };

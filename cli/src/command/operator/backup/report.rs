@@ -190,7 +190,8 @@ pub(super) fn list_backups(dir: &Path, output: OutputArgs) -> anyhow::Result<Pro
     )?;
     if output.is_text() && directory.has_partial() {
         print_note(
-            "Another backup is running or was interrupted. `oast operator backup create` continues it.",
+            "Another backup is running or was interrupted. To resume it, run `oast operator backup \
+             create`.",
         );
     }
     Ok(exit)

@@ -26,7 +26,7 @@ const SERVICE_UMASK: u32 = 0o077;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Backup directory. After the first member, a copy without `objects` is enough
+    /// Backup directory. Once the first member is restored, a copy without `objects` is enough
     dir: PathBuf,
     /// The member's configuration, which names its data directory, the store and the encryption key
     #[arg(
@@ -35,7 +35,8 @@ pub struct Args {
         default_value = "/etc/oast/member/coordinator.toml"
     )]
     config: PathBuf,
-    /// All members of the new cluster as ID=HOST:PORT, with their internal ports [default: `peers` of the configuration]
+    /// All members of the new cluster as ID=HOST:PORT, with their internal ports [default: `peers`
+    /// in the configuration]
     #[arg(long, value_name = "MEMBERS", value_delimiter = ',', value_parser = parse_addressed)]
     members: Vec<(u64, String)>,
     /// Backup to restore [default: the newest]

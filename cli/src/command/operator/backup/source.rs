@@ -65,7 +65,8 @@ impl FarmSource {
                         Ok(index) => return Ok(index),
                         Err(problem) => {
                             break Status::unavailable(format!(
-                                "the member's list of files cannot be read: {problem}; use the farm's version of `oast`"
+                                "cannot read the member's file list: {problem}; use the same \
+                                 version of `oast` as the farm"
                             ));
                         }
                     },

@@ -15,7 +15,7 @@ use crate::output::{OutputArgs, OutputFormat, print_note, strip_control_sequence
 /// The interval between two lines of progress.
 const REPORT: Duration = Duration::from_secs(5);
 /// The error of a stream that ends early.
-pub const STOPPED: &str = "the member stopped before it finished: run the command again";
+pub const STOPPED: &str = "the member stopped before the check finished; run the command again";
 /// The objects that the text shows for one finding, unless it is wide.
 const OBJECTS_SHOWN: usize = 3;
 
@@ -71,8 +71,8 @@ pub async fn run(
     output.one(verdict, &value, || match (findings.is_empty(), read_all) {
         (true, true) => format!("All {objects} objects that the farm needs are intact.\n"),
         (true, false) => format!(
-            "All {objects} objects that the farm needs are present. Their contents were not read: \
-             `--read-all` verifies them.\n"
+            "All {objects} objects that the farm needs are present. Their contents were not read; \
+             pass `--read-all` to verify them.\n"
         ),
         (false, _) => format_findings(&findings, output.format == OutputFormat::Wide),
     })?;

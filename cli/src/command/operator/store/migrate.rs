@@ -22,7 +22,8 @@ const REPORT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct MigrateArgs {
-    /// The container, as https://ACCOUNT.blob.core.windows.net/CONTAINER; without it, show the newest migration
+    /// The container, as https://ACCOUNT.blob.core.windows.net/CONTAINER; omit to show the latest
+    /// migration
     #[arg(value_name = "URL")]
     url: Option<String>,
     /// Cancel the migration, and keep the store in its directory
@@ -53,7 +54,7 @@ pub async fn run(
     // A query may hold a signature. The leader refuses such a URL.
     let container = url.split('?').next().unwrap_or_default();
     let question =
-        format!("Move the store to {container}? Once it has switched, it cannot move back.");
+        format!("Move the store to {container}? This cannot be undone after the switch.");
     if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
@@ -217,8 +218,8 @@ fn print_migration_status(
     })?;
     if output.is_text() && status.damaged_objects > 0 {
         print_note(format!(
-            "Damaged objects that were skipped: {}. `oast operator store check` shows what they \
-             affect.",
+            "Damaged objects that were skipped: {}. Run `oast operator store check` to see what \
+             they affect.",
             status.damaged_objects
         ));
     }
