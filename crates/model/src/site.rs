@@ -110,9 +110,9 @@ fn check_placement(reader: &mut DocumentReader, node: &YamlNode, placement: &Wor
     // An empty list, perhaps from a template, must not silently allow every worker.
     let (no_regions, no_workers) = (placement.regions.is_empty(), placement.workers.is_empty());
     let message = if no_regions && node.get("regions").is_some() {
-        "this placement lists no region"
+        "this placement lists no regions"
     } else if no_workers && node.get("workers").is_some() {
-        "this placement lists no worker"
+        "this placement lists no workers"
     } else if no_regions && no_workers && placement.labels.is_empty() {
         "this placement has no requirements"
     } else {

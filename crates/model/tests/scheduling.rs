@@ -425,7 +425,7 @@ fn a_task_that_waits_says_how_many_come_first() {
     farm.turn();
     assert_eq!(
         why(&farm, last).to_string(),
-        "the only worker that can do it is busy; after 1 task of its team at priority normal, where fair sharing puts 1 other team first"
+        "the only eligible worker is busy; after 1 task from its team at priority normal, where fair sharing puts 1 other team first"
     );
 }
 

@@ -117,7 +117,7 @@ pub fn expand_template(
     if bake.engine == BakeEngine::Disk
         && let Some(why) = too_many_layers(1, &bake.steps)
     {
-        let hint = "put commands that belong together into one provisioner".to_owned();
+        let hint = "combine related commands into one provisioner".to_owned();
         return Err(vec![template_error(packer, why, Some(hint))]);
     }
     if bake.steps.len() > STEPS_MAX {
@@ -184,7 +184,9 @@ fn multiple_builds_error(packer: &PackerTemplate, read: &LoadedTemplate) -> Diag
                 names.len(),
                 names[..names.len().min(20)].join(", ")
             ),
-            format!("choose one: `only: [{first}]`; write a pipeline for each image"),
+            format!(
+                "select one with `only: [{first}]`, and write a separate pipeline for each image"
+            ),
         ),
     };
     template_error(packer, message, Some(hint))

@@ -273,7 +273,7 @@ fn call_function(
                     _ => Ok(value),
                 }
             }
-            None => Err("`user` is for JSON templates; write `${var.NAME}`".to_owned()),
+            None => Err("`user` works only in JSON templates; write `${var.NAME}`".to_owned()),
         },
         "env" => match context.environment {
             Some(environment) => Ok(HclValue::Text(environment(&text(0)?))),

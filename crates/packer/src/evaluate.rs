@@ -268,11 +268,13 @@ impl<'a> HclEvaluator<'a> {
                     let Some(known_text) = value.to_text() else {
                         let message = format!("{} cannot be part of a string", value.kind());
                         let hint = match value {
-                            HclValue::List(_) => "`join(\", \", ...)` converts a list to a string",
-                            HclValue::Null => {
-                                "`coalesce(..., \"\")` replaces null with another value"
+                            HclValue::List(_) => {
+                                "use `join(\", \", ...)` to convert a list to a string"
                             }
-                            _ => "`jsonencode(...)` converts it to a string",
+                            HclValue::Null => {
+                                "use `coalesce(..., \"\")` to replace null with another value"
+                            }
+                            _ => "use `jsonencode(...)` to convert it to a string",
                         };
                         return Err(Box::new(
                             TemplateProblem::expression(expr.span, message).hint(hint),
@@ -461,7 +463,7 @@ impl<'a> HclEvaluator<'a> {
                 (None, false) => drop(object.insert(name, value)),
                 (Some(_), _) => {
                     let message = format!("two items have the key {name:?}");
-                    let hint = "`...` after the value groups items with the same key";
+                    let hint = "add `...` after the value to group items with the same key";
                     return Err(Box::new(
                         TemplateProblem::expression(key.span, message).hint(hint),
                     ));

@@ -288,7 +288,9 @@ fn read_file(around: EvalEnvironment<'_>, raw_path: &str) -> Result<Vec<u8>> {
     let bytes = around.files.read(&resolved_path);
     let bytes = bytes.map_err(|why| format!("`{raw_path}` cannot be read: {why}"))?;
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(format!("`{raw_path}` has more than {FILE_BYTES_MAX} bytes"));
+        return Err(format!(
+            "`{raw_path}` is larger than {FILE_BYTES_MAX} bytes"
+        ));
     }
     Ok(bytes)
 }
@@ -374,7 +376,7 @@ fn list_of(args: &CallArguments<'_>, set: bool) -> Result {
 
 fn check_length(length: usize) -> Result<()> {
     if length > TEXT_MAX {
-        return Err(format!("the result has more than {TEXT_MAX} bytes"));
+        return Err(format!("the result is larger than {TEXT_MAX} bytes"));
     }
     Ok(())
 }

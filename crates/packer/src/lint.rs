@@ -56,7 +56,10 @@ fn lint_secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
             .and_then(|default| default.literal());
         let is_there = default.is_some_and(|text| !text.is_empty() && !text.contains("{{"));
         if is_there && (variable.is_sensitive || looks_secret(&variable.name)) {
-            let message = format!("the secret `{}` is written in the template", variable.name);
+            let message = format!(
+                "the secret `{}` is hard-coded in the template",
+                variable.name
+            );
             let hint = "remove the default, and pass the value where the template is used";
             push_secret_warning(
                 TemplateProblem::refused(variable.span, message).hint(hint),
@@ -165,7 +168,8 @@ fn lint_plugin_versions(read: &LoadedTemplate, problems: &mut TemplateProblems) 
         if !written.contains(|c: char| c.is_ascii_digit()) {
             let span = read.template.start();
             let message = format!(
-                "the plugin `{name}` has no version, so Packer may select a different one later"
+                "the plugin `{name}` has no version constraint, so Packer may select a \
+                 different version later"
             );
             problems.push(TemplateProblem::reference(span, message).warning());
         }

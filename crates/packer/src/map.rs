@@ -451,7 +451,7 @@ fn too_large(template: &ParsedTemplate, builds: usize, first: &str) -> TemplateP
     let message = format!(
         "{builds} builds with all their provisioners and post-processors exceed {PARTS_MAX} parts or {STEPS_MAX} steps"
     );
-    let hint = format!("a pipeline builds one image: name its build, such as `only: [{first}]`");
+    let hint = format!("a pipeline builds one image: select one build, such as `only: [{first}]`");
     TemplateProblem::new(DiagnosticCode::TooLarge, template.start(), message).hint(hint)
 }
 
@@ -476,7 +476,7 @@ fn report_unused_downloads(
         .iter()
         .filter(|(_, place)| !is_used(place))
     {
-        let message = format!("`downloads` names `{name}`, but no build uses that file");
+        let message = format!("`downloads` refers to `{name}`, but no build uses that file");
         let hint = "write it exactly as in `iso_url`";
         let problem = TemplateProblem::reference(template.start(), message).hint(hint);
         problems.push(problem.warning());
@@ -511,7 +511,7 @@ fn report_unmatched_filter(
             .iter()
             .any(|name| glob_matches(only, name) || own(name))
         {
-            let message = format!("`only` names `{only}`, but no build has that name");
+            let message = format!("`only` refers to `{only}`, but no build has that name");
             let listed_names = names.iter().filter(|name| !name.contains("{{"));
             let listed_names: Vec<&str> = listed_names.take(20).map(String::as_str).collect();
             let hint = format!("the builds are: {}", listed_names.join(", "));
@@ -578,7 +578,7 @@ fn map_provisioner(
             "ansible" | "ansible-local" if mapper.os == OsFamily::Windows => {
                 settings.ignore_all();
                 let message = "Ansible can manage Windows only remotely, and a bake cannot connect to its Azure VM";
-                let hint = "do the same in `powershell` provisioners";
+                let hint = "use `powershell` provisioners instead";
                 Err(mapper.refuse(settings.span, message, hint))
             }
             "ansible" | "ansible-local" => play::map_ansible(mapper, settings, &mut notes),

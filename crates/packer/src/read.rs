@@ -164,7 +164,7 @@ pub fn read_template(
         let path_display = if path.is_empty() { "." } else { path.as_str() };
         if names.is_empty() {
             let message = format!("the directory `{path_display}` has no template");
-            let hint = "templates are files that end with .pkr.hcl";
+            let hint = "template file names must end with .pkr.hcl";
             problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
         }
         if names.len() > FILES_MAX {
@@ -203,7 +203,7 @@ pub fn read_source_text(
 ) -> Option<(u16, String)> {
     let read = files.read(path).and_then(|bytes| {
         if bytes.len() > FILE_BYTES_MAX {
-            return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
+            return Err(format!("it is larger than {FILE_BYTES_MAX} bytes"));
         }
         let text = decode(bytes).map_err(|why| why.to_string())?;
         // With CR as the only line ending, a comment would otherwise hide the rest of the file.

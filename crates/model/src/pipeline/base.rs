@@ -180,14 +180,14 @@ fn read_release(reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImag
     let text = reader.fixed(node, "a base")?;
     let names = release_names();
     if let Some(index) = RELEASES.iter().position(|(_, _, suite)| *suite == text) {
-        let message = format!("`{text}` is the name of a suite");
+        let message = format!("`{text}` is a release codename, not a base");
         let hint = format!("write `{}`", names[index]);
         reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         return None;
     }
     let names = names.each_ref().map(String::as_str);
     let Some(index) = names.iter().position(|name| *name == text) else {
-        let message = format!("`{}` is not a base", shorten_for_message(text));
+        let message = format!("`{}` is not a known base", shorten_for_message(text));
         let hint = unknown_base_hint(text, &names);
         reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         return None;
@@ -218,7 +218,8 @@ fn unknown_base_hint(text: &str, releases: &[&str]) -> String {
         _ => {
             let name = if is_registry_image { text } else { "NAME" };
             format!(
-                "write one of {}, or `{{ registry: {name} }}` for a container image, or `{{ stage: {name} }}`",
+                "write one of {}; for a container image, use `{{ registry: {name} }}`; for a \
+                 stage, use `{{ stage: {name} }}`",
                 releases.join(", ")
             )
         }

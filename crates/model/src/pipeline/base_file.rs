@@ -58,7 +58,7 @@ pub enum FilePlace {
     if_text(
         DiagnosticCode::WrongType,
         "a base file must be a map of keys and values",
-        "write `{ url: https://..., sha256: ... }`, or `{ path: ... }` for a file of the repository"
+        "write `{ url: https://..., sha256: ... }`, or `{ path: ... }` for a file in the repository"
     ),
     hint("checksum hash digest", "the key is `sha256`"),
     hint("SHA256SUMS checksums", "the key is `sums`"),
@@ -132,7 +132,7 @@ fn check_checksums(reader: &mut DocumentReader, node: &YamlNode, location: Optio
     let message = match (location, present_keys.next(), present_keys.next()) {
         (Some("url"), None, _) => return report_missing_checksum(reader, node),
         (Some("url"), _, Some(key)) => {
-            format!("`{key}` is a second checksum: give only one")
+            format!("`{key}` is a second checksum; specify only one")
         }
         (Some("path"), Some(key), _) => {
             format!(
@@ -146,7 +146,7 @@ fn check_checksums(reader: &mut DocumentReader, node: &YamlNode, location: Optio
 
 pub(super) fn report_missing_checksum(reader: &mut DocumentReader, node: &YamlNode) {
     let message = "a remote file needs its expected SHA-256";
-    let hint = "add `sha256: ...`; `curl -L URL | sha256sum` prints it";
+    let hint = "add `sha256: ...`; compute it with `curl -L URL | sha256sum`";
     reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
 }
 
@@ -163,7 +163,7 @@ impl ValueFormat<String> for HashFunction {
             return Some(text.to_ascii_lowercase());
         }
         let message = format!(
-            "`{}` is not {what}: {length} hexadecimal digits",
+            "`{}` is not {what}: expected {length} hexadecimal digits",
             shorten_for_message(text)
         );
         reader.error(DiagnosticCode::Text, node.place, message);

@@ -17,7 +17,7 @@ pub fn parse_pipeline(file: &str, text: &str) -> CheckedDocument<Pipeline> {
     let value = match documents.as_slice() {
         [] if reader.failed() => None,
         [] => {
-            let hint = "`oast init` writes a starter pipeline";
+            let hint = "run `oast init` to create a starter pipeline";
             reader.error_hint(DiagnosticCode::Documents, start, "the file is empty", hint);
             None
         }

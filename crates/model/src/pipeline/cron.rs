@@ -60,7 +60,7 @@ pub enum CronError {
     )]
     Seconds(usize),
     /// `H`, the hashed time of Jenkins.
-    #[error("`H` lets Jenkins choose the {0}: write a value, such as {1}")]
+    #[error("Jenkins's `H` is not supported for the {0}: write a value, such as {1}")]
     Hash(&'static str, u8),
     /// A descending range, such as `22-4`.
     #[error("the {field} `{from}-{to}` ends before it begins: write {from}-{most},{least}-{to}")]

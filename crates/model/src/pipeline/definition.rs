@@ -174,7 +174,7 @@ fn check_input(
 ) {
     if *required && default.is_some() {
         let message = "an input with a default cannot be required";
-        let hint = "remove `required`, or the default";
+        let hint = "remove either `required` or `default`";
         reader.error_hint(DiagnosticCode::InputDeclaration, node.place, message, hint);
     }
 }
@@ -335,7 +335,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 fn check_concurrency(reader: &mut DocumentReader, node: &YamlNode, max: &u32, cancels: &bool) {
     if *cancels && *max > 1 {
         let message = "`cancelInProgress` cancels every older run, so `max` above 1 has no effect";
-        let hint = "remove `max`, or let runs wait";
+        let hint = "remove either `max` or `cancelInProgress`";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
 }

@@ -27,8 +27,8 @@ const TITLE_MAX: usize = 100;
     check = check_bases(bases, contexts),
     hint("file dockerfile", "the key is `path`"),
     hint("buildArgs build-args env", "the key is `args`"),
-    hint("platform platforms", "the platform is Linux on `bake.arch`"),
-    hint("from", "`bases: { IMAGE: BASE }` replaces an image that the Dockerfile names"),
+    hint("platform platforms", "the OS is always Linux; set the architecture with `bake.arch`"),
+    hint("from", "to override a `FROM` image, use `bases: { IMAGE: BASE }`"),
 )]
 pub struct DockerfileBuild {
     /// Path of the Dockerfile in the repository.
@@ -149,7 +149,7 @@ fn check_bases(
         }
         if let Some(key) = base.machine_key() {
             let message = format!("a stage cannot start from `{key}`");
-            let hint = "bake that base in a separate pipeline, and name its `image` here";
+            let hint = "bake that base in a separate pipeline, and refer to its `image` here";
             reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
         }
     }

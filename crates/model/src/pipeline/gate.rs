@@ -157,13 +157,13 @@ struct LogAnalyticsKeys {
 }
 
 fn read_workspace(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a workspace's id")?;
+    let text = reader.fixed(node, "a workspace ID")?;
     let parts: Vec<usize> = text.split('-').map(str::len).collect();
     if parts == [8, 4, 4, 4, 12] && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-') {
         return Some(text.to_owned());
     }
-    let hint = "`az monitor log-analytics workspace show --query customerId` prints it";
-    let message = "a workspace must be given as its ID of 32 hexadecimal digits";
+    let hint = "get it with `az monitor log-analytics workspace show --query customerId`";
+    let message = "a workspace must be specified by its ID (32 hexadecimal digits)";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
@@ -174,7 +174,7 @@ fn read_workspace(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
     what = "a logErrors gate",
     schema = "LogErrorsGate",
     nullable,
-    hint("query", "for a query of your own, use the gate `logAnalytics`")
+    hint("query", "for a custom query, use the `logAnalytics` gate")
 )]
 pub struct LogErrorsGate {
     /// ID of the workspace. Default: the worker's `azure.workspace` setting.

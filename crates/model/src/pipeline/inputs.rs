@@ -59,7 +59,7 @@ pub enum InputError {
     },
     /// The value is too long.
     #[error(
-        "the value of the input `{name}` has {length} bytes, but the limit is {VALUE_BYTES_MAX}"
+        "the value of the input `{name}` is {length} bytes, but the limit is {VALUE_BYTES_MAX}"
     )]
     TooLong {
         /// The input.

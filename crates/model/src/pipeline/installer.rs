@@ -112,7 +112,7 @@ fn read_memory(reader: &mut DocumentReader, node: &YamlNode) -> Option<ByteSize>
 /// The firmware of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, FileKeyword)]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "a firmware")]
+#[keys(what = "a firmware type")]
 pub enum VmFirmware {
     /// BIOS, which is also Packer's default.
     #[default]

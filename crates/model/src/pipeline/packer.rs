@@ -86,7 +86,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(name.to_owned());
     }
     let message = format!(
-        "`{}` is not a user name, such as root",
+        "`{}` is not a user name such as root",
         shorten_for_message(name)
     );
     reader.error(DiagnosticCode::Text, node.place, message);

@@ -84,16 +84,16 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
     let step = BakeStep::FORMAT.read(reader, node)?;
     if step.action.is_setting() {
         let message = format!("a policy cannot set `{}`", step.action.key());
-        let hint = "it would not apply to other steps: put it in the command";
+        let hint = "set it in the command instead; it would not apply to other steps";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     if let Some(path) = step.action.sources().first() {
-        let message = format!("a policy has no repository, so there is no {path}");
+        let message = format!("a policy has no repository, so it cannot use {path}");
         let hint = "write the command in the policy, or copy from a `url`";
         reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     }
     if let Some(stage) = step.action.stages().first() {
-        let message = format!("a policy has no stages, so there is no stage `{stage}`");
+        let message = format!("a policy has no stages, so it cannot use stage `{stage}`");
         let hint = "copy from a `url` or an `image`";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }

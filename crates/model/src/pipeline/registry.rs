@@ -80,11 +80,11 @@ impl ValueFormat<RegistryImage> for RegistryImageFormat {
 /// The login for a container registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
 #[keys(
-    what = "a registry's login",
+    what = "a registry login",
     schema = "RegistryLogin",
     if_text(
         DiagnosticCode::WrongType,
-        "a registry's login must be a map of keys and values",
+        "a registry login must be a map of keys and values",
         "write `{ secret: NAME }`"
     ),
     hint(
@@ -121,7 +121,7 @@ pub(super) fn check_registry_host(reader: &mut DocumentReader, key: &YamlKey, _:
             .to_owned(),
     };
     let message = format!(
-        "`{}` is not the name of a registry",
+        "`{}` is not a valid registry name",
         shorten_for_message(text)
     );
     reader.error_hint(DiagnosticCode::Address, key.place, message, hint);

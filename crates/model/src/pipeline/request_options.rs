@@ -76,7 +76,7 @@ fn check_header_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
         let is_login = name.ends_with("authorization") || name == "cookie";
         if is_login || looks_secret(&name.replace('-', "_")) {
             let message =
-                format!("everyone who can read this file sees the value of `{short_name}`");
+                format!("everyone who can read this file can see the value of `{short_name}`");
             let hint = "use a credential that grants access only to this path";
             reader.warn(DiagnosticCode::Secret, key.place, message, hint);
         }

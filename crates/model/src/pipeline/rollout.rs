@@ -244,7 +244,7 @@ fn read_step_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<CountO
     };
     if !grows {
         let message = format!("{amount} covers no more instances than the previous step");
-        let hint = "a step gives the total number of updated instances, not an increment";
+        let hint = "specify the total number of updated instances, not an increment";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     Some(amount)

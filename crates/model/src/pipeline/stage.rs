@@ -31,7 +31,7 @@ pub(crate) const STAGE_NAME: FixedText<StageName> =
     check = check_stage_layers(from, steps),
     hint("base image", "the key is `from`"),
     hint("run copy workdir user", "it is a step: put it in `steps:` as `- run: ...`"),
-    hint("needs dependsOn", "a stage waits for the stages that it starts from or copies from"),
+    hint("needs dependsOn", "remove it: `from` and `copy` determine the order of stages"),
     hint("arch mirror sources engine disk", "it belongs in `bake`, beside `stages`"),
 )]
 pub struct BuildStage {
@@ -233,7 +233,7 @@ fn report_cycle(reader: &mut DocumentReader, stages: &YamlNode, cycle: &[StageNa
         ),
         _ => (
             format!("the stages form a cycle: {} -> {first}", cycle.join(" -> ")),
-            "move their shared steps into a stage that needs none of them",
+            "move their shared steps into a stage that depends on none of them",
         ),
     };
     let place = place.unwrap_or(stages.place);
@@ -251,7 +251,7 @@ pub(crate) fn report_unknown_stage(
     let hint = match suggest::nearest_match(name, names.iter().copied()) {
         Some(meant) => format!("did you mean `{meant}`?"),
         None if names.is_empty() => "define it in `bake.stages`".to_owned(),
-        None => format!("`bake.stages` has {}", names.join(", ")),
+        None => format!("`bake.stages` defines {}", names.join(", ")),
     };
     let message = format!("there is no stage `{}`", shorten_for_message(name));
     reader.error_hint(DiagnosticCode::UnknownValue, place, message, hint);
@@ -310,8 +310,9 @@ fn check_stage_base(reader: &mut DocumentReader, node: &YamlNode, from: &BaseIma
 fn check_dockerfile_stage(reader: &mut DocumentReader, node: &YamlNode, stage: &BuildStage) {
     for key in ["from", "packages"] {
         if stage.dockerfile.is_some() && node.get(key).is_some() {
-            let message = format!("`{key}` contradicts `dockerfile`, which names its own base");
-            let hint = "remove it; `dockerfile: { bases: { IMAGE: BASE } }` replaces an image";
+            let message = format!("`{key}` conflicts with `dockerfile`, which sets its own base");
+            let hint = "remove it; to override a `FROM` image, use `dockerfile: { bases: { \
+                IMAGE: BASE } }`";
             reader.error_hint(
                 DiagnosticCode::Contradiction,
                 node.place_of(key),

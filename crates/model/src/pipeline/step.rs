@@ -340,7 +340,8 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
     if rules::looks_secret(name) {
         let message =
             format!("the value of `{name}` is visible in the file, in the ledger and in every log");
-        let hint = "if it is secret: `oast secret set NAME --team TEAM`, then `secrets: [{ name: NAME, env: ... }]` beside `run`";
+        let hint = "if it is secret, run `oast secret set NAME --team TEAM`, then add `secrets: \
+            [{ name: NAME, env: ... }]` beside `run`";
         reader.warn(DiagnosticCode::Secret, value.place, message, hint);
     }
 }
@@ -456,14 +457,14 @@ fn read_secret_file(reader: &mut DocumentReader, node: &YamlNode) -> Option<Stri
     let text = reader.fixed(node, "a file's name")?;
     if text.contains('/') || text.starts_with('.') {
         let message = format!(
-            "`{}` is a path: the file's directory is in $OAST_SECRETS",
+            "`{}` is a path, not a file name; secret files are always in $OAST_SECRETS",
             shorten_for_message(text)
         );
         reader.error_hint(
             DiagnosticCode::Secret,
             node.place,
             message,
-            "give a name without `/`",
+            "use a name without `/`",
         );
         return None;
     }

@@ -70,7 +70,7 @@ impl TestSetup {
 
 fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if node.get("secret").is_some() {
-        let message = "a test receives no secrets";
+        let message = "a test cannot receive secrets";
         let hint = "write a value that works only in the test";
         reader.error_hint(DiagnosticCode::Secret, node.place, message, hint);
         return None;
@@ -112,7 +112,7 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
     };
     if !is_supported {
         let message =
-            "a test's step must be `packages`, or `run` without `script`, `secrets` and `caches`";
+            "a test step must be `packages`, or `run` without `script`, `secrets` or `caches`";
         let hint = "copy files in `bake.steps`, or write them with a `run` step";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
         return None;
@@ -161,7 +161,7 @@ fn check_setup(
     let Some(app) = app else {
         for key in ["settings", "before"] {
             if node.get(key).is_some() {
-                let message = format!("`{key}` needs the services or commands of `app`");
+                let message = format!("`{key}` requires services or commands defined in `app`");
                 let hint = format!("add `app` to the pipeline, or remove `{key}`");
                 reader.error_hint(
                     DiagnosticCode::Contradiction,
@@ -180,7 +180,7 @@ fn check_setup(
                 Some(nearest) => format!("did you mean `{nearest}`?"),
                 None => "add it to `app.commands`".to_owned(),
             };
-            let message = format!("`app.commands` has no `{name}`");
+            let message = format!("`app.commands` does not define `{name}`");
             let place = node.place_of("before");
             reader.error_hint(DiagnosticCode::UnknownValue, place, message, hint);
         }

@@ -35,7 +35,7 @@ pub enum PipelineTrigger {
         nullable,
         hint(
             "*",
-            "write `- base: {}`: `bake.from` and the copies determine the images"
+            "write `- base: {}`: the images to watch come from `bake.from` and the `copy` steps"
         )
     )]
     #[since(Feature::BaseTriggers)]
@@ -66,7 +66,7 @@ pub(super) fn check_base_trigger(
         .next()
         .is_none()
     {
-        let message = "a base trigger needs an image of this farm";
+        let message = "a base trigger needs an image from this farm";
         let hint = "write `from: { image: NAME, channel: CHANNEL }` in `bake`, copy from an image, or give the pipeline a cron trigger";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
@@ -85,7 +85,7 @@ pub(super) fn check_base_trigger(
     ),
     hint(
         "tag tags pullRequests",
-        "the Repository's `tags` and `pullRequests` start those runs"
+        "to run on tags or pull requests, set `tags` or `pullRequests` in the Repository"
     ),
     hint(
         "repo repository url",

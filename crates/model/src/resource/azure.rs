@@ -24,20 +24,20 @@ const INSTANCES_PER_TAG: usize = 21;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
 #[keys(
     what = "`azure`",
-    hint("region location", "each scale set has its own `region`"),
-    hint("image", "`channel` selects the image")
+    hint("region location", "set `region` on each item of `sets`"),
+    hint("image", "select the image with `channel`")
 )]
 pub struct AzureInstances {
     /// VM size, such as `Standard_D2s_v5`.
     #[key(FixedText(read_size))]
     pub size: String,
     /// Resource ID of the subnet. Workers must be able to reach it for health checks.
-    #[key(AzureIdFormat("a subnet's id", "/subnets/"))]
+    #[key(AzureIdFormat("a subnet ID", "/subnets/"))]
     pub subnet: String,
     /// Resource ID of the load balancer's backend pool. Omit it if clients discover the instances
     /// themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[key(AzureIdFormat("a pool's id", "/backendAddressPools/"))]
+    #[key(AzureIdFormat("a pool ID", "/backendAddressPools/"))]
     pub pool: Option<String>,
     /// Availability zones to spread the instances over. Default: the instances have no zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -48,7 +48,7 @@ pub struct AzureInstances {
     pub spot: bool,
     /// Resource ID of a user-assigned managed identity. Workers need one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[key(AzureIdFormat("an identity's id", "/userAssignedIdentities/"))]
+    #[key(AzureIdFormat("an identity ID", "/userAssignedIdentities/"))]
     pub identity: Option<String>,
     /// Orchestration mode, which cannot be changed later. `flexible` replaces VMs. `uniform`
     /// upgrades them in place and allows at most 600 per set.
@@ -135,7 +135,7 @@ pub(super) fn check_uniform(
 }
 
 pub(super) fn report_missing_region(reader: &mut DocumentReader, set: &YamlNode) {
-    let hint = "write `region: westeurope`, a region that the image is published to";
+    let hint = "specify a region that the image is published to, such as `region: westeurope`";
     let message = "a scale set on Azure needs the key `region`";
     reader.error_hint(DiagnosticCode::MissingKey, set.place, message, hint);
 }
@@ -218,7 +218,7 @@ fn option_violations(
     let mut violations = violated_rules([
         (
             pool.contains("/applicationgateways/"),
-            "`azure.pool` is a pool of an Application Gateway, not of a load balancer",
+            "`azure.pool` is an Application Gateway pool, not a load balancer pool",
             "move it to `azure.applicationGatewayBackendAddressPools`",
         ),
         (
@@ -233,7 +233,7 @@ fn option_violations(
         ),
         (
             vm.os_disk.placement.is_some() && disk_type.is_some_and(|kind| kind != "Standard_LRS"),
-            "an ephemeral OS disk is stored on the host",
+            "an ephemeral OS disk is stored on the host, so it supports only Standard_LRS",
             "remove `azure.osDisk.storageAccountType` or `azure.osDisk.placement`",
         ),
     ]);
@@ -244,14 +244,17 @@ fn option_violations(
     let handlers = extensions().map(|one| format!("{}.{}", one.publisher, one.kind));
     let luns = options.data_disks.iter().map(|disk| disk.lun);
     for (what, twice) in [
-        ("`azure.dataDisks` has the LUN", first_duplicate(luns)),
+        ("`azure.dataDisks` lists the LUN", first_duplicate(luns)),
         (
-            "`azure.extensions` has the name",
+            "`azure.extensions` lists the name",
             first_duplicate(extensions().map(|one| &one.name)),
         ),
-        ("`azure.extensions` has the type", first_duplicate(handlers)),
         (
-            "`azure` has the pool",
+            "`azure.extensions` lists the type",
+            first_duplicate(handlers),
+        ),
+        (
+            "`azure` lists the pool",
             first_duplicate(options.pools().chain(&azure.pool)),
         ),
     ] {
@@ -280,7 +283,7 @@ fn log_violations(azure: &AzureInstances) -> Vec<RuleViolation> {
     violated_rules([
         (
             azure.identity.is_none(),
-            "the agent of `azure.logs` needs a managed identity",
+            "the agent for `azure.logs` needs a managed identity",
             "set `azure.identity` to a user-assigned identity; it needs no role",
         ),
         (
@@ -290,12 +293,13 @@ fn log_violations(azure: &AzureInstances) -> Vec<RuleViolation> {
         ),
         (
             has_agent,
-            "`azure.logs` installs Azure Monitor Agent as `oast-logs`, and `azure.extensions` has that type or name",
+            "`azure.logs` installs Azure Monitor Agent as `oast-logs`, but `azure.extensions` \
+             already uses that type or name",
             "remove it from `azure.extensions`",
         ),
         (
             disk_size.is_some_and(|size| size < LOG_AGENT_DISK_MIN),
-            "the agent of `azure.logs` needs an OS disk of at least 4 GiB",
+            "the agent for `azure.logs` needs an OS disk of at least 4 GiB",
             "raise or remove `azure.osDisk.diskSizeGB`",
         ),
     ])

@@ -26,7 +26,7 @@ pub fn parse_resources(file: &str, text: &str) -> CheckedDocument<Vec<Resource>>
         reader.error(
             DiagnosticCode::TooLarge,
             beyond.place,
-            format!("a file holds at most {RESOURCES_MAX} resources"),
+            format!("a file can contain at most {RESOURCES_MAX} resources"),
         );
     }
     let mut first: BTreeMap<(ResourceKind, TeamName, String), usize> = BTreeMap::new();

@@ -131,7 +131,7 @@ fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Str
         return Some(text.to_owned());
     }
     let message = format!(
-        "`{}` is not the name of a command",
+        "`{}` is not a valid command name",
         shorten_for_message(text)
     );
     let hint = "put the command line in the pipeline's `app.commands`, and write its name here";

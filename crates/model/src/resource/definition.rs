@@ -76,7 +76,7 @@ pub enum ResourceKind {
     hint("metadata", "the name belongs at the top level: `name: ...`"),
     hint(
         "bake rollout triggers publish",
-        "this is a pipeline's key; pipelines are kept in repositories and are not applied"
+        "this is a pipeline key; commit pipelines to a repository instead of applying them"
     ),
 )]
 pub(super) struct ResourceDocument {

@@ -395,7 +395,7 @@ fn check_worker_names(
         let length = name.as_str().len() + set.name.as_str().len();
         if workers.is_some() && length > WORKER_NAMES_MAX {
             let message = format!(
-                "`{name}` and `{}` have {length} characters together; worker names contain both, so the limit is {WORKER_NAMES_MAX}",
+                "`{name}` and `{}` total {length} characters; worker names contain both, so the limit is {WORKER_NAMES_MAX}",
                 set.name
             );
             reader.error(DiagnosticCode::Contradiction, node.place, message);

@@ -277,7 +277,7 @@ pub(super) fn check_host_is_known(
         ),
         (false, true) => (
             "`url` does not name a repository on that host",
-            "write the clone URL that the host shows; a local path also needs `host.api`",
+            "write the clone URL that the host shows; for a local path, also set `host.api`",
         ),
         (false, false) => (
             "the kind of host cannot be determined from `url`",
@@ -304,7 +304,7 @@ pub(super) fn check_host(
         && address.kind != GitHostKind::Github
         && spec.app.is_some()
     {
-        let message = format!("{} has no GitHub Apps", address.kind.title());
+        let message = format!("{} does not support GitHub Apps", address.kind.title());
         let hint = "replace `app` with `token: { secret: NAME }`";
         let place = node.place_of("host");
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
@@ -326,15 +326,13 @@ fn check_one_login(
 }
 
 fn read_api(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let api = reader
-        .fixed(node, "an API's address")?
-        .trim_end_matches('/');
+    let api = reader.fixed(node, "an API address")?.trim_end_matches('/');
     let is_plain = |c: char| c.is_ascii_graphic() && !"@?#\\".contains(c);
     if is_http(api) && api.chars().all(is_plain) {
         return Some(api.to_owned());
     }
     // Do not echo the URL: it may contain a token.
-    let message = "an API's address must be an HTTP or HTTPS URL without credentials or a query";
+    let message = "an API address must be an HTTP or HTTPS URL without credentials or a query";
     let hint = "write it as https://git.example.com/api/v1, and put the token in `token`";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None

@@ -221,7 +221,7 @@ pub(super) fn check_health_port(
             .fold(node, |map, key| map.get(key).unwrap_or(map))
             .place;
         let message =
-            format!("the health check must use port {served} of `serve`, not {health_port}");
+            format!("the health check must use the `serve` port {served}, not {health_port}");
         let hint = format!("write `port: {served}`, and serve the check's path on that port");
         reader.warn(DiagnosticCode::NoEffect, place, message, hint);
     }

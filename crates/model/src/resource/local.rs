@@ -53,7 +53,8 @@ pub(super) fn read_local(
 ) -> Option<LocalInstances> {
     if provider == Some(ProviderKind::Azure) {
         let message = "a fleet on Azure does not support `local`";
-        let hint = "remove it: instances reach their subnet, and `azure.size` sets their memory";
+        let hint = "remove it: instances can already reach their subnet, and `azure.size` sets \
+            their memory";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
         return None;
     }
@@ -99,7 +100,7 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 fn read_memory(reader: &mut DocumentReader, node: &YamlNode) -> Option<ByteSize> {
     let size = reader.size(node, "a memory limit")?;
     if size < MEMORY_MIN {
-        let message = format!("an instance needs at least {MEMORY_MIN}, found {size}");
+        let message = format!("an instance needs at least {MEMORY_MIN} of memory, found {size}");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
         return None;
     }

@@ -15,7 +15,7 @@ use crate::pipeline::SecretRef;
     check = check_signing_key,
     hint("on when event", "the key is `events` and takes a list"),
     hint("mail to", "the key is `email: { secret: NAME }`"),
-    hint("url", "an address is a secret: write `webhook: { secret: NAME }`")
+    hint("url", "store the address as a secret and write `webhook: { secret: NAME }`")
 )]
 pub struct NotificationRule {
     /// Name of the rule, unique in its team.

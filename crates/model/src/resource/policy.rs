@@ -108,7 +108,7 @@ fn check_uploads(
 ) {
     if after.is_some() && sources.as_ref().is_some_and(|sources| sources.uploads) {
         let place = node.get("sources").unwrap_or(node).place;
-        let message = "a fleet with `after` never accepts uploads";
+        let message = "a fleet with `after` cannot accept uploads";
         let hint = "remove `uploads: true`, or `after`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }

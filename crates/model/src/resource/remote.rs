@@ -52,7 +52,7 @@ impl RemoteAccess {
 
 /// Reads a URL without a path, because a login applies to the whole server.
 fn read_origin(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "an LFS server's address")?;
+    let text = reader.fixed(node, "an LFS server address")?;
     let origin = text.trim_end_matches('/');
     let mut schemes = ["https://", "http://"].into_iter();
     let host = schemes.find_map(|scheme| origin.strip_prefix(scheme));
@@ -61,7 +61,7 @@ fn read_origin(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(origin.to_owned());
     }
     // Do not echo the URL: it may contain a password.
-    let message = "an LFS server's address can have only a scheme, a host and a port";
+    let message = "an LFS server address can have only a scheme, a host and a port";
     let hint = "write it as https://lfs.example.com; the path comes from .lfsconfig";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
@@ -83,7 +83,8 @@ pub(super) fn read_host_key(reader: &mut DocumentReader, node: &YamlNode) -> Opt
     let key_pair = pairs.find(|pair| is_type(pair[0]) && is_key(pair[1]));
     if key_pair.is_none() {
         // Do not echo the text: it may be a private key.
-        let hint = "copy a line of `ssh-keyscan HOST`, such as `ssh-ed25519 AAAAC3Nz...`";
+        let hint =
+            "copy a line from the output of `ssh-keyscan HOST`, such as `ssh-ed25519 AAAAC3Nz...`";
         let message = "this is not a public SSH host key";
         reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     }

@@ -236,11 +236,8 @@ fn read_branch(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         && !text.contains(GLOB_CHARACTERS)
         && !text.contains(is_forbidden);
     if !is_name {
-        let message = format!(
-            "`{}` is not the name of a branch",
-            shorten_for_message(text)
-        );
-        let hint = "name one branch, such as `main`";
+        let message = format!("`{}` is not a valid branch name", shorten_for_message(text));
+        let hint = "specify a single branch, such as `main`";
         reader.error_hint(DiagnosticCode::Glob, node.place, message, hint);
     }
     is_name.then(|| text.to_owned())
@@ -279,7 +276,7 @@ fn check_pull_requests(
 
 /// Reads a clone URL and rejects credentials in it.
 fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a repository's address")?;
+    let text = reader.fixed(node, "a repository address")?;
     let wrong = |r: &mut DocumentReader, why: &str, hint: &str| {
         r.error_hint(
             DiagnosticCode::Address,
@@ -311,7 +308,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     if scheme.is_none() && !scp && !text.starts_with('/') {
         let hint = "https://host/path.git, ssh://git@host/path.git, git@host:path.git, an absolute path, or farm:NAME for a repository that the farm serves itself";
-        wrong(reader, "is not a repository's address", hint);
+        wrong(reader, "is not a valid repository address", hint);
         return None;
     }
     let authority = scheme

@@ -196,7 +196,7 @@ pub(super) fn check_scaling(
         ),
         (None, false, true) => reject(
             "sets",
-            "a set has a maximum size, but the fleet has no scaling rule",
+            "a scale set has a maximum size, but the fleet has no scaling rule",
             "add `scale: { cpu: 60% }` or `workers: {}`, or remove `maxCount`",
         ),
         (Some(scale), false, true) => {
@@ -205,7 +205,7 @@ pub(super) fn check_scaling(
                 reject(
                     "scale",
                     "a fleet without instances has no CPU usage, so it would never grow",
-                    "give a set `count: 1`",
+                    "set `count: 1` on at least one scale set",
                 );
             }
             for item in scale.schedule.iter().filter(|item| item.count > most) {
@@ -213,7 +213,8 @@ pub(super) fn check_scaling(
                 reject(
                     "scale",
                     &format!(
-                        "the schedule `{opens}` needs {count} instances, but the sets allow {most}"
+                        "the schedule `{opens}` needs {count} instances, but the scale sets \
+                         allow only {most}"
                     ),
                     "raise `maxCount`, or lower the schedule's `count`",
                 );

@@ -130,7 +130,7 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
     if let Some(text) = node.scalar() {
         if text.len() > VALUE_MAX {
             let (most, actual) = (VALUE_MAX >> 10, text.len());
-            let message = format!("a setting can have at most {most} KiB, found {actual} bytes");
+            let message = format!("a setting can be at most {most} KiB, found {actual} bytes");
             let hint = "put large files in the image";
             reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
             return None;
@@ -169,7 +169,7 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
     }
     let text = value.scalar().unwrap_or_default();
     if !SettingValue::fits_variable(text) {
-        let message = "a variable cannot contain NUL or one of Unicode's noncharacters";
+        let message = "a variable cannot contain NUL or Unicode noncharacters";
         let hint = "put the value in `files`";
         reader.error_hint(DiagnosticCode::Text, value.place, message, hint);
     } else if has_password(text) || (rules::looks_secret(name) && looks_like_key(text)) {
@@ -200,7 +200,7 @@ fn check_file_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if matches!(name, "" | "." | "..") || name.len() > NAME_MAX || !name.bytes().all(is_allowed) {
         let message = format!(
-            "`{}` is not a file name: up to {NAME_MAX} letters, digits, `.`, `_` and `-`",
+            "`{}` is not a file name: use up to {NAME_MAX} letters, digits, `.`, `_` and `-`",
             shorten_for_message(name)
         );
         let hint = "all files are in /run/oast/files; link to them from the image if they are needed elsewhere";
@@ -227,7 +227,8 @@ fn check_sizes(
     let size: usize = values.map(SettingValue::plain_size).sum();
     if size > PLAIN_MAX {
         let most = PLAIN_MAX >> 10;
-        let message = format!("the plain settings can have at most {most} KiB, found {size} bytes");
+        let message =
+            format!("the plain settings can total at most {most} KiB, found {size} bytes");
         let hint = "put large files in the image";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }

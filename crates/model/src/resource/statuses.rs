@@ -40,16 +40,13 @@ pub struct StatusSettings {
 }
 
 fn read_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a status's name")?;
+    let text = reader.fixed(node, "a status name")?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let is_part = |part: &str| !part.is_empty() && part.chars().all(is_plain);
     if text.len() <= NAME_BYTES_MAX && text.split('/').all(is_part) {
         return Some(text.to_owned());
     }
-    let message = format!(
-        "`{}` is not the name of a status",
-        shorten_for_message(text)
-    );
+    let message = format!("`{}` is not a valid status name", shorten_for_message(text));
     let hint = format!("use up to {NAME_BYTES_MAX} letters, digits and `-_./`, such as `ci/image`");
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None

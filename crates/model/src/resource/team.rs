@@ -26,7 +26,7 @@ pub const DAYS_KEPT_MAX: u32 = 3_650;
     what = "a team",
     hint(
         "share priority",
-        "a team's share of the farm is its `weight`; urgency is a pipeline's `priority`"
+        "set the team's share of the farm with `weight`, or set `priority` in a pipeline"
     ),
     hint("limit slots borrow", "write `quota: { slots: 4, borrow: 2 }`")
 )]
@@ -104,7 +104,7 @@ fn read_description(reader: &mut DocumentReader, node: &YamlNode) -> Option<Stri
         reader.error(
             DiagnosticCode::OutOfRange,
             node.place,
-            format!("a description can have at most {DESCRIPTION_BYTES_MAX} bytes"),
+            format!("a description can be at most {DESCRIPTION_BYTES_MAX} bytes"),
         );
         return None;
     }
@@ -171,11 +171,11 @@ impl SlotQuota {
 fn check_quota(reader: &mut DocumentReader, node: &YamlNode, quota: &TeamQuota) {
     let (message, hint) = match quota.slot_quota() {
         Some(slots) if slots.limit() == 0 => (
-            "with this quota the team could never run anything",
-            "give it a slot, or let it borrow one",
+            "this quota would prevent the team from running anything",
+            "set `slots` or `borrow` to at least 1",
         ),
         None if quota.borrow > 0 => (
-            "a team can only borrow slots beyond its own, but this quota sets no `slots`",
+            "`borrow` requires `slots`, but this quota sets no `slots`",
             "write `quota: { slots: 4, borrow: 2 }`",
         ),
         None if quota.instances.is_none() && quota.storage.is_none() => (
@@ -246,7 +246,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
             DiagnosticCode::Text,
             node.place,
             format!(
-                "`{}` is not a user's name or email address",
+                "`{}` is not a user name or email address",
                 shorten_for_message(text)
             ),
         );
@@ -268,7 +268,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         reader.error(
             DiagnosticCode::Text,
             node.place,
-            "this is not a group's name or id".to_owned(),
+            "this is not a group name or ID".to_owned(),
         );
         return None;
     }

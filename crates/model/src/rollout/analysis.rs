@@ -111,7 +111,7 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
         ),
         (None, None, None) => (
             GateOutcome::Open,
-            "no crash, and no old release to compare with".to_owned(),
+            "no crashes, and no old release to compare with".to_owned(),
         ),
     };
     (

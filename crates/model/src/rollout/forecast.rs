@@ -210,8 +210,8 @@ fn waits_for(gate: &RolloutGate) -> Option<String> {
             let who = match (approval.people, approval.by_others) {
                 (1, false) => "an approval".to_owned(),
                 (1, true) => "another user's approval".to_owned(),
-                (people, false) => format!("the approval of {people} people"),
-                (people, true) => format!("the approval of {people} other people"),
+                (people, false) => format!("approval from {people} people"),
+                (people, true) => format!("approval from {people} other people"),
             };
             Some(format!("{who} {} the first batch", approval.when.as_str()))
         }
@@ -221,7 +221,7 @@ fn waits_for(gate: &RolloutGate) -> Option<String> {
         )),
         _ => measuring_time(gate).map(|time| {
             let seconds = time.as_secs();
-            format!("the gate `compare`, which measures each batch for at least {seconds}s")
+            format!("the `compare` gate, which measures each batch for at least {seconds}s")
         }),
     }
 }

@@ -26,7 +26,7 @@ pub fn describe_shortage(
     let extra_instances = missing_surge_count(fleet, strategy, observation, room);
     let way_out = match (room.instances, strategy.max_unavailable.is_zero()) {
         _ if strategy.blue_green => "or remove `blueGreen`".to_owned(),
-        (0, true) => "or write `maxUnavailable: 1` and no `maxSurge`".to_owned(),
+        (0, true) => "or set `maxUnavailable: 1` and remove `maxSurge`".to_owned(),
         (0, false) => "or remove `maxSurge`".to_owned(),
         (some, _) => format!("or write `maxSurge: {some}`"),
     };

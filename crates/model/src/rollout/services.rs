@@ -28,11 +28,11 @@ pub(super) fn judge_services(view: &InstanceView, since: Timestamp) -> Option<Se
     }
     if let Some(why) = &report.unreachable {
         // A machine that hangs also fails the provider's check, which ends the batch.
-        let reason = format!("the services of instance {name} are unknown: {why}");
+        let reason = format!("the state of the services on instance {name} is unknown: {why}");
         return view.healthy.then_some(ServiceVerdict::Unknown(reason));
     }
     // The machine was rebooted.
     let starting = report.inactive_service()?;
-    let reason = format!("service {} of instance {name} is starting", starting.name);
+    let reason = format!("service {} on instance {name} is starting", starting.name);
     (starting.state == ServiceCondition::Starting).then_some(ServiceVerdict::Unknown(reason))
 }

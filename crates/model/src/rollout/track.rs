@@ -328,7 +328,7 @@ pub fn rejection_effect(rollout: &Rollout, can_return: bool) -> String {
     let changed = changed.collect::<BTreeSet<_>>().len();
     let (release, instances) = (rollout.new_release(), count_instances(changed));
     let effect = match (changed, rollout.old_release().filter(|_| can_return)) {
-        (0, _) => "Ends the rollout without changing an instance".to_owned(),
+        (0, _) => "Ends the rollout without changing any instances".to_owned(),
         (_, Some(old)) => format!("Rolls {instances} back to {old}"),
         (_, None) => format!("Ends the rollout, leaves {instances} on {release}"),
     };

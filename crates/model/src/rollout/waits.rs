@@ -192,8 +192,10 @@ impl RolloutWait {
     pub(super) fn advice(&self, fleet: &FleetName) -> String {
         let way = self.unblock_command(fleet);
         match self {
-            RolloutWait::Failure(_) => format!("{self}: `{way}` tries again, `abort` rolls back"),
-            RolloutWait::Held(_) => format!("{self}; `{way}` continues it"),
+            RolloutWait::Failure(_) => {
+                format!("{self}: use `{way}` to retry, or `abort` to roll back")
+            }
+            RolloutWait::Held(_) => format!("{self}; run `{way}` to continue"),
             RolloutWait::Approval { .. } => format!("{self}: `{way}`"),
             RolloutWait::Frozen(_)
             | RolloutWait::Window(_)

@@ -98,7 +98,7 @@ impl fmt::Display for QueueAhead {
             (0, 0) => write!(f, "next at priority {}", self.band),
             (0, own) => write!(
                 f,
-                "after {own} {more}{tasks} of its team at priority {}",
+                "after {own} {more}{tasks} from its team at priority {}",
                 self.band
             ),
             (count, 0) => write!(
@@ -108,7 +108,8 @@ impl fmt::Display for QueueAhead {
             ),
             (count, own) => write!(
                 f,
-                "after {own} {more}{tasks} of its team at priority {}, where fair sharing puts {count} other {teams} first",
+                "after {own} {more}{tasks} from its team at priority {}, where fair sharing \
+                 puts {count} other {teams} first",
                 self.band
             ),
         }
@@ -151,40 +152,39 @@ impl fmt::Display for WaitReason {
             WaitReason::NoCapable(what) => write!(f, "no connected worker can {what}"),
             WaitReason::Outdated(missing) => write!(
                 f,
-                "no connected worker that can do it supports {missing}: upgrade one (`oast worker list` shows their versions)"
+                "no eligible connected worker supports {missing}: upgrade one (`oast worker list` shows their versions)"
             ),
             WaitReason::NoRegion(region) => {
-                write!(
-                    f,
-                    "no connected worker that can do it is in region `{region}`"
-                )
+                write!(f, "no eligible connected worker is in region `{region}`")
             }
             WaitReason::Placement(rule) => write!(
                 f,
-                "its placement requires {rule}, and no connected worker that can do it matches"
+                "its placement requires {rule}, but no eligible connected worker matches"
             ),
             WaitReason::Reserved(team) => write!(
                 f,
-                "every worker that can do it is reserved for teams other than `{team}`"
+                "every eligible worker is reserved for teams other than `{team}`"
             ),
             WaitReason::Reserve(1) => {
-                f.write_str("the only free slot is kept for repairs and rollbacks")
+                f.write_str("the only free slot is reserved for repairs and rollbacks")
             }
             WaitReason::Reserve(count) => {
                 write!(
                     f,
-                    "the {count} free slots are kept for repairs and rollbacks"
+                    "the {count} free slots are reserved for repairs and rollbacks"
                 )
             }
             WaitReason::Busy { workers: 1, queue } => {
-                write!(f, "the only worker that can do it is busy; {queue}")
+                write!(f, "the only eligible worker is busy; {queue}")
             }
             WaitReason::Busy { workers, queue } => {
-                write!(f, "all {workers} workers that can do it are busy; {queue}")
+                write!(f, "all {workers} eligible workers are busy; {queue}")
             }
             WaitReason::Boot(queue) => write!(
                 f,
-                "its machine steps need a worker that can boot images, and all such workers are busy (`oast doctor` on the others shows why they cannot); {queue}"
+                "its machine steps need a worker that can boot images, and all such workers are \
+                 busy (run `oast doctor` on the other workers to see why they cannot boot \
+                 images); {queue}"
             ),
             WaitReason::Next => f.write_str("is about to start"),
         }

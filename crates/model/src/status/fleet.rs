@@ -104,7 +104,7 @@ pub fn of_fleet(
         None if fleet.target.is_some() => {
             let reason = match provider_error {
                 Some(_) => "its provider is not responding",
-                None => "its instances are not observed",
+                None => "the state of its instances is unknown",
             };
             conditions.push(StatusSummary::new("unknown", StatusLevel::Warning, reason));
         }

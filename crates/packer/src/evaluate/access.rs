@@ -122,13 +122,13 @@ pub(super) fn get_attribute(
             None => Err(Box::new(missing_field(&items, name, of, span))),
         },
         HclValue::List(_) => {
-            let message = format!("a list has no `{name}`");
-            let hint = format!("`[*].{name}` reads it from each item");
+            let message = format!("a list has no attribute `{name}`");
+            let hint = format!("use `[*].{name}` to read it from each item");
             Err(Box::new(
                 TemplateProblem::expression(span, message).hint(hint),
             ))
         }
-        other => eval_error(span, format!("{} has no `{name}`", other.kind())),
+        other => eval_error(span, format!("{} has no attribute `{name}`", other.kind())),
     }
 }
 
@@ -154,7 +154,7 @@ fn missing_field(
     let message = match &of.kind {
         ExprKind::Name(root) if root == "var" => format!("no variable `{name}` is declared"),
         ExprKind::Name(root) if root == "local" => format!("no local `{name}` is declared"),
-        _ => format!("the object has no `{name}`"),
+        _ => format!("the object has no attribute `{name}`"),
     };
     let problem = TemplateProblem::reference(span, message);
     match nearest_match(name, items.keys().map(String::as_str)) {
@@ -191,12 +191,12 @@ pub(super) fn get_by_index(
                 None => eval_error(
                     span,
                     format!(
-                        "the list has {} items, so there is no index {by}",
+                        "the list has {} items, so index {by} is out of range",
                         items.len()
                     ),
                 ),
             }
         }
-        other => eval_error(span, format!("{} has no items", other.kind())),
+        other => eval_error(span, format!("{} cannot be indexed", other.kind())),
     }
 }

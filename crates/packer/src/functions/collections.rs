@@ -28,7 +28,8 @@ pub(super) fn anytrue(args: &CallArguments<'_>) -> Result {
 
 pub(super) fn chunklist(args: &CallArguments<'_>) -> Result {
     let items = args.list(0)?;
-    let size = usize::try_from(args.integer(1)?).map_err(|_| "the size is negative".to_owned())?;
+    let size = usize::try_from(args.integer(1)?)
+        .map_err(|_| "the size must not be negative".to_owned())?;
     let size = if size == 0 { items.len().max(1) } else { size };
     let chunks = items
         .chunks(size)
@@ -140,7 +141,7 @@ pub(super) fn lookup(args: &CallArguments<'_>) -> Result {
     let value = args.object(0)?.get(name.as_ref()).or_else(|| args.0.get(2));
     value
         .cloned()
-        .ok_or_else(|| format!("the object has no `{name}`"))
+        .ok_or_else(|| format!("the object has no attribute `{name}`"))
 }
 
 pub(super) fn merge(args: &CallArguments<'_>) -> Result {
@@ -179,7 +180,7 @@ pub(super) fn setsubtract(args: &CallArguments<'_>) -> Result {
 
 pub(super) fn setunion(args: &CallArguments<'_>) -> Result {
     let HclValue::List(mut items) = concat(args)? else {
-        return Err("takes lists".to_owned());
+        return Err("the arguments must be lists".to_owned());
     };
     sort_and_dedup(&mut items);
     Ok(HclValue::List(items))
@@ -214,15 +215,16 @@ pub(super) fn setproduct(args: &CallArguments<'_>) -> Result {
 
 pub(super) fn slice(args: &CallArguments<'_>) -> Result {
     let items = args.list(0)?;
-    let place =
-        |at| usize::try_from(args.integer(at)?).map_err(|_| "an index is negative".to_owned());
+    let place = |at| {
+        usize::try_from(args.integer(at)?).map_err(|_| "an index must not be negative".to_owned())
+    };
     let (from, to) = (place(1)?, place(2)?);
     let sublist = items
         .get(from..to)
         .map(|part| HclValue::List(part.to_vec()));
     sublist.ok_or_else(|| {
         format!(
-            "the list has {} items, so there is no slice {from} to {to}",
+            "the list has {} items, so the slice {from} to {to} is out of range",
             items.len()
         )
     })

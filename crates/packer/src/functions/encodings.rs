@@ -162,7 +162,7 @@ pub(super) fn yamldecode(args: &CallArguments<'_>) -> Result {
     match parsed.documents.as_slice() {
         [only] => Ok(value(only)),
         [] => Ok(HclValue::Null),
-        _ => Err("it has several documents".to_owned()),
+        _ => Err("it contains more than one document".to_owned()),
     }
 }
 

@@ -92,12 +92,12 @@ pub(super) fn cidrsubnet(args: &CallArguments<'_>) -> Result {
         .filter(|longer| *longer <= network.bits - network.length);
     let longer =
         longer.ok_or_else(|| format!("{} has no room for that prefix", network.cidr_notation()))?;
-    let number =
-        u128::try_from(args.integer(2)?).map_err(|_| "the number is negative".to_owned())?;
+    let number = u128::try_from(args.integer(2)?)
+        .map_err(|_| "the network number must not be negative".to_owned())?;
     let length = network.length + longer;
     if longer < 128 && number >> longer != 0 {
         return Err(format!(
-            "{} has no network {number} of length {length}",
+            "{} has no subnet {number} with prefix length {length}",
             network.cidr_notation()
         ));
     }

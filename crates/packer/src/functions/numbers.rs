@@ -90,13 +90,13 @@ pub(super) fn range(args: &CallArguments<'_>) -> Result {
         _ => 1.0,
     };
     if step == 0.0 {
-        return Err("the step is zero".to_owned());
+        return Err("the step must not be zero".to_owned());
     }
     let mut items = Vec::new();
     let mut next = start;
     while (step > 0.0 && next < end) || (step < 0.0 && next > end) {
         if items.len() >= RANGE_MAX {
-            return Err(format!("more than {RANGE_MAX} numbers"));
+            return Err(format!("the range has more than {RANGE_MAX} numbers"));
         }
         items.push(finite_number(next)?);
         next += step;

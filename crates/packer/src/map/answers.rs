@@ -27,7 +27,7 @@ use crate::syntax::HclSpan;
 use crate::value::{DeferredPiece, HclValue};
 
 /// The hint for an unsupported setting in an answer file.
-const ELSEWHERE: &str = "do the same in a `shell` provisioner";
+const ELSEWHERE: &str = "use a `shell` provisioner instead";
 /// Why answers that contain an unknown value are rejected.
 pub(super) const UNKNOWN: &str = "part of it depends on a value that is not known here";
 
@@ -354,7 +354,7 @@ impl InstallerAnswers {
 
     fn not_a_command(&mut self, name: &str, node: &YamlNode) {
         let message = format!(
-            "`{name}` has {} here, where a string is expected",
+            "`{name}` contains {} here, where a string is expected",
             node.kind()
         );
         let hint = match &node.value {
@@ -392,7 +392,8 @@ impl InstallerAnswers {
         for person in &self.people {
             if matches!(person.password, Some(AccountPassword::Plain(_))) {
                 let message = format!(
-                    "{file} has the password of `{}` in plain text, and every VM from the image accepts it",
+                    "{file} contains the password for `{}` in plain text, and every VM created \
+                     from the image accepts it",
                     person.name
                 );
                 let hint = "write its hash (`openssl passwd -6`), or lock the account in the last provisioner";

@@ -41,7 +41,7 @@ pub fn parse_command(command: &str) -> Result<ExecuteCommand, String> {
     if parse_nested_command(command, &mut execution, 0)? {
         return Ok(execution);
     }
-    Err("the script's path `{{ .Path }}` is not run".to_owned())
+    Err("it never runs the script (`{{ .Path }}`)".to_owned())
 }
 
 /// Parses a nested command and returns whether it runs the script.
@@ -104,7 +104,7 @@ fn parse_simple_command(
                         "-u" | "--user" => match words.next() {
                             Some("root") => {}
                             Some(user) => execution.user = Some(user.to_owned()),
-                            None => return Err("`sudo -u` names no user".to_owned()),
+                            None => return Err("`sudo -u` requires a user name".to_owned()),
                         },
                         "-p" | "-g" | "-h" | "-C" => drop(words.next()),
                         _ => {}
@@ -146,7 +146,7 @@ fn parse_simple_command(
                         .strip_prefix('-')
                         .filter(|short| !short.starts_with('-'));
                     if short.is_some_and(|short| short.ends_with('c')) {
-                        let inner = words.next().ok_or("`-c` has no command")?;
+                        let inner = words.next().ok_or("`-c` requires a command")?;
                         return parse_nested_command(inner, execution, depth + 1);
                     }
                     // A login shell would get a different environment, but there is no login here.

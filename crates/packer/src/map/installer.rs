@@ -47,7 +47,8 @@ pub(super) fn map_installer_source(
             "this source sends keystrokes to an installer, and its answers (`{name}`) are not in the repository"
         );
         let hint = format!(
-            "`from: {}-{release}` next to `packer:` starts from that system, built from its packages",
+            "add `from: {}-{release}` next to `packer:` to build that system from its packages \
+             instead",
             distribution.as_str()
         );
         return Err(mapper.refuse(settings.span, message, hint));

@@ -57,7 +57,11 @@ pub(super) fn map_iso_source(
         let text = mapper.text_of(&line.value, line.span, &FIELDS)?;
         if let Err(why) = keystrokes::parse_keystrokes(&text) {
             let message = format!("`boot_command` {why}");
-            return Err(mapper.refuse(line.span, message, "use only keys on a US keyboard"));
+            return Err(mapper.refuse(
+                line.span,
+                message,
+                "use only keys that exist on a US keyboard",
+            ));
         }
         keys.push(text);
     }
@@ -253,8 +257,8 @@ fn cd_label(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult
         return Ok(label);
     }
     let span = settings.get("cd_label").map_or(settings.span, |s| s.span);
-    let message = format!("`cd_label` is {label:?}");
-    let hint = format!("the CD's label can have at most {LABEL_MAX} letters and digits");
+    let message = format!("`cd_label` is {label:?}, which is not a valid label");
+    let hint = format!("use at most {LABEL_MAX} letters and digits");
     Err(mapper.refuse(span, message, hint))
 }
 
@@ -308,7 +312,8 @@ fn ensure_layout(
             PartitionLayout::Fits => {}
             PartitionLayout::Changed { text, was } => {
                 let message = format!(
-                    "{path} would put the system on {was}; using a single ext4 file system instead, which steps can change"
+                    "{path} would put the system on {was}; using a single ext4 file system \
+                     instead, so that steps can modify it"
                 );
                 let hint = "this is harmless unless programs in the image depend on that layout";
                 let problem = TemplateProblem::refused(settings.span, message)
@@ -319,7 +324,8 @@ fn ensure_layout(
             }
             PartitionLayout::Refused(why) => {
                 let message = format!("{path} would put the system on {why}");
-                let hint = "steps can change only ext4; select it in the installer's answers";
+                let hint = "select ext4 in the installer's answers; steps cannot modify other \
+                    file systems";
                 return Err(mapper.refuse(settings.span, message, hint));
             }
         }

@@ -59,12 +59,14 @@ pub(super) fn warn_about_kernel_use(
     for (program, kind) in kernel_operations(script) {
         let message = match kind {
             KernelOperationKind::Firewall => format!(
-                "`{program}` in {owner} needs a firewall of its own, so it fails the step unless the worker can boot the image and its kernel has the modules"
+                "`{program}` in {owner} needs a firewall of its own, so the step will fail \
+                 unless the worker can boot the image and its kernel has the modules"
             ),
             KernelOperationKind::Mounts => format!(
-                "`{program}` in {owner} needs a kernel of its own, so it fails the step unless it is a bind, a remount or a file system in memory"
+                "`{program}` in {owner} needs a kernel of its own, so the step will fail unless \
+                 it is a bind mount, a remount or an in-memory file system"
             ),
-            _ => format!("`{program}` in {owner} needs a kernel of its own, so it fails the step"),
+            _ => format!("`{program}` in {owner} needs a kernel of its own, so the step will fail"),
         };
         let hint = format!(
             "do this at boot, bake with `engine: azure-vm`, or list `{}` in `bake.ignoreKernelOperations`",

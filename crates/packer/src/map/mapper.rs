@@ -230,9 +230,9 @@ impl BuildMapper<'_> {
             return;
         }
         let hint = if variable.is_sensitive {
-            format!("`vars: {{ {name}: {{ secret: NAME }} }}` takes it from a team secret")
+            format!("to read it from a team secret, set `vars: {{ {name}: {{ secret: NAME }} }}`")
         } else {
-            format!("give it one: `vars: {{ {name}: ... }}`, or a default")
+            format!("set `vars: {{ {name}: ... }}`, or give the variable a default")
         };
         let message = format!("variable `{name}` has no value, and a step needs it");
         self.problems
@@ -277,7 +277,7 @@ impl BuildMapper<'_> {
             }
             DeferredReference::Plugin(_) => {
                 let message = format!("`{reference}` is provided by a Packer plugin");
-                let hint = "make the value a variable, and look it up where the run is started";
+                let hint = "make the value a variable, and look it up before you start the run";
                 Err(self.refuse(span, message, hint))
             }
         }
@@ -499,7 +499,8 @@ impl BuildMapper<'_> {
                 let message =
                     format!("the value of `{reference}` is secret but is written in plain text");
                 let hint = format!(
-                    "`oast secret set {secret}`, then `vars: {{ {variable}: {{ secret: {secret} }} }}`"
+                    "run `oast secret set {secret}`, then set `vars: {{ {variable}: {{ secret: \
+                     {secret} }} }}`"
                 );
                 return Err(self.refuse(span, message, hint));
             }

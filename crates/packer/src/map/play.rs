@@ -78,16 +78,19 @@ const REFUSED: [(&str, &str); 12] = [
         "put the roles in `roles/` beside the playbook",
     ),
     ("playbook_files", "write a provisioner for each playbook"),
-    ("playbook_paths", "put what the playbook needs beside it"),
+    (
+        "playbook_paths",
+        "put the files that the playbook needs beside it",
+    ),
     ("groups", "pass the group variables with `--extra-vars`"),
     (
         "inventory_groups",
         "pass the group variables with `--extra-vars`",
     ),
-    ("inventory_file", "the play has one host, the image"),
+    ("inventory_file", "the image is the play's only host"),
     (
         "inventory_file_template",
-        "the play has one host, the image",
+        "the image is the play's only host",
     ),
 ];
 /// The playbook's directory in an Azure VM while it runs.
@@ -247,7 +250,8 @@ pub(super) fn map_ansible(
         let inside = file.strip_prefix(play.folder());
         if play.folder() != "." && !inside.is_some_and(|rest| rest.starts_with('/')) {
             let message = format!("`{file}` is not in the directory of the playbook");
-            let hint = "put it beside the playbook, or name a `playbook_dir` that has both";
+            let hint = "put it beside the playbook, or set `playbook_dir` to a directory that \
+                contains both";
             wrong = Some(mapper.refuse(span, message, hint));
         }
         load_json_or_yaml(mapper, &file, span)?;
@@ -482,7 +486,8 @@ fn check_hosts(
             let is_local = matches!(names.as_str(), "localhost" | "127.0.0.1");
             if is_local && own.first().is_some_and(|host| host != "127.0.0.1") {
                 let message = format!(
-                    "{path}, line {}, is for `{names}`: Packer runs that play on its own machine, but here it changes the image",
+                    "{path}, line {}, targets `{names}`: Packer runs that play on its own \
+                     machine, but here it changes the image",
                     play.place.line
                 );
                 let hint = "write `hosts: all` if the play is meant for the image, or exclude it with tags";
@@ -492,7 +497,8 @@ fn check_hosts(
             if !names.is_empty() && !is_dynamic && !patterns.any(is_known) {
                 let line = play.place.line;
                 let message = format!(
-                    "{path}, line {line}, is for the hosts `{names}`; the image is not one of them"
+                    "{path}, line {line}, targets the hosts `{names}`, but the image is not one \
+                     of them"
                 );
                 return Err(mapper.refuse(
                     span,
@@ -573,7 +579,7 @@ fn map_extra_arguments(
             verbose if verbose.starts_with("-v") || verbose == "--verbose" => {}
             other => {
                 let message = format!("the Ansible argument `{other}` is not supported");
-                let hint = "`--extra-vars`, `--tags` and `--skip-tags` are supported";
+                let hint = "use only `--extra-vars`, `--tags` and `--skip-tags`";
                 return Err(mapper.refuse(span, message, hint));
             }
         }
@@ -616,7 +622,7 @@ fn map_extra_vars(
                 _ => None,
             });
         let Some(object) = object else {
-            let message = "`--extra-vars` has an object that is neither JSON nor YAML";
+            let message = "`--extra-vars` contains an object that is neither JSON nor YAML";
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(span, message)));
@@ -661,8 +667,8 @@ fn split_assignments(text: &str) -> Result<Vec<(String, String)>, String> {
     let pair = |word: &String| {
         let is_name = |name: &str| !name.is_empty() && !name.contains(['\'', '"']);
         let split = word.split_once('=').filter(|(name, _)| is_name(name));
-        let (name, value) =
-            split.ok_or_else(|| format!("has {word:?}, which is not in the form `name=value`"))?;
+        let (name, value) = split
+            .ok_or_else(|| format!("contains {word:?}, which is not in the form `name=value`"))?;
         let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
         let value = ['"', '\''].into_iter().find_map(unquoted).unwrap_or(value);
         let value = value.replace("\\\"", "\"").replace("\\'", "'");

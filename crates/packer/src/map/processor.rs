@@ -65,7 +65,7 @@ pub(super) fn refuse_provisioner(
             mapper.refuse(
                 settings.span,
                 message,
-                "Packer's equivalent is called `shell`",
+                "use Packer's `shell` provisioner instead",
             )
         }
         "" => ErrorReported,
@@ -73,7 +73,7 @@ pub(super) fn refuse_provisioner(
             if let Some(reported) = report_misspelled_type(mapper, settings, &PROVISIONERS) {
                 return reported;
             }
-            let message = format!("the provisioner `{label}` is a plugin that is not supported");
+            let message = format!("the provisioner `{label}` is an unsupported plugin");
             mapper.refuse(settings.span, message, FALLBACK)
         }
     }
@@ -87,31 +87,33 @@ pub(super) fn map_post_processor(
 ) -> MapResult<()> {
     let label = settings.label.as_str();
     let note = match label {
-        "manifest" => "the farm records every version: `oast image show NAME -o json`",
+        "manifest" => "the farm records every version; see `oast image show NAME -o json`",
         "checksum" => {
-            "the disk's digest is in the image's signed provenance: `oast image provenance NAME`"
+            "the disk's digest is in the image's signed provenance; see `oast image \
+             provenance NAME`"
         }
-        "compress" => "disks are stored compressed; `oast image export` writes one out",
+        "compress" => "disks are stored compressed; use `oast image export` to get one",
         "shell-local" | "artifice" | "vagrant" | "vagrant-cloud" | "vagrant-registry" => {
             let message = format!(
-                "`{label}` works with files that Packer leaves on its machine, and is skipped: the image is the same without it"
+                "`{label}` is skipped: it only processes Packer's output files and does not affect the image"
             );
-            let hint = "`oast image export` writes the disk for other tools";
+            let hint = "use `oast image export` to get the disk for other tools";
             let problem = TemplateProblem::refused(settings.span, message)
                 .hint(hint)
                 .warning();
             mapper.problems.push(problem);
             settings.ignore_all();
-            "`oast image export` writes the disk for further processing"
+            "use `oast image export` to get the disk for further processing"
         }
         "" => return Err(ErrorReported),
         _ => {
             if let Some(reported) = report_misspelled_type(mapper, settings, &PROCESSORS) {
                 return Err(reported);
             }
-            let message = format!("the post-processor `{label}` is a plugin that is not supported");
+            let message = format!("the post-processor `{label}` is an unsupported plugin");
             let hint = format!(
-                "exclude it: `except: [{label}]`; `oast image export` writes the disk for other tools"
+                "exclude it with `except: [{label}]`; use `oast image export` to get the disk \
+                 for other tools"
             );
             return Err(mapper.refuse(settings.span, message, hint));
         }

@@ -201,7 +201,7 @@ pub(super) fn map_cloud_init(
         && types_text(&typed.value)
     {
         let message =
-            "the keystrokes of `boot_command` do not affect the image, because no VM boots";
+            "the keystrokes in `boot_command` do not affect the image, because no VM boots";
         push_seed_warning(mapper, typed.span, message);
     }
     let Some(seed) = seed else {
@@ -225,7 +225,7 @@ pub(super) fn map_cloud_init(
         cloud::UserDataKind::Other(what) => {
             let message = format!("this user-data is {what}, which is not supported");
             let span = mapper.span_in(&seed.name, &seed.text, begins);
-            let hint = "write one `#cloud-config`, or do the same in `shell` provisioners";
+            let hint = "write a single `#cloud-config` file, or use `shell` provisioners instead";
             mapper.refuse(span, message, hint);
             return Ok(Some(seed.part(KIND, PartOutcome::Refused)));
         }
@@ -305,7 +305,7 @@ fn map_user_data_script(
     seed: &SeedFile,
 ) -> MapResult<PartOutcome> {
     let text = seed.text.replace("\r\n", "\n");
-    let hint = "do the same in a `shell` provisioner";
+    let hint = "use a `shell` provisioner instead";
     if has_placeholder(&text) && !mapper.is_open {
         let message = format!("{}: {UNKNOWN}", seed.name);
         return Err(mapper.refuse(seed.span, message, hint));

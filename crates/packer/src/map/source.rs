@@ -159,9 +159,10 @@ fn warn_about_first_boot(mapper: &mut BuildMapper<'_>, source: &BlockSettings) {
             continue;
         }
         let message = format!(
-            "`{name}` is ignored with `from`: user data and installer answers in it do not reach the image"
+            "`{name}` is ignored with `from`: its user data and installer answers are not \
+             applied to the image"
         );
-        let hint = "do the same in a `shell` provisioner, or remove `from`";
+        let hint = "use a `shell` provisioner instead, or remove `from`";
         let problem = TemplateProblem::refused(setting.span, message).hint(hint);
         mapper.problems.push(problem.warning());
     }
@@ -173,7 +174,7 @@ fn is_for_windows(provisioner: &HclBlock) -> bool {
 }
 
 /// The hint on how to choose another base in the pipeline file.
-pub(super) const FROM: &str = "set the base: `from: debian-12` next to `packer:`";
+pub(super) const FROM: &str = "set a base next to `packer:`, such as `from: debian-12`";
 
 fn refuse_source(
     mapper: &mut BuildMapper<'_>,
@@ -183,7 +184,7 @@ fn refuse_source(
     let message = match kind {
         "null" => "a `null` source creates no machine: its steps run on an existing one".to_owned(),
         "file" => "a `file` source creates a file, not an image".to_owned(),
-        other => format!("images of the source `{other}` are not available here"),
+        other => format!("images from the source `{other}` are not available here"),
     };
     let hint = match nearest_match(kind, ["azure-arm", "azure-chroot", "qemu"]) {
         Some(near) if kind != "azure-dtl" => format!("did you mean `{near}`?"),
@@ -329,8 +330,8 @@ fn map_azure_source(
     ] {
         if let Some(span) = settings.get(name).map(|setting| setting.span) {
             let message =
-                format!("`{name}` takes effect when a VM boots, but this bake boots none");
-            return Err(mapper.refuse(span, message, "do the same in a `shell` provisioner"));
+                format!("`{name}` takes effect when a VM boots, but this bake does not boot one");
+            return Err(mapper.refuse(span, message, "use a `shell` provisioner instead"));
         }
     }
     if let Some(span) = settings
@@ -501,7 +502,7 @@ pub(super) fn map_local_file(
         Some(FileKind::File) => Ok(FilePlace::Path(resolved_path.unwrap_or_default())),
         Some(FileKind::Folder) => {
             let message = format!("`{raw_path}` is a directory, not a disk");
-            Err(mapper.refuse(span, message, "name the disk's file"))
+            Err(mapper.refuse(span, message, "specify the path of the disk file"))
         }
         None if mapper.is_open => {
             // A path that contains a variable without a value is still unknown.
@@ -563,7 +564,7 @@ pub(super) fn checksum_of(
         let checksum = Checksum::in_list(&String::from_utf8_lossy(&text), url);
         return checksum.ok_or_else(|| {
             let message = format!("{path} has no checksum for {url}");
-            let hint = "`curl -L URL | sha256sum` prints one";
+            let hint = "compute one with `curl -L URL | sha256sum`";
             mapper.refuse(span, message, hint)
         });
     }
@@ -576,7 +577,7 @@ pub(super) fn checksum_of(
     Checksum::of(digits.trim()).ok_or_else(|| {
         let message = format!("`iso_checksum` is {raw_checksum:?}; a remote disk needs a checksum");
         let hint = format!(
-            "`curl -L URL | sha256sum` prints it; add it next to `template`: {}",
+            "compute it with `curl -L URL | sha256sum` and add it next to `template`: {}",
             download_entry(url)
         );
         mapper.refuse(span, message, hint)
@@ -623,7 +624,7 @@ fn disk_spec(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> DiskSpec
     let size = digits.parse::<u64>().ok().zip(unit);
     let size = size.and_then(|(number, unit)| number.checked_mul(unit));
     if size.is_none() {
-        let message = format!("the disk's size {size_text:?} is not valid");
+        let message = format!("the disk size {size_text:?} is not valid");
         mapper.refuse(settings.span, message, "write it as `20G`");
     }
     DiskSpec {

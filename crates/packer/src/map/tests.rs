@@ -204,14 +204,14 @@ fn a_play_is_judged_by_what_ansible_reads() {
         (&[("site.yml", b"hosts: all\n")], "has no list of plays"),
         (
             &[("site.yml", b"- hosts: [db, web]\n")],
-            "for the hosts `db,web`",
+            "targets the hosts `db,web`",
         ),
         (
             &[
                 ("site.yml", b"- import_playbook: more/web.yml\n"),
                 ("more/web.yml", b"- hosts: web\n"),
             ],
-            "more/web.yml, line 1, is for the hosts `web`",
+            "more/web.yml, line 1, targets the hosts `web`",
         ),
     ] {
         let read = play(files, "");

@@ -13,7 +13,7 @@ use crate::value::HclValue;
 /// post-processors that it is for.
 const KNOWN: &str = include_str!("source-settings.txt");
 
-const BY_PROVISIONER: &str = "do the same in a `shell` provisioner";
+const BY_PROVISIONER: &str = "use a `shell` provisioner instead";
 /// Settings that change Packer's image or the machines made from it: their names, the consequence
 /// of ignoring them, and the alternative.
 const LASTING: [(&str, &str, &str); 7] = [
@@ -24,13 +24,13 @@ const LASTING: [(&str, &str, &str); 7] = [
     ),
     (
         "azure_tag azure_tags disk_encryption_set_id encryption_at_host license_type plan_info secure_boot_enabled security_encryption_type security_type vtpm_enabled",
-        "the image does not get this Azure option",
-        "set it in `bake.azure` or `publish.azure` of the pipeline",
+        "this Azure option is not applied to the image",
+        "set it in the pipeline's `bake.azure` or `publish.azure`",
     ),
     (
         "shared_gallery_image_version_end_of_life_date shared_gallery_image_version_exclude_from_latest shared_image_gallery_replica_count",
         "the pipeline decides how a version is published",
-        "see `publish.azure` of the pipeline",
+        "configure this in the pipeline's `publish.azure`",
     ),
     (
         "chroot_mounts copy_files post_mount_commands pre_mount_commands pre_unmount_commands",
@@ -88,7 +88,7 @@ pub(super) fn report_unused_settings(
         span: source.span,
         fate: PartOutcome::Nothing,
         notes: vec![format!(
-            "these settings of Packer's own machine are not used: {}",
+            "these settings for Packer's own machine are not used: {}",
             harmless.join(", ")
         )],
     })
@@ -154,7 +154,7 @@ pub(super) fn warn_about_filters(
         for name in items.iter().filter_map(HclValue::to_text) {
             let ending = format!(".{name}");
             if !builds.iter().any(|it| *it == name || it.ends_with(&ending)) {
-                let message = format!("`{key}` names `{name}`, but no build has that source");
+                let message = format!("`{key}` refers to `{name}`, but no build has that source");
                 let mut problem = TemplateProblem::reference(setting.span, message);
                 if let Some(near) = nearest_match(&name, builds.iter().map(String::as_str)) {
                     problem = problem.hint(format!("did you mean `{near}`?"));

@@ -83,7 +83,7 @@ pub(super) fn map_script_provisioner(
                 "`{}` is combined with Sysprep, which the farm runs itself when all steps are done",
                 shell::shorten_line(line)
             );
-            let hint = "do it earlier, in a provisioner without Sysprep";
+            let hint = "move it to an earlier provisioner that does not run Sysprep";
             return Err(mapper.refuse(settings.span, message, hint));
         }
     };
@@ -203,7 +203,7 @@ pub(super) fn map_windows_update(
             "exclude" => "$false",
             _ => {
                 let message =
-                    format!("the filter `{filter}` begins with neither `include:` nor `exclude:`");
+                    format!("the filter `{filter}` must begin with `include:` or `exclude:`");
                 return Err(mapper
                     .problems
                     .push(TemplateProblem::expression(settings.span, message)));

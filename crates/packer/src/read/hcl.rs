@@ -259,7 +259,7 @@ fn read_variable_block(
             }
             (other, _) => {
                 let message = format!("unknown block `{other}` in a variable");
-                let hint = "its only block is `validation`";
+                let hint = "a variable can contain only `validation` blocks";
                 problems.push(TemplateProblem::syntax(rule.span, message).hint(hint));
             }
         }

@@ -110,7 +110,9 @@ fn parse_pieces(
                 DirectiveEnd::File => return Ok(pieces),
                 DirectiveEnd::Quote => "this string is not closed: `\"` is missing".to_owned(),
                 DirectiveEnd::Marker(marker) => {
-                    format!("this heredoc is not closed: a line with `{marker}` alone is missing")
+                    format!(
+                        "this heredoc is not closed: expected a line that contains only `{marker}`"
+                    )
                 }
             };
             parser.at = (start + 1).min(parser.text.len());

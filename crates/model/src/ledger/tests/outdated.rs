@@ -143,7 +143,7 @@ fn a_task_waits_for_a_worker_that_has_its_features_and_says_so() {
     assert_eq!(pick(&world, &workers[..1]), None);
     assert_eq!(
         explain(&world, &workers[..1]),
-        "no connected worker that can do it supports `always-steps`: upgrade one (`oast worker list` shows their versions)"
+        "no eligible connected worker supports `always-steps`: upgrade one (`oast worker list` shows their versions)"
     );
     assert_eq!(pick(&world, &workers).as_deref(), Some("w2"));
 }

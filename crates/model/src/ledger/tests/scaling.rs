@@ -303,7 +303,7 @@ fn impossible_scaling_is_an_error() {
         ("count: 3", cpu, "needs a maximum size"),
         ("count: 0, maxCount: 2", cpu, "would never grow"),
         ("count: 1, maxCount: 2, most: 3", cpu, "another name"),
-        ("count: 1, maxCount: 8", schedule, "the sets allow 8"),
+        ("count: 1, maxCount: 8", schedule, "sets allow only 8"),
         ("count: 1, maxCount: 8", query, "must be above 0"),
         ("count: 1, maxCount: 8", "scale: {}", "needs `cpu`"),
         ("count: 1, maxCount: 8", "scale: { cpu: 0.6 }", "1% to 99%"),

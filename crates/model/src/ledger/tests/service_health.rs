@@ -159,10 +159,7 @@ fn a_soak_does_not_pass_while_the_services_are_unknown() {
         ..GuestReport::default()
     });
     let waits = world.waits.clone().expect("it waits");
-    assert!(
-        waits.ends_with("are unknown: connection refused"),
-        "{waits}"
-    );
+    assert!(waits.ends_with("is unknown: connection refused"), "{waits}");
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn a_queued_task_follows_its_teams_placement_and_says_why_it_waits() {
     let (task, rules) = (ready_task(&world), SchedulingRules::default());
     assert_eq!(
         wait_reason(&world.ledger, task, &workers[..2], &rules, world.now).to_string(),
-        "its placement requires region `eu` or `uk` and label `pci`, and no connected worker that can do it matches"
+        "its placement requires region `eu` or `uk` and label `pci`, but no eligible connected worker matches"
     );
     assert!(is_unplaceable(&world.ledger, task.id, &workers[..2]));
     assert!(!is_unplaceable(&world.ledger, task.id, &workers));

@@ -139,20 +139,20 @@ fn a_boot_test_is_checked_against_the_app() {
         ("settings: { env: { DB_URL: a } }", "lists tls.key"),
         (
             "settings: { env: { DB_URL: { secret: db } } }",
-            "no secrets",
+            "cannot receive secrets",
         ),
         ("settings: { files: { ../a: b } }", "not a file name"),
-        ("before: [migrat]", "has no `migrat`"),
+        ("before: [migrat]", "does not define `migrat`"),
         ("in: vm, steps: [{ run: id }]", "cannot have `steps`"),
         (
             "steps: [{ copy: { from: a, to: /a } }]",
-            "a test's step must be",
+            "a test step must be",
         ),
     ] {
         assert_rejected(LINUX, &test(keys), expected);
     }
     let alone = "test: [{ boot: { settings: { env: { A: b } } } }]";
-    assert_rejected(LINUX, alone, "needs the services or commands");
+    assert_rejected(LINUX, alone, "requires services or commands");
 }
 
 const STAGES: &str = "debian-13, stages: { site: { from: debian-12 }, tool: { from: debian-12 } }";

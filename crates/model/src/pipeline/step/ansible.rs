@@ -106,7 +106,7 @@ fn check_paths(reader: &mut DocumentReader, node: &YamlNode, play: &AnsibleStep)
         && !folder.contains("${{")
     {
         let message = format!("`{requirements}` is not in the directory that the play can access");
-        let hint = "put it beside the playbook, or name a `folder` that contains both";
+        let hint = "put it beside the playbook, or set `folder` to a directory that contains both";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     if !is_inside(&play.playbook) && !folder.contains("${{") {
@@ -120,7 +120,7 @@ fn check_paths(reader: &mut DocumentReader, node: &YamlNode, play: &AnsibleStep)
             DiagnosticCode::Contradiction,
             place,
             message,
-            "name a `folder` that contains both",
+            "set `folder` to a directory that contains both",
         );
     }
 }

@@ -193,7 +193,7 @@ impl ValueFormat<CopyPaths> for PathsFormat {
         }
         let paths = reader.list(node, |reader, item| reader.ruled(item, self.0))?;
         if paths.is_empty() {
-            let (message, hint) = ("`from` is an empty list", "name a file or directory");
+            let (message, hint) = ("`from` is an empty list", "specify a file or directory");
             reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
             return None;
         }
@@ -360,7 +360,7 @@ fn check_source(
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
         _ => {
-            let message = "`sha256` applies only to `url`, and `channel` only to `image`";
+            let message = "`sha256` applies only to `url`, and `channel` applies only to `image`";
             reader.error(DiagnosticCode::Contradiction, node.place, message);
         }
     }

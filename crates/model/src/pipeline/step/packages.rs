@@ -16,8 +16,8 @@ pub(crate) const PACKAGE_LIST: BoundedList<ReadWith<TextRule, String>> =
     schema = "Packages",
     extend = short_form_schema(),
     if_text(DiagnosticCode::WrongType, "`packages` must be a list", "write `packages: [nginx-light]`"),
-    hint("remove purge", "remove it in a step: `run: apt-get purge -y NAME`"),
-    hint("update upgrade", "packages are always installed at the newest version that the image's archives have"),
+    hint("remove purge", "to remove a package, add a step: `run: apt-get purge -y NAME`"),
+    hint("update upgrade", "remove it: the newest available versions are always installed"),
 )]
 pub struct PackagesStep {
     /// Packages to install, as `name` or `name=version`.

@@ -283,7 +283,7 @@ fn read_cache(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         (Err(wrong), _) => wrong,
         (Ok(()), Some(own)) => format!("is in {own}, which is in memory while a step runs"),
         (Ok(()), None) if path.trim_matches('/').is_empty() => {
-            "is the whole image: name a program's cache directory".to_owned()
+            "is the whole image: specify a program's cache directory".to_owned()
         }
         (Ok(()), None) => return Some(path.trim_end_matches('/').to_owned()),
     };

@@ -19,7 +19,7 @@ use crate::pipeline::rules;
     ),
     hint(
         "start restart",
-        "services are not started during a bake: `enable` it to start it at boot"
+        "services are not started during a bake: use `enable` to start a service at boot"
     ),
     hint("units copy", "the key is `install`"),
 )]
@@ -104,7 +104,7 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(target);
     }
     let message = format!(
-        "`{}` is not a target, such as multi-user.target",
+        "`{}` is not a target such as multi-user.target",
         shorten_for_message(&target)
     );
     reader.error(DiagnosticCode::Text, node.place, message);

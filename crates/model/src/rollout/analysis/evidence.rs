@@ -213,9 +213,9 @@ impl CanaryEvidence {
                 .in_rotation
                 .then_some((name, error))
         });
-        self.scrape_error = unread
-            .nth(tolerated)
-            .map(|(name, error)| format!("the metrics endpoint of instance {name}: {error}"));
+        self.scrape_error = unread.nth(tolerated).map(|(name, error)| {
+            format!("cannot read the metrics endpoint of instance {name}: {error}")
+        });
     }
 
     fn slices_in(&self, from: Duration, to: Duration) -> impl Iterator<Item = &TimeSlice> {

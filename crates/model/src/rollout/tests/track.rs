@@ -191,7 +191,7 @@ fn an_approval_before_the_first_batch_covers_the_whole_fleet() {
         test.effects(),
         [
             "Deploys web:2 to 2 instances of web-prod.",
-            "Ends the rollout without changing an instance and blocks web:2 on web-prod."
+            "Ends the rollout without changing any instances and blocks web:2 on web-prod."
         ]
     );
 }

@@ -108,7 +108,7 @@ pub(in crate::map) fn read_autoinstall(document: Option<&YamlNode>) -> Installer
         person.keys.extend(authorized);
     }
     answers.note_ignored(
-        "they concern the installer, its network and its disks",
+        "they apply only to the installer, its network and its disks",
         &ignored,
     );
     // The other keys of the file configure the installer's own live system.
@@ -151,7 +151,7 @@ fn read_identity(node: &YamlNode, answers: &mut InstallerAnswers) {
     }
     if node.get("hostname").is_some() {
         answers.note_ignored(
-            "each machine gets its own name",
+            "each machine gets its own host name",
             &["identity.hostname".to_owned()],
         );
     }

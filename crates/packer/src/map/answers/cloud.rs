@@ -146,7 +146,10 @@ pub(in crate::map) fn read_cloud_config(config: &YamlNode, answers: &mut Install
             }
         }
     }
-    answers.note_ignored("they concern Packer's own machine and its login", &ignored);
+    answers.note_ignored(
+        "they apply only to Packer's own machine and its login",
+        &ignored,
+    );
 }
 
 /// Whether an ignored key adds an account or closes a login, which a build never needs.
@@ -221,7 +224,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
     }
     let Some(name) = text("name") else {
         let message = "this user is ignored, because its `name` is not known here";
-        return answers.warn_with_hint(node, message, "give the name a value");
+        return answers.warn_with_hint(node, message, "set `name` to a known value");
     };
     if name == "root" {
         let message =
@@ -234,7 +237,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
         if !keys::CLOUD_USER.has(key) {
             answers.reject_unknown(keys::CLOUD_USER, key, value.place);
         } else if !PERSON.contains(&key) || (key == "shell" && has_other_shell) {
-            let message = format!("`{key}` of the user `{name}` is not supported");
+            let message = format!("`{key}` for the user `{name}` is not supported");
             answers.refuse_at(value, message);
         }
     }
@@ -276,7 +279,7 @@ fn read_file_entry(node: &YamlNode, answers: &mut InstallerAnswers) {
         if !keys::CLOUD_FILE.has(&key.text) {
             answers.reject_unknown(keys::CLOUD_FILE, &key.text, key.place);
         } else if key.text == "source" {
-            let message = format!("`{}` of the file {path} is not supported", key.text);
+            let message = format!("`{}` for the file {path} is not supported", key.text);
             answers.refuse_at(value, message);
         }
     }
@@ -302,7 +305,7 @@ fn read_file_entry(node: &YamlNode, answers: &mut InstallerAnswers) {
         Ok(content) => content,
         Err(content) => {
             let message = format!("the content of the file {path} does not decode to text");
-            let hint = "`base64 -w 0 FILE` prints the value to use";
+            let hint = "encode the file with `base64 -w 0 FILE`";
             return answers.error_at(content, message, hint);
         }
     };

@@ -41,7 +41,7 @@ pub(super) const CLOUD_USER: FormatKeys = FormatKeys {
         selinux_user shell snapuser ssh_authorized_keys ssh_import_id ssh_redirect_user sudo system uid",
 };
 pub(super) const CLOUD_FILE: FormatKeys = FormatKeys {
-    owner: "a file of `write_files`",
+    owner: "an entry of `write_files`",
     names: "append content defer encoding owner path permissions source",
 };
 pub(super) const AUTOINSTALL: FormatKeys = FormatKeys {

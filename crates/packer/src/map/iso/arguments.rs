@@ -92,7 +92,8 @@ pub(super) fn check_supported(
             let message = format!(
                 "`{argument}` in `qemuargs` adds hardware that installer VMs do not support"
             );
-            let hint = "files for the installer: `http_directory`, `http_content`, `cd_files`";
+            let hint = "to pass files to the installer, use `http_directory`, `http_content` or \
+                `cd_files`";
             return Err(mapper.refuse(span, message, hint));
         }
     }

@@ -165,7 +165,7 @@ fn unsupported_layout(text: &str) -> Option<String> {
                 .and_then(|(_, place)| place.split_whitespace().next()),
         };
         if let Some(place) = mounted.filter(|place| APART.contains(place)) {
-            return Some(format!("several file systems ({place} is one)"));
+            return Some(format!("several file systems (including {place})"));
         }
     }
     None
@@ -201,7 +201,7 @@ mod tests {
             ("    layout:\n      name: zfs\n", "zfs"),
             (
                 "logvol / --fstype=ext4 --name=root\nlogvol /var --fstype=ext4 --name=var",
-                "several file systems (/var is one)",
+                "several file systems (including /var)",
             ),
         ] {
             assert_eq!(found(text), system, "{text}");

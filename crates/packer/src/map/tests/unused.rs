@@ -249,8 +249,8 @@ fn a_filter_that_names_no_source_is_reported() {
         said(&load(&files, TemplateRequest::default())).join("\n")
     };
     assert_eq!(warnings("only = [\"qemu.a\"]"), "");
-    assert!(warnings("only = [\"qemu.b\"]").contains("`only` names `qemu.b`"));
-    assert!(warnings("except = [\"b\"]").contains("`except` names `b`"));
+    assert!(warnings("only = [\"qemu.b\"]").contains("`only` refers to `qemu.b`"));
+    assert!(warnings("except = [\"b\"]").contains("`except` refers to `b`"));
 }
 
 #[test]
