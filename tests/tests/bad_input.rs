@@ -237,7 +237,7 @@ async fn a_bake_that_cannot_go_on_names_its_step_and_leaves_nothing() -> Result<
     let missing = "    - copy: { from: web/sight, to: /srv }\n";
     copy.commit("missing", &[("oast.yaml", &with_steps(missing))])?;
     let done = cli.clone().at(copy.folder()).run(&["run"])?;
-    farm.explain(done.failed(1, &["step 1", "web/sight", "the commit does not have"]))?;
+    farm.explain(done.failed(1, &["step 1", "web/sight", "not exist in this commit"]))?;
     no_half_made(farm.folder())?;
 
     // A command fails: its words, its status and what it said.

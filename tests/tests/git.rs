@@ -253,7 +253,7 @@ async fn files_of_lfs_are_pushed_to_the_farm_cloned_from_it_and_fetched_by_worke
     let in_tree = async |commit: &str, repository: &str| {
         let run = source_read_of(&farm, commit, repository).await?;
         let log = farm.cli().good(&["logs", &run.id])?;
-        let said = "1 files of 300000 bytes are stored in Git LFS";
+        let said = "1 files (300000 bytes) are stored in Git LFS";
         ensure!(log.contains(said) && !log.contains("is stored in"), "{log}");
         Ok(())
     };

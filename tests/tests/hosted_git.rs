@@ -104,7 +104,7 @@ async fn three_members_with_their_own_caches_act_as_one_git_server() -> Result<(
     farm.explain(push(&copy, &farm, 1, "main"))?;
     let run = source_read(&farm, &head).await?;
     let log = farm.cli().good(&["logs", &run.id])?;
-    ensure!(log.contains("2500000 bytes are stored in Git LFS") && !log.contains("is stored in"));
+    ensure!(log.contains("2500000 bytes) are stored in Git LFS") && !log.contains("is stored in"));
 
     // Each member receives another child of the head at once. Exactly one becomes the head.
     let rivals = [copy_of(&farm, 1)?, copy_of(&farm, 2)?, copy_of(&farm, 3)?];

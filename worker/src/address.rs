@@ -73,7 +73,7 @@ impl FromStr for MemberAddress {
         match address.chars().all(plain) {
             true => Ok(MemberAddress::intern(address)),
             false => Err(format!(
-                "`{trimmed_text}` is not an address: write host:port"
+                "`{trimmed_text}` is not an address: expected host:port"
             )),
         }
     }

@@ -202,7 +202,7 @@ impl BatchContext<'_> {
         for name in &self.batch.order.instances {
             let Some(place) = instance_location(&self.batch.fleet, name) else {
                 return Err(AttemptError::failed(format!(
-                    "fleet {} has no set for instance {name}",
+                    "fleet {} has no scale set for instance {name}",
                     self.batch.fleet.name
                 )));
             };

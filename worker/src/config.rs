@@ -396,7 +396,7 @@ impl Validate for WorkerConfig {
         problems.require(
             token || self.tls.is_some(),
             "token_file",
-            "must name a file, unless the worker has a certificate: [tls] dir = ...",
+            "is required unless the worker has a certificate (`dir` in [tls])",
         );
         if let Some(tls) = &self.tls {
             problems.require(tls.dir.is_absolute(), "tls.dir", "must be an absolute path");
@@ -414,13 +414,13 @@ impl Validate for WorkerConfig {
         problems.require(
             (1..=SLOTS_MAX).contains(&self.slots),
             "slots",
-            format!("must be 1 to {SLOTS_MAX}"),
+            format!("must be between 1 and {SLOTS_MAX}"),
         );
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
         problems.require(
             self.groups.chars().all(plain) && !self.groups.starts_with('.'),
             "groups",
-            "must be letters, digits, dots and dashes, and not begin with a dot",
+            "must contain only letters, digits, dots and dashes, and must not begin with a dot",
         );
         for capability in &self.capabilities {
             problems.require(

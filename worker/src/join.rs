@@ -88,7 +88,8 @@ pub enum WorkerJoinError {
     },
     /// The folder holds a valid certificate of another farm or worker.
     #[error(
-        "{} holds the certificate of {holder}: to join again, remove that directory; otherwise check --ca-hash and --name",
+        "{} already contains the certificate of {holder}: to join again, remove that directory; \
+         otherwise check --ca-hash and --name",
         folder.display()
     )]
     Occupied {
@@ -139,7 +140,7 @@ impl JoinOptions {
         let chain = PemBundle::read(&folder.join(IDENTITY_FILE))?.chain;
         let holder = match chain.first().and_then(Certificate::name) {
             _ if !roots.iter().any(|root| root.pin() == ca_hash) => {
-                format!("another farm, whose authority is not {ca_hash}")
+                format!("another farm, whose CA is not {ca_hash}")
             }
             Some(name) if name.role() == CertificateRole::Worker && name.name() == worker => {
                 return Ok(());
@@ -266,20 +267,17 @@ impl JoinOptions {
             return Err("it is empty".to_owned());
         };
         if key.public().ok().as_deref() != Some(own.public_key()) {
-            return Err("it is for another key".to_owned());
+            return Err("it is for a different key".to_owned());
         }
         let name = own.name();
         let ours = |name: &CertificateName| {
             name.role() == CertificateRole::Worker && name.name() == self.worker
         };
         if !name.as_ref().is_some_and(ours) {
-            return Err("it is for another name".to_owned());
+            return Err("it is for a different name".to_owned());
         }
         if !roots.iter().any(|root| root.pin() == self.ca_hash) {
-            return Err(format!(
-                "no authority with the pin {} was included",
-                self.ca_hash
-            ));
+            return Err(format!("no CA with the pin {} was included", self.ca_hash));
         }
         Ok(())
     }

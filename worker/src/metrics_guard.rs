@@ -104,12 +104,13 @@ async fn authorize_scrape(
     match status {
         StatusCode::OK => next.run(request).await,
         StatusCode::UNAUTHORIZED => {
-            let why =
-                "/metrics needs a token that can read the whole farm: `metrics = \"token\"`\n";
+            let why = "/metrics needs a token that can read the whole farm, because `metrics = \
+                 \"token\"` is set\n";
             (status, [(WWW_AUTHENTICATE, "Bearer")], why).into_response()
         }
         _ => {
-            let why = "the token cannot be checked: this worker has no leader of version 0.2.0 or later\n";
+            let why = "the token cannot be checked: this worker is not connected to a leader \
+                running version 0.2.0 or later\n";
             (status, why).into_response()
         }
     }

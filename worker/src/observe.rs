@@ -132,7 +132,7 @@ impl FleetObserver {
             match FleetWatch::unpack(&asked.spec) {
                 Ok(spec) => drop(desired_specs.insert(asked.fleet, spec)),
                 Err(err) => {
-                    error!(fleet = asked.fleet, error = %error_chain(&err), "A watched fleet cannot be read; this worker is older than the leader.");
+                    error!(fleet = asked.fleet, error = %error_chain(&err), "Failed to decode a watched fleet; this worker is older than the leader.");
                 }
             }
         }

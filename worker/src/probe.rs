@@ -95,11 +95,16 @@ async fn evaluate_http(
         return (GateOutcome::Unknown, "it has no address yet".to_owned());
     };
     let Some(served) = subject.fleet.instance_port() else {
-        return (GateOutcome::Unknown, "its fleet serves no port".to_owned());
+        return (
+            GateOutcome::Unknown,
+            "its fleet does not serve a port".to_owned(),
+        );
     };
     if let Some(port) = check.port.filter(|port| *port != served) {
-        let why =
-            format!("port {port} of an instance cannot be reached, only the served port {served}");
+        let why = format!(
+            "port {port} of an instance cannot be reached; only the served port {served} \
+                is reachable"
+        );
         return (GateOutcome::Unknown, why);
     }
     let options = match &subject.fleet.health.http {

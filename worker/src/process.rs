@@ -293,7 +293,7 @@ async fn run_worker(
     if let Some(reason) = launcher.boot_problem() {
         tracing::warn!(
             reason,
-            "This worker cannot boot images, so machine steps get stand-ins here."
+            "This worker cannot boot images, so its machine steps run with stand-ins."
         );
     }
     let (most, free) = (config.bake.layer_cache, config.bake.keep_free);

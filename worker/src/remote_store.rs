@@ -395,7 +395,7 @@ pub async fn trim_periodically(
                 "Evicted long-unused chunks from the cache."
             ),
             Ok(Err(err)) => {
-                warn!(error = %error_chain(&err), "The cache of the farm's store cannot be shrunk.");
+                warn!(error = %error_chain(&err), "Failed to shrink the store cache.");
             }
             Err(lost) => warn!(error = %error_chain(&lost), "Failed to check the cache size."),
         }

@@ -158,7 +158,7 @@ impl TaskAttempt {
     pub fn pull_request_secret_advice(&self, name: &str) -> Option<String> {
         self.is_pull_request.then(|| {
             format!(
-                "forks get no secret, and other pull requests get it after `oast secret set {name} --pull-requests`"
+                "forks never get secrets; for other pull requests, run `oast secret set {name} --pull-requests`"
             )
         })
     }
@@ -504,7 +504,7 @@ impl TaskRunner {
                 false => with_timeout(&*options.clock, OPTIONAL_LOG_PATIENCE, flush).await,
             };
             if let Ok(Err(lost)) = flushed {
-                warn!(error = %error_chain(&lost), "The log of an attempt could not be closed.");
+                warn!(error = %error_chain(&lost), "Failed to close an attempt's log.");
             }
             outcome
         };

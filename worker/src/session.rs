@@ -247,7 +247,8 @@ impl WorkerSession {
                             .iter()
                             .map(ToString::to_string)
                             .collect();
-                        warn!(members = members.join(", "), %reason, "No member is responding. Are these still the farm's addresses?");
+                        warn!(members = members.join(", "), %reason, "No member is responding. \
+                            Check that the farm's addresses are still correct.");
                     }
                 }
             }
@@ -355,7 +356,9 @@ impl WorkerSession {
                 if status.code() == tonic::Code::Unauthenticated
                     || status.code() == tonic::Code::PermissionDenied
                 {
-                    error!(%address, reason = status.message(), "The farm rejected this worker; it needs a valid token in token_file, or a certificate for its own name: `oast worker --join`.");
+                    error!(%address, reason = status.message(), "The farm rejected this worker; \
+                        it needs a valid token in token_file, or a certificate for its own name \
+                        from `oast worker --join`.");
                 }
                 return Err(SessionError::Open {
                     address,
@@ -583,7 +586,7 @@ impl LiveSession<'_> {
                     match TaskAssignment::unpack(&assignment.spec) {
                         Ok(assignment) => session.runner.begin(assignment),
                         Err(err) => {
-                            error!(lease_token = assignment.token, error = %error_chain(&err), "An assignment cannot be read; this worker is older than the leader.");
+                            error!(lease_token = assignment.token, error = %error_chain(&err), "Failed to decode an assignment; this worker is older than the leader.");
                         }
                     }
                 }

@@ -323,8 +323,8 @@ impl SourceExecutor {
         };
         if !added.is_empty() {
             let text = format!(
-                "the image is published to Azure, so its base gets {}; set `publish.azure.agent` \
-                 to use your own agent instead",
+                "the image is published to Azure, so Oast adds {} to its base; set \
+                 `publish.azure.agent` to use your own agent instead",
                 added.join(", ")
             );
             attempt.log.engine(0, text);
@@ -346,7 +346,10 @@ impl SourceExecutor {
                 // The worker does not know the farm's teams, so this is where a wrong name shows.
                 let text = match policy.applies_to(&filled.team) {
                     true => format!("policy {} adds its steps", policy.name),
-                    false => format!("policy {} does not list team {}", policy.name, filled.team),
+                    false => format!(
+                        "policy {} does not apply to team {}",
+                        policy.name, filled.team
+                    ),
                 };
                 attempt.log.engine(0, text);
             }

@@ -49,11 +49,13 @@ impl StoreFolder {
         match self.store.become_cache(&self.cache_folder, members) {
             Ok(replaced) => {
                 *left = Some(replaced);
-                warn!(%folder, "The farm's store is in a storage account or is moving to one, so this worker now goes through the members. Once it has moved, remove `store_dir` from the worker's configuration.");
+                warn!(%folder, "The farm's store is in a storage account or is moving to one, so \
+                    this worker now accesses it through the members. Once the store has moved, \
+                    remove `store_dir` from the worker's configuration.");
             }
             // The next heartbeat's answer repeats the request.
             Err(err) => {
-                error!(error = %error_chain(&err), "This worker cannot stop using `store_dir`.")
+                error!(error = %error_chain(&err), "Failed to stop using `store_dir`.")
             }
         }
     }

@@ -87,7 +87,7 @@ pub(crate) fn verify_id(store: &ArtifactStore, id: &str) -> Result<(), String> {
         Ok(found) if found.trim() == id => return Ok(()),
         // The worker has just left the folder.
         _ if store.is_cache() => return Ok(()),
-        Ok(_) => "its `store-id` file has another id".to_owned(),
+        Ok(_) => "its `store-id` file contains a different id".to_owned(),
         Err(err) => format!("its `store-id` file cannot be read ({err})"),
     };
     Err(format!(
@@ -114,6 +114,10 @@ mod tests {
         );
         std::fs::write(root.join("store-id"), "a1\n").unwrap();
         assert_eq!(verify_id(&store, "a1"), Ok(()));
-        assert!(verify_id(&store, "b2").unwrap_err().contains("another id"));
+        assert!(
+            verify_id(&store, "b2")
+                .unwrap_err()
+                .contains("different id")
+        );
     }
 }

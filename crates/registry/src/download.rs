@@ -144,7 +144,7 @@ impl BlobTransfer<'_> {
             self.received += read as u64;
             if self.received > self.layer.size {
                 return Err(RegistryError::invalid(format!(
-                    "the registry sent more than the {} bytes of the layer {}",
+                    "the registry sent more than the expected {} bytes for layer {}",
                     self.layer.size, self.layer.digest
                 )));
             }

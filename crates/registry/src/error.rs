@@ -9,7 +9,7 @@ use oast_http::{BlockingHttpResponse, HttpError, StatusCode, printable_line};
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// The repository, tag or digest does not exist.
-    #[error("the registry does not have it ({response})")]
+    #[error("it was not found in the registry ({response})")]
     NotFound {
         /// The registry's status and explanation.
         response: String,
@@ -43,7 +43,7 @@ pub enum RegistryError {
         found: String,
     },
     /// The image is not built for the requested platform.
-    #[error("it exists for {found}, but not for linux/{wanted}")]
+    #[error("it is available for {found}, but not for linux/{wanted}")]
     Platform {
         /// The image's platforms.
         found: String,

@@ -124,7 +124,7 @@ impl ManifestDocument {
     pub(crate) fn next(&self, architecture: &str) -> Result<NextDocument<'_>, RegistryError> {
         if self.schema_version == 1 {
             return Err(RegistryError::invalid(
-                "it has Docker's obsolete manifest format 1; push it again with a current tool",
+                "it uses Docker's obsolete manifest format 1; push it again with a current tool",
             ));
         }
         if let Some(config) = &self.config {
@@ -189,7 +189,8 @@ impl ManifestDocument {
             .fold(0, u64::saturating_add);
         if blobs.len() > LAYERS_MAX || bytes > IMAGE_BYTES_MAX {
             return Err(RegistryError::invalid(format!(
-                "it has {} layers of {bytes} bytes; the limits are {LAYERS_MAX} layers and {} GiB",
+                "it has {} layers totaling {bytes} bytes; the limits are {LAYERS_MAX} layers and \
+                 {} GiB",
                 blobs.len(),
                 IMAGE_BYTES_MAX >> 30
             )));
@@ -241,7 +242,8 @@ mod tests {
         assert_eq!(index.next("arm64").unwrap(), NextDocument::Manifest("arm"));
         assert_eq!(
             index.next("s390x").unwrap_err().to_string(),
-            "it exists for windows/amd64, linux/amd64/v3, linux/amd64, linux/arm64/v8, but not for linux/s390x"
+            "it is available for windows/amd64, linux/amd64/v3, linux/amd64, linux/arm64/v8, but \
+             not for linux/s390x"
         );
     }
 

@@ -304,7 +304,7 @@ fn an_interrupted_download_continues_and_an_endless_one_is_stopped() {
     assert_eq!(downloads(&repository, &one_layer("abcxyz")), [true]);
     let error = repository.layers(&one_layer("short")).unwrap_err();
     assert!(
-        error.to_string().contains("more than the 5 bytes"),
+        error.to_string().contains("more than the expected 5 bytes"),
         "{error}"
     );
 }

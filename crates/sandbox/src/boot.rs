@@ -144,7 +144,7 @@ fn run_step(
     if end == SystemEnd::Restart || state.is_none() {
         if plan.must_finish && !exit.success() {
             print_note(
-                "the system went down before the play had finished; use the module `reboot`, or reboot in a step of its own",
+                "the system went down before the play had finished; use the `reboot` module, or reboot in a separate step",
             );
         } else if is_interruption(exit) {
             print_note("the system went down, which ended the script, as it would over SSH");
@@ -217,7 +217,7 @@ fn start_services(
     }
     let command = ["systemctl", "start", units::SERVICES_TARGET];
     if supervisor.ask(&command, SERVICES_MS)?.is_none() && supervisor.is_running() {
-        print_note("some services are still starting; `systemctl list-jobs` shows them");
+        print_note("some services are still starting; run `systemctl list-jobs` to see them");
     }
     if !start.finished.is_empty() {
         units::remove_skips(Path::new("/"), start).named("configure the boot")?;
@@ -227,7 +227,7 @@ fn start_services(
     failed.retain(|unit| start.units.contains(unit));
     for unit in &failed {
         print_note(&format!(
-            "{unit} failed to start with the system; `journalctl -u {unit}` shows why"
+            "{unit} failed to start with the system; run `journalctl -u {unit}` for details"
         ));
     }
     Ok(failed.is_empty())
@@ -277,7 +277,7 @@ fn report_kernel_services(supervisor: &mut Supervisor<'_>) -> Result<(), Syscall
         )?;
         if asked_at.is_some_and(|time| !matches!(time.trim(), "" | "0")) {
             print_note(&format!(
-                "{unit} needs a kernel of its own, so it stays stopped until the image boots"
+                "{unit} needs its own kernel, so it stays stopped until the image boots"
             ));
         }
     }
@@ -294,7 +294,7 @@ fn explain_failed_units(supervisor: &mut Supervisor<'_>) -> Result<(), SyscallEr
         }
         if unit.ends_with(".mount") || unit.ends_with(".swap") {
             print_note(&format!(
-                "{unit} needs a kernel of its own; only enable the services that depend on it, or bake with `engine: azure-vm`"
+                "{unit} needs its own kernel; only enable the services that depend on it, or bake with `engine: azure-vm`"
             ));
         }
     }
@@ -316,7 +316,8 @@ fn wait_for_listeners(
     {
         let missing = missing().join(", ");
         print_note(&format!(
-            "no service is listening on {missing}, although one was after the previous step"
+            "no service is listening on {missing}, although one was listening after the previous \
+             step"
         ));
     }
     Ok(())

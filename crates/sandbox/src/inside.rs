@@ -172,7 +172,10 @@ impl MountSources {
             | MountAttrFlags::MOUNT_ATTR_NODEV
             | MountAttrFlags::MOUNT_ATTR_NOEXEC;
         let proc = create_detached_mount("proc", plain).map_err(|fault| {
-            fault.hint("a container that hides parts of /proc forbids this: run it with --security-opt systempaths=unconfined")
+            fault.hint(
+                "this is not allowed in a container that masks parts of /proc; run the \
+                container with --security-opt systempaths=unconfined",
+            )
         })?;
         // Without its own network namespace, or with parts of /sys hidden, sysfs cannot be mounted;
         // few programs need it.

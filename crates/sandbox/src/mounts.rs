@@ -189,7 +189,7 @@ fn overlay_trees(
                 SyscallError::refused(
                     "stage overlay",
                     parent.join(name),
-                    "the directory's name has a comma, colon or backslash",
+                    "the directory's name contains a comma, colon or backslash",
                 )
             })?;
         options.push_str(&[",", key, "=up/", name].concat());

@@ -326,7 +326,7 @@ impl ProxyState {
                 parse_destination(request.uri(), Some(80))?
             }
             None => {
-                let text = "only http:// addresses and CONNECT go through this proxy".to_owned();
+                let text = "this proxy supports only http:// URLs and CONNECT requests".to_owned();
                 return Err((StatusCode::BAD_REQUEST, text));
             }
         };
@@ -441,7 +441,7 @@ fn rewrite_for_next_hop(
     *request.uri_mut() = target.parse::<Uri>().map_err(|_bad| {
         (
             StatusCode::BAD_REQUEST,
-            "the path cannot be read".to_owned(),
+            "the request path is invalid".to_owned(),
         )
     })?;
     Ok(())

@@ -135,7 +135,7 @@ impl CertificateAuthority {
                 CertificateAuthority::open(certificate.clone(), key.clone())
             }
             _ => Err(IssueError::NoAuthority(
-                "an authority's file must contain its key and its certificate",
+                "a CA file must contain its key and its certificate",
             )),
         }
     }
@@ -167,7 +167,7 @@ impl CertificateAuthority {
         }
         if key.public()? != certificate.public_key() {
             return Err(IssueError::NoAuthority(
-                "the private key does not match the authority's certificate",
+                "the private key does not match the CA certificate",
             ));
         }
         Ok(CertificateAuthority {

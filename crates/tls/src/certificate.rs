@@ -249,7 +249,7 @@ impl Certificate {
             None => "no farm identity (it carries no oast:// name)".to_owned(),
         };
         let kind = match (self.is_root(), self.authority) {
-            (true, _) => "the root of a farm's trust, self-signed",
+            (true, _) => "a farm's root CA, self-signed",
             (false, true) => "can sign other certificates",
             (false, false) => "cannot sign other certificates",
         };

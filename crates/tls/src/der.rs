@@ -38,7 +38,7 @@ pub(crate) const fn implicit_tag(number: u8) -> u8 {
 
 /// The bytes are not the expected DER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is damaged or of another kind")]
+#[error("it is damaged or in an unexpected format")]
 pub struct MalformedDer;
 
 /// A cursor over DER values. A clone continues from the same position.

@@ -51,16 +51,17 @@ pub struct ConnectionRefusal {
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// The CA file cannot be read.
-    #[error("read the authorities to trust")]
+    #[error("read the trusted CA certificates")]
     Roots(#[from] FileError),
     /// No CA is configured.
     #[error(
-        "no certificate authority is configured: pass the farm's with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
+        "no certificate authority is configured: pass the farm's CA with `--ca FILE`, or save it \
+         with `oast context set NAME --addr ADDRESS --ca FILE`"
     )]
     NoRoots,
     /// The pin is malformed.
     #[error(
-        "`{0}` is not an authority pin: expected `sha256:` and 64 hex digits, as `oast operator worker-token create` prints it"
+        "`{0}` is not a CA pin: expected `sha256:` and 64 hex digits, as printed by `oast operator worker-token create`"
     )]
     Pin(String),
     /// rustls rejected the configuration.

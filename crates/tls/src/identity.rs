@@ -292,10 +292,16 @@ impl TlsIdentity {
         match chain.first() {
             Some(first) if first.public_key() == public => {
                 if first.name().as_ref() != Some(current.name()) {
-                    return Err(unfit("would get a certificate for another name"));
+                    return Err(unfit(
+                        "was not updated: the new certificate is for a different name",
+                    ));
                 }
             }
-            _ => return Err(unfit("would get a certificate for another key")),
+            _ => {
+                return Err(unfit(
+                    "was not updated: the new certificate does not match the private key",
+                ));
+            }
         }
         verify_own_chain(path, &current.callers, chain, self.clock())
     }
@@ -441,10 +447,11 @@ fn server_config_builder(
 fn missing_file_hint(role: CertificateRole) -> &'static str {
     match role {
         CertificateRole::Worker => {
-            "`oast worker --join TOKEN` creates it; `oast operator worker-token create` creates the token"
+            "run `oast worker --join TOKEN` with a token from `oast operator worker-token create`"
         }
         _ => {
-            "`oast operator pki issue member NAME --host HOST` creates it beside the farm's authority"
+            "run `oast operator pki issue member NAME --host HOST` on the machine that has the \
+             farm's CA"
         }
     }
 }
@@ -463,13 +470,11 @@ fn read_roots(path: &Path, role: CertificateRole) -> Result<Vec<Certificate>, Tl
     };
     if bundle.key.is_some() {
         return Err(unfit(
-            "holds a private key: only the authority's certificate belongs here, and its key stays with the operator",
+            "contains a private key: put only the CA certificate here, and leave its key with the operator",
         ));
     }
     if !bundle.chain.iter().all(Certificate::is_authority) {
-        return Err(unfit(
-            "holds a certificate that does not belong to an authority",
-        ));
+        return Err(unfit("contains a certificate that is not a CA certificate"));
     }
     Ok(bundle.chain)
 }
@@ -481,7 +486,7 @@ fn read_pair(path: &Path) -> Result<(PrivateKey, Vec<Certificate>), TlsIdentityE
     };
     let bundle = PemBundle::read(path)?;
     let (Some(key), Some(first)) = (bundle.key, bundle.chain.first()) else {
-        return Err(unfit("must hold a private key and its certificate"));
+        return Err(unfit("must contain a private key and its certificate"));
     };
     let public = key.public().map_err(|err| TlsIdentityError::Key {
         path: path.to_owned(),
@@ -489,7 +494,7 @@ fn read_pair(path: &Path) -> Result<(PrivateKey, Vec<Certificate>), TlsIdentityE
     })?;
     if public != first.public_key() {
         return Err(unfit(
-            "holds a private key that does not match its first certificate",
+            "contains a private key that does not match its first certificate",
         ));
     }
     Ok((key, bundle.chain))
@@ -506,7 +511,7 @@ fn check_name(
     };
     let Some(name) = certificate.name() else {
         return Err(unfit(
-            "has no farm identity: `oast operator pki show` shows its contents".to_owned(),
+            "has no farm identity: inspect it with `oast operator pki show`".to_owned(),
         ));
     };
     if name.role() != options.role {
@@ -550,7 +555,7 @@ fn read_issuer(
         return Err(TlsIdentityError::Unfit {
             path: path.to_owned(),
             what: format!(
-                "is {}, but this member is {member}: an issuer belongs to one member",
+                "is {}, but this member is {member}: each member must use its own issuer",
                 issuer.name()
             ),
         });
@@ -575,7 +580,7 @@ fn verify_own_chain(
         Err(err) => Err(TlsIdentityError::Unfit {
             path: path.to_owned(),
             what: format!(
-                "would be rejected by the farm ({err}): it must be signed by the authority in {CA_FILE}, or by the member's own issuer"
+                "would be rejected by the farm ({err}): it must be signed by the CA in {CA_FILE}, or by the member's own issuer"
             ),
         }),
     }

@@ -52,7 +52,8 @@ pub enum FileError {
         path: PathBuf,
     },
     /// The file holds a key and is readable by other users.
-    #[error("{} holds a private key and is readable by other users: chmod 600 {}", path.display(), path.display())]
+    #[error("{} contains a private key and is readable by other users: run chmod 600 \
+        {}", path.display(), path.display())]
     Open {
         /// The file.
         path: PathBuf,
@@ -114,7 +115,7 @@ impl PemBundle {
             match kind {
                 SectionKind::Certificate => {
                     let certificate = Certificate::read(&der.into())
-                        .map_err(|_| "holds a certificate that cannot be read")?;
+                        .map_err(|_| "contains a certificate that cannot be read")?;
                     bundle.chain.push(certificate);
                 }
                 SectionKind::PrivateKey if bundle.key.is_none() => {
@@ -122,19 +123,20 @@ impl PemBundle {
                 }
                 SectionKind::PrivateKey => {
                     der.zeroize();
-                    return Err("holds two private keys");
+                    return Err("contains two private keys");
                 }
                 SectionKind::EcPrivateKey | SectionKind::RsaPrivateKey => {
                     der.zeroize();
                     return Err(
-                        "holds a private key in an old format: convert it with `openssl pkcs8 -topk8 -nodes`",
+                        "contains a private key in an old format: convert it with `openssl pkcs8 \
+                         -topk8 -nodes`",
                     );
                 }
                 _ => {}
             }
         }
         if bundle.chain.is_empty() && bundle.key.is_none() {
-            return Err("holds no certificate");
+            return Err("contains no certificate");
         }
         Ok(bundle)
     }

@@ -48,7 +48,8 @@ pub enum CertificateProblem {
     },
     /// The certificate belongs to another farm.
     #[error(
-        "{whose} belongs to the farm `{theirs}`, but this is `{ours}`: use an address and a certificate of the same farm"
+        "{whose} belongs to the farm `{theirs}`, but this is `{ours}`: use an address and a \
+         certificate from the same farm"
     )]
     Farm {
         /// The certificate's owner.
@@ -261,14 +262,14 @@ fn unknown_authority_hint(
 ) -> String {
     match (theirs, ours) {
         (None, None) => {
-            "pass the farm's authority with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
+            "pass the farm's CA with `--ca FILE`, or save it with `oast context set NAME --addr ADDRESS --ca FILE`"
         }
         (Some(_), None) => {
-            "this is a farm's private authority; save it in the context: `oast context set NAME \
-             --addr ADDRESS --ca FILE` (FILE is ca.pem of a member)"
+            "this is a farm's private CA; save it in the context with `oast context set NAME \
+             --addr ADDRESS --ca FILE` (FILE is a member's ca.pem)"
         }
         (_, Some(_)) => {
-            "issue the certificate with this farm's authority, or add the other authority to ca.pem on every member and worker"
+            "issue the certificate with this farm's CA, or add the other CA to ca.pem on every member and worker"
         }
     }
     .to_owned()
@@ -301,15 +302,18 @@ fn explain_alert(alert: AlertDescription, own: Option<&Certificate>) -> String {
             "the peer reports that the certificate has expired or is not yet valid; it rejected {description}: renew it, or compare both clocks"
         ),
         AlertDescription::UnknownCA => format!(
-            "the peer does not trust the certificate's issuer; it rejected {description}: both must belong to the same farm, and its ca.pem must hold this authority"
+            "the peer does not trust the certificate's issuer; it rejected {description}: both must belong to the same farm, and its ca.pem must contain this CA"
         ),
         AlertDescription::AccessDenied => format!(
-            "the peer does not accept this certificate; it rejected {description}: its log shows why (another farm, or a role that may not do this)"
+            "the peer does not accept this certificate; it rejected {description}: see the peer's \
+             log (the certificate may be for another farm or the wrong role)"
         ),
         AlertDescription::CertificateRequired => format!(
             "the peer requires a certificate; it rejected {description}: join the worker (`oast worker --join`), or issue one (`oast operator pki issue member`)"
         ),
-        other => format!("the peer rejected {description}: {other:?}; its log shows why"),
+        other => {
+            format!("the peer rejected {description}: {other:?}; see the peer's log for details")
+        }
     }
 }
 
@@ -340,8 +344,7 @@ pub(crate) fn check_identity(
     if !name.role().can_authenticate() {
         return Err(CertificateProblem::Role {
             whose,
-            why: "an authority's certificate can only sign, and cannot serve as an identity"
-                .to_owned(),
+            why: "a CA certificate can only be used for signing, not as an identity".to_owned(),
         });
     }
     if name.role() == CertificateRole::Member {

@@ -36,7 +36,8 @@ pub enum RenewError {
     Request(#[from] RequestError),
     /// This member has no issuer.
     #[error(
-        "this member has no issuer.pem: `oast operator pki issue member` creates a certificate and an issuer"
+        "this member has no issuer.pem: run `oast operator pki issue member` to create a \
+         certificate and an issuer"
     )]
     NoIssuer,
     /// Signing failed.
@@ -173,7 +174,7 @@ pub async fn keep_renewed(
                 Err(err) => {
                     count_renewal(&renewals, "failed");
                     let until = current.certificate().not_after();
-                    warn!(%until, error = %error_chain(&err), "The certificate could not be renewed; will try again.");
+                    warn!(%until, error = %error_chain(&err), "Failed to renew the certificate; will retry.");
                     // Add jitter, so that workers do not retry at the same moment.
                     let share = u32::try_from(random::number() % 1000).expect("below 1000");
                     retry_at = Some(clock.wall() + pause / 2 + pause * share / 2000);

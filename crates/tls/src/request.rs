@@ -18,7 +18,7 @@ const ECDSA_SHA256: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// It is too long.
-    #[error("a certificate request can have at most {REQUEST_MAX} bytes")]
+    #[error("a certificate request can be at most {REQUEST_MAX} bytes")]
     TooLong,
     /// It cannot be read.
     #[error(
@@ -26,7 +26,7 @@ pub enum RequestError {
     )]
     Malformed,
     /// The signature does not match the request's key.
-    #[error("the certificate request is not signed by the key that it names")]
+    #[error("the certificate request is not signed by the key that it contains")]
     Signature,
 }
 

@@ -26,9 +26,9 @@ const SHA2: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02];
 pub enum SignedMessageError {
     #[error("it is not a PKCS #7 message with its content and one signer")]
     Malformed,
-    #[error("it lacks the certificate of its signer")]
+    #[error("it lacks its signer's certificate")]
     NoSigner,
-    #[error("its signature is wrong, or does not use SHA-2")]
+    #[error("its signature is invalid or does not use SHA-2")]
     Signature,
     /// More intermediate certificates may help.
     #[error("its signer's certificate does not chain to a trusted root")]

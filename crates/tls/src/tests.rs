@@ -505,7 +505,7 @@ async fn files_that_an_operator_replaces_are_taken_and_bad_ones_are_not() {
     assert!(
         error
             .to_string()
-            .contains("identity.pem holds no certificate"),
+            .contains("identity.pem contains no certificate"),
         "{error}"
     );
     assert_eq!(*m1.current().certificate(), before);

@@ -84,7 +84,7 @@ fn check_peer_identity(
         }
         _ => Err(CertificateProblem::Certificate {
             whose: super::problem::describe_owner(certificate.as_ref()),
-            why: "its chain holds a certificate that cannot be read".to_owned(),
+            why: "its chain contains a certificate that cannot be read".to_owned(),
         }),
     };
     verdict.map_err(|problem| {
@@ -314,7 +314,7 @@ impl ServerCertVerifier for ExternalVerifier {
                         .to_owned(),
                     way_out: format!(
                         "no root with the pin {pin} was presented; compare it with `oast operator \
-                         pki show ca.pem` on a member, and check that the address has the \
+                         pki show ca.pem` on a member, and check that the address uses the \
                          internal port"
                     ),
                 },

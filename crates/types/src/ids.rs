@@ -88,7 +88,7 @@ impl fmt::Display for Seq {
 
 /// A string is not a valid id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not a valid {kind}, such as {example}")]
+#[error("`{text}` is not a valid {kind}; expected a value such as {example}")]
 pub struct ParseIdError {
     text: String,
     kind: &'static str,

@@ -22,13 +22,13 @@ pub enum NameError {
     #[error("a name must not be empty")]
     Empty,
     /// Longer than [`NAME_MAX`].
-    #[error("a name has at most {NAME_MAX} characters, this has {0}")]
+    #[error("a name can have at most {NAME_MAX} characters, but this one has {0}")]
     TooLong(usize),
     /// A character outside `a-z 0-9 -`.
-    #[error("a name is made of a-z, 0-9 and '-', not {}", quote_char(*.0))]
+    #[error("a name must contain only a-z, 0-9 and '-', not {}", quote_char(*.0))]
     Character(char),
     /// Starts with a digit or hyphen, or ends with a hyphen.
-    #[error("a name starts with a letter and ends with a letter or digit")]
+    #[error("a name must start with a letter and end with a letter or digit")]
     Edge,
 }
 

@@ -11,7 +11,7 @@ pub enum TextError {
     #[error("it is saved as UTF-16: save it as UTF-8")]
     Utf16,
     /// The file starts as UTF-16 but is invalid later.
-    #[error("it starts as UTF-16 but contains invalid bytes: save it as UTF-8")]
+    #[error("it looks like UTF-16 but contains invalid bytes: save it as UTF-8")]
     Damaged,
     /// The file is UTF-32, which no current tool writes.
     #[error("it is saved as UTF-32: save it as UTF-8")]

@@ -48,7 +48,7 @@ pub enum UnitError {
     #[error("a size needs a unit: did you mean {0}?")]
     SizeWithoutUnit(String),
     /// A decimal unit, which is too easily confused with a binary one.
-    #[error("sizes use binary units: write {0}")]
+    #[error("sizes must use binary units: write {0}")]
     SizeDecimal(String),
     /// A fraction of a byte.
     #[error("a size must be a whole number of bytes")]

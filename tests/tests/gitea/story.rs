@@ -314,7 +314,7 @@ impl Story {
             (("notes", "more"), "no credentials were sent"),
             (
                 ("oast.yaml", without_theme.as_str()),
-                "needs the secret npm: forks get no secret",
+                "needs the secret npm: forks never get secrets",
             ),
         ] {
             let commit = self.copy.commit("next", &[files])?;

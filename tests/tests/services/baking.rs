@@ -97,7 +97,7 @@ async fn an_app_is_baked_tested_with_its_own_settings_and_given_time_to_stop() -
 
     let (code, said) = run("{ unit: absent }", "")?;
     ensure!(code != 0, "{said}");
-    expect(&said, &["`app.services.clerk` names absent.service"])?;
+    expect(&said, &["`app.services.clerk` refers to absent.service"])?;
 
     let (code, said) = run("{ command: env -u WORD bash clerk.sh }", TESTS)?;
     ensure!(code != 0, "{said}");

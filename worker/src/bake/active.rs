@@ -177,7 +177,7 @@ impl<'a> ActiveBake<'a> {
         let digest = self.tree.digest_under(normal_path(path));
         digest.map(Some).ok_or_else(|| {
             AttemptError::failed(format!(
-                "the commit has no {path}, which bake.mirror names as its keyring"
+                "bake.mirror refers to the keyring {path}, which does not exist in this commit"
             ))
         })
     }
@@ -213,23 +213,25 @@ impl<'a> ActiveBake<'a> {
         });
         let named_image = image_match.ok_or_else(|| {
             let missing = NamedImage::describe_missing(&self.attempt.team, image, channel);
-            AttemptError::failed(format!("{by} names {missing}"))
+            AttemptError::failed(format!("{by} refers to {missing}"))
         })?;
         if let Some(reason) = &named_image.revoked {
             return Err(AttemptError::failed(format!(
-                "{by} names {image}@{channel}, whose version {} was revoked: {reason}; publish a new version of {image}",
+                "{by} refers to {image}@{channel}, whose version {} was revoked: {reason}; \
+                 publish a new version of {image}",
                 named_image.version.number
             )));
         }
         if named_image.image.azure.is_some() && self.request.bake.engine != BakeEngine::AzureVm {
             return Err(AttemptError::failed(format!(
-                "{by} names {image}@{channel}, which was baked on Azure and whose files exist only there; set `engine: azure-vm`"
+                "{by} refers to {image}@{channel}, which was baked on Azure and whose files exist \
+                 only there; set `engine: azure-vm`"
             )));
         }
         let (required, actual) = (self.request.bake.arch, named_image.image.arch);
         if required != actual {
             return Err(AttemptError::failed(format!(
-                "{by} names {image}@{channel}, which is for {}, but this bake is for {}",
+                "{by} refers to {image}@{channel}, which is for {}, but this bake is for {}",
                 actual.as_str(),
                 required.as_str()
             )));

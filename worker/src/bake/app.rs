@@ -150,7 +150,7 @@ fn app_check_script(app: &ImageApp, daemon: GuestDaemon) -> String {
     require(
         format!("[ -d {} ]", shell_quote(workdir)),
         format!(
-            "`app.workdir` is {workdir}, and the image has no such directory: create it in a step"
+            "`app.workdir` is {workdir}, but the image has no such directory: create it in a step"
         ),
     );
     for (name, service) in &app.services {
@@ -158,7 +158,8 @@ fn app_check_script(app: &ImageApp, daemon: GuestDaemon) -> String {
             require(
                 format!("has_unit {}", shell_quote(unit)),
                 format!(
-                    "`app.services.{name}` names {unit}, and the image has no such unit: install it in a step"
+                    "`app.services.{name}` refers to {unit}, but the image has no such unit: \
+                     install it in a step"
                 ),
             );
         }
@@ -200,7 +201,7 @@ impl ActiveBake<'_> {
     pub(super) fn container_config(&self, name: &str) -> Result<&ContainerConfig, AttemptError> {
         self.stage_config(name).ok_or_else(|| {
             AttemptError::failed(format!(
-                "`app` names the stage `{name}`, which the bake does not define"
+                "`app` refers to the stage `{name}`, which the bake does not define"
             ))
         })
     }

@@ -281,7 +281,10 @@ where
         let request = self.request([random_step("early"), copy_step("absent")]);
         let bake = self.harness.bake(&self.harness.worker(&[]), &request).await;
         let (reason, _) = bake.failure()?;
-        require!(reason.contains("needs absent, which the commit"), reason);
+        require!(
+            reason.contains("needs absent, which does not exist"),
+            reason
+        );
         require!(bake.started.is_empty() && bake.finished.is_empty(), bake);
         Ok(())
     }

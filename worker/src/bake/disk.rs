@@ -371,7 +371,9 @@ impl DiskCache {
         let previous = self.latest().remove(&keys[0]);
         if previous.is_some_and(|previous| !self.lru.has(&self.path(previous))) {
             say(format!(
-                "warning: the worker's cache ({}) has evicted this image's previous disk, so it cannot be patched; raise `bake.layer_cache` in the worker's configuration, or free disk space",
+                "warning: the worker's cache ({}) has evicted this image's previous disk, so the \
+                 disk cannot be patched; raise `bake.layer_cache` in the worker's configuration, \
+                 or free disk space",
                 ByteSize::from_bytes(self.lru.limit())
             ));
         }

@@ -421,7 +421,7 @@ impl<'a> BakeDriver<'a> {
         let title = label.title.clone();
         if is_revoked?.map_err(|err| AttemptError::error(&err))? {
             return Err(AttemptError::failed(format!(
-                "{title}: it reproduced the revoked layer {}; change the step or its inputs",
+                "{title}: the step reproduced the revoked layer {}; change the step or its inputs",
                 manifest.short()
             )));
         }

@@ -103,7 +103,7 @@ impl IsoInstaller<'_> {
         let installing = async {
             tokio::select! {
                 outcome = self.until_ended(&mut machine.sandbox, typing, pace) => outcome,
-                err = files => Err(format!("its answers cannot be served: {err}")),
+                err = files => Err(format!("its answer files cannot be served: {err}")),
                 never = console.follow(self) => match never {},
             }
         };
@@ -154,8 +154,8 @@ impl IsoInstaller<'_> {
         spec.addresses.push(NETWORK);
         let machine = self.hypervisor.start(place, spec).await?;
         self.log(match &machine.emulated {
-            None => "the ISO boots in a virtual machine, with KVM".to_owned(),
-            Some(why) => format!("the ISO boots in an emulated machine, without KVM: {why}"),
+            None => "booting the ISO in a virtual machine, with KVM".to_owned(),
+            Some(why) => format!("booting the ISO in an emulated machine, without KVM: {why}"),
         });
         Ok(machine)
     }

@@ -147,7 +147,7 @@ impl RemoteLayerLookup {
                 match WorkersClient::new(open).find_layers(request).await {
                     Ok(answer) => return decode_layers(answer.into_inner()),
                     Err(status) => {
-                        debug!(code = ?status.code(), reason = status.message(), "Layers could not be looked up; retrying.");
+                        debug!(code = ?status.code(), reason = status.message(), "Layer lookup failed; retrying.");
                     }
                 }
             }
@@ -159,7 +159,7 @@ impl RemoteLayerLookup {
 fn decode_layers(answer: wire::FindLayersResponse) -> BTreeMap<Digest, CachedLayer> {
     let layers = answer.layers.iter().filter_map(|body| {
         let layer = CachedLayer::unpack(body)
-            .inspect_err(|err| warn!(error = %error_chain(err), "A cached layer cannot be read."))
+            .inspect_err(|err| warn!(error = %error_chain(err), "Failed to read a cached layer."))
             .ok()?;
         Some((layer.key, layer))
     });

@@ -260,7 +260,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     async fn stand_by(&mut self) -> Result<String, InstanceFailure> {
         for _ in 0..LOOKS_MAX {
             let Some(observation) = self.latest() else {
-                return Err(InstanceFailure::Because("it is gone".to_owned()));
+                return Err(InstanceFailure::Because("it no longer exists".to_owned()));
             };
             if observation.phase != ProvisioningPhase::Running {
                 return Err(InstanceFailure::Because(format!(
@@ -572,7 +572,9 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             });
             let observation = match settled.await {
                 Some(Some(observation)) => observation,
-                Some(None) => return Err(InstanceFailure::Because("it is gone".to_owned())),
+                Some(None) => {
+                    return Err(InstanceFailure::Because("it no longer exists".to_owned()));
+                }
                 None => {
                     let note = self
                         .latest()

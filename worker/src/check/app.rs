@@ -81,7 +81,7 @@ pub async fn start_app(
         on_progress("app: its services are running".to_owned());
     } else if !missing.is_empty() {
         on_progress(format!(
-            "warning: the services did not start, and the test does not provide {missing}; add `settings` to the test"
+            "warning: the services did not start; the test does not provide {missing}; add `settings` to the test"
         ));
         rest.checks.retain(|check| {
             let is_skipped = needs_services(check, &units);
@@ -114,7 +114,7 @@ async fn run_with_timeout(
     match with_timeout(clock, limit, machine.shell.run(command)).await {
         Ok(ran) => ran.map_err(|why| AttemptError::errored(format!("start the app: {why}"))),
         Err(_) => Err(AttemptError::failed(
-            "the services of `app` and the `before` commands took longer than the test's `timeout`",
+            "the `app` services and the `before` commands took longer than the test's `timeout`",
         )),
     }
 }

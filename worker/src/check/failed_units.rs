@@ -120,7 +120,7 @@ pub async fn require_no_failed_units(
         ));
     }
     let reason = format!(
-        "{} failed in the boot test; if that is expected there, list it in `allowFailedUnits`",
+        "{} failed in the boot test; if this is expected, list it in `allowFailedUnits`",
         units.join(", ")
     );
     if attempt.is_strict {

@@ -67,7 +67,7 @@ impl CommandContext<'_> {
             };
             let observation = self.observe().await?;
             let Some(instance) = observation.instance(&self.set, INSTANCE) else {
-                return Ok(lost("its instance is gone".to_owned()));
+                return Ok(lost("its instance no longer exists".to_owned()));
             };
             if is_down(instance) {
                 return Ok(lost(format!("its instance stopped: {}", instance.note)));
@@ -157,7 +157,7 @@ impl CommandContext<'_> {
                 return CommandEnd::NotStarted(super::output::sanitize_for_ledger(&why));
             }
             GuestRunOutcome::Cancelled => {
-                return CommandEnd::Unknown("it was stopped in its instance".to_owned());
+                return CommandEnd::Unknown("it was stopped on its instance".to_owned());
             }
             GuestRunOutcome::Unknown => {
                 return CommandEnd::Unknown("its instance restarted while it ran".to_owned());

@@ -60,7 +60,7 @@ impl RegistryConfig {
                 self.mirror
                     .iter()
                     .all(|url| Url::parse(url).is_ok_and(is_origin)),
-                "needs a `mirror` such as https://hub.example.com, without a login or query",
+                "needs a `mirror` such as https://hub.example.com, without credentials or a query",
             ),
             (
                 self.mirror.is_some() || !self.fallback,
@@ -68,7 +68,7 @@ impl RegistryConfig {
             ),
             (
                 self.credentials_file.iter().all(|path| path.is_absolute()),
-                "needs an absolute path as `credentials_file`",
+                "needs an absolute path in `credentials_file`",
             ),
             (
                 !(has_file && self.azure_identity),
@@ -104,7 +104,10 @@ pub(super) fn validate_registries(
             Some(canonical) if canonical == *host => {}
             Some(canonical) => report(format!("write the host {host} as {canonical}")),
             None => {
-                report("each `host` must be a name and an optional port, such as docker.io".into());
+                report(
+                    "each `host` must be a host name with an optional port, such as docker.io"
+                        .into(),
+                );
                 continue;
             }
         }
@@ -129,7 +132,7 @@ mod tests {
             (json!({ "mirror": "hub.test" }), "needs a `mirror`"),
             (
                 json!({ "mirror": "https://a:b@hub.test" }),
-                "without a login",
+                "without credentials",
             ),
             (json!({ "fallback": true }), "no effect without `mirror`"),
             (json!({ "credentials_file": "login" }), "absolute path"),

@@ -209,7 +209,7 @@ impl<'a> LogMerger<'a> {
         let lines = newest.into_sorted();
         let is_cut = is_short || lines.len() == PAST_MAX as usize;
         let text = format!(
-            "only the newest {} lines are shown; select a shorter time or fewer instances",
+            "only the newest {} lines are shown; select a shorter time range or fewer instances",
             lines.len()
         );
         (

@@ -176,7 +176,7 @@ impl StatusStreams {
 
     fn start(&self, instance: &InstanceObservation, request: &GuestRequest) -> InstanceStream {
         let report = GuestReport {
-            unreachable: Some("the worker is connecting to its guest daemon".to_owned()),
+            unreachable: Some("the worker is connecting to the instance's guest daemon".to_owned()),
             ..GuestReport::default()
         };
         let slot = Arc::new(ReportSlot {

@@ -74,7 +74,7 @@ impl Examiner {
             .iter()
             .filter(|one| !previous_findings.contains(one))
         {
-            warn!(fleet = %self.fleet.name, blocks = finding.blocks, %finding, "The examination of a fleet found a problem.");
+            warn!(fleet = %self.fleet.name, blocks = finding.blocks, %finding, "A fleet check found a problem.");
         }
         *previous_findings = examined.findings;
         last.next = Some(clock.monotonic() + examined.valid_for);

@@ -99,7 +99,8 @@ fn read_auth_header(file: &Utf8Path) -> Result<String, String> {
     let text = text.trim_start_matches('\u{feff}').trim();
     if text.is_empty() || text.contains(char::is_control) {
         return Err(format!(
-            "prometheus_credentials_file {file} must have one line: USER:PASSWORD or a bearer token"
+            "prometheus_credentials_file {file} must contain one line: USER:PASSWORD or a bearer \
+             token"
         ));
     }
     Ok(match text.contains(':') {

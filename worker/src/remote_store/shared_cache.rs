@@ -60,7 +60,7 @@ impl NearbyCache for SharedCache {
     ) -> Result<Response<wire::ReadChunkResponse>, Status> {
         let chunk = self.secret.chunk_of(&request.get_ref().ticket);
         let chunk = chunk.ok_or_else(|| {
-            Status::permission_denied("no member issued this ticket since the worker started")
+            Status::permission_denied("no member has issued this ticket since the worker started")
         })?;
         let (store, key) = (self.store.clone(), self.secret.key(chunk));
         let turn = Arc::clone(&self.reads).acquire_owned().await;

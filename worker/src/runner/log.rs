@@ -143,7 +143,8 @@ impl TaskLog {
         };
         if let Err(err) = open.append(now, step, stream, &masked) {
             // A lost log must not fail the work, so warn once.
-            warn!(error = %error_chain(&err), "The log of an attempt cannot be written; it ends here.");
+            warn!(error = %error_chain(&err), "Failed to write an attempt's log; further output \
+                is discarded.");
             *writer = None;
         }
     }
@@ -200,7 +201,7 @@ impl TaskLog {
         if let Some(open) = self.writer().as_mut()
             && let Err(err) = open.sync()
         {
-            warn!(error = %error_chain(&err), "The log of an attempt cannot be made durable.");
+            warn!(error = %error_chain(&err), "Failed to sync an attempt's log to disk.");
         }
     }
 
@@ -218,7 +219,7 @@ impl TaskLog {
         let uploader = lock_ignoring_poison(&self.inner.uploader).take();
         let carried = uploader.map_or(Ok(()), LogCourier::finish);
         if let Err(err) = result.and(carried) {
-            warn!(error = %error_chain(&err), "The log of an attempt could not be closed.");
+            warn!(error = %error_chain(&err), "Failed to close an attempt's log.");
         }
     }
 
@@ -273,7 +274,7 @@ impl LogInner {
     /// Uploads new lines to the remote store. False if there is no uploader.
     fn upload(&self) -> bool {
         if let Err(err) = self.leave_folder() {
-            warn!(error = %error_chain(&err), "The log of an attempt cannot be moved from `store_dir`.");
+            warn!(error = %error_chain(&err), "Failed to move an attempt's log out of `store_dir`.");
         }
         let mut uploader = lock_ignoring_poison(&self.uploader);
         let Some(uploader) = uploader.as_mut() else {

@@ -67,8 +67,8 @@ impl RepositoryFiles for CommitDockerfiles<'_> {
         let mut path = path.to_owned();
         for _ in 0..=LINKS_MAX {
             if let Some(target) = self.link_target(&path) {
-                path =
-                    resolve_link(&path, target).ok_or("it is a link that leaves the repository")?;
+                path = resolve_link(&path, target)
+                    .ok_or("it is a link that points outside the repository")?;
                 continue;
             }
             let Some(EntryKind::File { .. }) = self.tree.get(&path).map(|entry| &entry.kind) else {

@@ -483,7 +483,7 @@ impl CommitFetch<'_> {
         match whole {
             Ok(_) if self.has(commit).await => Ok(()),
             Ok(_) => Err(AttemptError::failed(format!(
-                "{url} has no commit {commit} on branch {}; it may have been force-pushed away",
+                "{url} has no commit {commit} on branch {}; a force push may have removed it",
                 self.branch
             ))),
             Err(error) => Err(self.classify_fetch_error(&error)),
@@ -605,12 +605,12 @@ impl CommitFetch<'_> {
         let is_filtered = self.egress.is_some() && message.contains("403");
         if is_filtered {
             return AttemptError::failed(format!(
-                "{reason}; the network limits of steps apply to this host"
+                "{reason}; the network restrictions for steps also apply to this host"
             ));
         }
         if theirs.iter().any(|words| message.contains(words)) {
             let hint = if message.contains("not allowed") {
-                "; this worker fetches http, https and ssh only (source.allow_file is off)"
+                "; this worker fetches only over http, https and ssh (source.allow_file is off)"
             } else if self.is_submodule && self.secret.is_none() {
                 "; no credentials were sent, because they go only to the repository's own host \
                  and never to a fork's submodules"

@@ -28,7 +28,7 @@ pub(super) fn read_pipeline_text(
                 .map(|entry| entry.path.as_str())
                 .find(|entry| entry.ends_with("oast.yaml") || entry.ends_with("oast.yml"));
             let hint = near.map_or_else(
-                || "`oast init` creates one".to_owned(),
+                || "run `oast init` to create one".to_owned(),
                 |near| format!("found {near}: set it in the repository's `path`"),
             );
             let reason = format!("the commit has no file {path}; {hint}");
@@ -84,12 +84,12 @@ pub(super) fn check_pipeline(
     if former.contains(&pipeline.team) {
         let declared_team = std::mem::replace(&mut pipeline.team, team.clone());
         warn(format!(
-            "{path} names team {declared_team}, which is now called {team}"
+            "{path} specifies team {declared_team}, which is now called {team}"
         ));
     }
     if pipeline.team != *team {
         return Err(AttemptError::failed(format!(
-            "{path} names team {}, but this run belongs to team {team}; write `team: {team}`",
+            "{path} specifies team {}, but this run belongs to team {team}; write `team: {team}`",
             pipeline.team
         )));
     }
@@ -121,7 +121,7 @@ pub(super) fn check_sources_exist(
             });
             missing.map(move |source| {
                 format!(
-                    "{path}:{}: step {number} needs {source}, which the commit does not have",
+                    "{path}:{}: step {number} needs {source}, which does not exist in this commit",
                     step.line
                 )
             })

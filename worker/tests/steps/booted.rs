@@ -211,8 +211,8 @@ pub async fn a_script_finds_the_resolver_and_may_restart_auditd(bench: &Bench) -
         .await?;
     done.image()?;
     let notes = [
-        "auditd.service needs a kernel of its own",
-        "nfs-server.service needs a kernel of its own",
+        "auditd.service needs its own kernel",
+        "nfs-server.service needs its own kernel",
     ];
     contains(&done.log, &notes)
 }

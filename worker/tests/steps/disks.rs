@@ -98,7 +98,7 @@ pub async fn a_large_id_reaches_the_disk_or_fails_the_step(bench: &Bench) -> Res
     if IdMap::detect()?.highest_id() < 1_234_567_890 {
         return contains(
             &done.failure()?,
-            &["/home/guest must belong to ID 1234567890", "/etc/subuid"],
+            &["/home/guest must be owned by ID 1234567890", "/etc/subuid"],
         );
     }
     let disk = disk(bench, &done)?;
@@ -108,7 +108,7 @@ pub async fn a_large_id_reaches_the_disk_or_fails_the_step(bench: &Bench) -> Res
     let done = bench
         .bake("    - run: touch /file; chown 4000000000 /file\n")
         .await?;
-    contains(&done.failure()?, &["this worker has IDs up to"])?;
+    contains(&done.failure()?, &["this worker only has IDs up to"])?;
     // What an older useradd does for such an ID.
     let done = bench
         .bake("    - run: truncate -s 300G /var/log/lastlog\n")

@@ -182,7 +182,7 @@ pub async fn logins_come_from_a_secret_or_the_worker_and_never_from_the_cache(
         ),
         (
             with_secret("secret: hub", Some(password)).await?,
-            "must hold USER:PASSWORD",
+            "must contain USER:PASSWORD",
         ),
         (
             with_secret("secret: hub", None).await?,
@@ -215,15 +215,18 @@ pub async fn a_failed_pull_names_its_line_and_the_fix(shared: &Bench) -> Result<
     for (image, expected) in [
         (
             "other:2".to_owned(),
-            ["does not have it", "check the repository and the tag"],
+            [
+                "not found in the registry",
+                "check the repository and the tag",
+            ],
         ),
         (
             format!("other@sha256:{}", "0".repeat(64)),
-            ["does not have it", "and the digest"],
+            ["not found in the registry", "and the digest"],
         ),
         (
             "other:1".to_owned(),
-            ["exists for linux/s390x", "`bake.arch`"],
+            ["available for linux/s390x", "`bake.arch`"],
         ),
         (
             "damaged:1".to_owned(),

@@ -79,7 +79,7 @@ pub async fn a_failure_names_the_step_and_its_line(bench: &Bench) -> Result<()> 
     let done = bench.bake("    - run: { script: ci/no-such.sh }\n").await?;
     contains(
         &done.failure()?,
-        &["oast.yaml:8: step 1 needs ci/no-such.sh, which the commit does not have"],
+        &["oast.yaml:8: step 1 needs ci/no-such.sh, which does not exist in this commit"],
     )?;
     let done = bench
         .bake("    - run: { command: \"[ -z \\\"$http_proxy\\\" ] && ! bash -c 'exec 3<>/dev/tcp/127.0.0.1/3128'\", network: none }\n")
@@ -105,11 +105,11 @@ pub async fn scripts_with_windows_line_ends_run_and_missing_interpreters_are_nam
     for (step, said) in [
         (
             "{ script: ci/tool.py }",
-            "ci/tool.py begins with `#!/usr/bin/python3 -u`, and the image has no /usr/bin/python3",
+            "ci/tool.py begins with `#!/usr/bin/python3 -u`, but the image has no /usr/bin/python3",
         ),
         (
             "{ command: \"true\", shell: /bin/zsh }",
-            "it is run by `/bin/zsh`, and the image has no /bin/zsh",
+            "it is run by `/bin/zsh`, but the image has no /bin/zsh",
         ),
     ] {
         let done = bench.bake(&format!("    - run: {step}\n")).await?;

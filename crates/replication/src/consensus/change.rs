@@ -544,7 +544,10 @@ pub(crate) fn validate_committed(
                 return Err(format!("there is no member {}", bind.member));
             };
             if record.stamp != 0 && record.stamp != bind.stamp {
-                return Err(format!("member {} has another data directory", bind.member));
+                return Err(format!(
+                    "member {} has a different data directory",
+                    bind.member
+                ));
             }
             record.stamp = bind.stamp;
             match address_owner {

@@ -94,7 +94,7 @@ pub enum CoreError {
     #[error("maintain the log")]
     Log(#[source] RaftLogError),
     /// A membership change that this binary does not understand.
-    #[error("apply the change of the group in log entry {index}: {problem}")]
+    #[error("apply the membership change in log entry {index}: {problem}")]
     Group {
         /// Log index.
         index: u64,

@@ -34,7 +34,7 @@ pub struct EncodedCommand {
 /// members' states diverge permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "understand a command of kind {kind}: {problem}; this binary is older than the leader's, upgrade it"
+    "understand a command of kind {kind}: {problem}; this binary is older than the leader's; upgrade it"
 )]
 pub struct UndecodableCommand {
     /// Kind in the log.

@@ -100,7 +100,7 @@ pub enum MemberOpenError {
     },
     /// This member was removed from the group.
     #[error(
-        "start member {member}: it was removed from the group and its id is never used again. Erase the data directory; to rejoin, add the address with `oast operator raft add-learner` and start with `join`"
+        "start member {member}: it was removed from the group and its id cannot be reused. Erase the data directory; to rejoin, add the address with `oast operator raft add-learner` and start with `join`"
     )]
     Removed {
         /// Our id.
@@ -283,7 +283,7 @@ pub fn initialize_member<L: LogStore, R: StateRoot>(
     if member == 0 {
         return Err(MemberOpenError::Membership {
             member,
-            problem: "member ids begin at 1",
+            problem: "member ids must be at least 1",
         });
     }
     if !membership.initial.is_empty() && !membership.initial.contains_key(&member) {
@@ -409,7 +409,7 @@ pub fn open_replica<M: StateMachine, L: LogStore, R: StateRoot>(
         return Err(MemberOpenError::StateLost {
             place: log.place().to_owned(),
             problem: format!(
-                "the log belongs to member {} of farm {} with another stamp",
+                "the log belongs to member {} of farm {} with a different stamp",
                 meta.identity.member, meta.identity.cluster
             ),
         });
@@ -587,7 +587,8 @@ fn rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
             .map_err(MemberOpenError::State)?,
         None => {
             return Err(lost(format!(
-                "the state is damaged, the log begins after entry {} and no snapshot file reaches it",
+                "the state is damaged, the log begins after entry {} and no snapshot file covers \
+                 that entry",
                 meta.truncated.index
             )));
         }

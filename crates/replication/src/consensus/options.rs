@@ -138,7 +138,7 @@ impl RaftOptions {
             ),
             (
                 self.max_uncommitted_bytes >= self.max_command_bytes as u64,
-                "max_uncommitted_bytes must hold at least one command of max_command_bytes",
+                "max_uncommitted_bytes must be large enough for one command of max_command_bytes",
             ),
             (
                 self.max_message_bytes > 0,
@@ -159,7 +159,7 @@ impl RaftOptions {
             ),
             (
                 self.read_timeout_ticks > self.read_retry_ticks,
-                "read_timeout_ticks must be more than read_retry_ticks",
+                "read_timeout_ticks must be greater than read_retry_ticks",
             ),
         ];
         match rules.into_iter().find(|(holds, _)| !holds) {

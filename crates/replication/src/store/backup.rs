@@ -72,7 +72,7 @@ pub enum BackupError {
         format: u32,
     },
     /// The content is damaged or incomplete.
-    #[error("it is damaged: {0}; take another one")]
+    #[error("it is damaged: {0}; take a new snapshot")]
     Damaged(String),
 }
 

@@ -42,7 +42,7 @@ pub struct ClusterId {
 
 /// An invalid id for a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a cluster id, such as demo.28123456.9f3a11c2")]
+#[error("`{0}` is not a cluster id; expected a value such as demo.28123456.9f3a11c2")]
 pub struct ParseClusterIdError(String);
 
 impl std::fmt::Display for ClusterId {

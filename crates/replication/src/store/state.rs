@@ -271,7 +271,7 @@ pub fn check_fill(
         last,
         problem,
     };
-    let gap = gap.ok_or_else(|| foreign("nothing is missing here"))?;
+    let gap = gap.ok_or_else(|| foreign("this member is not missing any history"))?;
     if first != gap.after.last + 1 || records.is_empty() || last > gap.until.last {
         return Err(foreign("it is not the requested range"));
     }
@@ -279,7 +279,7 @@ pub fn check_fill(
         .iter()
         .fold(gap.after, |tail, record| tail.then(record));
     if reached.last == gap.until.last && reached.hash != gap.until.hash {
-        return Err(foreign("their hash does not match the snapshot"));
+        return Err(foreign("its hash does not match the snapshot"));
     }
     Ok((gap, reached))
 }

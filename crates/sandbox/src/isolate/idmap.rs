@@ -55,7 +55,10 @@ pub enum IdMapError {
         path: &'static str,
         source: io::Error,
     },
-    #[error("not root: start through the farm namespace (`isolate::enter`) or with sudo")]
+    #[error(
+        "not running as root: start through the farm namespace (`isolate::enter`) or with \
+        sudo"
+    )]
     NotRoot,
     #[error(
         "this user namespace has too few ids ({have} of {ID_COUNT} in {path}); give the container or user 65,536 ids"

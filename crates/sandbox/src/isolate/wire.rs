@@ -51,7 +51,7 @@ pub fn send<T: Serialize>(
     if !fds.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            "more file descriptors than a message carries",
+            "too many file descriptors for one message",
         ));
     }
     loop {

@@ -71,7 +71,7 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
         }
         "id map" => "check that newuidmap and newgidmap are setuid root: sudo apt install --reinstall uidmap".into(),
         _ if machine.root => "run it outside of this restricted environment (see the failing call above)".into(),
-        _ => format!("run it as root: sudo {} quickstart (files stay yours)", machine.exe),
+        _ => format!("run it as root: sudo {} quickstart (you will still own the files)", machine.exe),
     }
 }
 
@@ -79,7 +79,7 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
 /// profile grants them to this binary only.
 fn apparmor_fix(exe: &str) -> String {
     format!(
-        "AppArmor forbids user namespaces to programs without a profile. Either run\n  \
+        "AppArmor blocks user namespaces for programs without a profile. Either run\n  \
          sudo {exe} quickstart\n\
          or allow this binary:\n  \
          sudo tee /etc/apparmor.d/oast >/dev/null <<'END'\n\

@@ -117,7 +117,10 @@ fn collect_findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
                     format!(
                         "{fault}: instances run their enabled units instead of the image's own init"
                     ),
-                    format!("for the image's own init: sudo {} quickstart", machine.exe),
+                    format!(
+                        "to use the image's own init, run: sudo {} quickstart",
+                        machine.exe
+                    ),
                 ),
             },
             _ => PreflightFinding::passed(name, *passes),
@@ -244,7 +247,7 @@ fn check_free_space(request: &PreflightRequest) -> Result<(), SyscallError> {
     }
     const MIB: u64 = 1 << 20;
     let detail = format!(
-        "{} MiB are free, {} MiB are needed",
+        "{} MiB are free, but {} MiB are needed",
         free / MIB,
         request.free_bytes / MIB
     );

@@ -33,7 +33,8 @@ pub(super) fn describe_app(
         match stage.filter(|_| argv.is_empty()) {
             None => Ok(argv),
             Some(stage) => Err(format!(
-                "`app.{key}` has nothing to run, because the stage `{stage}` has neither ENTRYPOINT nor CMD: add one, or write `command` beside `stage`"
+                "`app.{key}` has nothing to run, because the stage `{stage}` has neither \
+                 ENTRYPOINT nor CMD: add one, or set `command` together with `stage`"
             )),
         }
     };

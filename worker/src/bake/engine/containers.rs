@@ -85,7 +85,8 @@ impl SandboxBackend<'_> {
         }
         if count > LAYERS_MAX {
             return Err(AttemptError::failed(format!(
-                "the image would have {count} layers with those of its containers, but the limit is {LAYERS_MAX}: merge steps"
+                "the image would have {count} layers, including those of its containers, but the \
+                 limit is {LAYERS_MAX}: merge steps"
             )));
         }
         Ok(placed)

@@ -165,7 +165,7 @@ impl SandboxBackend<'_> {
         self.attempt.log.engine(
             last,
             format!(
-                "disk {} of {} bytes in {:.2} s",
+                "disk {} ({} bytes) ready in {:.2} s",
                 built_disk.disk.short(),
                 built_disk.size,
                 took.as_secs_f64()

@@ -38,7 +38,7 @@ impl SandboxBackend<'_> {
             .is_some_and(|known| *known != unpacked.resolved.index_digest)
         {
             return Err(AttemptError::errored(
-                "the archive has replaced packages since this bake began",
+                "packages in the archive have been replaced since this bake began",
             ));
         }
         let configuring = async {

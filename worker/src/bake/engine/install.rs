@@ -26,7 +26,8 @@ impl SandboxBackend<'_> {
                 let content_digest = self.bake.tree.digest_under(normal_path(folder));
                 let content_digest = content_digest.ok_or_else(|| {
                     AttemptError::failed(format!(
-                        "bake.from.installer names {folder}, which the commit does not have"
+                        "bake.from.installer refers to {folder}, which does not exist in this \
+                         commit"
                     ))
                 })?;
                 Some(content_digest.to_string())

@@ -43,7 +43,7 @@ impl SandboxBackend<'_> {
         {
             let last = u16::try_from(self.finished.len()).unwrap_or(u16::MAX) - 1;
             let text = format!(
-                "no signed boot chain is available for {name}; the disk gets a unified one"
+                "no signed boot chain is available for {name}; using a unified boot chain instead"
             );
             self.attempt.log.engine(last, text);
             chain = BootChain::Unified;

@@ -149,7 +149,7 @@ impl SandboxBackend<'_> {
                 let digest = self.bake.tree.digest_under(normal_path(path));
                 let digest = digest.ok_or_else(|| {
                     AttemptError::failed(format!(
-                        "{} names {path}, which the commit does not have",
+                        "{} refers to {path}, which does not exist in this commit",
                         self.bake.base_path()
                     ))
                 })?;
@@ -163,7 +163,7 @@ impl SandboxBackend<'_> {
                 });
                 let source = source.ok_or_else(|| {
                     AttemptError::failed(format!(
-                        "bake.from.packer names {}, which the commit does not have",
+                        "bake.from.packer refers to {}, which does not exist in this commit",
                         build.template
                     ))
                 })?;
@@ -341,7 +341,7 @@ impl SandboxBackend<'_> {
         let stored = self.engine.tasks.blocking("keep-disk", keeping).await?;
         let stored = stored.map_err(|err| AttemptError::error(&err))?;
         self.bake.log_base(format!(
-            "keeping the disk of {} bytes; its root file system has {} bytes at offset {}",
+            "keeping the disk ({} bytes); its root file system occupies {} bytes at offset {}",
             stored.len, imported_layout.root_len, imported_layout.root_start
         ));
         Ok(Some(BaseDisk {

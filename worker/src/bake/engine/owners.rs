@@ -24,7 +24,7 @@ impl SandboxBackend<'_> {
         let wrong = |path: &str, id: u32| {
             let limit = id_limit(highest);
             AttemptError::failed(format!(
-                "{label}: /{path} must belong to ID {id}, and {limit}"
+                "{label}: /{path} must be owned by ID {id}, but {limit}"
             ))
         };
         if highest < ID_MAX

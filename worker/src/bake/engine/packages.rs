@@ -106,7 +106,7 @@ impl SandboxBackend<'_> {
             self.attempt.log.engine(
                 label.number,
                 format!(
-                    "{} packages of {bytes} bytes, from indices {}",
+                    "{} packages ({bytes} bytes) from indices {}",
                     files.len(),
                     short_digest(&index)
                 ),
@@ -158,7 +158,7 @@ impl SandboxBackend<'_> {
             let why = error_chain(&err).to_string();
             match self.base_error(&err) {
                 AttemptError::Failed { .. } => AttemptError::failed(format!(
-                    "{label} needs Ansible from the packages of {}: {why}; give the worker an archive and component that has it (bake.mirrors, such as with the component universe), or install Ansible in the image and call it with `run`",
+                    "{label} needs Ansible from the packages of {}: {why}; add an archive and component that provide it, such as universe, to the worker's bake.mirrors, or install Ansible in the image and call it with `run`",
                     request.distribution
                 )),
                 halt => attribute_to_step(label, halt),
@@ -175,7 +175,7 @@ impl SandboxBackend<'_> {
                     // A mirror may have only `ansible-core`, which is enough for many plays.
                     AttemptError::Failed { .. } => {
                         let text = format!(
-                            "the play has no community collections: {}",
+                            "community collections are not available to the play: {}",
                             error_chain(&err)
                         );
                         self.attempt.log.engine(label.number, text);

@@ -76,7 +76,7 @@ async fn handle_request(
         0,
         match &file {
             Some(_) => format!("the installer is reading {path}"),
-            None => format!("the installer requested {path}, which is not among its answers"),
+            None => format!("the installer requested {path}, which is not among its answer files"),
         },
     );
     let mut response = match file {

@@ -96,7 +96,8 @@ impl ActiveBake<'_> {
             }
             StepAction::App(_) if os == OsFamily::Windows => {
                 return Err(AttemptError::failed(
-                    "Windows images have no guest daemon, and so no services or commands; keep only `app.needs`",
+                    "Windows images do not support services or commands, because they have no \
+                     guest daemon; keep only `app.needs`",
                 ));
             }
             StepAction::App(app) => {
@@ -124,7 +125,7 @@ impl ActiveBake<'_> {
     fn missing_file_error(&self, index: usize, path: &str) -> AttemptError {
         let label = self.label(index);
         AttemptError::failed(format!(
-            "{label} needs {path}, which the commit does not have"
+            "{label} needs {path}, which does not exist in this commit"
         ))
     }
 

@@ -218,7 +218,7 @@ impl RegistryAccess<'_> {
             )
         })?;
         RegistryCredentials::parse(login.user.as_deref(), value).ok_or_else(|| {
-            format!("the secret {name} must hold USER:PASSWORD, or a password if `user` is set beside `secret`")
+            format!("the secret {name} must contain USER:PASSWORD, or only the password if `user` is also set")
         })
     }
 }
@@ -230,7 +230,7 @@ fn read_login(path: &Utf8Path) -> Result<RegistryCredentials, AttemptError> {
     let text = std::fs::read_to_string(path).map(Secret::new);
     let text = text.map_err(|err| problem(format!("cannot be read: {err}")))?;
     RegistryCredentials::parse(None, text.expose())
-        .ok_or_else(|| problem("must hold USER:PASSWORD".to_owned()))
+        .ok_or_else(|| problem("must contain USER:PASSWORD".to_owned()))
 }
 
 impl PullTarget<'_> {

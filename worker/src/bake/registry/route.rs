@@ -80,7 +80,7 @@ pub(super) fn error_advice(
             format!("check the name, and if the image is private, {add_login}")
         }
         (RegistryError::Denied { .. }, LoginSource::Secret(name)) => format!(
-            "check the name, and store a login that may pull it with `oast secret set {name}`"
+            "check the name, and store a login with pull access by running `oast secret set {name}`"
         ),
         (RegistryError::Denied { .. }, LoginSource::Worker) => format!(
             "check the name, ask the operator to let the worker's login pull it (on Azure, with the role AcrPull), or {add_login}"

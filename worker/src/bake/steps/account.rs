@@ -18,7 +18,7 @@ pub fn id_limit(highest: u32) -> String {
         }
         false => "use a lower ID",
     };
-    format!("this worker has IDs up to {highest}; {way}")
+    format!("this worker only has IDs up to {highest}; {way}")
 }
 
 /// The account that a command runs as.

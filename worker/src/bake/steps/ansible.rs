@@ -72,7 +72,7 @@ const USUAL_COLLECTIONS: &str = "~/.ansible/collections:/usr/share/ansible/colle
 const HINTS: [(&str, &str); 3] = [
     (
         "couldn't resolve module/action",
-        "a play can use the collections in the distribution's package `ansible`; list others in \
+        "a play can use the collections in the distribution's `ansible` package; list others in \
          `requirements` (in a template, `galaxy_file`), or commit them to `collections/` beside \
          the playbook",
     ),

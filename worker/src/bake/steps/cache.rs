@@ -207,7 +207,7 @@ impl StepCaches {
             };
             match fs::remove_dir_all(self.folder.join(&name)) {
                 Ok(()) => total -= bytes,
-                Err(error) => tracing::warn!(%name, %error, "A step's cache could not be removed."),
+                Err(error) => tracing::warn!(%name, %error, "Failed to remove a step's cache."),
             }
         }
     }

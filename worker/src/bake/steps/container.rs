@@ -142,7 +142,7 @@ impl MountPoints {
             if real.is_empty() {
                 return Err(CopyError::Path {
                     path: "/".to_owned(),
-                    why: "cannot be the target of a mount; name a directory, or set WORKDIR"
+                    why: "cannot be the target of a mount; specify a directory, or set WORKDIR"
                         .to_owned(),
                 });
             }

@@ -71,7 +71,8 @@ pub enum CopyError {
     },
     /// A template's login user may not write an upload's destination.
     #[error(
-        "{user} may not write {path}; upload to /tmp and move the file with sudo, or set `bake.packer.user: root`"
+        "{user} is not allowed to write to {path}; upload to /tmp and move the file with sudo, or \
+         set `bake.packer.user: root`"
     )]
     Denied {
         /// The login user.

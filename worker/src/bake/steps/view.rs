@@ -48,7 +48,7 @@ impl<'a> LayerView<'a> {
                 Some(LayerNode::Symlink { target }) => {
                     links += 1;
                     if links > LINKS_MAX {
-                        return Err(bad("leads through too many symbolic links"));
+                        return Err(bad("goes through too many symbolic links"));
                     }
                     if target.starts_with('/') {
                         resolved_path.clear();

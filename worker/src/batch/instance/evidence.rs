@@ -140,7 +140,7 @@ impl InstanceReplacement<'_, '_> {
         let writing = writer.write(&batch.fleet.name, attempt.lease.token, number, &evidence);
         match writing.await {
             Ok(()) => self.log("its unit states and last log lines are stored"),
-            Err(why) => self.log(&format!("its evidence was not stored: {why}")),
+            Err(why) => self.log(&format!("its unit states and logs were not stored: {why}")),
         }
     }
 

@@ -89,7 +89,8 @@ impl LogQueue {
             // A batch does not wait for the outcome.
             let _ = tell.send(outcome.map_err(|err| error_chain(err).to_string()));
             if let Err(err) = writer.and_then(|writer| queue.drain_into(writer)) {
-                warn!(error = %error_chain(&err), "The log of an attempt cannot be written; it ends here.");
+                warn!(error = %error_chain(&err), "Failed to write an attempt's log; further \
+                    output is discarded.");
             }
             queue.end();
         };

@@ -81,7 +81,8 @@ impl InstanceSelector<'_> {
             false => INSTANCE_ADDRESSES,
         };
         Some(format!(
-            "`{placeholder}` matches no `{label}` of `{metric}`, such as {example:?}; try `{other}`"
+            "`{placeholder}` matches no `{label}` of `{metric}` (example value: {example:?}); try \
+             `{other}`"
         ))
     }
 }

@@ -142,7 +142,8 @@ pub(super) fn resolve_remote(
         }
         let name = url.strip_prefix("../").unwrap_or(url);
         let sibling = siblings.get(name.trim_end_matches('/').trim_end_matches(".git"));
-        let sibling = sibling.ok_or("names no repository that the farm hosts for this team")?;
+        let sibling =
+            sibling.ok_or("does not refer to a repository that the farm hosts for this team")?;
         return Ok(beside(sibling.clone()));
     }
     let clone_url =

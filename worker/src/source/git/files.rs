@@ -141,7 +141,7 @@ impl CommitFetch<'_> {
         if !pointers.is_empty() {
             let bytes: u64 = pointers.iter().map(|pointer| pointer.size).sum();
             let text = format!(
-                "{} files of {bytes} bytes are stored in Git LFS",
+                "{} files ({bytes} bytes) are stored in Git LFS",
                 pointers.len()
             );
             self.attempt.log.engine(0, text);
@@ -274,7 +274,8 @@ impl TreeListing {
         let (total, count) = (tree_listing.total, tree_listing.entries.len());
         if total > limit || count > ENTRIES_MAX {
             return Err(AttemptError::failed(format!(
-                "the commit has {count} files of {total} bytes; at most {ENTRIES_MAX} files of {limit} bytes are allowed (source.tree_max)"
+                "the commit has {count} files totaling {total} bytes; at most {ENTRIES_MAX} files \
+                 and {limit} bytes are allowed (source.tree_max)"
             )));
         }
         Ok(tree_listing)
@@ -327,7 +328,7 @@ fn read_commit_files(
             if entry.kind == ObjectKind::Link {
                 let target = String::from_utf8(bytes).map_err(|_| {
                     AttemptError::failed(format!(
-                        "the symbolic link {} leads to a name that is not UTF-8",
+                        "the symbolic link {} points to a name that is not UTF-8",
                         entry.path
                     ))
                 })?;

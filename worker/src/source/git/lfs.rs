@@ -234,7 +234,7 @@ impl CommitFetch<'_> {
         let (name, team) = (&listed.credentials.secret, &self.attempt.team);
         let value = self.attempt.secrets.0.get(name.as_str()).ok_or_else(|| {
             ObjectFailure::permanent(format!(
-                "the login for {} has no value: `oast secret set {name} --team {team}`",
+                "the login for {} has no value; set it with `oast secret set {name} --team {team}`",
                 listed.url
             ))
         })?;
@@ -255,7 +255,10 @@ impl CommitFetch<'_> {
             let url = format!("https://{}/{}", ssh.host, ssh.path);
             let url = url.parse().map(default_lfs_url);
             url.map_err(|_| {
-                ObjectFailure::permanent(format!("{} names no LFS server", redact_urls(self.url)))
+                ObjectFailure::permanent(format!(
+                    "{} does not specify an LFS server",
+                    redact_urls(self.url)
+                ))
             })
         };
         let mut process = GitCommand::new(Utf8Path::new("/bin/sh"), self.git.clock.clone());

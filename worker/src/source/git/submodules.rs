@@ -86,7 +86,7 @@ impl GitFetcher {
         while let Some((parent, module)) = waiting.pop_front() {
             count += 1;
             let fetched = if count > SUBMODULES_MAX {
-                let why = format!("a run fetches at most {SUBMODULES_MAX} submodules");
+                let why = format!("a run can fetch at most {SUBMODULES_MAX} submodules");
                 Err(AttemptError::failed(why))
             } else if bytes > self.config.tree_max.bytes() {
                 Err(AttemptError::failed("the tree has reached source.tree_max"))

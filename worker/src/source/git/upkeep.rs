@@ -88,7 +88,8 @@ pub(super) fn evict_caches(
     if let Some((_, bytes, path)) = all.pop()
         && bytes > limit
     {
-        tracing::warn!(%path, bytes, "One Git cache is larger than source.cache_max; raise it.");
+        tracing::warn!(%path, bytes, "A single Git cache exceeds source.cache_max; raise the \
+            limit.");
         total -= bytes;
     }
     for (_, bytes, path) in all {

@@ -38,7 +38,7 @@ pub enum ChangeError {
     },
     /// The id was used before.
     #[error(
-        "change member {member}: it was removed, and an id is never used again; add its address with `oast operator raft add-learner` and start it with an empty data directory"
+        "change member {member}: it was removed, and ids cannot be reused; add its address with `oast operator raft add-learner` and start it with an empty data directory"
     )]
     Retired {
         /// The member in the request.
@@ -46,7 +46,7 @@ pub enum ChangeError {
     },
     /// The address is invalid.
     #[error(
-        "add a member at `{address}`: write the address at which the other members reach it, as host:port"
+        "add a member at `{address}`: specify the host:port at which the other members can reach it"
     )]
     Address {
         /// As given.
@@ -54,7 +54,8 @@ pub enum ChangeError {
     },
     /// A member already has this address.
     #[error(
-        "add a member at {address}: member {member} has this address; remove that member first if it is dead"
+        "add a member at {address}: member {member} already has this address; remove that member \
+         first if it is dead"
     )]
     AddressTaken {
         /// As given.
@@ -86,7 +87,7 @@ pub enum ChangeError {
     },
     /// The member may hold the only copy of part of the history.
     #[error(
-        "remove member {member}: the leader does not have all of the history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` on the leader shows no missing history, or transfer leadership to a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
+        "remove member {member}: the leader does not have the full history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` on the leader shows no missing history, or transfer leadership to a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
     )]
     History {
         /// The member in the request.
@@ -151,7 +152,9 @@ pub enum ChangeError {
     },
     /// The address belongs to another data directory.
     #[error(
-        "join the group at {address}: member {member} joined from there with another data directory, which must not be replaced by an empty one. Restore it; or run `oast operator raft remove-peer {member}` and then `oast operator raft add-learner {address}`"
+        "join the group at {address}: member {member} joined from there with a different data \
+         directory, which must not be replaced by an empty one. Restore it, or run `oast operator \
+         raft remove-peer {member}` and then `oast operator raft add-learner {address}`"
     )]
     AnotherDirectory {
         /// The joining member's address.

@@ -140,7 +140,7 @@ fn every_refusal_suggests_a_fix() {
                 stamp: 7,
             },
             ALL,
-            "another data directory",
+            "a different data directory",
         ),
     ];
     for (change, answered, part) in table {
@@ -325,7 +325,7 @@ fn joining_is_idempotent_for_the_same_data_directory_only() {
         scene
             .carry_out(Ok(late))
             .unwrap_err()
-            .contains("another data directory")
+            .contains("a different data directory")
     );
 }
 

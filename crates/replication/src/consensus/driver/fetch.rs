@@ -67,7 +67,7 @@ impl<R: StateRoot> SnapshotFetcher<R> {
                     from,
                     log_index,
                     problem,
-                    "A snapshot was not fetched; it will be offered again."
+                    "Failed to fetch a snapshot; it will be offered again."
                 );
                 None
             }

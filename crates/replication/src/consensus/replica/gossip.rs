@@ -308,7 +308,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                 add_to_counter(&self.counters.digests_undecided, 1);
                 tracing::error!(
                     log_index = *index,
-                    "No majority of the voters has the same state; the correct one cannot be determined."
+                    "No majority of voters agrees on the state; cannot determine which is correct."
                 );
             }
         }

@@ -51,10 +51,7 @@ const FILL_RETRY_TICKS: u64 = 20;
 impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     pub(super) fn handle_offer(&mut self, message: Message) -> Result<(), ReplicaError> {
         let Some(offer) = SnapshotOffer::decode(message.get_snapshot().get_data()) else {
-            tracing::warn!(
-                from = message.from,
-                "A snapshot offer cannot be read and is ignored."
-            );
+            tracing::warn!(from = message.from, "Ignored an unreadable snapshot offer.");
             return Ok(());
         };
         // Raft refuses or fast-forwards these without needing the content.
@@ -163,7 +160,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
             Ok(()) => self.snapshot.kept = true,
             Err(error) => {
                 let error = format_error_chain(&error);
-                tracing::warn!(error, "The history could not be made durable.");
+                tracing::warn!(error, "Failed to sync the history to disk.");
             }
         }
     }

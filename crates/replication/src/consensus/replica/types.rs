@@ -42,7 +42,7 @@ pub enum ProposeError {
     #[error("too many commands are waiting for a quorum; try again later")]
     Overloaded,
     /// Not applied.
-    #[error("the command has {bytes} bytes, but the limit is {limit}")]
+    #[error("the command is {bytes} bytes, but the limit is {limit}")]
     TooLarge {
         /// Encoded size.
         bytes: usize,

@@ -197,7 +197,7 @@ pub fn propose_outcome<M: ReplyCodec>(
     match response.outcome {
         Some(Outcome::Applied(applied)) => {
             let answer = M::decode_answer(&applied.answer).map_err(|problem| {
-                tracing::warn!(problem, "The leader's response cannot be read.");
+                tracing::warn!(problem, "Failed to decode the leader's response.");
                 ProposeError::Unknown
             })?;
             Ok(AppliedProposal {

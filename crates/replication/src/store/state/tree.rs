@@ -207,7 +207,7 @@ impl Drop for TreeState {
             life.mark_closed().map_err(StateError::Disk)
         });
         if let Err(error) = closed {
-            tracing::warn!(%error, "The state could not be closed; it will be recovered at the next start.");
+            tracing::warn!(%error, "Failed to close the state; it will be recovered at the next start.");
         }
     }
 }
@@ -482,7 +482,7 @@ impl StateRoot for TreeRoot {
             if error.is_disk_full()
                 && let Err(error) = ShutdownMarker::in_directory(&path).mark_unchanged()
             {
-                tracing::warn!(%error, "The next start rebuilds the state.");
+                tracing::warn!(%error, "The state will be rebuilt at the next start.");
             }
         })?;
         place.mark_open()?;

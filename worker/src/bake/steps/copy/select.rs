@@ -86,7 +86,7 @@ pub(super) fn select_files<'a>(
     if !exclusions.is_empty() && paths.all(|(path, _)| path.is_empty()) {
         return Err(CopyError::Selection(format!(
             "`exclude` matches everything in {}; \
-             its globs are paths as they would appear below `to`",
+             its globs match destination paths relative to `to`",
             copy.paths().join(", ")
         )));
     }
@@ -255,9 +255,9 @@ pub(super) fn missing_source_error(
     let names = files.names_in(&folder);
     let content = match names.len() {
         0 => "is empty".to_owned(),
-        count if count <= NAMES_SHOWN => format!("holds {}", names.join(", ")),
+        count if count <= NAMES_SHOWN => format!("contains {}", names.join(", ")),
         count => format!(
-            "holds {} and {} more",
+            "contains {} and {} more",
             names[..NAMES_SHOWN].join(", "),
             count - NAMES_SHOWN
         ),

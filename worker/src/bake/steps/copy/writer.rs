@@ -301,7 +301,7 @@ impl<'a> CopyWriter<'a> {
         if id > highest {
             return Err(CopyError::Path {
                 path: format!("/{}", path.strip_prefix(self.request.upper).unwrap_or(path)),
-                why: format!("must belong to ID {id}, and {}", id_limit(highest)),
+                why: format!("must be owned by ID {id}, but {}", id_limit(highest)),
             });
         }
         lchown(path, Some(host_id(base, uid)), Some(host_id(base, gid)))

@@ -39,7 +39,10 @@ pub(super) fn lost_proxy_hint(order: StepCommand<'_>, output: &[String]) -> Opti
     ];
     let has_failed = |line: &String| LOOKUP_FAILURES.iter().any(|text| line.contains(text));
     (order.run.network == StepNetwork::Proxy && output.iter().any(has_failed)).then(|| {
-        "a step reaches the network only through the proxy in `http_proxy` and `https_proxy`; pass these variables on where `su -`, `sudo` or `env -i` clears them, or set `machine: true`, which keeps them for `sudo` and login shells".to_owned()
+        "a step can reach the network only through the proxy in `http_proxy` and `https_proxy`; \
+         pass these variables on where `su -`, `sudo` or `env -i` clears them, or set `machine: \
+         true`, which keeps them for `sudo` and login shells"
+            .to_owned()
     })
 }
 
@@ -119,7 +122,8 @@ pub(super) fn describe_exit(exit: Option<SandboxExit>, limit: Duration) -> Strin
     match exit {
         None => format!("took longer than {} s and was terminated", limit.as_secs()),
         Some(SandboxExit::Code(127)) => "ended with exit code 127: a command was not found (if it is a script that exists, its `#!` line ends in CRLF or names a missing program)".to_owned(),
-        Some(SandboxExit::Memory) => "used more memory than this worker allows a step (`bake.step_memory` in its configuration) and was terminated".to_owned(),
+        Some(SandboxExit::Memory) => "used more memory than this worker allows per step \
+            (`bake.step_memory` in its configuration) and was terminated".to_owned(),
         Some(exit) => format!("ended with {exit}"),
     }
 }

@@ -159,7 +159,7 @@ pub(super) fn triage_findings(
             OperationOutcome::Lost => {
                 let way = other_way(operation, order.run.machine);
                 let text = format!(
-                    "{what}, which has no effect without a kernel of its own; {way}bake with `engine: azure-vm`, or list `{kind}` in `bake.ignoreKernelOperations`"
+                    "{what}, which has no effect without its own kernel; {way}bake with `engine: azure-vm`, or list `{kind}` in `bake.ignoreKernelOperations`"
                 );
                 problem(text, rules.is_strict);
                 if rules.is_strict { "failed" } else { "warned" }
@@ -224,7 +224,7 @@ fn describe_unsupported(command: &str, is_machine: bool) -> String {
         true => {
             "this step ran with stand-ins, which do not implement it; use an image with systemd and `sudo`, and a worker that can boot it (`oast doctor` shows what a worker lacks)"
         }
-        false => "a plain step does not boot one; set `machine: true`",
+        false => "this step does not boot one; set `machine: true`",
     };
     format!(
         "`{command}` needs a booted system, and {way}, bake with `engine: azure-vm`, or list `systemd` in the variable {OPTIONAL_SERVICES}"

@@ -93,9 +93,9 @@ pub(super) fn check_startable(order: StepCommand<'_>) -> Result<(), AttemptError
     let script = order.run.script.as_deref().unwrap_or("its script");
     let why = match line {
         _ if !order.run.exec.is_empty() => format!("the image has no {program}"),
-        Some(line) => format!("{script} begins with `#!{line}`, and the image has no {program}"),
+        Some(line) => format!("{script} begins with `#!{line}`, but the image has no {program}"),
         None => format!(
-            "it is run by `{}`, and the image has no {program}",
+            "it is run by `{}`, but the image has no {program}",
             order.run.shell
         ),
     };

@@ -323,7 +323,7 @@ async fn a_submodule_on_another_host_is_subject_to_the_network_limits() {
         let expected = if is_allowed {
             "not found"
         } else {
-            "network limits"
+            "network restrictions"
         };
         assert!(gaps[0].why.contains(expected), "{gaps:?}");
     }

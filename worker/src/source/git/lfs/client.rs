@@ -163,7 +163,7 @@ impl LfsClient<'_> {
         let (_, egress) = self.server.egress.as_ref()?;
         let refusal = egress.refusals().into_iter().next()?;
         Some(ObjectFailure::permanent(format!(
-            "{}, which .lfsconfig names, is {}; the operator can allow it with bake.proxy_allow",
+            "{} (set in .lfsconfig) is {}; the operator can allow it with bake.proxy_allow",
             refusal.destination.host, refusal.why
         )))
     }
@@ -237,7 +237,9 @@ impl LfsClient<'_> {
         // A 403 with an explanation is usually about a quota or a permission, not about the login.
         let advice = match explanation.is_none() || status == StatusCode::UNAUTHORIZED {
             true if self.server.egress.is_some() => "; check its login in the Repository's `lfs`",
-            true => "; check the Repository's `credentials`, or give this server a login in `lfs`",
+            true => {
+                "; check the Repository's `credentials`, or add a login for this server to `lfs`"
+            }
             false => "",
         };
         let explanation = explanation.map_or_else(String::new, |text| format!(": {text}"));

@@ -281,7 +281,7 @@ impl PeerTransport for PeerLinks {
                 }
                 Err(error) => {
                     let error = crate::consensus::format_error_chain(&error);
-                    tracing::error!(member, error, "A member cannot be reached.");
+                    tracing::error!(member, error, "A member is unreachable.");
                 }
             }
         }
@@ -322,7 +322,7 @@ impl PeerTransport for PeerLinks {
                     bytes += encoded.len();
                     batch.push(bytes::Bytes::from(encoded));
                 }
-                Err(error) => tracing::error!(%error, "A raft message cannot be encoded."),
+                Err(error) => tracing::error!(%error, "Failed to encode a Raft message."),
             }
             if bytes >= BATCH_BYTES {
                 push(std::mem::take(&mut batch), std::mem::take(&mut bytes));

@@ -118,7 +118,7 @@ impl<M: ReplyCodec> peer_server::Peer for PeerServer<M> {
                 .checksum
                 .as_ref()
                 .try_into()
-                .map_err(|_| Status::invalid_argument("the checksum must have 32 bytes"))?,
+                .map_err(|_| Status::invalid_argument("the checksum must be 32 bytes long"))?,
         };
         let handle = self.handle.clone();
         let pieces = stream::try_unfold(request.offset, move |offset| {
@@ -185,7 +185,8 @@ impl<M: ReplyCodec> peer_server::Peer for PeerServer<M> {
         let count = request.commands.len();
         if count > PROPOSE_MANY_MAX {
             return Err(Status::invalid_argument(format!(
-                "at most {PROPOSE_MANY_MAX} commands can be sent at once, found {count}"
+                "at most {PROPOSE_MANY_MAX} commands can be sent at once, but the request has \
+                 {count}"
             )));
         }
         let commands = (0..)
@@ -249,7 +250,7 @@ impl<M: ReplyCodec> PeerServer<M> {
             return Outcome::Refused(refused(problem, false));
         }
         if !is_address(&address) || stamp == 0 {
-            let problem = format!("join at `{address}`: that is not a host:port");
+            let problem = format!("join at `{address}`: expected host:port");
             return Outcome::Refused(refused(problem, false));
         }
         match self

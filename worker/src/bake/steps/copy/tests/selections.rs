@@ -169,7 +169,8 @@ fn a_selection_that_would_lose_files_fails_with_the_fix() {
     for (copy, expected) in [
         (
             one("src/*.ts", &[]),
-            "the commit has nothing that matches src/*.ts (src holds main.js, main.js.map, test)",
+            "the commit has nothing that matches src/*.ts (src contains main.js, main.js.map, \
+             test)",
         ),
         (list(&["docs", "pom.xml"], &[]), "the commit has no pom.xml"),
         (
@@ -242,7 +243,8 @@ fn a_result_that_a_stage_lacks_is_named_with_what_it_has() {
     let copy = from_stage(one("/src/target/orders.jar", &[]));
     let fill = |root: &Utf8Path| write(root, "src/target/orders-1.0.jar", "");
     let err = bench.stage_digest(&copy, fill).unwrap_err().to_string();
-    let expected = "stage build has no /src/target/orders.jar (/src/target holds orders-1.0.jar)";
+    let expected =
+        "stage build has no /src/target/orders.jar (/src/target contains orders-1.0.jar)";
     assert!(err.contains(expected), "{err}");
 }
 

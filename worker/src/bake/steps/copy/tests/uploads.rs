@@ -130,11 +130,11 @@ fn a_login_user_uploads_only_where_it_may_write() {
     assert!(
         check("/etc")
             .unwrap_err()
-            .starts_with("guest may not write /etc/note;")
+            .starts_with("guest is not allowed to write to /etc/note;")
     );
     assert!(
         check("/etc/alias")
             .unwrap_err()
-            .starts_with("guest may not write /etc/private;")
+            .starts_with("guest is not allowed to write to /etc/private;")
     );
 }
