@@ -83,7 +83,7 @@ pub enum ArchiveError {
         err: DecodeError,
     },
     /// An entry of the index that cannot be read.
-    #[error("read the index of finished runs: remove its directory to have it rebuilt")]
+    #[error("read the index of finished runs: remove its directory to rebuild it")]
     Entry(#[source] DecodeError),
 }
 

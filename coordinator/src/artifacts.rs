@@ -130,7 +130,8 @@ impl ArtifactService {
             outside = self.out_of_scope(current, worker, outside).await?;
         }
         outside.first().map_or(Ok(()), |object| {
-            let denial = format!("{object} is not covered by a lease or shell of this worker");
+            let denial =
+                format!("{object} is not covered by any of this worker's leases or shells");
             Err(self.deny(worker, denial))
         })
     }
@@ -194,7 +195,8 @@ impl ArtifactService {
             after: after.as_ref(),
         };
         let allows = |view: &Ledger| Ok(view.may_change_cleanup(worker.name(), change, now));
-        let denial = format!("no lease of this worker covers that change of cleanup record {name}");
+        let denial =
+            format!("this worker holds no lease that allows this change to cleanup record {name}");
         self.require(worker, &denial, allows).await
     }
 
@@ -261,7 +263,8 @@ fn store_error_status(err: &LogSegmentError) -> Status {
 
 fn parse_digest(bytes: &[u8]) -> Result<Digest, Status> {
     let bytes: Result<[u8; DIGEST_BYTES], _> = bytes.try_into();
-    let bytes = bytes.map_err(|_| status::invalid_field("digest", "it must have 32 bytes"))?;
+    let bytes =
+        bytes.map_err(|_| status::invalid_field("digest", "a digest must be 32 bytes long"))?;
     Ok(Digest::from_bytes(bytes))
 }
 
@@ -269,7 +272,10 @@ fn parse_store_object(wire_object: &wire::Object) -> Result<StoreObject, Status>
     match &wire_object.name {
         Some(Named::Manifest(bytes)) => Ok(StoreObject::Manifest(parse_digest(bytes)?)),
         Some(Named::Chunk(bytes)) => Ok(StoreObject::Chunk(parse_digest(bytes)?)),
-        None => Err(status::invalid_field("objects", "a name is missing")),
+        None => Err(status::invalid_field(
+            "objects",
+            "an object name is missing",
+        )),
     }
 }
 
@@ -298,8 +304,8 @@ impl Store for ArtifactService {
         let worker = peer_auth::identify_worker(&self.farm, &request)?;
         self.require_work(worker.as_ref()).await?;
         let chunks = unpack_digests(&request.into_inner().chunks);
-        let chunks =
-            chunks.ok_or_else(|| status::invalid_field("chunks", "each must have 32 bytes"))?;
+        let chunks = chunks
+            .ok_or_else(|| status::invalid_field("chunks", "each digest must be 32 bytes long"))?;
         let find = move |store: &ArtifactStore| Ok(store.try_missing(&chunks)?);
         let missing = self.with_store("find-missing", find).await?;
         Ok(Response::new(wire::FindMissingResponse {
@@ -315,7 +321,7 @@ impl Store for ArtifactService {
         self.require_work(worker.as_ref()).await?;
         let mut wire_objects = request.into_inner().objects;
         if wire_objects.len() > OBJECTS_MAX {
-            let message = format!("at most {OBJECTS_MAX} at once");
+            let message = format!("at most {OBJECTS_MAX} objects are allowed at once");
             return Err(status::invalid_field("objects", message));
         }
         let objects: Vec<StoreObject> = wire_objects
@@ -377,7 +383,7 @@ impl Store for ArtifactService {
                 |view: &Ledger| access::owns_log(view, &self.archive, &worker, &params, now);
             self.require(
                 &worker,
-                "this log does not belong to an attempt of this worker",
+                "this log does not belong to any of this worker's attempts",
                 allows,
             )
             .await?;

@@ -176,7 +176,7 @@ pub async fn run_audit_writer(
             match farm.write(request).await {
                 Ok(_) => waiting = None,
                 Err(error) => {
-                    warn!(%error, "The audit log could not be written; will retry.");
+                    warn!(%error, "Failed to write the audit log; will retry.");
                 }
             }
         }
@@ -207,7 +207,7 @@ async fn record_token_uses(farm: &LedgerClient, uses: &TokenUses) {
         command: Command::RecordTokenUse { hashes },
     };
     if let Err(error) = farm.write(&request).await {
-        warn!(%error, "The last use of tokens could not be recorded.");
+        warn!(%error, "Failed to record when tokens were last used.");
     }
 }
 
@@ -243,7 +243,7 @@ pub(crate) async fn seal_audit_log(
     let seal = match provenance_signer.sign(&sealed) {
         Ok(seal) => seal,
         Err(error) => {
-            warn!(%error, "The audit log could not be signed; will retry.");
+            warn!(%error, "Failed to sign the audit log; will retry.");
             return false;
         }
     };

@@ -458,7 +458,7 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 is_address(address),
                 "peers",
-                format!("`{address}` is not a host:port"),
+                format!("`{address}` is not a host:port address"),
             );
         }
         for (field, addresses) in [
@@ -541,7 +541,8 @@ impl Validate for CoordinatorConfig {
         problems.require(
             self.public_url.as_deref().is_none_or(is_base_url),
             "public_url",
-            "must be a URL such as https://oast.example.com, without a user, a path, a query or a fragment",
+            "must be a URL such as https://oast.example.com, without a user, path, query or \
+             fragment",
         );
         self.notifications.validate(problems);
         self.export.validate(problems);

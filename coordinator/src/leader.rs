@@ -362,7 +362,7 @@ impl LeaderService {
     fn assignment_with_secrets(&self, mut assignment: TaskAssignment) -> wire::Assignment {
         for error in self.secrets.fill(&self.farm.view(), &mut assignment) {
             // The worker reports the missing secret too, with the step that needs it.
-            warn!(task = %assignment.task, %error, "A secret could not be read.");
+            warn!(task = %assignment.task, %error, "Failed to read a secret.");
         }
         if self.options.joins {
             self.add_join_tokens(&mut assignment);

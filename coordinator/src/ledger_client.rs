@@ -125,7 +125,7 @@ pub enum LedgerReadError {
     Read(#[from] ReplicaReadError),
     /// The local state is too stale.
     #[error(
-        "this member has not heard from a leader for {}, and the request allows at most \
+        "this member has not heard from a leader for {}, but the request allows at most \
          {bound:?}: try another member or accept older data",
         format_age(*age)
     )]

@@ -136,7 +136,7 @@ impl HistoryPruner {
                 Err(error) => {
                     warn!(
                         error = &error as &dyn std::error::Error,
-                        "History was not swept; will retry."
+                        "Failed to clean up the history; will retry."
                     );
                     now = None;
                     REST
@@ -182,7 +182,7 @@ impl HistoryPruner {
                 }
                 // The state or the leader changed. The next sweep finds whatever was missed.
                 Err(error) => {
-                    warn!(%error, "Finished work was not pruned; will retry in the next sweep.")
+                    warn!(%error, "Failed to prune finished work; will retry in the next sweep.")
                 }
             }
         }
@@ -199,7 +199,7 @@ impl HistoryPruner {
             old_audits(&self.farm.view(), days, audit_candidates, self.clock.wall())
         {
             if let Err(error) = self.farm.write_as_leader(command).await {
-                warn!(%error, "Old audit records were not removed; will retry in the next sweep.");
+                warn!(%error, "Failed to remove old audit records; will retry in the next sweep.");
                 return;
             }
         }
@@ -220,7 +220,7 @@ impl HistoryPruner {
         };
         warn!(
             error,
-            "Old evidence was not removed; will retry in the next sweep."
+            "Failed to remove old evidence; will retry in the next sweep."
         );
     }
 
@@ -234,7 +234,7 @@ impl HistoryPruner {
         let gate = self.farm.store();
         match gate.run(&self.tasks, "remove-logs", removing).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(error = %error_chain(&error), "Logs were not removed."),
+            Ok(Err(error)) => warn!(error = %error_chain(&error), "Failed to remove logs."),
             Err(error) => warn!(%error, "Logs were not removed."),
         }
     }

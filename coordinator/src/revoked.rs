@@ -47,9 +47,9 @@ pub async fn run(
                 }
                 Ok(Err(error)) => warn!(
                     error = %error_chain(&error),
-                    "Revoked layers could not be marked; will retry."
+                    "Failed to mark revoked layers; will retry."
                 ),
-                Err(fault) => warn!(error = %fault, "Revoked layers could not be marked."),
+                Err(fault) => warn!(error = %fault, "Failed to mark revoked layers."),
             }
         } else {
             drop(view);

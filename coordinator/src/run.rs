@@ -119,7 +119,7 @@ pub enum RunError {
     #[error(transparent)]
     Archive(ArchiveError),
     /// An encryption key or the signing key cannot be used.
-    #[error("load the keys of secrets and signatures")]
+    #[error("load the encryption and signing keys")]
     Secrets(#[source] SecretError),
     /// The store's path, URL or settings cannot be used.
     #[error("use the artifact store")]
@@ -564,7 +564,7 @@ fn peer_routes(
         match authorization {
             Some(authorization) if expected_header.matches(authorization.as_bytes()) => Ok(request),
             _ => Err(tonic::Status::unauthenticated(
-                "this port is for members of the farm",
+                "this port is for members of the farm only",
             )),
         }
     };

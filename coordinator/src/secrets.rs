@@ -235,7 +235,7 @@ impl SecretStore {
         }
         Err(SecretError::Folder {
             path: self.folder.path.clone(),
-            why: "does not respond: check its mount".to_owned(),
+            why: "is not responding: check its mount".to_owned(),
         })
     }
 
@@ -438,7 +438,7 @@ impl SecretStore {
         }
         match view.secret_value(team, name) {
             Some(value) if !self.keys.has(&value.key) => {
-                Some("the member lacks the key that encrypted it; see `oast doctor`")
+                Some("the member does not have the key that encrypted it; see `oast doctor`")
             }
             None if view.has(Feature::ReplicatedSecrets) => {
                 Some("its file is not imported yet; set it again, or see `oast doctor`")

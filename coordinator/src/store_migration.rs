@@ -68,7 +68,7 @@ pub enum MigrationError {
         cause: String,
     },
     /// The account returned other bytes than were written.
-    #[error("the copy of {0} differs from the original, although it was written again")]
+    #[error("the copy of {0} differs from the original, even after it was rewritten")]
     Differs(String),
     /// The phase ended, or this member is no longer the leader.
     #[error("the copy was stopped")]

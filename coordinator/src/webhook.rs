@@ -169,7 +169,7 @@ impl WebhookState {
         let reply = with_timeout(&**clock, left, acting)
             .await
             .unwrap_or_else(|_| {
-                let why = "the farm did not record it in time: redeliver it";
+                let why = "the farm did not record the delivery in time: redeliver it";
                 Err(webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why))
             });
         match meaning {
@@ -208,7 +208,7 @@ fn started_nothing(why: impl Into<String>) -> WebhookReply {
 }
 
 fn busy_reply() -> WebhookReply {
-    let why = "too many deliveries at once: redeliver it";
+    let why = "too many deliveries at once: redeliver this one later";
     webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 

@@ -242,7 +242,7 @@ fn find_and_repair_damage(farm: &Farm, dir: &Path) -> Result<()> {
     let wanted = [
         "is missing",
         "is damaged",
-        "lacks 2 files",
+        "is missing 2 files",
         &named[0],
         &named[1],
     ];

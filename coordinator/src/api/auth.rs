@@ -181,7 +181,8 @@ impl ApiCaller {
         }
         let role = verb.needs().as_str();
         let message = format!(
-            "this run belongs to a deleted team `{team}`: it needs the role {role} for the whole farm"
+            "this run belongs to the deleted team `{team}`: access requires the farm-wide role \
+             {role}"
         );
         Err(status::with_reason(
             Code::PermissionDenied,
@@ -296,7 +297,7 @@ impl ApiService {
         {
             return Ok(());
         }
-        let message = "this token lost a role while the stream was open: repeat the call";
+        let message = "this token lost a role while the stream was open: try again";
         Err(status::with_reason(
             Code::PermissionDenied,
             "DENIED",
@@ -340,12 +341,12 @@ fn requested_consistency(headers: &HeaderMap) -> Result<ReadConsistency, Status>
             Ok(ms) => Ok(ReadConsistency::Stale(Duration::from_millis(ms))),
             Err(_) => Err(status::invalid_field(
                 MAX_STALENESS,
-                "milliseconds or `any`",
+                "expected a number of milliseconds or `any`",
             )),
         },
         Err(_) => Err(status::invalid_field(
             MAX_STALENESS,
-            "milliseconds or `any`",
+            "expected a number of milliseconds or `any`",
         )),
     }
 }
@@ -355,7 +356,12 @@ pub(super) fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Stat
     let Some(header) = headers.get(GRPC_TIMEOUT) else {
         return Ok(None);
     };
-    let wrong = || status::invalid_field(GRPC_TIMEOUT, "up to 8 digits and one of H M S m u n");
+    let wrong = || {
+        status::invalid_field(
+            GRPC_TIMEOUT,
+            "expected up to 8 digits followed by H, M, S, m, u or n",
+        )
+    };
     let text = header.to_str().map_err(|_| wrong())?;
     let (digits, unit) = text
         .split_at_checked(text.len().saturating_sub(1))

@@ -77,7 +77,8 @@ impl Changes for ApiService {
         }
         let slots = self.watches.clone();
         let slot = slots.try_acquire_owned().map_err(|_| {
-            let message = format!("{WATCHES_MAX} watches are open on this member: close some");
+            let message =
+                format!("{WATCHES_MAX} watches are open on this member: close some and try again");
             status::with_reason(Code::ResourceExhausted, "OVERLOADED", message)
         })?;
         // Linearizable, so that a position from any member is known here.
@@ -119,7 +120,7 @@ fn check_resumable(view: &FarmView, from: Seq) -> Result<(), Status> {
         ("ANOTHER_EPOCH", message)
     } else if from > newest {
         let message =
-            format!("position {from} was never reached; the newest is {newest}: list again");
+            format!("position {from} does not exist yet; the newest is {newest}: list again");
         ("FUTURE", message)
     } else if from < oldest {
         let message = format!(

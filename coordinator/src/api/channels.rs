@@ -132,7 +132,10 @@ impl ApiService {
         let (running, _) =
             self.fleets_running(&view, std::slice::from_ref(&version), caller, false);
         if let Some(fleet) = running.iter().find(|fleet| !fleet.instances.is_empty()) {
-            let message = format!("{version} is kept: fleet `{}` runs it", fleet.fleet);
+            let message = format!(
+                "{version} cannot be deleted: fleet `{}` runs it",
+                fleet.fleet
+            );
             return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
@@ -153,7 +156,8 @@ impl ApiService {
             && let Some(fleet) = view.fleets().keys().find(refers)
         {
             let message = format!(
-                "{version} is kept: a scale set of fleet `{fleet}` needs its gallery copy; roll out another version there, or pass --keep-copies"
+                "{version} cannot be deleted: a scale set of fleet `{fleet}` needs its gallery \
+                 copy; roll out another version there, or pass --keep-copies"
             );
             return Err(status::with_reason(
                 Code::FailedPrecondition,

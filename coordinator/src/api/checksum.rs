@@ -27,7 +27,12 @@ impl ApiService {
         let is_vhd = match request.format.as_str() {
             "raw" => false,
             "vhd" => true,
-            _ => return Err(status::invalid_field("format", "one of raw, vhd")),
+            _ => {
+                return Err(status::invalid_field(
+                    "format",
+                    "the format must be raw or vhd",
+                ));
+            }
         };
         let version = caller.name_of_version(image_version);
         if image_version.image.azure.is_some() {
@@ -73,8 +78,9 @@ fn hash_disk(
     let manifest = manifest.map_err(|err| status::internal_error(&err))?;
     let length = manifest.len();
     if is_vhd && (length == 0 || length % vhd::ALIGNMENT != 0) {
-        let message =
-            format!("a VHD must be a whole number of MiB, but the disk has {length} bytes");
+        let message = format!(
+            "the size of a VHD must be a whole number of MiB, but the disk has {length} bytes"
+        );
         return Err(status::with_reason(
             Code::FailedPrecondition,
             "NOT_ALIGNED",
@@ -98,7 +104,7 @@ fn hash_disk(
     }
     // The provenance names this digest, and the two signatures must not disagree.
     if recorded.finalize().as_bytes() != image.disk_digest.as_bytes() {
-        let message = "the stored disk does not have the digest that its bake reported";
+        let message = "the stored disk does not match the digest that its bake reported";
         return Err(status::with_reason(Code::Internal, "INTERNAL", message));
     }
     if is_vhd {

@@ -73,7 +73,7 @@ impl ApiService {
         };
         let scanning = async {
             if !may_scan {
-                let why = "members cannot scan this URL, or the Repository has no `poll`";
+                let why = "members cannot scan this URL, or the Repository does not set `poll`";
                 return Err(GitHostError::permanent(why));
             }
             let ref_reader = RefReader {

@@ -88,7 +88,7 @@ impl ApiService {
             Some(observation) => return Ok(observation),
             None => "no worker with access to its provider is connected".to_owned(),
         };
-        let message = format!("the instances of fleet `{name}` are not observed: {why}");
+        let message = format!("the state of the instances in fleet `{name}` is unknown: {why}");
         Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
     }
 }
@@ -99,7 +99,8 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
     let message = match target.or(fleet.good.as_ref()) {
         None => {
             format!(
-                "fleet `{name}` does not run a version yet: roll out one whose pipeline has `app`"
+                "fleet `{name}` does not run a version yet: roll out one whose pipeline defines \
+                 `app`"
             )
         }
         Some(version) if is_windows(view, version) => format!(

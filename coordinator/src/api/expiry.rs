@@ -24,7 +24,10 @@ impl ApiService {
     ) -> Result<v1::Expiry, Status> {
         let name = optional_name::<ImageName>("image", &request.image)?;
         if name.is_none() && request.keep > 0 {
-            return Err(status::invalid_field("keep", "name the image to preview"));
+            return Err(status::invalid_field(
+                "keep",
+                "specify the image to preview",
+            ));
         }
         let view = self.farm.read().await?;
         sharing::refuse_guest(&view, &request.image, caller)?;

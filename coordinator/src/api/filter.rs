@@ -68,7 +68,7 @@ impl RunFilter {
         let hex = request.commit.bytes().all(|b| b.is_ascii_hexdigit());
         let short = !request.commit.is_empty() && request.commit.len() < COMMIT_MIN;
         if !hex || short {
-            let message = format!("at least {COMMIT_MIN} hex digits");
+            let message = format!("a commit ID must have at least {COMMIT_MIN} hex digits");
             return Err(status::invalid_field("commit", message));
         }
         let known_phases = RUN_PHASES.map(convert::run_phase);
@@ -248,7 +248,7 @@ fn optional_timestamp(ms: u64) -> Option<Timestamp> {
 /// Validates a filter string.
 pub(super) fn validate_filter_text(field: &str, text: &str) -> Result<String, Status> {
     if text.len() > TEXT_MAX {
-        let message = format!("at most {TEXT_MAX} bytes");
+        let message = format!("a filter can have at most {TEXT_MAX} bytes");
         return Err(status::invalid_field(field, message));
     }
     Ok(text.to_owned())

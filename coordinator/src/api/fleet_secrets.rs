@@ -46,7 +46,8 @@ impl ApiService {
             || request.pipelines.is_some()
             || request.pull_requests.is_some()
         {
-            let why = "no step receives a fleet's secret, so it has no branches or pipelines";
+            let why = "a fleet's secret is never passed to steps, so it cannot be limited to \
+                branches or pipelines";
             return Err(status::invalid_field("fleet", why));
         }
         let scope = SecretScope::Fleet(team, fleet.clone());
@@ -118,7 +119,8 @@ impl ApiService {
             set_by: record.set_by.clone(),
             problem: match self.secrets.can_open(view, &id) {
                 true => String::new(),
-                false => "the member lacks the key that encrypted it; see `oast doctor`".to_owned(),
+                false => "the member does not have the key that encrypted it; see `oast doctor`"
+                    .to_owned(),
             },
             ..v1::Secret::default()
         }
@@ -130,7 +132,7 @@ fn named_fleet(team: &str, fleet: &str) -> Result<FleetName, Status> {
         "" => parse_required_field("fleet", fleet),
         _ => Err(status::invalid_field(
             "team",
-            "leave it empty for a fleet's secret",
+            "leave this field empty for a fleet's secret",
         )),
     }
 }

@@ -23,12 +23,12 @@ const HAND_OVER: Duration = Duration::from_secs(5);
 /// Validates the address list before contacting other members.
 pub(super) fn check_addresses(addresses: &[String]) -> Result<(), Status> {
     if addresses.is_empty() || addresses.len() > ADDRESSES_MAX {
-        let message = format!("name 1 to {ADDRESSES_MAX} addresses");
+        let message = format!("specify 1 to {ADDRESSES_MAX} addresses");
         return Err(status::invalid_field("addresses", message));
     }
     for address in addresses {
         if !is_address(address) {
-            let message = format!("`{address}` is not a host:port");
+            let message = format!("`{address}` is not a host:port address");
             return Err(status::invalid_field("addresses", message));
         }
     }
@@ -74,7 +74,7 @@ impl ApiService {
         change: MembershipChange,
     ) -> Result<Vec<u64>, Status> {
         if request_id.is_empty() || request_id.len() > REQUEST_ID_MAX {
-            let message = format!("it must have 1 to {REQUEST_ID_MAX} characters");
+            let message = format!("a request ID must have 1 to {REQUEST_ID_MAX} characters");
             return Err(status::invalid_field("request_id", message));
         }
         tracing::info!(principal = %caller.principal.name, request_id, ?change, "An administrator is changing the membership.");

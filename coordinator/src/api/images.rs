@@ -292,14 +292,15 @@ impl Images for ApiService {
                 return Ok(Response::new(self.document(key.into_bytes())));
             }
             _ => {
-                let expected_values = "one of cyclonedx, spdx, provenance, scan, key";
+                let expected_values =
+                    "the document must be cyclonedx, spdx, provenance, scan or key";
                 return Err(status::invalid_field("document", expected_values));
             }
         };
         let Some(blob) = blob else {
             let message = match params.document.as_str() {
                 "scan" => format!(
-                    "{} has not been scanned: its pipeline has no `scan` among its tests",
+                    "{} has not been scanned: its pipeline has no `scan` test",
                     params.version
                 ),
                 document => format!(
@@ -372,8 +373,9 @@ impl Images for ApiService {
                 (v1::ExportHeader { size: raw, digest }, None)
             }
             "vhd" if raw == 0 || raw % vhd::ALIGNMENT != 0 => {
-                let message =
-                    format!("a VHD must be a whole number of MiB, but the disk has {raw} bytes");
+                let message = format!(
+                    "the size of a VHD must be a whole number of MiB, but the disk has {raw} bytes"
+                );
                 return Err(status::with_reason(
                     Code::FailedPrecondition,
                     "NOT_ALIGNED",
@@ -386,7 +388,12 @@ impl Images for ApiService {
                 let digest = String::new();
                 (v1::ExportHeader { size, digest }, Some(footer))
             }
-            _ => return Err(status::invalid_field("format", "one of raw, vhd")),
+            _ => {
+                return Err(status::invalid_field(
+                    "format",
+                    "the format must be raw or vhd",
+                ));
+            }
         };
         let api = self.clone();
         Ok(Response::new(self.stream_to(

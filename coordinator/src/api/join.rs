@@ -28,7 +28,7 @@ impl WorkerTokens for ApiService {
         caller.may(AccessVerb::Manage, None)?;
         let Some(identity) = &self.identity else {
             let message = "this farm runs without TLS, on one machine: its workers share a token \
-                 and need no certificates; `oast operator pki init` sets up a farm with TLS";
+                 and need no certificates; to set up a farm with TLS, run `oast operator pki init`";
             return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "NO_TLS",

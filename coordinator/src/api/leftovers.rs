@@ -50,7 +50,7 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
     let azure = fleet.spec.azure.as_ref();
     if azure.is_some_and(|azure| azure.adopt) {
         left.push(
-            "Its adopted scale sets stay and keep running: `oast fleet disown` removes Oast's tags."
+            "Its adopted scale sets keep running: to remove Oast's tags, run `oast fleet disown`."
                 .to_owned(),
         );
         left.extend(fleet.good.iter().map(|good| {
@@ -65,7 +65,7 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
     }
     if !deletes_sets {
         left.push(
-            "Its empty scale sets stay: Oast deletes them from cluster version 4 onward."
+            "Its empty scale sets remain: Oast deletes them only at cluster version 4 or later."
                 .to_owned(),
         );
     }
@@ -74,12 +74,12 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
         .flat_map(|azure| &azure.options.data_disks);
     if disks.any(DataDiskOptions::is_persistent) {
         left.push(
-            "Its data disks with `deleteOption: Detach` stay: delete them with `az disk delete`."
+            "Its data disks with `deleteOption: Detach` remain: delete them with `az disk delete`."
                 .to_owned(),
         );
     }
     left.push(format!(
-        "The versions of image {} stay: `oast image delete` deletes them.",
+        "The versions of image {} remain: delete them with `oast image delete`.",
         fleet.spec.channel.image
     ));
     left
@@ -90,15 +90,17 @@ pub(super) fn of_release(view: &Ledger, kind: RetainedKind) -> Vec<String> {
     let mut left = Vec::new();
     match kind {
         RetainedKind::Repository => {}
-        RetainedKind::Fleet => left.push("Any scale sets and data disks stay at the provider."),
+        RetainedKind::Fleet => left.push("Any scale sets and data disks remain at the provider."),
         RetainedKind::Image => {
             if !view.has(Feature::VersionExpiry) {
                 left.push(
-                    "Any gallery copies stay: Oast deletes them from cluster version 4 onward.",
+                    "Any gallery copies remain: Oast deletes them only at cluster version 4 or \
+                     later.",
                 );
             }
             left.push(
-                "Its files stay in the store until they are collected; see `oast operator store collect`.",
+                "Its files remain in the store until they are garbage-collected; see `oast \
+                 operator store collect`.",
             );
         }
     }
@@ -150,8 +152,8 @@ mod tests {
         let says = |fleet: &FleetRecord, deletes_sets: bool, part: &str| {
             of_fleet(fleet, deletes_sets).concat().contains(part)
         };
-        assert!(says(&fleet, true, "image web stay"));
-        assert!(!says(&fleet, true, "scale sets") && says(&fleet, false, "scale sets stay"));
+        assert!(says(&fleet, true, "image web remain"));
+        assert!(!says(&fleet, true, "scale sets") && says(&fleet, false, "scale sets remain"));
 
         let azure = json!({"size": "Standard_D2s_v5", "subnet": "/subnets/a"});
         let azure = fleet

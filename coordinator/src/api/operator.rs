@@ -79,7 +79,7 @@ impl Operator for ApiService {
             _ => {
                 return Err(status::invalid_field(
                     "role",
-                    "one of viewer, operator, admin",
+                    "the role must be viewer, operator or admin",
                 ));
             }
         };
@@ -700,7 +700,8 @@ fn token_user(user: String, groups: Vec<String>) -> Result<Option<UserIdentity>,
         |name: &String| (1..=NAME_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     if !fits(&user) || groups.len() > GROUPS_MAX || !groups.iter().all(fits) {
         let message = format!(
-            "a user's name can have at most {NAME_MAX} characters, and a user at most {GROUPS_MAX} groups"
+            "a user's name can have at most {NAME_MAX} characters, and a user can belong to at \
+             most {GROUPS_MAX} groups"
         );
         return Err(status::invalid_field("user", message));
     }
@@ -714,7 +715,10 @@ fn check_hash(field: &str, hash: &str) -> Result<(), Status> {
     let hex = hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     match hash.len() == 64 && hex {
         true => Ok(()),
-        false => Err(status::invalid_field(field, "it must have 64 hex digits")),
+        false => Err(status::invalid_field(
+            field,
+            "the value must have 64 hex digits",
+        )),
     }
 }
 

@@ -75,14 +75,15 @@ fn decode_page_token<T: DeserializeOwned>(
     if token.is_empty() {
         return Ok(None);
     }
-    let wrong = || status::invalid_field("page_token", "it was not issued by this farm");
+    let wrong =
+        || status::invalid_field("page_token", "the page token was not issued by this farm");
     if token.len() > TOKEN_MAX {
         return Err(wrong());
     }
     let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| wrong())?;
     let (of, last): (ListFilter, T) = codec::decode(&bytes).map_err(|_| wrong())?;
     if of != filter {
-        let message = "it belongs to another list: use the same filters for every page";
+        let message = "the page token belongs to another list: use the same filters for every page";
         return Err(status::invalid_field("page_token", message));
     }
     Ok(Some(last))

@@ -183,7 +183,7 @@ fn settings_delay_note(
     Some(
         match view.declared_request(changed.as_ref().unwrap_or(stored), "") {
             Err(rejection) if !hold => {
-                format!("Fleet {name} does not run its declared settings: {rejection}")
+                format!("Fleet {name} is not running its declared settings: {rejection}")
             }
             Err(_) => format!("The settings of fleet {name} are held until its next version."),
             Ok(_) => format!(

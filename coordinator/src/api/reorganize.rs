@@ -104,8 +104,9 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let mut kinds = MOVABLE.into_iter();
         let kind = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(&request.kind));
-        let kind =
-            kind.ok_or_else(|| status::invalid_field("kind", "one of Repository, Image, Fleet"))?;
+        let kind = kind.ok_or_else(|| {
+            status::invalid_field("kind", "the kind must be Repository, Image or Fleet")
+        })?;
         scoped::check_scoped(&request.name)
             .map_err(|why| status::invalid_field("name", why.to_string()))?;
         let to = parse_required_field("to_team", &request.to_team)?;
@@ -166,6 +167,6 @@ pub(super) fn follow_in_file(
     let current = caller.present_name(view, team.as_str())?;
     let former = std::mem::replace(team, current.clone());
     Some(format!(
-        "Team {former} is now called {current}: write `team: {current}`."
+        "Team {former} is now called {current}: use `team: {current}`."
     ))
 }

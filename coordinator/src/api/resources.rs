@@ -537,8 +537,8 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));
     let lenient = lenient.map(|fleet| {
         format!(
-            "The requester of a rollout of fleet {} may approve it, because its last pipeline \
-             allows that. This stops with the pipeline's next run, unless you set \
+            "Requesters can approve their own rollouts to fleet {}, because its last pipeline \
+             allows it. This ends with the pipeline's next run unless you set \
              `allowRequester: true`.",
             fleet.spec.name
         )
@@ -551,7 +551,8 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
         let (name, team) = (&desired_resource.name, &desired_resource.team);
         format!(
             "The VMs of fleet {name} run tasks for all teams, and the operators of team {team} \
-             choose their image. To limit them: oast operator worker reserve {name} {team}"
+             choose their image. To reserve them for that team: oast operator worker reserve \
+             {name} {team}"
         )
     });
     let after = desired_resource
@@ -561,8 +562,8 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let missing = after.filter(|_| view.preceding_fleet(desired_resource).is_none());
     let missing = missing.map(|after| {
         format!(
-            "Fleet {} accepts no new version until its team has the fleet {}, which is listed in \
-             `after`.",
+            "Fleet {} accepts no new version until fleet {}, which is listed in `after`, exists \
+             in the same team.",
             desired_resource.name, after.fleet
         )
     });
@@ -600,7 +601,7 @@ fn command_note(view: &Ledger, desired_spec: &resource::FleetSpec) -> Option<Str
     let fleet = view.fleets().get(&desired_spec.name)?;
     let problem = view.missing_command(desired_spec, &fleet.target.as_ref()?.version)?;
     Some(format!(
-        "{problem}. The fleet accepts no new version without that command."
+        "{problem}. The fleet will reject new versions that do not define that command."
     ))
 }
 
@@ -617,7 +618,7 @@ fn source_notes(view: &Ledger, fleet: &resource::FleetSpec) -> Vec<String> {
             None => "the first repository that publishes".to_owned(),
         };
         return vec![format!(
-            "Fleet {name} accepts only commits of {accepted} image {image}. To change this, set \
+            "Fleet {name} accepts only commits from {accepted} image {image}. To change this, set \
              `sources.repositories`."
         )];
     }
@@ -641,7 +642,8 @@ pub(super) fn follower_warnings(view: &Ledger, caller: &ApiCaller, name: &str) -
     };
     let warnings = view.following_fleets(&key).into_iter().map(|fleet| {
         format!(
-            "fleet `{}` accepts no new version, because its `after` names fleet `{key}`: change its policy, or create that fleet again",
+            "fleet `{}` accepts no new version, because its `after` refers to fleet `{key}`: \
+             change its policy, or create that fleet again",
             fleet.spec.name
         )
     });
@@ -731,7 +733,8 @@ pub(super) fn read_kind(text: &str) -> Result<ResourceKind, Status> {
     let resource_kind = kinds
         .into_iter()
         .find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-    resource_kind.ok_or_else(|| status::invalid_field("kind", "one of Fleet, Repository, Team"))
+    resource_kind
+        .ok_or_else(|| status::invalid_field("kind", "the kind must be Fleet, Repository or Team"))
 }
 
 fn find_stored_resource(

@@ -88,7 +88,9 @@ fn resolve_layer_digest(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         return Ok(layer);
     }
     if text.len() < PREFIX_MIN || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        let why = format!("a layer's key or address, or at least {PREFIX_MIN} characters of it");
+        let why = format!(
+            "specify a layer's key or address, or at least its first {PREFIX_MIN} characters"
+        );
         return Err(status::invalid_field("layer", why));
     }
     let layer_digests = ledger.layers().iter();

@@ -34,7 +34,8 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let rollout = parse_required_field("rollout", &request.rollout)?;
         let Some(what) = RolloutControl::read(&request.what) else {
-            let expected_values = "one of pause, resume, promote, promote_all, approve, skip_hook";
+            let expected_values =
+                "expected one of pause, resume, promote, promote_all, approve, skip_hook";
             return Err(status::invalid_field("what", expected_values));
         };
         let reason = validate_reason(request.reason)?;
@@ -129,7 +130,7 @@ impl ApiService {
         let observation = observation
             .filter(|observation| observation.error.is_none())
             .ok_or_else(|| {
-                let message = format!("the instances of fleet `{name}` are not being observed");
+                let message = format!("the state of the instances in fleet `{name}` is unknown");
                 status::with_reason(Code::Unavailable, "NOT_OBSERVED", message)
             })?;
         let now = self.farm.clock().wall();
@@ -251,7 +252,8 @@ fn start_blocker(
     if fleet.barred.contains(version) && !again {
         let by = before.map_or_else(|| "ROLLOUT".to_owned(), |before| before.to_string());
         return format!(
-            "{version} was rolled back in this fleet: `oast rollout retry {by}` tries it again"
+            "{version} was rolled back in this fleet: to try it again, run `oast rollout retry \
+             {by}`"
         );
     }
     if let Some(open) = &fleet.active {

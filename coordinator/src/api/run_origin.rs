@@ -55,7 +55,8 @@ fn of_branch(view: &Ledger, spec: &RepositorySpec, branch: &str) -> Result<RunOr
     let name = &spec.name;
     let Some(ref_state) = view.refs().get(&(name.clone(), branch.to_owned())) else {
         let message = format!(
-            "branch `{branch}` of repository `{name}` was deleted or never seen: push to it or wait for the next poll"
+            "branch `{branch}` of repository `{name}` was deleted or has not been seen yet: push \
+             to it or wait for the next poll"
         );
         return Err(status::with_reason(
             Code::FailedPrecondition,

@@ -85,7 +85,7 @@ pub(super) fn refuse_guest(view: &Ledger, text: &str, caller: &ApiCaller) -> Res
     };
     caller.aim_at("image", &image.name, &image.team);
     let message = format!(
-        "image `{}` is shared read-only: other teams can list, inspect and export it, and name it \
+        "image `{}` is shared read-only: other teams can list, inspect and export it, and use it \
          in `from` and `copy`; for anything else, contact team `{}`",
         image.shared_name(),
         image.team
@@ -178,7 +178,7 @@ fn find_own<'l>(
 
 fn requested_change(request: &v1::ShareImageRequest) -> Result<AudienceChange, Status> {
     if request.teams.len() > TEAMS_MAX {
-        let message = format!("name at most {TEAMS_MAX} teams, or share with all");
+        let message = format!("specify at most {TEAMS_MAX} teams, or share with all teams");
         return Err(status::invalid_field("teams", message));
     }
     let teams = request
@@ -192,7 +192,10 @@ fn requested_change(request: &v1::ShareImageRequest) -> Result<AudienceChange, S
     };
     match (request.withdraw, audience.is_empty()) {
         (false, false) => Ok(AudienceChange::Grant(audience)),
-        (false, true) => Err(status::invalid_field("teams", "name a team, or set `all`")),
+        (false, true) => Err(status::invalid_field(
+            "teams",
+            "specify a team, or set `all`",
+        )),
         (true, false) => Ok(AudienceChange::Withdraw(audience)),
         (true, true) => Ok(AudienceChange::Clear),
     }

@@ -142,7 +142,8 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
             .or_else(|| steps.iter().position(|step| undone(&step.phase)))
             .ok_or_else(|| {
                 wrong(format!(
-                    "every step of run {} has finished; name the step before which to open the shell: 1 to {}",
+                    "every step of run {} has finished; specify the step before which to open the \
+                     shell: 1 to {}",
                     run.id,
                     steps.len().saturating_sub(1)
                 ))
@@ -158,17 +159,17 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
         let most = steps.len().saturating_sub(1);
         return Err(status::invalid_field(
             "step",
-            format!("the bake has steps 1 to {most}"),
+            format!("the bake has only steps 1 to {most}"),
         ));
     };
     if below.stage != step.stage {
         return Err(wrong(format!(
-            "step {place} is a base, so a shell cannot open before it; name a later step"
+            "step {place} is a base, so a shell cannot open before it; choose a later step"
         )));
     }
     let StepPhase::Done { layer, .. } = &below.phase else {
         return Err(wrong(format!(
-            "step {} has not finished, so there is no state after it",
+            "step {} has not finished, so a shell cannot open after it",
             place - 1
         )));
     };

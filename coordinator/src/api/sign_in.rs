@@ -162,8 +162,8 @@ impl ApiService {
     ) -> Result<v1::BeginSignInResponse, Status> {
         let target = LoopbackTarget::new(request.port, &request.state);
         let Some(target) = target.filter(|_| loopback::is_value(&request.challenge)) else {
-            let form =
-                "a port of 1024 or higher, and a state and challenge of 32 bytes in base64url";
+            let form = "the port must be 1024 or higher, and the state and challenge must each be \
+                32 bytes in base64url";
             return Err(status::invalid_field("browser", form));
         };
         // The provider accepts only registered URIs, so the caller's word is enough.

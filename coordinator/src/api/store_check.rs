@@ -168,7 +168,7 @@ fn store_check_finding(user: &StoreUser, faults: &ObjectFaults) -> StoreCheckFin
             format!("{REPAIR}, or push a clone to a new hosted repository")
         }
         StoreUser::LfsObject { .. } => {
-            format!("{REPAIR}, or `git lfs push --all` in a clone that has the object")
+            format!("{REPAIR}, or run `git lfs push --all` in a clone that has the object")
         }
         StoreUser::Run(run) => format!("run `oast run cancel {run}`, and start it again"),
         StoreUser::Layer(_) => {

@@ -528,7 +528,8 @@ fn rejected_submission(request_id: String, status: &Status) -> v1::Submitted {
 
 fn check_batch_size(count: usize) -> Result<(), Status> {
     if count > SUBMISSIONS_MAX {
-        let message = format!("at most {SUBMISSIONS_MAX} are allowed at once, found {count}");
+        let message =
+            format!("at most {SUBMISSIONS_MAX} submissions are allowed at once, found {count}");
         return Err(status::invalid_field("submissions", message));
     }
     Ok(())
@@ -536,19 +537,21 @@ fn check_batch_size(count: usize) -> Result<(), Status> {
 
 fn check_submission_size(request: &v1::SubmitRunRequest) -> Result<(), Status> {
     if request.branch.len() > BRANCH_BYTES_MAX || request.branch.chars().any(char::is_control) {
-        let message =
-            format!("a branch can have at most {BRANCH_BYTES_MAX} bytes, all of them printable");
+        let message = format!(
+            "a branch name can have at most {BRANCH_BYTES_MAX} bytes and must be printable"
+        );
         return Err(status::invalid_field("branch", message));
     }
     let hex = request.commit.bytes().all(|b| b.is_ascii_hexdigit());
     if request.commit.len() > COMMIT_MAX || !hex {
-        let message = format!("a commit can have at most {COMMIT_MAX} hex digits");
+        let message = format!("a commit ID can have at most {COMMIT_MAX} hex digits");
         return Err(status::invalid_field("commit", message));
     }
     let bytes: usize = request.inputs.iter().map(|(k, v)| k.len() + v.len()).sum();
     if request.inputs.len() > INPUTS_MAX || bytes > INPUTS_BYTES {
         let message = format!(
-            "at most {INPUTS_MAX} inputs with {INPUTS_BYTES} bytes in total are allowed, found {} with {bytes}",
+            "at most {INPUTS_MAX} inputs totaling {INPUTS_BYTES} bytes are allowed, found {} \
+             totaling {bytes} bytes",
             request.inputs.len()
         );
         return Err(status::invalid_field("inputs", message));

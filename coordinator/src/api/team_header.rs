@@ -27,7 +27,7 @@ impl TeamHeader {
     pub(super) fn read(headers: &HeaderMap) -> Result<TeamHeader, Status> {
         let team = |header: &'static str| {
             let parse = |value| std::str::from_utf8(value).ok()?.parse().ok();
-            let invalid = || status::invalid_field(header, "it must be a team's name");
+            let invalid = || status::invalid_field(header, "the value must be a team name");
             let value = headers.get(header);
             value.map(|value| parse(value.as_bytes()).ok_or_else(invalid))
         };

@@ -92,7 +92,8 @@ pub(super) fn check_version(view: &Ledger, command: &Command) -> Result<(), Stat
         return Ok(());
     }
     let message = format!(
-        "this needs cluster version {needed}, and the farm has {actual}: see `oast operator version show`"
+        "this needs cluster version {needed}, but the farm is at {actual}: see `oast operator \
+         version show`"
     );
     Err(status::with_reason(
         Code::FailedPrecondition,
@@ -115,7 +116,7 @@ fn read_member(request: &v1::ChangeTeamMemberRequest) -> Result<MemberName, Stat
         ("", group) if !group.is_empty() && fits(group) => Ok(MemberName::Group(group.to_owned())),
         _ => Err(status::invalid_field(
             "user",
-            format!("name one user or one group, in at most {NAME_MAX} bytes"),
+            format!("specify one user or one group, with a name of at most {NAME_MAX} bytes"),
         )),
     }
 }

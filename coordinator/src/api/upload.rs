@@ -142,12 +142,12 @@ impl ApiService {
                     let Some(file) = &mut open else {
                         return Err(status::invalid_field(
                             "chunk",
-                            "it does not belong to a file",
+                            "the chunk does not belong to a file",
                         ));
                     };
                     file.append_chunk(&chunk).await?;
                 }
-                None => return Err(status::invalid_field("message", "it is empty")),
+                None => return Err(status::invalid_field("message", "the message is empty")),
             }
         }
         finish_open_file(open, &mut files).await?;

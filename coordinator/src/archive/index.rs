@@ -361,7 +361,7 @@ impl Drop for ArchiveIndex {
                 .map_err(ArchiveError::Folder)
         });
         if let Err(error) = closed {
-            tracing::warn!(%error, "The index of finished runs could not be closed.");
+            tracing::warn!(%error, "Failed to close the index of finished runs.");
         }
     }
 }

@@ -56,7 +56,7 @@ impl CacheCall {
         }
         let address = request.address.parse::<SocketAddr>();
         let mut address =
-            address.map_err(|_| status::invalid_field("address", "it must be IP:PORT"))?;
+            address.map_err(|_| status::invalid_field("address", "the address must be IP:PORT"))?;
         if let Some(from) = from.filter(|_| address.ip().is_unspecified()) {
             address.set_ip(from.to_canonical());
         }
@@ -68,20 +68,21 @@ impl CacheCall {
         if is_link_local {
             return Err(status::invalid_field(
                 "address",
-                "it must not be link-local",
+                "the address must not be link-local",
             ));
         }
         let chunks = |field: &'static str, bytes: &[u8]| {
             let chunks = unpack_digests(bytes).filter(|chunks| chunks.len() <= CALL_CHUNKS_MAX);
-            let rule = || format!("at most {CALL_CHUNKS_MAX} digests of 32 bytes");
+            let rule = || format!("expected at most {CALL_CHUNKS_MAX} digests of 32 bytes each");
             chunks.ok_or_else(|| status::invalid_field(field, rule()))
         };
         let secret = CacheSecret::from_bytes(&request.secret);
         Ok(CacheCall {
             group: CacheGroup { region, teams },
             address,
-            secret: secret
-                .ok_or_else(|| status::invalid_field("secret", "it must have 32 bytes"))?,
+            secret: secret.ok_or_else(|| {
+                status::invalid_field("secret", "the value must be 32 bytes long")
+            })?,
             wanted: chunks("wanted", &request.wanted)?,
             held: chunks("held", &request.held)?,
             ends_list: request.ends_list,

@@ -122,7 +122,8 @@ pub fn create(
         }
     }
     Err(FarmBackupError::Refused(format!(
-        "files vanished from the farm's store during each of {ROUNDS_MAX} attempts: run `oast operator store check`, and back up again when no collection is running"
+        "files disappeared from the farm's store during each of {ROUNDS_MAX} attempts: run `oast \
+         operator store check`, and back up again when garbage collection is not running"
     )))
 }
 

@@ -169,11 +169,13 @@ impl BackupDirectory {
         match directory.label()? {
             Some(_) => Ok(directory),
             None if !directory.root.exists() => Err(FarmBackupError::Refused(format!(
-                "{} does not exist: name the directory that was given to `oast operator backup create`",
+                "{} does not exist: specify the directory that was passed to `oast operator \
+                 backup create`",
                 directory.root.display()
             ))),
             None => Err(FarmBackupError::Refused(format!(
-                "{} has no file {LABEL}: name the directory that was given to `oast operator backup create`",
+                "{} has no file {LABEL}: specify the directory that was passed to `oast operator \
+                 backup create`",
                 directory.root.display()
             ))),
         }
@@ -187,7 +189,8 @@ impl BackupDirectory {
         let label: DirectoryLabel = parse_json(&path, text.as_bytes())?;
         if label.format > FORMAT {
             return Err(FarmBackupError::Refused(format!(
-                "{} has format {}, and this binary reads up to {FORMAT}: use a newer `oast`",
+                "{} has format {}, but this binary only supports formats up to {FORMAT}: use a \
+                 newer `oast`",
                 self.root.display(),
                 label.format
             )));
@@ -214,7 +217,8 @@ impl BackupDirectory {
             FarmBackupError::Refused(match id {
                 Some(id) => format!("{root} has no backup {id}: see `oast operator backup list`"),
                 None => format!(
-                    "{root} has no finished backup: run `oast operator backup create` again, which continues an interrupted one"
+                    "{root} has no finished backup: run `oast operator backup create` again to \
+                     resume an interrupted one"
                 ),
             })
         })
@@ -295,7 +299,7 @@ impl WritableBackups {
         entries.retain(|path| !BEFORE_LABEL.iter().any(|name| path.ends_with(name)));
         if let (None, Some(other)) = (directory.label()?, entries.first()) {
             return Err(FarmBackupError::Refused(format!(
-                "{} is not part of a backup: name an empty or new directory",
+                "{} is not part of a backup: specify an empty or new directory",
                 other.display()
             )));
         }
@@ -334,7 +338,8 @@ impl WritableBackups {
             Some(found) if found == own => {}
             Some(found) => {
                 return Err(FarmBackupError::Refused(format!(
-                    "{} has backups of farm {} with store {}, and this is farm {farm} with store {store_id}: name another directory",
+                    "{} has backups of farm {} with store {}, but this is farm {farm} with store \
+                     {store_id}: choose another directory",
                     root.display(),
                     found.farm,
                     found.store_id

@@ -49,7 +49,7 @@ pub enum FarmBackupError {
         problem: String,
     },
     /// A restore needs files that the backup or its account lacks.
-    #[error("the backup lacks {} files", .0.len())]
+    #[error("the backup is missing {} files", .0.len())]
     Incomplete(Vec<BackupGap>),
     /// The request does not fit the backup or its target. The text names cause and fix.
     #[error("{0}")]

@@ -429,7 +429,8 @@ fn own_id(
         let internal = config.tls.as_ref().map(|tls| tls.listen.port());
         return match (configured_address.filter(is_api), internal) {
             (Some(address), Some(port)) if port != config.listen.port() => Err(Refused(format!(
-                "{address} has the port of this member's API: list the members with their internal ports, here {port}"
+                "{address} uses this member's API port: list the members with their internal \
+                 ports (this member's is {port})"
             ))),
             _ => Ok(config.member),
         };
@@ -441,10 +442,12 @@ fn own_id(
         let own = config.advertise.as_deref().unwrap_or("HOST:PORT");
         Refused(match members.is_empty() {
             true => format!(
-                "the configuration has `join`, so it does not list the members: pass --members, with this member's `advertise` among them, as in --members 1={own}"
+                "the configuration uses `join`, so it does not list the members: pass --members \
+                 and include this member's `advertise` address, as in --members 1={own}"
             ),
             false => format!(
-                "--members lacks this member's `advertise`, {own}: list the members' internal addresses, not those of their API"
+                "--members does not include this member's `advertise` address, {own}: list the \
+                 members' internal addresses, not their API addresses"
             ),
         })
     })

@@ -174,7 +174,8 @@ impl MemberSource {
         backups.prune(config.keep, &summary.id)?;
         if let Some(gap) = made.gaps.first() {
             return Err(FarmBackupError::Refused(format!(
-                "backup {} lacks {} files, the first because {gap}: run `oast operator store check`",
+                "backup {} is missing {} files, the first because {gap}: run `oast operator store \
+                 check`",
                 summary.id, summary.gaps
             )));
         }

@@ -226,7 +226,10 @@ impl BackupService {
     ) -> Result<Vec<StoreObject>, Status> {
         let object = StoreObject::from_name(name);
         let object = object.ok_or_else(|| {
-            status::invalid_field("name", "it does not name a chunk or manifest".to_owned())
+            status::invalid_field(
+                "name",
+                "the name does not refer to a chunk or manifest".to_owned(),
+            )
         })?;
         let gate = self.farm.store();
         gate.require_room()?;
@@ -235,7 +238,7 @@ impl BackupService {
         let putting = move || {
             let verified = object.verify(&file);
             verified.map_err(|why| {
-                status::invalid_field("data", format!("it is not {object}: {why}"))
+                status::invalid_field("data", format!("the data does not match {object}: {why}"))
             })?;
             let put = repair::put_back(&*store.backend(), object, file);
             put.map_err(|err| store_status(&err))
@@ -361,7 +364,7 @@ impl BackupService {
 /// Why the ledger does not yet hold everything that is outside the store and the repositories.
 pub(super) fn why_not_ready(ledger: &Ledger) -> Option<&'static str> {
     if ledger.keyring().private_key.is_none() {
-        return Some("the signing key and the secrets are not imported into the ledger");
+        return Some("the signing key and the secrets have not been imported into the ledger");
     }
     let is_recorded = ledger.farm().store.is_some();
     (!is_recorded).then_some("the ledger has not recorded the store's identity")

@@ -362,7 +362,7 @@ fn a_directory_serves_one_writer_and_one_store_and_must_begin_empty() {
     assert!(refusal(&own).contains("is writing a backup"));
     drop(held);
     farm.state().index.store_id = "other".to_owned();
-    assert!(refusal(&own).contains("name another directory"));
+    assert!(refusal(&own).contains("choose another directory"));
     assert!(refusal(dir.path()).contains("is not part of a backup"));
     assert!(refusal(&dir.path().join("unmounted/backup")).contains("create the backup directory"));
 }

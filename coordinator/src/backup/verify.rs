@@ -40,7 +40,8 @@ impl OpenedBackup {
         if summary != BackupSummary::of(&state, &index, summary.index_checksum()) {
             return Err(FarmBackupError::Damaged {
                 path: directory.summary_path(&id),
-                problem: "it does not describe the snapshot and index beside it".to_owned(),
+                problem: "it does not match the snapshot and index in the same directory"
+                    .to_owned(),
             });
         }
         Ok(OpenedBackup {
@@ -130,7 +131,8 @@ pub fn require_key(summary: &BackupSummary, keys: &SealingKeys) -> Result<(), Fa
     match keys.has(id) {
         true => Ok(()),
         false => Err(FarmBackupError::Refused(format!(
-            "the backup needs the encryption key {id}, and the given key is {}: use the farm's `secrets_key_file` or, if it had none, its `peer_token_file`",
+            "the backup needs the encryption key {id}, but the given key is {}: use the farm's \
+             `secrets_key_file` or, if it had none, its `peer_token_file`",
             keys.preferred()
         ))),
     }

@@ -78,11 +78,12 @@ impl Validate for NotificationsConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
         let is_destination = |text: &str| text.parse::<ProxyDestination>().is_ok();
         for text in &self.allow {
-            let problem = format!("`{text}` is not a host:port");
+            let problem = format!("`{text}` is not a host:port address");
             problems.require(is_destination(text), "notifications.allow", problem);
         }
         for text in &self.deny {
-            let problem = format!("`{text}` is not an address or a block such as 10.0.0.0/8");
+            let problem =
+                format!("`{text}` is not an IP address or a CIDR block such as 10.0.0.0/8");
             problems.require(
                 text.parse::<CidrBlock>().is_ok(),
                 "notifications.deny",
@@ -95,12 +96,12 @@ impl Validate for NotificationsConfig {
         problems.require(
             is_destination(&mail.server),
             "notifications.mail.server",
-            "must be a host:port such as smtp.example.com:587",
+            "must be a host:port address such as smtp.example.com:587",
         );
         problems.require(
             is_mail_address(&mail.from),
             "notifications.mail.from",
-            "must be one address such as oast@example.com",
+            "must be a single address such as oast@example.com",
         );
         problems.require(
             mail.user.is_some() == mail.password_file.is_some(),

@@ -101,7 +101,8 @@ impl<'a> ExportSession<'a> {
             let Some((change, at)) = change else {
                 warn!(
                     position = self.export.progress.changes.as_u64(),
-                    "This member may lack earlier phases of runs, rollouts and fleets; exporting their current ones."
+                    "This member may be missing earlier phases of runs, rollouts and fleets; \
+                     exporting their current phases."
                 );
                 self.export.progress.gaps += 1;
                 continue;
@@ -170,7 +171,7 @@ impl<'a> ExportSession<'a> {
             let error = status.message();
             warn!(
                 run = run.id,
-                error, "A log cannot be read; exporting its run without the rest of it."
+                error, "Failed to read a log; exporting the run without the rest of that log."
             );
             self.export.progress.unreadable += 1;
         }

@@ -155,7 +155,7 @@ pub fn export_pipelines(
             let pipelines = match reading.await {
                 Ok(Ok(pipelines)) => pipelines,
                 Ok(Err(error)) => {
-                    warn!(%error, "The status of pipelines cannot be read.");
+                    warn!(%error, "Failed to read the status of pipelines.");
                     continue;
                 }
                 Err(_) => return,

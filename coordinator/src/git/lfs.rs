@@ -173,7 +173,10 @@ async fn handle_batch(
         return lfs_response(StatusCode::UNPROCESSABLE_ENTITY, message);
     }
     if question.hash_algo.is_some_and(|name| name != "sha256") {
-        return lfs_response(StatusCode::CONFLICT, "objects must be named by SHA-256");
+        return lfs_response(
+            StatusCode::CONFLICT,
+            "objects must be identified by their SHA-256 hash",
+        );
     }
     let Some(base) = ports::reached_at(&host.address, &headers, authority) else {
         return lfs_response(StatusCode::BAD_REQUEST, "the request has no host");
@@ -182,7 +185,7 @@ async fn handle_batch(
     let mut new_objects = 0;
     for object in question.objects {
         if !is_lfs_oid(&object.oid) {
-            let error = json!({ "code": 422, "message": "its oid is not a SHA-256" });
+            let error = json!({ "code": 422, "message": "its oid is not a SHA-256 hash" });
             objects.push(json!({ "oid": object.oid, "size": object.size, "error": error }));
             continue;
         }
@@ -208,7 +211,8 @@ async fn handle_batch(
                 answer["error"] = json!({ "code": code, "message": message });
             }
             (LfsOperation::Download, ObjectPresence::NeverPushed) => {
-                let message = "it was never pushed here; `git lfs push --all` sends all objects";
+                let message =
+                    "it was never pushed here; run `git lfs push --all` to send all objects";
                 answer["error"] = json!({ "code": 404, "message": message });
             }
             // Without an action, the client uploads nothing.
@@ -432,7 +436,7 @@ async fn store_object(
 ) -> Result<(), UploadRejection> {
     let target = object_path(place, oid);
     let target =
-        target.ok_or_else(|| UploadRejection::Content(format!("{oid} is not a SHA-256")))?;
+        target.ok_or_else(|| UploadRejection::Content(format!("{oid} is not a SHA-256 hash")))?;
     let folder = target.parent().unwrap_or(place).to_owned();
     let parts = place.join("lfs/incoming");
     tokio::fs::create_dir_all(&parts).await?;

@@ -53,7 +53,8 @@ pub enum ListRefsError {
     Secret(SecretError),
     /// Its credential has no value.
     #[error(
-        "secret `{secret}` of team `{team}` has no value: `oast secret set {secret} --team {team}`"
+        "secret `{secret}` of team `{team}` has no value: run `oast secret set {secret} --team \
+         {team}`"
     )]
     NoValue {
         /// The secret.

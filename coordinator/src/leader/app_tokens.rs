@@ -37,7 +37,7 @@ impl LeaderService {
             Ok(client) => client,
             Err(error) => {
                 // The worker reports the missing secret too.
-                warn!(task = %assignment.task, %error, "A GitHub App's key could not be read.");
+                warn!(task = %assignment.task, %error, "Failed to read a GitHub App's key.");
                 return Some(assignment);
             }
         };
@@ -50,7 +50,10 @@ impl LeaderService {
             let token = match client.fetch_token().await {
                 Ok(token) => token.expose().clone(),
                 Err(error) => {
-                    warn!(task = %assignment.task, %error, "GitHub issued no token for a fetch.");
+                    warn!(
+                        task = %assignment.task, %error,
+                        "Failed to get a GitHub token for a fetch."
+                    );
                     if matches!(error.kind, HostFailure::Retry { .. }) {
                         // The lease expires, and the next attempt asks again.
                         return;

@@ -38,7 +38,7 @@ fn why_it_may_write(store_use: Option<StoreUse>) -> Option<&'static str> {
     match store_use {
         Some(StoreUse::Members) => None,
         Some(StoreUse::Folder) => {
-            Some("it still writes to the folder; if that hangs, restart the worker")
+            Some("it still writes to the folder; if it is stuck, restart the worker")
         }
         Some(StoreUse::Unspecified) => {
             Some("its version does not report whether it uses the folder; upgrade or stop it")

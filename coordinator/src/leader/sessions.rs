@@ -98,7 +98,7 @@ impl Workers for WorkerService {
         } = request.into_inner();
         if keys.len() > KEYS_MAX {
             return Err(Status::invalid_argument(format!(
-                "at most {KEYS_MAX} keys at once"
+                "at most {KEYS_MAX} keys are allowed at once"
             )));
         }
         let view = self
@@ -351,7 +351,7 @@ impl LeaderService {
         self.perform(reconciler.take_actions());
         admitted.ok_or_else(|| {
             Status::unavailable(
-                "the leader changed, or is ending a lease of this worker: reconnect",
+                "the leader changed, or is ending one of this worker's leases: reconnect",
             )
         })
     }
@@ -494,7 +494,10 @@ impl LeaderService {
                 Ok(address) => image.provenance = Some(address),
                 Err(why) => {
                     let reason = format!("sign the image's provenance: {why}");
-                    warn!(worker_id = %worker, lease_token = %token, reason, "An image was not signed.");
+                    warn!(
+                        worker_id = %worker, lease_token = %token, reason,
+                        "Failed to sign an image."
+                    );
                     return AttemptOutcome::Errored { reason };
                 }
             }
@@ -507,7 +510,7 @@ impl LeaderService {
             FleetName::new(message.fleet),
             ObservedFleet::unpack(&message.body),
         ) else {
-            warn!("An observation could not be read.");
+            warn!("Failed to read a worker's observation.");
             return;
         };
         let view = self.farm.view();

@@ -155,7 +155,8 @@ impl LeaderService {
         };
         self.shells.waiting().by_id.remove(&id);
         answer.and_then(Result::ok).ok_or_else(|| {
-            let message = format!("{worker} did not respond in time; it may be an older version");
+            let message =
+                format!("{worker} did not respond in time; it may be running an older version");
             status::with_reason(Code::Unavailable, "NO_WORKER", message)
         })
     }

@@ -47,7 +47,7 @@ impl LeaderService {
         }
         if !view.has(Feature::InstanceAccess) {
             return Err(Status::failed_precondition(
-                "tickets need cluster version 4",
+                "tickets require cluster version 4",
             ));
         }
         let worker = certificate_name.map_or(request.worker.as_str(), |certificate_name| {

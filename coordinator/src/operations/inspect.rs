@@ -65,7 +65,8 @@ pub enum InspectError {
     },
     /// The backup is from a farm with a newer cluster version.
     #[error(
-        "use the snapshot {}: its cluster version is {version}, this binary supports up to {VERSION}; use a newer `oast`",
+        "use the snapshot {}: its cluster version is {version}, but this binary supports up to \
+         {VERSION}; use a newer `oast`",
         path.display()
     )]
     NewerVersion {

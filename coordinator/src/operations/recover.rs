@@ -80,7 +80,8 @@ pub enum RecoverError {
     #[error(transparent)]
     Lock(LockError),
     /// The directory belongs to no member.
-    #[error("recover from {}: it contains no member data; name the data directory of a stopped member", directory.display())]
+    #[error("recover from {}: it contains no member data; specify the data directory of a stopped \
+        member", directory.display())]
     NoMember {
         /// The directory's path.
         directory: PathBuf,

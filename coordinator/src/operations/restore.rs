@@ -82,7 +82,8 @@ pub enum RestoreError {
     File(InspectError),
     /// The directory is in use.
     #[error(
-        "restore into {}: it is not empty; name a new directory, or move this one away and keep it until the farm is healthy",
+        "restore into {}: it is not empty; choose a new directory, or move this one elsewhere and \
+         keep it until the farm is healthy",
         directory.display()
     )]
     NotEmpty {
@@ -179,7 +180,7 @@ pub(crate) fn restore_with(
 
 fn check_members(plan: &RestorePlan) -> Result<(), RestoreError> {
     let problem = if plan.member == 0 || plan.members.contains(&0) {
-        "member IDs begin at 1"
+        "member IDs must be at least 1"
     } else if !plan.members.contains(&plan.member) {
         "it is not in the list of members"
     } else if plan.addresses.values().collect::<BTreeSet<_>>().len() < plan.addresses.len() {
@@ -385,7 +386,7 @@ fn load_history(plan: &RestorePlan, state: &mut TreeState) -> Result<(), Restore
         None => Ok(()),
         Some(_) => Err(RestoreError::File(InspectError::Content {
             path: plan.file.clone(),
-            problem: "it changed while it was read".to_owned(),
+            problem: "it changed while it was being read".to_owned(),
         })),
     }
 }

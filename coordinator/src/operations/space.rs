@@ -132,7 +132,7 @@ impl SpaceMonitor {
                         let error = oast_daemon::telemetry::error_chain(&error).to_string();
                         tracing::warn!(
                             error,
-                            "No space is reserved for starting with a full disk."
+                            "Failed to reserve the space needed to start when the disk is full."
                         );
                     }
                 }

@@ -336,7 +336,7 @@ impl StoreMonitor {
             .tasks
             .thread("check-store", TaskPolicy::BACKGROUND, checking);
         if let Err(error) = started {
-            warn!(%error, "A shared folder was not checked; will retry.");
+            warn!(%error, "Failed to check a shared folder; will retry.");
         }
         finding
     }

@@ -57,7 +57,8 @@ impl Mailer {
             || !recipients.iter().all(|it| is_mail_address(it))
         {
             return Err(misconfigured_failure(format!(
-                "the rule's secret must hold 1 to {RECIPIENTS_MAX} addresses such as ops@example.com, separated by commas"
+                "the rule's secret must contain 1 to {RECIPIENTS_MAX} addresses such as \
+                 ops@example.com, separated by commas"
             )));
         }
         let mut session = self.open().await?;

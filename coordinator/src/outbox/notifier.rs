@@ -142,7 +142,7 @@ fn classify_send_error(error: &HttpError) -> AttemptFailure {
     match error {
         // The reason might quote the secret.
         HttpError::InvalidRequest { .. } => misconfigured_failure(
-            "the rule's secret must hold one URL that starts with https:// or http://",
+            "the rule's secret must contain one URL that starts with https:// or http://",
         ),
         _ => (DeliveryFailure::Unavailable, error.to_string()),
     }

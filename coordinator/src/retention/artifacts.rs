@@ -109,7 +109,7 @@ impl ArtifactCollector {
                 ),
                 Err(error) => warn!(
                     error = %error_chain(&error),
-                    "Artifacts were not collected; will retry."
+                    "Failed to garbage-collect artifacts; will retry."
                 ),
             }
         }
@@ -152,8 +152,8 @@ pub async fn collect_now(
     keep: Duration,
 ) -> Result<PurgeStats, Status> {
     if farm.read().await?.is_store_migrating() {
-        let message =
-            "the store is migrating: wait for that, or run `oast operator store migrate --cancel`";
+        let message = "the store is migrating: wait for it to finish, or run `oast operator store \
+            migrate --cancel`";
         return Err(status::with_reason(
             Code::FailedPrecondition,
             "WRONG_STATE",

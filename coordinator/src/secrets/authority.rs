@@ -39,7 +39,10 @@ impl SecretStore {
             && self.farm.leading().is_some()
             && let Err(error) = self.instance_authority().await
         {
-            warn!(error = %error_chain(&error), "The instance authority was not created; will retry.");
+            warn!(
+                error = %error_chain(&error),
+                "Failed to create the instance authority; will retry."
+            );
         }
     }
 

@@ -76,7 +76,8 @@ impl SecretStore {
         let value = value.map_err(|error| GitHostError::retry(error_chain(&error).to_string()))?;
         let value = value.ok_or_else(|| {
             GitHostError::permission(format!(
-                "secret `{name}` of team `{team}` has no value: `oast secret set {name} --team {team}`"
+                "secret `{name}` of team `{team}` has no value: run `oast secret set {name} \
+                 --team {team}`"
             ))
         })?;
         let text = String::from_utf8_lossy(value.expose());

@@ -116,7 +116,9 @@ impl SecretStore {
         let mismatch = match (&key, self.signatures(view)) {
             (Some(key), _) if key.is_recorded(view) => None,
             (_, None) => missing.map(|secret| format!("lacks secret {secret}")),
-            (None, Some(_)) => Some("has no signing key, although the farm has signed".to_owned()),
+            (None, Some(_)) => {
+                Some("has no signing key, although the farm has signed images".to_owned())
+            }
             (Some(_), Some(envelopes)) if envelopes.is_empty() => {
                 Some("cannot be verified, because the store lacks the farm's signatures".to_owned())
             }
@@ -141,7 +143,7 @@ impl SecretStore {
             Some(why) => Err(SecretError::Folder {
                 path: self.folder.path.clone(),
                 why: format!(
-                    "{why}, so nothing is imported: mount or restore the farm's directory"
+                    "{why}, so nothing was imported: mount or restore the farm's directory"
                 ),
             }),
         }

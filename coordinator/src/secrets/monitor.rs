@@ -160,7 +160,7 @@ impl SecretStore {
                 let saving = move || std::fs::write(path, text);
                 match self.tasks.blocking("save-key-id", saving).await {
                     Ok(Ok(())) => saved_key = Some(id),
-                    _ => debug!("The ID of the encryption key was not saved."),
+                    _ => debug!("Failed to save the ID of the encryption key."),
                 }
             }
             drop(view);

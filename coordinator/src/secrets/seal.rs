@@ -47,7 +47,8 @@ impl std::fmt::Debug for SealingKeys {
 pub enum SealError {
     /// This member does not have the key.
     #[error(
-        "it was encrypted with a key that this member does not have: name the file of that key in `old_secrets_key_files`"
+        "it was encrypted with a key that this member does not have: list that key's file in \
+         `old_secrets_key_files`"
     )]
     Key,
     /// The ciphertext was changed, or belongs to another secret.

@@ -252,12 +252,18 @@ impl VaultSync {
                 None
             }
             Err(why) => {
-                warn!(%vault, %why, "Secrets could not be copied; steps get the last known values.");
+                warn!(
+                    %vault, %why,
+                    "Failed to copy secrets; steps will receive the last known values."
+                );
                 Some(truncate_cause(why))
             }
         };
         if let Err(error) = self.report(error).await {
-            warn!(%vault, error = %error_chain(&error), "The status of a key vault was not recorded.");
+            warn!(
+                %vault, error = %error_chain(&error),
+                "Failed to record the status of a key vault."
+            );
         }
     }
 

@@ -88,7 +88,7 @@ impl FolderFault {
         let url = backend.location();
         match err.kind {
             BackendErrorKind::Full => {
-                let advice = "have its limit raised, or run `oast operator store collect`";
+                let advice = "request a higher limit, or run `oast operator store collect`";
                 let advice = format!("{}; {advice}", error_chain(&err.err));
                 FolderFault::of_account(FolderState::Full, &url, &advice)
             }
@@ -151,7 +151,8 @@ pub(crate) fn verify_account(
     let advice = match require_id(backend, recorded)?.owner {
         Some(owner) if owner == cluster => return Ok(()),
         Some(owner) => format!(
-            "the cluster {owner} owns it, and this is the cluster {cluster}; if this one replaces it, run `oast operator store take-over`"
+            "the cluster {owner} owns it, but this is the cluster {cluster}; if this cluster \
+             replaces that one, run `oast operator store take-over`"
         ),
         None => {
             "no cluster owns it; finish restoring into it, or run `oast operator store take-over`"

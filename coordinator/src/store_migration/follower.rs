@@ -166,7 +166,7 @@ impl MigrationFollower {
         // The folder may hang, and neither the confirmation nor a shutdown must wait for that.
         match tasks.thread("mark-moved-store", TaskPolicy::BACKGROUND, marking) {
             Ok(thread) => drop(with_timeout(&**farm.clock(), MARK_WITHIN, thread.join()).await),
-            Err(error) => warn!(%error, "The folder was not marked as moved."),
+            Err(error) => warn!(%error, "Failed to mark the folder as moved."),
         }
     }
 

@@ -100,19 +100,17 @@ impl PageAction {
     /// Describes the action's effect, for the confirmation.
     fn meaning(self) -> &'static str {
         match self {
-            PageAction::CancelRun => "Stops the run. Finished steps are kept for the next one.",
+            PageAction::CancelRun => "Stops the run. Finished steps are kept for the next run.",
             PageAction::PermitRun => {
                 "Runs this fork's commit on the farm's workers, without secrets. Review its \
                  changes first."
             }
             PageAction::RetryRun => {
-                "Starts a new run of the same source. Finished steps are not repeated."
+                "Starts a new run from the same source. Finished steps are not repeated."
             }
             PageAction::AbortRollout => "Rolls the fleet back to the previous version.",
             PageAction::Pause => "No new batch starts until the rollout is resumed.",
-            PageAction::Resume => {
-                "Continues the rollout. A batch or hook that failed is tried again."
-            }
+            PageAction::Resume => "Continues the rollout. Any failed batch or hook is retried.",
             PageAction::SkipHook => "Continues the rollout as if its hook had succeeded.",
             PageAction::Promote => "Skips the remaining soak time and continues.",
             PageAction::Approve => "Your approval is recorded under your name.",

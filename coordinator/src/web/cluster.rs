@@ -74,7 +74,7 @@ fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVers
                 "Running work continues." }
         } @else {
             p.quiet { "Member " (own.leader) " is the leader in term " (own.term) ". " (answer) " of " (voters)
-                " voters respond; " (voters / 2 + 1) " are needed." }
+                " voters are responding; " (voters / 2 + 1) " are needed." }
         }
         @if own.changing { p.note { "A membership change is in progress." } }
         table.rows {
@@ -91,7 +91,7 @@ fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVers
             dt { "Snapshot" } dd { @if own.snapshot == 0 { "none yet" } @else { "at entry " (own.snapshot) } }
             @if own.history_missing > 0 { dt { "History" } dd { (own.history_missing) " records are still being fetched" } }
             dt { "State" } dd { "verified up to entry " (own.compared) }
-            dt { "Farm version" } dd {
+            dt { "Cluster version" } dd {
                 (version.version)
                 @if version.held { ", held by an administrator" }
                 @else if version.next > version.version { ", " (version.next) " as soon as every member supports it" }

@@ -80,7 +80,7 @@ fn choice_form(request: &v1::CompareReleasesRequest) -> Markup {
             }
             button { "Compare" }
         }
-        p.quiet { "Enter versions (" code { "web:3" } "), releases of a fleet (" code { "web:3+2" } ") or names of fleets." }
+        p.quiet { "Enter versions (" code { "web:3" } "), releases of a fleet (" code { "web:3+2" } ") or fleet names." }
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) fn compact_grid(fleet: &v1::Fleet) -> Markup {
 
 fn unobserved_summary(fleet: &v1::Fleet) -> String {
     let instances = words::format_count(fleet.total as usize, "instance");
-    format!("{instances}, not currently observed")
+    format!("{instances}, current state unknown")
 }
 
 fn instance_square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
@@ -181,7 +181,7 @@ mod tests {
         };
         for text in [full_grid(&fleet), compact_grid(&fleet)].map(Markup::into_string) {
             assert!(
-                text.contains("6 instances, not currently observed"),
+                text.contains("6 instances, current state unknown"),
                 "{text}"
             );
         }

@@ -197,7 +197,7 @@ fn instance_header(
                     }
                 }
             }
-        } @else { p.empty { "This instance is not currently observed." } }
+        } @else { p.empty { "The current state of this instance is unknown." } }
         @if let Some(usage) = usage.filter(|usage| !usage.unreachable.is_empty()) {
             p.note { "Its daemon is unreachable, so these are the last known figures: " (usage.unreachable) }
         }

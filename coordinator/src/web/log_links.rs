@@ -58,7 +58,7 @@ pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Markup {
         @if options.workspace.is_some() {
             p { (errors_by_version(options, &fleet.name, HOURS)) }
             @if !linked.is_empty() {
-                p { "Log of an instance: " @for instance in linked { (log(instance)) " " } }
+                p { "Instance logs: " @for instance in linked { (log(instance)) " " } }
             }
         } @else {
             p.quiet { "Set " code { "azure.logs.workspace" } " for links to Log Analytics." }

@@ -138,7 +138,7 @@ pub(super) fn full_page(
         html lang="en" {
             head { (html_head(&page.title)) script src="/assets/oast.js" type="module" {} }
             body {
-                a.skip href="#main" { "Skip to the content" }
+                a.skip href="#main" { "Skip to content" }
                 header.bar {
                     a.brand href="/" {
                         img src="/assets/oast.svg" alt="" width="26" height="26"; span { "oast" }
@@ -248,7 +248,7 @@ pub(super) fn error_page(api: &ApiService, visitor: &PageVisitor, status: &Statu
         }
         Code::PermissionDenied => (StatusCode::FORBIDDEN, "Not allowed"),
         Code::FailedPrecondition | Code::Aborted | Code::AlreadyExists => {
-            (StatusCode::CONFLICT, "Not possible now")
+            (StatusCode::CONFLICT, "Not possible right now")
         }
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "Something went wrong"),
     };

@@ -91,7 +91,7 @@ pub(super) async fn start_sign_in(
             &api,
             StatusCode::BAD_REQUEST,
             &to,
-            Some("no host was named"),
+            Some("the request has no host name"),
         );
     };
     let back = format!("{own}{CALLBACK_PATH}");
@@ -190,7 +190,7 @@ pub(super) async fn revoke_session_token(api: &ApiService, session: &BrowserSess
         // The token will expire anyway.
         tracing::warn!(
             error = status.message(),
-            "A session's token could not be revoked."
+            "Failed to revoke a session's token."
         );
     }
 }

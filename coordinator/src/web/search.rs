@@ -53,7 +53,7 @@ fn result_tables(results: &v1::SearchResults) -> Markup {
         @for warning in &results.warnings { p.note { "Warning: " (words::render_message(warning)) "." } }
         @if results.hits.is_empty() && results.packages.is_empty() {
             p.empty { "Nothing was found. To find a commit, enter at least 7 digits; only commits \
-                 that have a run are found. To find a package, enter its full name or a pattern \
+                that have a run can be found. To find a package, enter its full name or a pattern \
                  such as "
                 code { "libssl*" } "." }
         }

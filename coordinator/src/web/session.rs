@@ -217,7 +217,11 @@ pub(super) async fn sign_in(
     body: String,
 ) -> Response {
     if is_foreign(&uri, &headers) {
-        return (StatusCode::FORBIDDEN, "another site sent this form\n").into_response();
+        return (
+            StatusCode::FORBIDDEN,
+            "this form was sent from another site\n",
+        )
+            .into_response();
     }
     let Ok(form) = parse_form::<SignInForm>(&body) else {
         return sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some("enter a token"));

@@ -79,7 +79,7 @@ fn members_section(team: &str, members: &[v1::TeamMember]) -> Markup {
                 } } }
             }
         }
-        p.quiet { "An administrator of the team adds one with "
+        p.quiet { "A team administrator can add one with "
             code { "oast team add-member " (team) " USER --role ROLE" } "." }
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn load_page(
     let content = match api.list_usage(visitor.api_request(request)).await {
         Ok(found) => usage_report(found.get_ref()),
         Err(status) if status.code() == Code::FailedPrecondition => {
-            html! { h1 { "Usage" } p.quiet { "Usage is counted from cluster version 4." } }
+            html! { h1 { "Usage" } p.quiet { "Usage tracking requires cluster version 4." } }
         }
         Err(status) => return Err(status),
     };

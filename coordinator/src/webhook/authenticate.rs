@@ -68,7 +68,12 @@ impl WebhookState {
                 "the delivery arrived too slowly",
             )
         };
-        let large = || webhook_reply(StatusCode::PAYLOAD_TOO_LARGE, "more than 25 MiB");
+        let large = || {
+            webhook_reply(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the delivery is larger than 25 MiB",
+            )
+        };
         let candidates = self.candidates(route, headers);
         if candidates.is_empty() {
             // Respond as late as for an existing repository, but without holding a slot.
@@ -151,14 +156,14 @@ impl WebhookState {
         let secret = reference.secret.clone();
         let reading = move || secrets.get(&team, &secret);
         let failed = |why: String| {
-            tracing::error!(error = why, "A webhook's secret cannot be read.");
-            let why = "the webhook's secret cannot be read here: see the member's log";
+            tracing::error!(error = why, "Failed to read a webhook's secret.");
+            let why = "the webhook's secret cannot be read on this member: see its log";
             webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why)
         };
         match self.api.tasks.blocking("read-secret", reading).await {
             Ok(Ok(value)) => Ok(value.ok_or_else(|| {
                 format!(
-                    "secret `{}` of team `{}` has no value: `oast secret set`",
+                    "secret `{}` of team `{}` has no value: run `oast secret set`",
                     reference.secret, repository.team
                 )
             })),
@@ -204,7 +209,7 @@ async fn discard_body(body: Body) -> Option<()> {
 /// logged.
 fn unauthenticated_reply(why: &str) -> WebhookReply {
     tracing::info!(why, "A webhook was rejected.");
-    let why = "no repository of this name has a `webhookSecret` that authenticates the delivery; \
+    let why = "no repository with this name has a `webhookSecret` that authenticates the delivery; \
          see the member's log for details";
     webhook_reply(StatusCode::UNAUTHORIZED, why)
 }

@@ -138,7 +138,7 @@ impl WebhookState {
             }
             let why = redact_urls(&error_chain(&error).to_string()).into_owned();
             tracing::warn!(repository = %name, error = why, "Failed to query a webhook's remote.");
-            let why = format!("this member cannot reach the remote ({why}): redeliver it");
+            let why = format!("this member cannot reach the remote ({why}): redeliver the event");
             // GitHub does not retry, and follows these events with a push event.
             return match is_github && push.is_none() {
                 true => Ok(started_nothing(why)),
@@ -151,7 +151,7 @@ impl WebhookState {
                 _ if !runs.is_empty() => {}
                 None => return Ok(started_nothing("the scan is still running")),
                 Some(Err(PollFailure::Remote(why))) => {
-                    let why = format!("the scan failed and will be repeated: {why}");
+                    let why = format!("the scan failed and will be retried: {why}");
                     return Ok(started_nothing(why));
                 }
                 Some(Err(PollFailure::Ledger(why))) => {

@@ -86,9 +86,9 @@ pub struct ReadLogs {
 /// An error from reading or writing a log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogSegmentError {
-    #[error("{part:?} cannot name a log; use letters, digits, '.', '_' and '-'")]
+    #[error("{part:?} cannot name a log; use only letters, digits, '.', '_' and '-'")]
     Name { part: String },
-    #[error("the log {path} already exists; an attempt writes its log once")]
+    #[error("the log {path} already exists; an attempt can write its log only once")]
     Exists { path: Utf8PathBuf },
     #[error(
         "the log {path} is damaged at byte {offset}; resume from a later offset or accept the gap"

@@ -29,7 +29,7 @@ pub struct BlobManifest {
 pub enum ManifestError {
     #[error("the record does not have a manifest header")]
     Magic,
-    #[error("the record has chunks of {0} bytes, but this version reads {CHUNK_BYTES}")]
+    #[error("the record has chunks of {0} bytes, but this version only supports {CHUNK_BYTES}")]
     ChunkSize(u32),
     #[error("a blob of {len} bytes cannot have {chunks} chunks")]
     Count { len: u64, chunks: u64 },

@@ -99,7 +99,7 @@ pub enum StoreError {
         reason: String,
         remedy: &'static str,
     },
-    #[error("the farm's store did not {action} {object}")]
+    #[error("the farm's store failed to {action} {object}")]
     Upstream {
         action: &'static str,
         object: String,

@@ -84,7 +84,7 @@ pub enum TreeError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Path(#[from] InvalidPath),
-    #[error("{path} is in the tree twice")]
+    #[error("{path} appears in the tree twice")]
     Twice { path: String },
     #[error("{inner} is under {outer}, which is not a directory")]
     UnderFile { outer: String, inner: String },
@@ -271,7 +271,7 @@ pub fn normal_path(path: &str) -> Result<(), InvalidPath> {
         return bad("it contains a NUL byte");
     }
     if path.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return bad("it has an empty part, '.' or '..'");
+        return bad("it has a component that is empty, '.' or '..'");
     }
     Ok(())
 }
@@ -420,7 +420,7 @@ impl ArtifactStore {
             rmp_serde::from_slice(&record).map_err(|err| broken(err.to_string()))?;
         if list.version != VERSION {
             return Err(broken(format!(
-                "it has version {}, but this program reads {VERSION}",
+                "it has version {}, but this program only supports version {VERSION}",
                 list.version
             )));
         }

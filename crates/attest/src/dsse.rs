@@ -39,7 +39,8 @@ pub enum EnvelopeError {
     Type(String),
     /// No signature is from a known key.
     #[error(
-        "none of its signatures was made with the key {key}; it names {named}. Either it was modified, or this is the wrong key"
+        "none of its signatures was made with the key {key}; it names {named}. Either the \
+         envelope was modified, or this is the wrong key"
     )]
     Signature {
         /// The key that was tried.

@@ -25,7 +25,8 @@ const KEY_BYTES: usize = 32;
 pub enum SigningKeyError {
     /// The text has no PEM block with this label.
     #[error(
-        "it has no `-----BEGIN {0}-----` block; generate one with `openssl genpkey -algorithm ed25519`, and the public key with `openssl pkey -pubout`"
+        "it has no `-----BEGIN {0}-----` block; generate one with `openssl genpkey -algorithm \
+         ed25519`, and derive the public key with `openssl pkey -pubout`"
     )]
     NoPem(&'static str),
     /// The PEM block holds a different type of key.

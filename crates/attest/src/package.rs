@@ -91,10 +91,10 @@ impl PackageQuery {
     /// What is wrong with the text, and how to write it.
     pub fn parse(text: &str) -> Result<PackageQuery, &'static str> {
         if text.len() > QUERY_MAX || text.contains(char::is_whitespace) {
-            return Err("write one package without spaces, such as lodash or npm:lodash@4.17.*");
+            return Err("specify one package without spaces, such as lodash or npm:lodash@4.17.*");
         }
         if text.starts_with("pkg:") {
-            return Err("write a name instead of a package URL, such as npm:lodash@4.17.21");
+            return Err("use a name such as npm:lodash@4.17.21 instead of a package URL");
         }
         let prefixed = text.split_once(':').and_then(|(prefix, rest)| {
             let prefix = prefix.to_ascii_lowercase();
@@ -109,10 +109,10 @@ impl PackageQuery {
             _ => (rest, None),
         };
         if name.is_empty() || version == Some("") {
-            return Err("write NAME or NAME@VERSION, such as lodash@4.17.21");
+            return Err("use NAME or NAME@VERSION, such as lodash@4.17.21");
         }
         if name.contains(['<', '>', '=']) || version.is_some_and(is_range) {
-            return Err("version ranges are not supported: use `*`, such as lodash@4.17.*");
+            return Err("version ranges are not supported: use `*`, as in lodash@4.17.*");
         }
         let ecosystem = prefixed.map(|(ecosystem, _)| ecosystem);
         check_colons(ecosystem, name)?;
@@ -154,17 +154,17 @@ fn check_colons(ecosystem: Option<Ecosystem>, name: &str) -> Result<(), &'static
     let is_version = artifact.starts_with(|c: char| c.is_ascii_digit()) && artifact.contains('.');
     let is_other = ecosystem.is_some_and(|own| own != Ecosystem::Maven);
     if is_version || is_other {
-        return Err("write [TYPE:]NAME[@VERSION], such as npm:lodash@4.17.21");
+        return Err("use [TYPE:]NAME[@VERSION], such as npm:lodash@4.17.21");
     }
     let is_site = ["crates.io", "pypi.org", "node.js"].contains(&group.to_lowercase().as_str());
     if ecosystem.is_none() && (is_site || !group.contains(['.', '*'])) {
         return Err(
             "the type is unknown: use deb, apk, rpm, npm, pypi, maven, golang, composer or cargo; \
-             for a Maven group without a dot, write maven:GROUP:ARTIFACT",
+             for a Maven group without a dot, use maven:GROUP:ARTIFACT",
         );
     }
     if group.is_empty() || artifact.is_empty() || artifact.contains(':') {
-        return Err("write a Maven package as GROUP:ARTIFACT[@VERSION]");
+        return Err("specify a Maven package as GROUP:ARTIFACT[@VERSION]");
     }
     Ok(())
 }

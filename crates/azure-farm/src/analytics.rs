@@ -24,7 +24,9 @@ pub struct LogWorkspaces {
 /// Explains the usual mistake: the workspace's resource ID in place of its GUID.
 pub(crate) fn workspace_problem(workspace: &str) -> Option<String> {
     workspace.contains('/').then(|| {
-        "the worker's `azure.workspace` is a resource ID; set it to the workspace's GUID, the template's output `workspaceId`".to_owned()
+        "the worker's `azure.workspace` is a resource ID; set it to the workspace's GUID (the \
+         template's `workspaceId` output)"
+            .to_owned()
     })
 }
 
@@ -60,8 +62,9 @@ impl LogQueryService for LogWorkspaces {
     ) -> Result<BTreeMap<String, LogCounts>, String> {
         let rows = self.rows(workspace, query).await?;
         let counts: Option<BTreeMap<_, _>> = rows.iter().map(|row| counts_of(row)).collect();
-        counts
-            .ok_or_else(|| "a row of the result is not a resource ID with three counts".to_owned())
+        counts.ok_or_else(|| {
+            "each row of the result must contain a resource ID and three counts".to_owned()
+        })
     }
 }
 

@@ -193,7 +193,8 @@ impl CloudBaker for AzureBaker {
         let password = token.map_err(|problem| {
             let host = origin.authority();
             AttemptError::errored(format!(
-                "cannot log in to {host} with the worker's identity: {problem}; the identity needs the role AcrPull on that registry"
+                "cannot log in to {host} with the worker's identity: {problem}; the identity \
+                 needs the AcrPull role on that registry"
             ))
         })?;
         let user = registry::TOKEN_USER.to_owned();
@@ -218,7 +219,7 @@ impl AzureBaker {
         match self.settings.source_rejection(image) {
             None => Ok(()),
             Some(why) => Err(AttemptError::failed(format!(
-                "bake.from names {image}, which no pipeline may start from: {why}"
+                "bake.from refers to {image}, which cannot be used as a base image: {why}"
             ))),
         }
     }

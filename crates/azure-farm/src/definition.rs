@@ -65,7 +65,7 @@ fn security_type(disk: &ImageTraits) -> &'static str {
 pub(crate) fn upload_problem(disk: &ImageTraits) -> Option<&'static str> {
     let is_arm = disk.architecture.as_deref() == Some(azure_architecture(Arch::Arm64));
     (is_arm && disk.offers_trusted_launch()).then_some(
-        "a local bake for Trusted Launch needs a managed image, which does not support arm64: \
+        "a local bake for Trusted Launch requires a managed image, which does not support arm64: \
          remove `bake.azure.securityType`, or use `engine: azure-vm`",
     )
 }

@@ -48,7 +48,7 @@ pub async fn check_azure_settings(table: &Value, clock: SharedClock) -> Vec<Pref
         Ok(prepared) => prepared,
         Err(err) => {
             let detail = oast_daemon::telemetry::error_chain(&err).to_string();
-            let fix = "docs/guides/azure.md lists the keys of [azure]";
+            let fix = "see docs/guides/azure.md for the [azure] settings";
             return vec![new_finding(
                 "configuration",
                 PreflightOutcome::Failed,
@@ -153,7 +153,8 @@ impl DoctorRun {
                 let fix = match problem.class {
                     ErrorClass::NotFound => fix,
                     ErrorClass::Denied => {
-                        "assign the worker role from deploy/azure to the identity on the resource group"
+                        "assign the worker role from deploy/azure to the identity, scoped to the \
+                         resource group"
                     }
                     _ => "check Azure's error message",
                 };
@@ -206,7 +207,7 @@ impl DoctorRun {
             .filter(|action| !groups::allows_action(&permissions, action));
         let missing: Vec<&str> = missing.copied().collect();
         if missing.is_empty() {
-            let detail = format!("all {} that a worker needs", ACTIONS.len());
+            let detail = format!("all {} that a worker needs are granted", ACTIONS.len());
             return self.add_finding("permissions", PreflightOutcome::Passed, detail, None);
         }
         let fix = format!(

@@ -103,7 +103,7 @@ pub async fn everything_is_removed(
         farm.apply(&declared.replace("count: 3", "count: 0"))
             .await?;
         let deleted = cli.run(&["resource", "delete", "fleet", fleet, "--yes"])?;
-        let says_what_stays = deleted.err.contains("The versions of image web stay");
+        let says_what_stays = deleted.err.contains("The versions of image web remain");
         ensure!(deleted.code == 0 && says_what_stays, "{}", deleted.said());
     }
     ensure!(ids(cloud, VERSIONS)?.len() == 2);

@@ -84,7 +84,7 @@ async fn one_command_connects_gitea_and_its_forms_and_deletions_are_understood()
         let gone = until("the deletion of the branch", START, async || {
             let words = ["run", "--repository", "web", "--branch", branch, "--detach"];
             let said = farm.cli().run(&words)?.said();
-            Ok(seen(said.contains("never seen").then_some(()), said))
+            Ok(seen(said.contains("not been seen").then_some(()), said))
         });
         farm.explain(gone.await)?;
     }

@@ -89,7 +89,7 @@ impl ApiService {
             _ => {
                 return Err(status::invalid_field(
                     "rollout",
-                    "name a fleet or a rollout",
+                    "specify a fleet or a rollout",
                 ));
             }
         };

@@ -146,7 +146,7 @@ fn any_instance(observation: &ObservedFleet) -> Result<&InstanceView, Status> {
     let able = observation.instances.iter().filter(responds);
     able.min_by_key(|one| !one.healthy).ok_or_else(|| {
         guest_unreachable_error(
-            "no instance's guest daemon is responding: `oast fleet top FLEET` shows why",
+            "no instance's guest daemon is responding: run `oast fleet top FLEET` to see why",
         )
     })
 }
@@ -154,20 +154,20 @@ fn any_instance(observation: &ObservedFleet) -> Result<&InstanceView, Status> {
 /// The command on one line, quoted so that its arguments stay apart.
 fn command_line(request: &v1::ExecRequest) -> Result<String, Status> {
     if request.command.first().is_none_or(String::is_empty) {
-        return Err(status::invalid_field("command", "name the program to run"));
+        return Err(status::invalid_field(
+            "command",
+            "specify the program to run",
+        ));
     }
     if request.command.iter().any(|word| word.contains('\0')) {
         return Err(status::invalid_field(
             "command",
-            "it contains a NUL character",
+            "the command must not contain a NUL character",
         ));
     }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
     if request.terminal.len() > TERMINAL_BYTES || !request.terminal.chars().all(is_plain) {
-        return Err(status::invalid_field(
-            "terminal",
-            "it is not a terminal type",
-        ));
+        return Err(status::invalid_field("terminal", "invalid terminal type"));
     }
     let quote = |word: &String| match !word.is_empty() && word.chars().all(is_plain) {
         true => word.clone(),
@@ -180,8 +180,9 @@ fn command_line(request: &v1::ExecRequest) -> Result<String, Status> {
         .collect::<Vec<_>>()
         .join(" ");
     if line.len() > COMMAND_BYTES {
-        let message =
-            format!("it is longer than {COMMAND_BYTES} bytes; pass a script on standard input");
+        let message = format!(
+            "the command is longer than {COMMAND_BYTES} bytes; pass a script on standard input"
+        );
         return Err(status::invalid_field("command", message));
     }
     Ok(line)

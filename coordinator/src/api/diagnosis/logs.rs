@@ -79,7 +79,7 @@ fn log_lines_from_worker(message: FromWorker) -> Result<Option<v1::FleetLogLines
         FromWorker::Lines(lines) => Ok(Some(lines)),
         FromWorker::Failed(why) => Err(guest_unreachable_error(why)),
         FromWorker::Moved(_) => {
-            let message = "the worker has stopped watching the fleet: repeat the call";
+            let message = "the worker has stopped watching the fleet: try again";
             Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
         }
         _ => Ok(None),
@@ -89,12 +89,13 @@ fn log_lines_from_worker(message: FromWorker) -> Result<Option<v1::FleetLogLines
 fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
     for (field, names) in [("instances", &request.instances), ("units", &request.units)] {
         if names.len() > NAMES_MAX {
-            let message = format!("name at most {NAMES_MAX} {field}");
+            let message = format!("specify at most {NAMES_MAX} {field}");
             return Err(status::invalid_field(field, message));
         }
     }
     if request.tail.is_some_and(|tail| tail > TAIL_MAX) {
-        let message = format!("at most {TAIL_MAX} past lines can be read; select them by time");
+        let message =
+            format!("at most {TAIL_MAX} past lines can be read; use a time range instead");
         return Err(status::invalid_field("tail", message));
     }
     if request.until_us > 0 && request.follow {
@@ -106,12 +107,13 @@ fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
     if request.until_us > 0 && request.until_us < request.since_us {
         return Err(status::invalid_field(
             "until_us",
-            "the end is before the start",
+            "the end time must not be before the start time",
         ));
     }
     if !request.release.is_empty() && request.release.parse::<ReleaseRef>().is_err() {
         let message = format!(
-            "`{}` is not a release; write web:3, or web:3+2 for one revision of its settings",
+            "`{}` is not a release; use a form such as web:3, or web:3+2 for a specific settings \
+             revision",
             request.release
         );
         return Err(status::invalid_field("release", message));

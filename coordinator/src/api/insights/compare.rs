@@ -28,7 +28,7 @@ const LISTED_MAX: usize = 1000;
 const LISTED_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of 1 MiB chunks that are read to compare files of equal size.
 const CHUNKS_MAX: usize = 128;
-const STORE_NOTE: &str = "the store is unavailable or lacks their data";
+const STORE_NOTE: &str = "the store is unavailable or does not have their data";
 
 /// One side of a comparison.
 #[derive(Clone, Copy)]
@@ -197,7 +197,7 @@ fn resolve_release<'v>(
     fleet: Option<&'v FleetRecord>,
 ) -> Result<ResolvedRelease<'v>, Status> {
     if text.is_empty() {
-        return Err(status::invalid_field(field, "name a version or a fleet"));
+        return Err(status::invalid_field(field, "specify a version or a fleet"));
     }
     if !text.contains([':', '@']) {
         let fleet = find_fleet(view, &parse_required_field(field, text)?, caller)?;
@@ -224,7 +224,9 @@ fn resolve_release<'v>(
     };
     let version = sharing::find_readable(view, name, caller)?;
     if revision > 0 && fleet.is_none() {
-        let message = format!("`{text}` has a settings revision: also name the fleet that owns it");
+        let message = format!(
+            "`{text}` includes a settings revision: also specify the fleet that it belongs to"
+        );
         return Err(status::invalid_field("fleet", message));
     }
     Ok(ResolvedRelease {

@@ -44,7 +44,12 @@ impl ApiService {
         let days = match request.days {
             0 => DAYS,
             days @ 1..=DAYS_MAX => days,
-            _ => return Err(status::invalid_field("days", format!("at most {DAYS_MAX}"))),
+            _ => {
+                return Err(status::invalid_field(
+                    "days",
+                    format!("the period can be at most {DAYS_MAX} days"),
+                ));
+            }
         };
         let view = self.read_ledger(&caller).await?.view;
         let only = match optional_name::<FleetName>("fleet", &request.fleet)? {

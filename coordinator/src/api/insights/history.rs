@@ -152,7 +152,7 @@ impl ApiService {
                 let choices = matching.iter().map(|one| format!("{}/{name}", one.team));
                 let choices = choices.collect::<Vec<_>>().join(", ");
                 Err(status::ambiguous_name(format!(
-                    "several teams have a pipeline `{name}`: use one of {choices}"
+                    "several teams have a pipeline named `{name}`: use one of {choices}"
                 )))
             }
         }

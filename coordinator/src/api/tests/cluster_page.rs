@@ -21,7 +21,7 @@ async fn only_farm_administrators_see_the_migration_the_backup_and_the_exports()
         "A shared folder",
         "No migration",
         "no complete backup",
-        "exports no records",
+        "is not exporting records",
     ] {
         assert!(text.contains(part), "{part} in {text}");
     }

@@ -218,7 +218,7 @@ fn a_member_that_is_listed_with_the_port_of_its_api_is_refused() {
         ..RestoreChoices::default()
     };
     let error = hosts.prepare(&config, choices).unwrap_err().to_string();
-    assert!(error.contains("internal ports, here 7444"), "{error}");
+    assert!(error.contains("this member's is 7444"), "{error}");
 }
 
 #[test]

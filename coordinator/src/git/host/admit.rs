@@ -111,7 +111,8 @@ impl GitHost {
                 return Err(refusal_response(StatusCode::NOT_FOUND, notice));
             }
             let text = format!(
-                "no repository `{bare_path}` is hosted here: declare a resource of kind Repository with `url: farm:{bare_path}` and `oast apply` it"
+                "no repository `{bare_path}` is hosted here: declare a resource of kind \
+                 Repository with `url: farm:{bare_path}` and run `oast apply`"
             );
             return Err(refusal_response(StatusCode::NOT_FOUND, text));
         };

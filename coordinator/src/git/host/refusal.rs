@@ -38,6 +38,6 @@ pub(in crate::git) fn status_of(error: &HostedError) -> StatusCode {
 
 pub(super) fn refuse_for(error: HostedError) -> Response {
     let text = error_chain(&error).to_string();
-    warn!(error = %text, "A hosted repository cannot be served.");
+    warn!(error = %text, "Failed to serve a hosted repository.");
     refusal_response(status_of(&error), text)
 }

@@ -167,7 +167,7 @@ impl HostedRepositories {
         let inserting = move || replace_entry(&path, &file).map_err(file_error(&path));
         let inserted = self.0.tasks.blocking("cache-pack", inserting).await.ok()?;
         let warn =
-            |error: &HostedError| warn!(error = %error_chain(error), "A Git pack was not cached.");
+            |error: &HostedError| warn!(error = %error_chain(error), "Failed to cache a Git pack.");
         inserted.inspect_err(warn).ok()
     }
 }

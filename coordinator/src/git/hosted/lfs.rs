@@ -103,7 +103,7 @@ impl HostedRepositories {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
-        warn!(oid, error = %error_chain(&error), "A Git LFS object could not be read.");
+        warn!(oid, error = %error_chain(&error), "Failed to read a Git LFS object.");
         let HostedError::Store(StoreError::Missing { .. } | StoreError::Corrupt { .. }) = error
         else {
             return Err(error);

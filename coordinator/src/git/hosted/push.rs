@@ -41,15 +41,15 @@ impl HostedRepositories {
             | HostedError::Write(WriteError::Rejected(_))
             | HostedError::RefName(_) => (&meters.refused, "refused by the farm"),
             HostedError::Write(WriteError::TooLarge(_)) => {
-                cause = "the push changes too many refs: push them in several parts".to_owned();
+                cause = "the push changes too many refs: push them in smaller batches".to_owned();
                 (&meters.refused, "refused by the farm")
             }
             HostedError::Write(WriteError::Late { .. } | WriteError::Unknown) => {
-                cause = "the farm has no quorum, and may still apply this push".to_owned();
+                cause = "the farm has no quorum, but may still apply this push".to_owned();
                 (&meters.errored, "not confirmed; push again")
             }
             _ => {
-                warn!(repository, error = %cause, "A push could not be stored.");
+                warn!(repository, error = %cause, "Failed to store a push.");
                 (&meters.errored, "not stored; push again")
             }
         };

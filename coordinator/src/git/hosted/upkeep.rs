@@ -82,7 +82,7 @@ impl HostedRepositories {
             let view = self.0.farm.view();
             for (repository, action) in cleanup_actions(&view, clock.wall()) {
                 if let Err(error) = self.change(&repository, false, action).await {
-                    warn!(repository, %error, "Failed to tidy a hosted repository.");
+                    warn!(repository, %error, "Failed to clean up a hosted repository.");
                 }
             }
             retries.retain(|_, at| clock.monotonic() < *at);

@@ -60,7 +60,7 @@ pub(super) fn require_unused(backend: &dyn StoreBackend, cluster: &str) -> Resul
         return Ok(());
     };
     let foreign = |cause: String| {
-        let advice = format!("{cause}; give a new farm an empty container");
+        let advice = format!("{cause}; use an empty container for a new farm");
         FolderFault::of_account(FolderState::Foreign, &backend.location(), &advice)
     };
     if let Some(owner) = label.other_owner(cluster) {

@@ -29,7 +29,8 @@ impl StoreMonitor {
         if let Err(err) = switched {
             let (place, cause) = (&self.location.place, error_chain(&*err));
             let message = format!(
-                "the farm's store has moved to {place}, which this member cannot open: {cause}; correct that and restart the member"
+                "the farm's store has moved to {place}, which this member cannot open: {cause}; \
+                 fix the problem and restart the member"
             );
             let state = FolderState::Failing;
             let fault = FolderFault { state, message };

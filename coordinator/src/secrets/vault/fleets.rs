@@ -54,7 +54,10 @@ impl VaultSync {
             let key = self.fleet_of(&view, &entry);
             let key = key.and_then(|fleet| Ok((fleet, entry.usable_name(now)?)));
             let key = key.and_then(|key| match offered.get(&key) {
-                Some(first) => Err(format!("`{}` has the same tags: change one", first.name)),
+                Some(first) => Err(format!(
+                    "`{}` has the same tags: change the tags on one of them",
+                    first.name
+                )),
                 None => Ok(key),
             });
             match key {
@@ -104,8 +107,11 @@ impl VaultSync {
             .is_none_or(|prefix| prefix == team.as_str() || view.renamed_to(prefix) == Some(team));
         let fleet = view.fleets().get(key.as_str());
         let fleet = fleet.filter(|fleet| is_own && fleet.spec.team == *team);
-        let missing =
-            || format!("team `{team}` has no fleet `{fleet_tag}`, which `{FLEET_TAG}` names");
+        let missing = || {
+            format!(
+                "team `{team}` has no fleet `{fleet_tag}`, which the `{FLEET_TAG}` tag refers to"
+            )
+        };
         Ok(fleet.ok_or_else(missing)?.spec.name.clone())
     }
 

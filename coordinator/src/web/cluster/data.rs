@@ -97,7 +97,7 @@ fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
             dt { "Last complete" } dd { (words::past_time(last.made_at_ms)) " by " (last.by) }
             dt { "Size" } dd {
                 (words::format_bytes(last.bytes))
-                @if last.state_only { ", the state only; the rest is in the storage account" }
+                @if last.state_only { ", state only; the rest is in the storage account" }
             }
         }
     }
@@ -105,7 +105,7 @@ fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
 
 fn exports_section(exports: &[v1::Export]) -> Markup {
     if exports.is_empty() {
-        return html! { p.quiet { "The leader exports no records." } };
+        return html! { p.quiet { "The leader is not exporting records." } };
     }
     html! {
         dl.facts {
@@ -190,7 +190,7 @@ mod tests {
             by: "ann".to_owned(),
         };
         let at = |now_ms| backup_section(Some(&last), now_ms).into_string();
-        assert!(!at(BACKUP_OLD_MS).contains('✖') && at(0).contains("the state only"));
+        assert!(!at(BACKUP_OLD_MS).contains('✖') && at(0).contains("state only"));
         assert!(at(BACKUP_OLD_MS + 1).contains("over two days old"));
     }
 

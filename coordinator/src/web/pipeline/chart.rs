@@ -23,7 +23,7 @@ pub(super) fn stacked_bars(runs: &[v1::TimedRun]) -> Markup {
     let longest = longest.unwrap_or(0).max(1);
     let column = 100.0 / runs.len().max(COLUMNS_MIN) as f64;
     let label = format!(
-        "Duration by stage of the last {}. The longest took {}.",
+        "Duration by stage for the last {}. The longest took {}.",
         words::format_count(runs.len(), "run"),
         words::format_duration_ms(longest)
     );

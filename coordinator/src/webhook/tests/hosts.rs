@@ -181,7 +181,7 @@ async fn a_delivery_during_an_outage_is_not_trusted_and_leaves_the_problem_on_th
     };
     farm.host.set_down(true);
     let (code, body) = send(&delivery);
-    assert!(code == 202 && body.contains("will be repeated"), "{body}");
+    assert!(code == 202 && body.contains("will be retried"), "{body}");
     assert!(has_problem().await);
     assert_eq!(farm.commits().await.len(), 1);
     farm.host.set_down(false);

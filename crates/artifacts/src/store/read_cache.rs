@@ -94,7 +94,7 @@ impl ReadCache {
         let path = self.folder.join(chunk.to_string());
         match replace_file(&self.folder.join(unique_name()), &path, file, false) {
             Ok(()) => self.record(chunk, file.len() as u64),
-            Err(err) => tracing::debug!(%path, error = %err.err, "A chunk was not cached."),
+            Err(err) => tracing::debug!(%path, error = %err.err, "Failed to cache a chunk."),
         }
     }
 

@@ -559,7 +559,8 @@ impl<'a> BuilderVm<'a> {
             }
         }
         Err(AttemptError::errored(format!(
-            "Azure has no VM available for this bake; list other sizes in `bake.machine.sizes`: {refused}"
+            "Azure has no VM available for this bake; add other sizes to `bake.machine.sizes`: \
+             {refused}"
         )))
     }
 

@@ -109,7 +109,7 @@ impl VmBackend<'_> {
                     return AttemptError::failed(reason);
                 }
                 AttemptError::failed(format!(
-                    "the team has no secret `{}` for this run; set it: oast secret set {}",
+                    "the team has no secret `{}` for this run; to set it, run: oast secret set {}",
                     secret_uses.name, secret_uses.name
                 ))
             })?;

@@ -131,7 +131,7 @@ impl AssumptionCheck<'_> {
             }
             self.clock.sleep(self.pause).await;
         }
-        let why = "the resource stays busy";
+        let why = "the resource is still busy";
         Err(AzureError::ours(
             ErrorClass::Transient,
             ours::OUT_OF_TIME,

@@ -73,7 +73,7 @@ impl CheckCleanup {
                 return new_finding(
                     "cleanup",
                     PreflightOutcome::Passed,
-                    "all resources are deleted".to_owned(),
+                    "all resources were deleted".to_owned(),
                     None,
                 );
             }
@@ -104,7 +104,7 @@ impl CheckCleanup {
         new_finding(
             "cleanup",
             PreflightOutcome::Failed,
-            "resources may remain and cost money".to_owned(),
+            "resources may remain and incur charges".to_owned(),
             Some(&fix.join("\n")),
         )
     }

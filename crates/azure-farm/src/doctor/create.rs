@@ -112,7 +112,7 @@ impl CreateCheck {
                     },
                 )),
                 None => skipped.push(format!(
-                    "fleet {} has no Azure set in {}",
+                    "fleet {} has no Azure scale set in {}",
                     fleet.name, settings.region
                 )),
             }
@@ -248,7 +248,7 @@ impl CreateCheck {
         )?;
         if !self.may_clean_up(&azure).await? {
             let fix = format!("add {DELETE_DEFINITION} to the identity's role");
-            let reason = "the identity may not delete images, so nothing was created";
+            let reason = "the identity is not allowed to delete images, so nothing was created";
             return Ok(vec![new_finding(
                 "cleanup",
                 PreflightOutcome::Failed,
@@ -423,7 +423,7 @@ impl CheckRun<'_> {
         let baked = self.bake().await;
         let baked = self.record(
             "VM bake",
-            "copied a file, ran a script and generalized",
+            "copied a file, ran a script and generalized the VM",
             baked,
         )?;
         progress("Publishing the baked image (about 15 minutes)");
