@@ -4,6 +4,7 @@
 //! unchanged page always renders to the same text.
 
 use maud::{Markup, html};
+use oast_model::ids::{RolloutId, RunId};
 use oast_model::time::Timestamp;
 use oast_proto::v1;
 
@@ -105,16 +106,15 @@ fn with_times(text: &str) -> Markup {
     }
 }
 
+/// Links the IDs of runs and rollouts. An ID has a period inside it after a restore, but never ends
+/// with one.
 fn link_ids(text: &str) -> Markup {
-    let is_id = |word: &str| {
-        let number = word.strip_prefix("ro-").or_else(|| word.strip_prefix("r-"));
-        number
-            .is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
-    };
+    let ends_word = |letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '-' | '.');
     html! {
-        @for word in text.split_inclusive(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-') {
+        @for word in text.split_inclusive(ends_word) {
             @let name = word.trim_end_matches(|letter: char| !letter.is_ascii_alphanumeric());
-            @if is_id(name) {
+            @let is_id = name.parse::<RunId>().is_ok() || name.parse::<RolloutId>().is_ok();
+            @if is_id {
                 @let folder = if name.starts_with("ro-") { "/rollouts/" } else { "/runs/" };
                 a href={ (folder) (name) } { (name) } (word[name.len()..])
             } @else { (word) }
@@ -282,6 +282,16 @@ mod tests {
             "{text}"
         );
         assert_eq!(render_message("it`s").into_string(), "it`s");
+    }
+
+    #[test]
+    fn ids_of_a_restored_farm_are_linked_without_a_final_period() {
+        assert_eq!(
+            render_message("ro-31274220.169: see r-31274220.5. Or r-7.").into_string(),
+            "<a href=\"/rollouts/ro-31274220.169\">ro-31274220.169</a>: see \
+             <a href=\"/runs/r-31274220.5\">r-31274220.5</a>. Or <a href=\"/runs/r-7\">r-7</a>."
+        );
+        assert_eq!(render_message("r-1.2.3").into_string(), "r-1.2.3");
     }
 
     #[test]
