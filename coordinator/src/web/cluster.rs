@@ -117,9 +117,9 @@ fn member_row(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
             }
             th scope="row" { "member " (peer.id) @if !peer.voter { " " span.tag { "does not vote" } } }
             td { code { (peer.address) } }
-            td.number.bad[peer.lag > BEHIND] { (words::format_count(usize::try_from(peer.lag).unwrap_or(usize::MAX), "entry")) }
-            td.number { @match peer.clock_ms { Some(ms) => { (ms) " ms" } None => { "–" } } }
-            td.number { @match supported { Some(found) if found.supported > 0 => { (found.supported) } _ => { "–" } } }
+            td.number.bad[peer.lag > BEHIND] data-label="Behind" { (words::format_count(usize::try_from(peer.lag).unwrap_or(usize::MAX), "entry")) }
+            td.number data-label="Clock" { @match peer.clock_ms { Some(ms) => { (ms) " ms" } None => { "–" } } }
+            td.number data-label="Version" { @match supported { Some(found) if found.supported > 0 => { (found.supported) } _ => { "–" } } }
         }
     }
 }

@@ -66,7 +66,7 @@ fn execution_row(one: &v1::CommandExecution) -> Markup {
             } @else if !one.requested_by.is_empty() { (one.requested_by) } @else { (one.cause) }
         }
         td { (words::past_time(one.created_at_ms)) }
-        td.number { (words::elapsed_time(one.created_at_ms, one.ended_at_ms)) }
+        td.number data-label="Took" { (words::elapsed_time(one.created_at_ms, one.ended_at_ms)) }
     } }
 }
 

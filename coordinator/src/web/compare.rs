@@ -155,7 +155,7 @@ fn file_section(comparison: &v1::ReleaseComparison) -> Markup {
             tbody { @for file in files { tr {
                 td { (change_label(&file.change)) }
                 td.wide { code { (file.path) } @if !file.details.is_empty() { " " span.quiet { (file.details.join(", ")) } } }
-                td.number { (size_change(file)) }
+                td.number data-label="Size" { (size_change(file)) }
             } } }
         } }
         @if count > files.len() { p.quiet { "Only the first " (files.len()) " are shown." } }

@@ -127,7 +127,7 @@ fn usage_section(usage: &v1::FleetUsage) -> Markup {
         rows.truncate(ROWS);
     }
     let heads = html! { @for name in FIGURES { th.number { (name) } } };
-    let cells = |all| html! { @for cell in usage_cells(all) { td.number { (cell) } } };
+    let cells = |all| html! { @for (label, cell) in FIGURES.into_iter().zip(usage_cells(all)) { td.number data-label=(label) { (cell) } } };
     html! {
         @if !rows.is_empty() {
             h2 { "Services" }
@@ -135,7 +135,7 @@ fn usage_section(usage: &v1::FleetUsage) -> Markup {
                 thead { tr { th { "Release" } th { "In service" } (heads) } }
                 tbody { @for one in &usage.releases { tr {
                     th scope="row" { (release_link(&one.release)) }
-                    td.wide { (one.serving) " of " (one.instances) }
+                    td.wide data-label="In service" { (one.serving) " of " (one.instances) }
                     (cells(one.figures))
                 } "\n" } }
             }
@@ -174,8 +174,8 @@ pub(super) fn unit_table(units: &[v1::UnitStatus]) -> Markup {
                     (unit.last_exit)
                     @if !unit.last_error.is_empty() { p.reason { code { (ansi::render_coloured_line(unit.last_error.as_bytes())) } } }
                 }
-                td.number { (unit.restarts) }
-                td.number { (unit.oom_kills) }
+                td.number data-label="Restarts" { (unit.restarts) }
+                td.number data-label="OOM kills" { (unit.oom_kills) }
             } } }
         }
     }

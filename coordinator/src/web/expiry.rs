@@ -49,7 +49,7 @@ pub(super) fn expiry_section(expiry: &v1::Expiry) -> Markup {
                 thead { tr { th { "Version" } th { "Deleted" } th { "State" } th { "Reason" } } }
                 tbody { @for one in &expiry.removals { tr {
                     th scope="row" { (one.version) }
-                    td { (words::past_time(one.since_ms)) }
+                    td data-label="Deleted" { (words::past_time(one.since_ms)) }
                     td {
                         @if one.state == "failing" { span.state.bad { "✖ failing" } }
                         @else { span.state.busy { "● " (one.state) } }

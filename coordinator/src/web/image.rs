@@ -80,14 +80,14 @@ fn image_table(images: &[v1::Image], running: &RunningCounts) -> Markup {
             } }
             tbody { @for image in images { @if let Some(newest) = image.versions.first() { tr {
                 th scope="row" { a.row href={ "/images/" (image.name) } { (image.name) } " " span.quiet { (image.team) } " " (sharing::sharing_tag(image)) }
-                td { (words::version_link(&newest.version)) }
-                td { (base_image_label(&newest.base)) }
+                td data-label="Newest" { (words::version_link(&newest.version)) }
+                td data-label="Base" { (base_image_label(&newest.base)) }
                 td { (channel_tags(image)) }
                 td { @for version in image.versions.iter().filter(|one| running.contains_key(&one.version)) {
                     p { (words::version_link(&version.version)) " " (runs_on(running, &version.version)) }
                 } }
-                td { (words::past_time(newest.published_at_ms)) }
-                td.number { (image.version_count) }
+                td data-label="Published" { (words::past_time(newest.published_at_ms)) }
+                td.number data-label="Versions" { (image.version_count) }
             } } } }
         } }
     }
@@ -183,9 +183,9 @@ fn image_page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> 
                 td { (runs_on(&running, &version.version)) }
                 td { @if !version.read_only { a.row href={ "/runs/" (version.run) } { (version.run) } } }
                 td { code title=(version.commit) { (words::short_hash(&version.commit)) } }
-                td { (words::past_time(version.published_at_ms)) }
-                td.number { (version.package_count) }
-                td.number { (words::format_bytes(version.disk_size)) }
+                td data-label="Published" { (words::past_time(version.published_at_ms)) }
+                td.number data-label="Packages" { (version.package_count) }
+                td.number data-label="Disk" { (words::format_bytes(version.disk_size)) }
             } } }
         }
         @if image.versions.len() < usize::try_from(image.version_count).unwrap_or(0) {

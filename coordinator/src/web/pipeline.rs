@@ -189,7 +189,7 @@ fn run_row(timed: &v1::TimedRun, run: &v1::Run) -> Markup {
             td { (words::source_label(&run.commit, "", run.dirty)) }
             td { (words::past_time(run.started_at_ms)) }
             td.number data-label="Cached steps" { (timed.cached_steps) " of " (timed.cached_steps + timed.executed_steps) }
-            td.number { (words::format_duration_ms(timed.total_ms())) }
+            td.number data-label="Took" { (words::format_duration_ms(timed.total_ms())) }
         }
     }
 }

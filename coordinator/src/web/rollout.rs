@@ -329,11 +329,11 @@ pub(super) fn rollout_table(rollouts: &[v1::Rollout]) -> Markup {
                         p.reason { (words::render_message(&rollout.reason)) }
                     }
                 }
-                td { (words::release_link(&rollout.from, rollout.from_revision)) }
-                td { (words::release_link(&rollout.to, rollout.to_revision)) }
-                td { (rollout.requested_by) }
+                td data-label="From" { (words::release_link(&rollout.from, rollout.from_revision)) }
+                td data-label="To" { (words::release_link(&rollout.to, rollout.to_revision)) }
+                td data-label="Started by" { (rollout.requested_by) }
                 td { (words::past_time(rollout.began_at_ms)) }
-                td.number { (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms)) }
+                td.number data-label="Took" { (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms)) }
             } } }
         }
     }

@@ -154,7 +154,7 @@ fn run_table(runs: &[v1::Run]) -> Markup {
                 td { (words::source_label(&run.commit, &run.branch, run.dirty)) }
                 td { (words::version_link(&run.version)) }
                 td { (words::past_time(run.started_at_ms)) }
-                td.number { (words::elapsed_time(run.started_at_ms, run.ended_at_ms)) }
+                td.number data-label="Took" { (words::elapsed_time(run.started_at_ms, run.ended_at_ms)) }
             } } }
         }
     }

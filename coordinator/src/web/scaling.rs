@@ -19,7 +19,7 @@ pub(super) fn scaling_section(fleet: &v1::Fleet) -> Markup {
                     thead { tr { th { "Changed" } th { "Size" } th { "Reason" } } }
                     tbody { @for change in &scaling.changes { tr {
                         td { (words::past_time(change.at_ms)) }
-                        td { (change.from) " → " (change.to) }
+                        td data-label="Size" { (change.from) " → " (change.to) }
                         td { (words::render_message(&change.reason)) }
                     } } }
                 }

@@ -45,13 +45,13 @@ pub(super) fn image_usage_section(usage: &v1::ImageUsage, visible: &[v1::Fleet])
                     } @else { (one.fleet) }
                 }
                 td { (one.team) }
-                td { (words::version_link(&one.version)) }
+                td data-label="Built on" { (words::version_link(&one.version)) }
                 td { @match one.state.as_str() {
                     "current" => { span.state.good { "✔ current" } }
                     "revoked" => { span.state.bad { "✖ revoked" } }
                     state => { span.state.busy { "● " (state) } }
                 } }
-                td.number { @if one.observed { (one.instances) } @else { "unknown" } }
+                td.number data-label="Instances" { @if one.observed { (one.instances) } @else { "unknown" } }
             } } }
         }
     } }

@@ -30,8 +30,8 @@ pub(super) async fn load_all(
                 thead { tr { th { "Team" } th { "Former names" } th { "Revision" } } }
                 tbody { @for team in &teams { tr {
                     th scope="row" { a href={ "/teams/" (team.name) } { (team.name) } }
-                    td { (team.former_team_names.join(", ")) }
-                    td { (team.revision) }
+                    td data-label="Former names" { (team.former_team_names.join(", ")) }
+                    td data-label="Revision" { (team.revision) }
                 } } }
             }
         }
@@ -97,11 +97,11 @@ fn tokens_section(tokens: &[v1::AccessToken]) -> Markup {
                 } }
                 tbody { @for token in tokens { tr {
                     th scope="row" { (token.name) }
-                    td { (token.user) }
-                    td { (token.current_role) }
-                    td { (token.created_by) }
-                    td { (words::past_time(token.created_at_ms)) }
-                    td { @if token.last_used_at_ms > 0 { (words::past_time(token.last_used_at_ms)) } }
+                    td data-label="User" { (token.user) }
+                    td data-label="Role" { (token.current_role) }
+                    td data-label="Created by" { (token.created_by) }
+                    td data-label="Created" { (words::past_time(token.created_at_ms)) }
+                    td data-label="Last used" { @if token.last_used_at_ms > 0 { (words::past_time(token.last_used_at_ms)) } }
                 } } }
             }
         }

@@ -44,11 +44,11 @@ fn usage_report(response: &v1::ListUsageResponse) -> Markup {
             tbody { @for row in &response.usage { tr {
                 th scope="row" { (row.team) @if row.deleted { " " span.tag { "deleted" } } }
                 td { (row.month) }
-                td.number { (format_hours(row.slot_ms)) }
-                td.number { (words::format_bytes(row.stored_bytes)) }
-                td.number { (row.gallery_versions) }
-                td.number { (format_hours(row.bake_vm_ms)) }
-                td.number { (format_hours(row.instance_ms)) }
+                td.number data-label="Slot hours" { (format_hours(row.slot_ms)) }
+                td.number data-label="Stored" { (words::format_bytes(row.stored_bytes)) }
+                td.number data-label="Gallery versions" { (row.gallery_versions) }
+                td.number data-label="Bake VM hours" { (format_hours(row.bake_vm_ms)) }
+                td.number data-label="Instance hours" { (format_hours(row.instance_ms)) }
             } } }
         }
         @if !response.quotas.is_empty() {
@@ -58,8 +58,8 @@ fn usage_report(response: &v1::ListUsageResponse) -> Markup {
                 tbody { @for quota in &response.quotas { tr {
                     th scope="row" { (quota.team) }
                     td { (quota.resource) }
-                    td.number.bad[quota.used >= quota.limit] { (format_quota_amount(quota, quota.used)) }
-                    td.number { (format_quota_amount(quota, quota.limit)) }
+                    td.number.bad[quota.used >= quota.limit] data-label="Used" { (format_quota_amount(quota, quota.used)) }
+                    td.number data-label="Limit" { (format_quota_amount(quota, quota.limit)) }
                 } } }
             }
         }
@@ -97,7 +97,7 @@ mod tests {
         };
         let page = usage_report(&found).into_string();
         assert!(
-            page.contains(">1.50<") && page.contains("bad\">4<"),
+            page.contains(">1.50<") && page.contains("bad\" data-label=\"Used\">4<"),
             "{page}"
         );
     }

@@ -214,8 +214,8 @@ fn changes_section(
                     _ => { span.state.busy { "~ changed" } }
                 } }
                 th scope="row" { (name) }
-                td { code { (old.as_deref().unwrap_or("–")) } }
-                td { code { (new.as_deref().unwrap_or("–")) } }
+                td data-label="Before" { code { (old.as_deref().unwrap_or("–")) } }
+                td data-label="Now" { code { (new.as_deref().unwrap_or("–")) } }
             } } }
         } }
     }

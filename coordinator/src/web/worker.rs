@@ -69,9 +69,9 @@ fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
                 tbody { @for worker in workers { tr {
                     td { (worker_state_label(worker)) }
                     th scope="row" { (worker.name) }
-                    td { (worker.region) }
-                    td { (slots_of(worker)) }
-                    td { @for task in &worker.tasks {
+                    td data-label="Region" { (worker.region) }
+                    td data-label="Slots" { (slots_of(worker)) }
+                    td data-label="Tasks" { @for task in &worker.tasks {
                         @match owners.get(task) {
                             Some(page) => { a href=(page) { (task) } }
                             None => { (task) }
@@ -81,8 +81,8 @@ fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
                         span.quiet { (worker.arch) " " (worker.capabilities.join(" ")) }
                         @if !worker.teams.is_empty() { " " span.tag { "reserved for " (worker.teams.join(", ")) } }
                     }
-                    td { (worker.version) " " span.quiet { (worker.commit) } }
-                    td { (words::past_time(worker.connected_at_ms)) }
+                    td data-label="Version" { (worker.version) " " span.quiet { (worker.commit) } }
+                    td data-label="Connected" { (words::past_time(worker.connected_at_ms)) }
                 } } }
             }
         }
