@@ -96,9 +96,9 @@ fn activity_events(
             at: run.started_at_ms,
             who: run.started_by.clone(),
             mark: "running",
-            what: format!("began {}: {name}", run.id),
+            what: format!("started {}: {name}", run.id),
             page: page.clone(),
-            why: run.cause.clone(),
+            why: runs::run_cause(run).to_owned(),
         });
         if run.ended {
             events.push(ActivityEvent {
@@ -118,7 +118,7 @@ fn activity_events(
             at: rollout.began_at_ms,
             who: rollout.requested_by.clone(),
             mark: "running",
-            what: format!("began {id}: {to}"),
+            what: format!("started {id}: {to}"),
             page: page.clone(),
             why: String::new(),
         });

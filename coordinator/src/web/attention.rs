@@ -130,6 +130,7 @@ fn fleet_item(
     let Some(status) = &fleet.status else {
         return html! {};
     };
+    let waiting = active.and_then(|one| one.waiting.as_ref());
     let active = active.filter(|one| status_if_urgent(one.status.as_ref()).is_some());
     html! {
         li.(words::status_symbol_and_class(status).1) {
@@ -148,7 +149,7 @@ fn fleet_item(
                     (roll_back)
                 }
             }
-            p.quiet { (words::render_message(&status.reason)) }
+            p.quiet { (words::fleet_status_reason(status, waiting)) }
         }
     }
 }

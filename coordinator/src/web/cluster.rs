@@ -51,7 +51,7 @@ fn shared_folders(store: &v1::StoreStatus) -> Markup {
             p.problem role="alert" { "✖ On member " (store.member) ", " (folder.problem) }
         }
         dl.facts {
-            dt { "Place" }
+            dt { "Location" }
             @match store.folders.iter().find(|folder| !folder.account.is_empty()) {
                 Some(folder) => { dd { "The storage account " code { (folder.account) } } }
                 None => { dd { "A shared folder" } }
@@ -73,8 +73,8 @@ fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVers
             p.problem role="alert" { "✖ There is no leader: nothing can change until a majority of the members is back. "
                 "Running work continues." }
         } @else {
-            p.quiet { "Member " (own.leader) " is the leader in term " (own.term) ". " (answer) " of " (voters)
-                " voters are responding; " (voters / 2 + 1) " are needed." }
+            p.quiet { "Member " (own.leader) " is the leader in term " (own.term) ". Voters responding: "
+                (answer) " of " (voters) ". A majority requires " (voters / 2 + 1) "." }
         }
         @if own.changing { p.note { "A membership change is in progress." } }
         table.rows {
@@ -110,9 +110,9 @@ fn member_row(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
     html! {
         tr {
             td {
-                @if !peer.answers && !leads { span.state.bad { "✖ silent" } }
+                @if !peer.answers && !leads { span.state.bad { "✖ not responding" } }
                 @else if peer.snapshot { span.state.busy { "● catching up" } }
-                @else if leads { span.state.good { "★ leads" } }
+                @else if leads { span.state.good { "★ leader" } }
                 @else { span.state.good { "✔ " (words::phase_text(&peer.role)) } }
             }
             th scope="row" { "member " (peer.id) @if !peer.voter { " " span.tag { "does not vote" } } }
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_member_is_marked() {
+    fn an_unresponsive_member_is_marked() {
         let peer = v1::Peer {
             id: 3,
             role: "follower".into(),
@@ -160,6 +160,6 @@ mod tests {
             ..v1::Peer::default()
         };
         let text = member_row(&peer, &v1::FarmVersion::default()).into_string();
-        assert!(text.contains("✖ silent"), "{text}");
+        assert!(text.contains("✖ not responding"), "{text}");
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn history_section(response: &v1::ListCommandsResponse) -> Markup {
         @if !response.executions.is_empty() {
             table.rows {
                 thead { tr {
-                    th { "State" } th { "Command" } th { "Release" } th { "Cause" } th { "Began" }
+                    th { "State" } th { "Command" } th { "Release" } th { "Cause" } th { "Started" }
                     th.number { "Took" }
                 } }
                 tbody { @for one in response.executions.iter().take(EXECUTIONS) { (execution_row(one)) } }

@@ -125,10 +125,14 @@ fn fleet_page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> Pag
 }
 
 fn fleet_facts(fleet: &v1::Fleet) -> Markup {
+    // The rollout's state is shown only if it differs from the fleet's.
+    let state = fleet.status.as_ref().map(|status| &status.state);
+    let rollout_status = fleet.rollout_status.as_ref();
+    let rollout_status = rollout_status.filter(|status| Some(&status.state) != state);
     html! {
         dl.facts {
             @if let Some(status) = &fleet.status {
-                dt { "Status" } dd { (words::status_label(status)) " " span.quiet { (words::render_message(&status.reason)) } }
+                dt { "Status" } dd { (words::status_label(status)) " " span.quiet { (words::fleet_status_reason(status, fleet.waiting.as_ref())) } }
             }
             @if !fleet.target.is_empty() { dt { "Target" } dd { (words::release_link(&fleet.target, fleet.target_revision)) } }
             @if !fleet.good.is_empty() && (fleet.good != fleet.target || fleet.good_revision != fleet.target_revision) {
@@ -152,7 +156,7 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
                 dt { "Rollout" }
                 dd {
                     a href={ "/rollouts/" (fleet.active_rollout) } { (fleet.active_rollout) }
-                    @if let Some(status) = &fleet.rollout_status { " " (words::status_label(status)) }
+                    @if let Some(status) = rollout_status { " " (words::status_label(status)) }
                 }
             } @else if !fleet.last_rollout.is_empty() {
                 dt { "Last rollout" }

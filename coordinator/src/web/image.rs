@@ -51,8 +51,9 @@ pub(super) fn count_running_instances(fleets: &[v1::Fleet]) -> RunningCounts {
 /// The fleets that run a version, as links.
 pub(super) fn runs_on(running: &RunningCounts, version: &str) -> Markup {
     html! {
-        @for (fleet, count) in running.get(version).into_iter().flatten() {
-            a href={ "/fleets/" (fleet) } { (count) " in " (fleet) } " "
+        @for (place, (fleet, count)) in running.get(version).into_iter().flatten().enumerate() {
+            @if place > 0 { ", " }
+            a href={ "/fleets/" (fleet) } { (count) " in " (fleet) }
         }
     }
 }

@@ -175,6 +175,14 @@ async fn last_lines(
     Ok(lines)
 }
 
+/// The local provider's note is the boot mode, unless the instance has a problem.
+fn note_label(note: &str) -> &'static str {
+    match note {
+        "own init" | "enabled units" => "Boot mode",
+        _ => "Details",
+    }
+}
+
 fn instance_header(
     fleet: &str,
     name: &str,
@@ -186,7 +194,8 @@ fn instance_header(
         div.title { h1 { (name) } @if instance.is_some_and(|one| one.modified) { (diagnosis::modified_tag()) } }
         @if let Some(instance) = instance {
             dl.facts {
-                dt { "State" } dd { (diagnosis::state_label(&instance.condition)) " " span.quiet { (instance.note) } }
+                dt { "State" } dd { (diagnosis::state_label(&instance.condition)) }
+                @if !instance.note.is_empty() { dt { (note_label(&instance.note)) } dd { (instance.note) } }
                 @let release = usage.map_or(&instance.version, |usage| &usage.release);
                 @if !release.is_empty() { dt { "Release" } dd { (diagnosis::release_link(release)) } }
                 @if !instance.direct.is_empty() { dt { "Address" } dd { code { (instance.direct) } } }

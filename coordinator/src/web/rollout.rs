@@ -57,8 +57,8 @@ pub(super) async fn load_all(
     let filters = html! {
         h1 { "Rollouts" }
         form.filters role="search" {
-            (runs::filter_text_field("fleet", &query.fleet))
-            (runs::filter_select("phase", &query.phase, &PHASES))
+            (runs::filter_text_field("Fleet", &query.fleet))
+            (runs::filter_select("Phase", &query.phase, &PHASES))
             button { "Show" }
         }
     };
@@ -230,7 +230,7 @@ fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &
                 @else { a href={ "/runs/" (rollout.run) } { "run " (rollout.run) } }
             }
             (words::past_time(rollout.began_at_ms))
-            (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms))
+            (words::labelled_elapsed_time(rollout.began_at_ms, rollout.ended_at_ms))
         }
         @if !rollout.reason.is_empty() {
             p.(if rollout.phase == "succeeded" { "quiet" } else { "problem" }) { (words::render_message(&rollout.reason)) }
@@ -319,7 +319,7 @@ pub(super) fn rollout_table(rollouts: &[v1::Rollout]) -> Markup {
         table.rows {
             thead { tr {
                 th { "State" } th { "Fleet" } th { "From" } th { "To" } th { "Started by" }
-                th { "Began" } th.number { "Took" }
+                th { "Started" } th.number { "Took" }
             } }
             tbody { @for rollout in rollouts { tr {
                 td { (words::rollout_status_label(rollout)) }

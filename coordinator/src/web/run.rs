@@ -79,9 +79,13 @@ fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
                 a href={ "/runs?pipeline=" (run.pipeline) "&team=" (run.team) } { (run.pipeline) }
             }
             @if !run.author.is_empty() { span { "by " (run.author) } }
-            span.quiet { (run.cause) @if !run.started_by.is_empty() { ", " (run.started_by) } }
+            span.quiet {
+                (runs::run_cause(run))
+                @if runs::is_manual(run) { " by " (run.started_by) }
+                @else if !run.started_by.is_empty() { ", started by " (run.started_by) }
+            }
             (words::past_time(run.started_at_ms))
-            (words::elapsed_time(run.started_at_ms, run.ended_at_ms))
+            (words::labelled_elapsed_time(run.started_at_ms, run.ended_at_ms))
             @if !run.retry_of.is_empty() {
                 span { "retry of " a href={ "/runs/" (run.retry_of) } { (run.retry_of) } }
             }
@@ -166,7 +170,8 @@ fn task_graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Markup {
                 li { ul { @for rollout in rollouts { li { (rollout_node(rollout)) } } } }
             }
         }
-        @for fleet in run.fleets.iter().filter(|fleet| !fleet.reason.is_empty()) {
+        // The header has the run's reason, which usually quotes that of a fleet.
+        @for fleet in run.fleets.iter().filter(|fleet| !run.reason.contains(fleet.reason.as_str())) {
             p.quiet { (fleet.fleet) ": " (words::render_message(&fleet.reason)) }
         }
     }
@@ -209,8 +214,8 @@ fn task_node(task: &v1::Task) -> Markup {
             b { (task.kind) @if !task.name.is_empty() { " " (task.name) } }
             (words::phase_label(&task.phase))
             span.quiet {
-                @if !own.is_empty() { (done_count) " of " (words::format_count(own.len(), "step")) " " }
-                @if started_at_ms > 0 { (words::elapsed_time(started_at_ms, task.ended_at_ms)) }
+                @if !own.is_empty() { (done_count) " of " (words::format_count(own.len(), "step")) }
+                @if started_at_ms > 0 { @if !own.is_empty() { " · " } (words::elapsed_time(started_at_ms, task.ended_at_ms)) }
             }
         }
     }
@@ -286,6 +291,30 @@ mod tests {
         let text = task_graph(&run, &[]).into_string();
         assert_eq!(text.matches("<ul>").count(), 2, "{text}");
         assert_eq!(text.matches(" skipped<").count(), 2, "{text}");
+    }
+
+    #[test]
+    fn a_reason_that_the_header_quotes_is_not_repeated() {
+        let mut run = run(Vec::new());
+        run.reason = "fleet `eu` rolled back: web crashed".into();
+        let fleets = [
+            ("eu", run.reason.clone()),
+            ("us", "it is frozen".to_owned()),
+        ];
+        run.fleets
+            .extend(fleets.map(|(fleet, reason)| v1::RunFleet {
+                fleet: fleet.into(),
+                reason,
+                ..v1::RunFleet::default()
+            }));
+        let rollout = v1::Rollout {
+            reason: "web crashed".into(),
+            ..v1::Rollout::default()
+        };
+        let parts = run_page(&run, &[rollout], 1000, &html! {}).parts;
+        let text: String = parts.into_iter().map(|part| part.html).collect();
+        assert_eq!(text.matches("web crashed").count(), 1, "{text}");
+        assert!(text.contains("us: it is frozen"), "{text}");
     }
 
     #[test]

@@ -67,10 +67,10 @@ fn run_list_page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageConte
     let filters = html! {
         h1 { "Runs" }
         form.filters role="search" {
-            (filter_text_field("team", &query.team))
-            (filter_text_field("pipeline", &query.pipeline))
-            (filter_text_field("branch", &query.branch))
-            (filter_select("phase", &query.phase, &PHASES))
+            (filter_text_field("Team", &query.team))
+            (filter_text_field("Pipeline", &query.pipeline))
+            (filter_text_field("Branch", &query.branch))
+            (filter_select("Phase", &query.phase, &PHASES))
             button { "Show" }
         }
     };
@@ -88,16 +88,16 @@ fn run_list_page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageConte
         .with("runs", list)
 }
 
-/// A text field of a filter form.
-pub(super) fn filter_text_field(name: &str, value: &str) -> Markup {
-    html! { label { span { (name) } input name=(name) value=(value) autocomplete="off" spellcheck="false"; } }
+/// A text field of a filter form. Its parameter is the label in lower case.
+pub(super) fn filter_text_field(label: &str, value: &str) -> Markup {
+    html! { label { span { (label) } input name=(label.to_ascii_lowercase()) value=(value) autocomplete="off" spellcheck="false"; } }
 }
 
-/// A phase selector of a filter form.
-pub(super) fn filter_select(name: &str, value: &str, of: &[&str]) -> Markup {
+/// A phase selector of a filter form. Its parameter is the label in lower case.
+pub(super) fn filter_select(label: &str, value: &str, of: &[&str]) -> Markup {
     html! {
-        label { span { (name) }
-            select name=(name) {
+        label { span { (label) }
+            select name=(label.to_ascii_lowercase()) {
                 option value="" { "any" }
                 @for one in of { option value=(one) selected[*one == value] { (words::phase_text(one)) } }
             }
@@ -167,11 +167,25 @@ pub(super) fn run_status_label(run: &v1::Run) -> Markup {
         .map_or_else(|| words::phase_label(&run.phase), words::status_label)
 }
 
+/// Whether the stored cause only repeats who started the run.
+pub(super) fn is_manual(run: &v1::Run) -> bool {
+    run.cause.strip_prefix("asked by ") == Some(run.started_by.as_str())
+}
+
+/// Why a run started.
+pub(super) fn run_cause(run: &v1::Run) -> &str {
+    if is_manual(run) {
+        "started manually"
+    } else {
+        &run.cause
+    }
+}
+
 /// The subject of the commit, or what is known so far.
 pub(super) fn run_title(run: &v1::Run) -> String {
     match (run.subject.as_str(), run.repository.as_str()) {
-        ("", "") => format!("{}, {}", run.id, run.cause),
-        ("", repository) => format!("{repository}, {}", run.cause),
+        ("", "") => format!("{}, {}", run.id, run_cause(run)),
+        ("", repository) => format!("{repository}, {}", run_cause(run)),
         (subject, _) => subject.to_owned(),
     }
 }
@@ -179,6 +193,17 @@ pub(super) fn run_title(run: &v1::Run) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_manual_run_without_a_commit_is_titled_by_its_id() {
+        let run = v1::Run {
+            id: "r-9".into(),
+            cause: "asked by admin".into(),
+            started_by: "admin".into(),
+            ..v1::Run::default()
+        };
+        assert_eq!(run_title(&run), "r-9, started manually");
+    }
 
     #[test]
     fn the_next_page_has_the_same_filter() {

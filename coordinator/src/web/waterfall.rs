@@ -42,7 +42,14 @@ pub(super) fn waterfall_chart(run: &v1::Run, rollouts: &[v1::Rollout], now: u64)
     for task in &run.tasks {
         task_rows(task, &error, end, &mut rows);
     }
-    rows.extend(rollouts.iter().map(|rollout| rollout_row(rollout, end)));
+    for rollout in rollouts {
+        let mut row = rollout_row(rollout, end);
+        // The page's header has the run's reason.
+        if run.reason.contains(row.note.as_str()) {
+            row.note.clear();
+        }
+        rows.push(row);
+    }
     html! {
         h2 { "Steps" }
         table.waterfall {

@@ -66,6 +66,24 @@ pub(super) fn progress_mark(
     status.map_or_else(|| phase_symbol_and_class(phase), status_symbol_and_class)
 }
 
+/// The reason for a fleet's status. If the status already says that an approval is awaited, the
+/// reason only counts the approvals.
+pub(super) fn fleet_status_reason(
+    status: &v1::StatusSummary,
+    waiting: Option<&v1::Waiting>,
+) -> Markup {
+    let waiting = waiting.filter(|on| on.kind == "approval" && status.state == "awaiting_approval");
+    let shortened = waiting.and_then(|on| {
+        let (_, count) = on.text.strip_suffix(')')?.rsplit_once('(')?;
+        Some(
+            status
+                .reason
+                .replace(&on.text, &format!("{count} approvals")),
+        )
+    });
+    render_message(shortened.as_deref().unwrap_or(&status.reason))
+}
+
 /// A rollout's status.
 pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Markup {
     rollout
@@ -166,6 +184,12 @@ pub(super) fn elapsed_time(from_ms: u64, to_ms: u64) -> Markup {
     }
     let at = Timestamp::from_millis(from_ms).to_string();
     html! { time.since datetime=(at) title={ "since " (at) } { "since " (format_time_of_day(from_ms)) } }
+}
+
+/// [`elapsed_time`] with a label, for use outside a table. Without the script, the time since the
+/// start is a time of day.
+pub(super) fn labelled_elapsed_time(from_ms: u64, to_ms: u64) -> Markup {
+    html! { span.elapsed { @if to_ms > 0 { "took " } @else { "running " } (elapsed_time(from_ms, to_ms)) } }
 }
 
 /// The time of day in UTC.
@@ -292,6 +316,25 @@ mod tests {
              <a href=\"/runs/r-31274220.5\">r-31274220.5</a>. Or <a href=\"/runs/r-7\">r-7</a>."
         );
         assert_eq!(render_message("r-1.2.3").into_string(), "r-1.2.3");
+    }
+
+    #[test]
+    fn the_reason_of_an_awaited_approval_only_counts_the_approvals() {
+        let waiting = v1::Waiting {
+            kind: "approval".into(),
+            text: "needs approval (1 of 2)".into(),
+            ..v1::Waiting::default()
+        };
+        let reason = |state: &str| {
+            let status = v1::StatusSummary {
+                state: state.into(),
+                reason: format!("web: {}", waiting.text),
+                ..v1::StatusSummary::default()
+            };
+            fleet_status_reason(&status, Some(&waiting)).into_string()
+        };
+        assert_eq!(reason("awaiting_approval"), "web: 1 of 2 approvals");
+        assert_eq!(reason("degraded"), "web: needs approval (1 of 2)");
     }
 
     #[test]

@@ -63,7 +63,7 @@ fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
             p.quiet { (words::format_count(workers.len(), "worker")) ", " (busy) " of " (slots) " slots busy" }
             table.rows {
                 thead { tr {
-                    th { "State" } th { "Worker" } th { "Region" } th { "Slots" } th { "Does" } th { "Can" }
+                    th { "State" } th { "Worker" } th { "Region" } th { "Slots" } th { "Tasks" } th { "Capabilities" }
                     th { "Version" } th { "Connected" }
                 } }
                 tbody { @for worker in workers { tr {

@@ -97,7 +97,7 @@ async fn an_approval_is_one_incident_and_its_page_states_both_effects() {
     });
     let id = active_rollout(&member).await;
     let home = page(&member, "", "/").await;
-    assert_eq!(home.matches("waits for approval").count(), 1, "{home}");
+    assert_eq!(home.matches("0 of 1 approvals").count(), 1, "{home}");
     assert!(home.contains("Review web-prod"), "{home}");
 
     let path = format!("/rollouts/{id}");

@@ -31,7 +31,9 @@ function tellTimes() {
   const words = { ago, since: whole, until: (ms) => `for ${whole(ms)} more` };
   for (const time of document.querySelectorAll("time.ago, time.since, time.until")) {
     const passed = now - Date.parse(time.dateTime);
-    const text = words[time.className](Math.max(0, time.className === "until" ? -passed : passed));
+    // After the label "running", the server's "since 12:00:00" becomes "for 39 s".
+    const prefix = time.matches(".elapsed > .since") ? "for " : "";
+    const text = prefix + words[time.className](Math.max(0, time.className === "until" ? -passed : passed));
     if (time.textContent !== text) time.textContent = text;
   }
   for (const time of document.querySelectorAll("time.local")) {

@@ -68,7 +68,7 @@ fn migration_section(status: &v1::StoreMigrationStatus) -> Markup {
         dl.facts {
             dt { "Phase" } dd { (words::phase_label(&status.phase)) }
             dt { "Container" } dd { code { (status.url) } }
-            dt { "Began" } dd { (words::past_time(status.began_ms)) }
+            dt { "Started" } dd { (words::past_time(status.began_ms)) }
             @if status.objects > 0 {
                 dt { "Verified" } dd {
                     (status.verified_objects) " of " (status.objects) " objects, "
