@@ -624,7 +624,7 @@ mod tests {
             }],
             waiting: Some(v1::Waiting {
                 kind: "approval".into(),
-                text: "waits for approval (0 of 1)".into(),
+                text: "waiting for approval (0 of 1)".into(),
                 way: "oast rollout approve web".into(),
                 ..v1::Waiting::default()
             }),
@@ -632,7 +632,7 @@ mod tests {
         };
         let text = format_rollout_details(&rollout);
         for line in [
-            "Waiting    waits for approval (0 of 1) (`oast rollout approve web`)\n",
+            "Waiting    waiting for approval (0 of 1) (`oast rollout approve web`)\n",
             "Approvals  0 of 1\n",
             "Gates      1 http, 2 webhook\n",
             "  gate 2 (webhook) unknown: status 202\n",

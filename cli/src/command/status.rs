@@ -205,7 +205,7 @@ mod tests {
             deployments: Vec::new(),
             waiting: vec![PendingAction {
                 id: "ro-7".into(),
-                reason: "web:2 on web-prod: waits for approval".into(),
+                reason: "web:2 on web-prod: waiting for approval".into(),
                 command: "oast rollout approve web-prod".into(),
             }],
         };
@@ -219,7 +219,7 @@ This commit has no run. Push it, or start one with `oast run`.
 No fleet runs a commit of this repository.
 
 Waiting for you:
-  web:2 on web-prod: waits for approval
+  web:2 on web-prod: waiting for approval
     oast rollout approve web-prod
 ";
         assert_eq!(render_report(&report), expected);

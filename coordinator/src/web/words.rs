@@ -300,7 +300,7 @@ mod tests {
             "run <a href=\"/runs/r-7\">r-7</a> holds <code>web</code> &lt;b&gt;: see \
              <a href=\"/rollouts/ro-12\">ro-12</a>, r-x."
         );
-        let text = render_message("soaks until 2026-12-26T02:04:00.168Z: ro-1").into_string();
+        let text = render_message("soaking until 2026-12-26T02:04:00.168Z: ro-1").into_string();
         assert!(
             text.contains(">2026-12-26 02:04:00 UTC</time>: <a"),
             "{text}"

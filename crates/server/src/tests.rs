@@ -50,7 +50,7 @@ fn a_non_loopback_address_without_tls_is_refused_with_a_fix() {
         assert!(text.starts_with(&format!("refusing to listen on {address}: without TLS")));
         assert!(
             text.contains(
-                "write 127.0.0.1:7443 or [::1]:7443, or enable TLS with `oast operator pki init`"
+                "use 127.0.0.1:7443 or [::1]:7443, or enable TLS with `oast operator pki init`"
             ),
             "{text}"
         );

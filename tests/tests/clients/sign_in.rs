@@ -164,7 +164,7 @@ async fn a_user_signs_in_by_device_code_and_on_the_web_and_gets_their_team_roles
     fs::create_dir_all(&stranger)?;
     Cli::new(&oast, &stranger)
         .run(&["login", "--addr", &address])?
-        .failed(3, &["does not respond"])?;
+        .failed(3, &["is not responding"])?;
     ann.good(&["whoami"])?;
     ann.good(&["logout"])?;
     ann.run(&["whoami", "--addr", &address])?.failed(4, &[])?;

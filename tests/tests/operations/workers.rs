@@ -58,7 +58,7 @@ async fn join_succeeds_only_with_a_configuration_and_a_certificate_of_this_farm(
     let edited = format!("slots = 7\n{generated}");
     fs::write(&config, &edited)?;
     symlink("missing", data.join("cached"))?;
-    joins("has joined already")?;
+    joins("has already joined")?;
     ensure!(fs::read_to_string(&config)? == edited);
     join("w2", &members, pin)?.failed(64, &["w1.toml", "`name`"])?;
 
@@ -67,7 +67,7 @@ async fn join_succeeds_only_with_a_configuration_and_a_certificate_of_this_farm(
     join("w1", &members, &other_pin)?.failed(1, &["w1/tls", "another farm", "remove"])?;
     join("w2", &members, pin)?.failed(1, &["w1/tls", "worker `w1`"])?;
     ensure!(!config.exists(), "a refused join wrote a configuration");
-    joins("has joined already")?;
+    joins("has already joined")?;
     ensure!(fs::read_to_string(&config)? == generated);
     farm.finish().await
 }

@@ -63,7 +63,7 @@ pub(super) fn read_local(
 
 fn check_port(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if parse_port(&key.text).is_none() {
-        let message = format!("`{}` is not a port", shorten_for_message(&key.text));
+        let message = format!("`{}` is not a valid port", shorten_for_message(&key.text));
         let hint = "write the port inside the instance first: `5432: \"10.0.0.5:5432\"`";
         reader.error_hint(DiagnosticCode::Address, key.place, message, hint);
     }
@@ -151,8 +151,8 @@ mod tests {
     #[test]
     fn mistakes_are_named_without_repeating_a_password() {
         for (text, expected) in [
-            ("connect: { db: 'a:1' }", "`db` is not a port"),
-            ("connect: { 080: 'a:1' }", "`080` is not a port"),
+            ("connect: { db: 'a:1' }", "`db` is not a valid port"),
+            ("connect: { 080: 'a:1' }", "`080` is not a valid port"),
             ("connect: { 1: db }", "a target must be a host and a port"),
             (
                 "connect: { 1: '0.0.0.0:1' }",
@@ -168,7 +168,7 @@ mod tests {
             ),
             (
                 "memory: 1MiB",
-                "an instance needs at least 32MiB, found 1MiB",
+                "an instance needs at least 32MiB of memory, found 1MiB",
             ),
         ] {
             assert_eq!(read(text), Err(expected.to_owned()), "{text}");

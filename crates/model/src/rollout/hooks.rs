@@ -16,7 +16,7 @@ pub(super) enum HookStep {
 /// Describes the hook that keeps every batch waiting. It may belong to a superseded rollout.
 pub(super) fn running_hook(situation: &PlannerInput<'_>) -> Option<String> {
     let hook = situation.fleet.commands.running_hook()?;
-    Some(format!("waits for hook `{}` ({})", hook.command, hook.id))
+    Some(format!("waiting for hook `{}` ({})", hook.command, hook.id))
 }
 
 /// The next step for the hooks of this time; `None` if they are done.
@@ -31,7 +31,7 @@ pub(super) fn next_step(
     let (index, hook) = rollout.hooks.next(time)?;
     if let Some(other) = situation.fleet.hook_obstacle(&hook.command) {
         return Some(HookStep::Wait(format!(
-            "hook `{}` waits until `{}` ({}) has stopped",
+            "hook `{}` is waiting for `{}` ({}) to stop",
             hook.command, other.command, other.id
         )));
     }

@@ -496,7 +496,7 @@ fn evaluate_batch(
     }
     if situation.now < end {
         return PlannerDecision::Wait {
-            reason: format!("soaks until {end}"),
+            reason: format!("soaking until {end}"),
             until: Some(end),
         };
     }

@@ -216,18 +216,18 @@ impl fmt::Display for RolloutWait {
             RolloutWait::Held(held) => write!(f, "paused {held}"),
             RolloutWait::Frozen(frozen) => write!(f, "frozen {frozen}"),
             RolloutWait::Approval { have, need } => {
-                write!(f, "waits for approval ({have} of {need})")
+                write!(f, "waiting for approval ({have} of {need})")
             }
-            RolloutWait::Window(next) => write!(f, "waits for its window: {next}"),
-            RolloutWait::Soak(end) => write!(f, "soaks until {end}"),
-            RolloutWait::Provider(why) => write!(f, "waits for its provider: {why}"),
-            RolloutWait::Replica(None) => f.write_str("waits for the full replica on Azure"),
+            RolloutWait::Window(next) => write!(f, "waiting for its window: {next}"),
+            RolloutWait::Soak(end) => write!(f, "soaking until {end}"),
+            RolloutWait::Provider(why) => write!(f, "waiting for its provider: {why}"),
+            RolloutWait::Replica(None) => f.write_str("waiting for the full replica on Azure"),
             RolloutWait::Replica(Some(why)) => {
-                write!(f, "waits for the full replica on Azure, because {why}")
+                write!(f, "waiting for the full replica on Azure, because {why}")
             }
             RolloutWait::Misconfigured(why) => write!(f, "cannot start, because {why}"),
-            RolloutWait::Hook(command) => write!(f, "waits for hook `{command}`"),
-            RolloutWait::Gate(why) => write!(f, "waits, because {why}"),
+            RolloutWait::Hook(command) => write!(f, "waiting for hook `{command}`"),
+            RolloutWait::Gate(why) => write!(f, "waiting, because {why}"),
         }
     }
 }

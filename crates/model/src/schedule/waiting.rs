@@ -119,24 +119,24 @@ impl fmt::Display for QueueAhead {
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WaitReason::Backoff(until) => write!(f, "waits until {until} after an error"),
+            WaitReason::Backoff(until) => write!(f, "waiting until {until} after an error"),
             WaitReason::Group {
                 group,
                 run: Some(run),
             } => write!(f, "run {run} holds the concurrency group `{group}`"),
             WaitReason::Group { group, run: None } => {
-                write!(f, "waits for the concurrency group `{group}`")
+                write!(f, "waiting for the concurrency group `{group}`")
             }
             WaitReason::Maker {
                 run,
                 image: Some(image),
             } => write!(
                 f,
-                "waits for run {run}, which builds image `{image}` for it"
+                "waiting for run {run}, which builds image `{image}` for it"
             ),
             WaitReason::Maker { run, image: None } => write!(
                 f,
-                "waits for run {run}, which may build an image for it: \
+                "waiting for run {run}, which may build an image for it: \
                  that run's pipeline has not been read yet"
             ),
             WaitReason::Quota {

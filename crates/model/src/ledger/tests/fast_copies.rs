@@ -123,7 +123,7 @@ fn small_batches_use_the_fast_copy_and_the_run_waits_for_the_full_replica() {
         assert_eq!(advance(&mut world, is_replica), [Some(route); 3]);
         assert!(world.runs_everywhere(&world.version(2)));
         let waits = world.waits.as_deref();
-        assert_eq!(waits, Some("waits for the full replica on Azure"));
+        assert_eq!(waits, Some("waiting for the full replica on Azure"));
         assert!(world.ledger.runs().contains(&run));
         assert_eq!(channel(&world), Some(1));
         assert_eq!(the_fleet(&world).good, Some(world.version(1)));

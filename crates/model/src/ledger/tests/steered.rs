@@ -275,12 +275,12 @@ fn an_open_rollout_reports_what_it_waits_for() {
     assert_eq!(told(&world), "frozen by ann: a holiday");
     freeze(&mut world, Some("web-prod"), None);
     rest(&mut world);
-    assert_eq!(told(&world), "waits for approval (0 of 2)");
+    assert_eq!(told(&world), "waiting for approval (0 of 2)");
     assert_eq!(
         say(&mut world, "ann", RolloutControl::Approve),
         Ok(CommandReply::Done)
     );
-    assert_eq!(told(&world), "waits for approval (1 of 2)");
+    assert_eq!(told(&world), "waiting for approval (1 of 2)");
     assert_eq!(
         say(&mut world, "bob", RolloutControl::Pause),
         Ok(CommandReply::Done)
@@ -308,7 +308,7 @@ fn a_rollout_reports_its_pause_reason_and_the_end_of_its_soak() {
     let mut world = world(4, strategy, Vec::new());
     world.rollouts[0].on_failure = OnFailure::Pause;
     world.push("c2");
-    while !told(&world).starts_with("soaks until ") {
+    while !told(&world).starts_with("soaking until ") {
         let worked = world.work();
         assert!(worked || world.reconcile());
     }

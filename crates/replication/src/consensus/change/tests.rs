@@ -108,7 +108,7 @@ fn every_refusal_suggests_a_fix() {
         (
             MembershipChange::AddLearners(vec!["x:1".into(), "x:1".into()]),
             ALL,
-            "member 6 has this address",
+            "member 6 already has this address",
         ),
         (MembershipChange::Transfer(Some(4)), ALL, "promote it first"),
         (MembershipChange::Transfer(Some(3)), &[1, 2], "start it"),
