@@ -177,7 +177,7 @@ const PHRASES: &[(&str, &str)] = &[
     ),
     (
         "an administrator makes another: ",
-        "an administrator can create another: ",
+        "an administrator can create another with ",
     ),
     (
         "this join token is not known here: it was revoked, is long over, or is another farm's",
@@ -238,6 +238,202 @@ const PHRASES: &[(&str, &str)] = &[
         " is still being created: wait for run ",
     ),
     (" patterns of branches", " branch patterns"),
+    (
+        "a worker's token only reports work",
+        "a worker token can only be used to report on tasks",
+    ),
+    (
+        "only a worker's token reports work",
+        "only a worker token can be used to report on tasks",
+    ),
+    (
+        "only the leader decides this",
+        "only the leader can do this",
+    ),
+    ("a farm keeps at most ", "a farm can have at most "),
+    ("a farm has at most ", "a farm can have at most "),
+    ("a farm binds at most ", "a farm can bind at most "),
+    ("a team has at most ", "a team can have at most "),
+    ("a fleet has at most ", "a fleet can have at most "),
+    (
+        "a repository has at most ",
+        "a repository can have at most ",
+    ),
+    (
+        "a command line has at most ",
+        "a command line can have at most ",
+    ),
+    (
+        " bytes: put a longer one into the image",
+        " bytes: put longer commands in a script in the image",
+    ),
+    ("a push changes at most ", "a push can change at most "),
+    (
+        "a secret is for at most ",
+        "a secret can be limited to at most ",
+    ),
+    (
+        "a worker is reserved for at most ",
+        "a worker can be reserved for at most ",
+    ),
+    (
+        "a team's encrypted secrets take at most ",
+        "a team's encrypted secrets can use at most ",
+    ),
+    (
+        "a command's timeout is between ",
+        "a command's timeout must be between ",
+    ),
+    ("one command adds at most ", "one command can add at most "),
+    (
+        "one command removes at most ",
+        "one command can remove at most ",
+    ),
+    (
+        "one command evicts at most ",
+        "one command can evict at most ",
+    ),
+    (
+        "one command expires at most ",
+        "one command can expire at most ",
+    ),
+    (
+        "one command prunes at most ",
+        "one command can prune at most ",
+    ),
+    (
+        "one command records at most ",
+        "one command can record at most ",
+    ),
+    (
+        "one command records the use of ",
+        "one command can record the use of ",
+    ),
+    ("a command adds at most ", "one command can add at most "),
+    (
+        "a cleanup record has a plain name ",
+        "a cleanup record must have a plain name ",
+    ),
+    (
+        "a chain of certificates has 1 to ",
+        "a certificate chain must have 1 to ",
+    ),
+    (
+        " cannot be kept: a name starts with refs/ and has ",
+        " is not valid: a name must start with refs/ and have ",
+    ),
+    (
+        "they are older than this farm keeps them",
+        "they are older than the farm's retention period",
+    ),
+    (
+        ": a fleet follows images of its own team",
+        ": a fleet can only follow its own team's images",
+    ),
+    (
+        "` has an open rollout, which repairs it",
+        "` has an open rollout, which will repair it",
+    ),
+    (
+        " temporary instances: wait for one of `",
+        " temporary instances, which is the limit: wait for a command to finish; see `",
+    ),
+    (
+        " open runs: wait until some have ended",
+        " open runs, which is the limit: wait for some to finish",
+    ),
+    (
+        "`, or choose another name for another team",
+        "`, or choose a different name for a new team",
+    ),
+    (" waits for a hook", " is waiting for a hook"),
+    (
+        " waits for the full replica of ",
+        " is waiting for the full replica of ",
+    ),
+    (
+        " waits for the concurrency group `",
+        " is waiting for the concurrency group `",
+    ),
+    (
+        " waits to roll out to fleet `",
+        " is waiting to roll out to fleet `",
+    ),
+    (
+        ", which makes an image for it",
+        ", which builds an image that it needs",
+    ),
+    (
+        "the farm has used this signing key before: give it a new one",
+        "the farm has used this signing key before: use a new key",
+    ),
+    (
+        "the farm's signing key is not imported yet",
+        "the farm's signing key has not been imported yet",
+    ),
+    (
+        "; the other keys need the role admin of the whole farm",
+        "; changing other keys requires a farm administrator",
+    ),
+    (
+        ": give another member the role admin first",
+        ": give another member the admin role first",
+    ),
+    (
+        "the store is migrating: wait for that, ",
+        "the store is migrating: wait for it to finish, ",
+    ),
+    ("` still names `farm:", "` still refers to `farm:"),
+    ("` still has the token of ", "` still has the token "),
+    (
+        ": `oast operator token revoke ",
+        ": run `oast operator token revoke ",
+    ),
+    (": `oast secret delete ", ": run `oast secret delete "),
+    (": `oast resource release ", ": run `oast resource release "),
+    (
+        "` does not work for team `",
+        "` does not accept tasks from team `",
+    ),
+    (" is not its newest", " is not the latest one"),
+    ("the pipeline names team `", "the pipeline specifies team `"),
+    (
+        "`, this run belongs to team `",
+        "`, but this run belongs to team `",
+    ),
+    (
+        "a wave of the rollout names the ",
+        "a rollout wave refers to the ",
+    ),
+    (
+        ": name the region in `publish` and run again",
+        ": add the region to `publish` and run the pipeline again",
+    ),
+    (
+        "the fleet was rolled out or back",
+        "the fleet was rolled out or rolled back",
+    ),
+    ("`: name only other teams", "`: specify only other teams"),
+    (
+        ", or named by their titles",
+        ", and can also be selected by title",
+    ),
+    (
+        ": add to `settings.env` or `settings.files` what `app.needs` lists",
+        ": add the names listed in `app.needs` to `settings.env` or `settings.files`",
+    ),
+    (
+        "`, and they get its URL",
+        "` so that they receive its URL instead",
+    ),
+    (
+        " bytes of user data, and Azure allows ",
+        " bytes of user data, but Azure allows only ",
+    ),
+    (
+        ": `oast resource delete repository ",
+        ": run `oast resource delete repository ",
+    ),
 ];
 
 /// Returns a stored reason or rejection in the terms of the manual.

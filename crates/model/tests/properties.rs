@@ -905,7 +905,7 @@ rollout:
     };
     assert_eq!(
         refused("n", "seven"),
-        [r#"the input `n` takes a whole number, not "seven""#]
+        [r#"the input `n` must be a whole number, not "seven""#]
     );
     assert_eq!(refused("w", "x"), ["the pipeline has no input `w`"]);
     // A value cannot make a good text a bad one, and each place is named.

@@ -287,7 +287,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if starts_well && text.len() <= USER_NAME_MAX && text.bytes().all(is_plain) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a user name", shorten_for_message(text));
+    let message = format!("`{}` is not a valid user name", shorten_for_message(text));
     let hint = "use a name such as `www-data`, without a group or numeric ID";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
@@ -317,7 +317,9 @@ fn read_need(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         )
     } else if text.starts_with(OWN_VARIABLES) {
         (
-            format!("`{name}` is not a setting: names that begin with `OAST_` are reserved"),
+            format!(
+                "`{name}` is not a valid setting name: names that begin with `OAST_` are reserved"
+            ),
             "remove it; every service receives OAST_FLEET, OAST_VERSION and OAST_COMMIT",
         )
     } else if reader.is_repeated(text) {
@@ -339,7 +341,7 @@ fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         Some("is not a service: specify the `.service` unit that it starts".to_owned())
     } else if stem.is_empty() || stem.ends_with('@') || stem.starts_with(['-', '.', '@']) {
         Some(
-            "is not a unit that can be started, such as nginx.service or queue@1.service"
+            "is not a unit that can be started; use a name such as nginx.service or queue@1.service"
                 .to_owned(),
         )
     } else if stem.starts_with("oast-") {
@@ -514,7 +516,8 @@ pub(super) fn check_app_system(
         for key in ["workdir", "user", "services", "commands"] {
             if node.get(key).is_some() {
                 let message = format!(
-                    "Windows images cannot have `app.{key}`: they have no guest daemon, and so no supervised services, hooks, jobs, logs or exec"
+                    "Windows images cannot have `app.{key}`: they have no guest daemon, so they do \
+                     not support supervised services, hooks, jobs, logs or exec"
                 );
                 let hint = "keep only `app.needs`, and install a Windows service in a `run` step; it reads its settings from the VM's user data";
                 reader.error_hint(

@@ -156,7 +156,7 @@ fn read_image_id(reader: &mut DocumentReader, node: &YamlNode) -> Option<String>
     if id.starts_with("/subscriptions/") || id.starts_with("/SharedGalleries/") {
         return Some(id.to_owned());
     }
-    let message = format!("`{}` is not an image ID", shorten_for_message(id));
+    let message = format!("`{}` is not a valid image ID", shorten_for_message(id));
     let hint =
         "it must begin with `/subscriptions/`; to find the ID, run `az sig image-version list`";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
@@ -219,12 +219,12 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
     }
     if let BaseImage::Distribution { .. } | BaseImage::File(_) | BaseImage::Registry(_) = bake.from
     {
-        let message = format!("the engine `azure-vm` cannot start from {}", bake.from);
+        let message = format!("the `azure-vm` engine cannot start from {}", bake.from);
         let hint = "start from an Azure image: `from: { azure: { publisher: Debian, offer: debian-12, sku: 12-gen2 } }`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if bake.mirror.is_some() || !bake.sources.is_empty() {
-        let message = "`mirror` and `sources` apply only to the engine `disk`";
+        let message = "`mirror` and `sources` apply only to the `disk` engine";
         let hint = "change the VM's package sources in a `run` step";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
@@ -259,13 +259,13 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
 fn unsupported_by_disk(azure: &AzureImage) -> Option<(&'static str, &'static str)> {
     if azure.os == OsFamily::Windows {
         return Some((
-            "the engine `disk` builds only Linux images",
+            "the `disk` engine can only build Linux images",
             "remove `engine`: Windows is baked in an Azure VM",
         ));
     }
     match &azure.image {
         AzureImageId::Market { version, .. } if version == "latest" => Some((
-            "the engine `disk` needs an exact version of the base image",
+            "the `disk` engine requires an exact version of the base image",
             "set `version` (to list versions, run `az vm image list --all`), or remove `engine`",
         )),
         _ => None,

@@ -152,8 +152,7 @@ pub(super) fn check_base_packages(
         reader.error_hint(
             DiagnosticCode::Contradiction,
             node.place_of("packages"),
-            "`packages` next to `from` applies only when bootstrapping a distribution, and this \
-             base is already built",
+            "`packages` next to `from` applies only when bootstrapping a distribution, but this base is already built",
             "install the packages in the first step: `- packages: [...]`",
         );
     }
@@ -254,7 +253,7 @@ fn read_component(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
         return Some(text.to_owned());
     }
     let message = format!(
-        "`{}` is not a component, such as main",
+        "`{}` is not a valid component; use a name such as main",
         shorten_for_message(text)
     );
     reader.error(DiagnosticCode::Text, node.place, message);
@@ -314,7 +313,7 @@ fn check_kernel_arguments(reader: &mut DocumentReader, node: &YamlNode, bake: &B
         reader.error_hint(
             DiagnosticCode::Contradiction,
             node.place_of("disk"),
-            "`kernelArgs` applies only to the engine `disk`; an Azure VM keeps its own boot loader",
+            "`kernelArgs` applies only to the `disk` engine; an Azure VM keeps its own boot loader",
             "add a file to /etc/default/grub.d and run `update-grub` in a step",
         );
     }
@@ -360,7 +359,8 @@ pub fn too_many_layers(base: usize, steps: &[BakeStep]) -> Option<String> {
     let own = own.count();
     (base + own > LAYERS_MAX).then(|| {
         format!(
-            "the image would have {} layers, {base} from its base and {own} from the steps; the limit is {LAYERS_MAX}",
+            "the image would have {} layers ({base} from its base and {own} from the steps); \
+             the limit is {LAYERS_MAX}",
             base + own
         )
     })

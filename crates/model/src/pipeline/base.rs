@@ -240,7 +240,7 @@ fn release_schema() -> JsonValue {
     order = "image channel",
     extend = with_keywords(key_count(1, 2), release_schema()),
     check = check_channel(channel, map.chosen),
-    hint("url path sha256", "it belongs inside: `rootfs: { url: https://..., sha256: ... }`"),
+    hint("url path sha256", "nest it, as in `rootfs: { url: https://..., sha256: ... }`"),
     hint(
         "raw vhd qcow2",
         "write `disk: { path: ... }`: the format is detected automatically"
@@ -340,7 +340,7 @@ fn check_channel(
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
         (Some("rootfs" | "oci" | "disk" | "registry"), Some(_)) => {
-            let message = "`channel` applies only to an `image`";
+            let message = "`channel` applies only to `image`";
             reader.error(DiagnosticCode::Contradiction, node.place, message);
         }
         // The image is right, so this is no `NoEffect`, which fails `oast validate` and a first run.

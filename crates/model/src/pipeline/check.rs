@@ -27,7 +27,7 @@ pub fn parse_pipeline(file: &str, text: &str) -> CheckedDocument<Pipeline> {
             reader.error_hint(
                 DiagnosticCode::Documents,
                 second.place,
-                "a second document begins here",
+                "unexpected second YAML document",
                 hint,
             );
             Pipeline::FORMAT.read(&mut reader, document)

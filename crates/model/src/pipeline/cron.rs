@@ -60,7 +60,7 @@ pub enum CronError {
     )]
     Seconds(usize),
     /// `H`, the hashed time of Jenkins.
-    #[error("Jenkins's `H` is not supported for the {0}: write a value, such as {1}")]
+    #[error("the Jenkins `H` syntax is not supported for the {0}: use a value such as {1}")]
     Hash(&'static str, u8),
     /// A descending range, such as `22-4`.
     #[error("the {field} `{from}-{to}` ends before it begins: write {from}-{most},{least}-{to}")]
@@ -625,8 +625,8 @@ mod tests {
     #[test]
     fn incompatible_syntax_of_other_cron_dialects_is_refused_with_a_fix() {
         for (text, part) in [
-            ("H 3 * * *", "write a value, such as 17"),
-            ("H/15 * * * *", "write a value, such as 17"),
+            ("H 3 * * *", "use a value such as 17"),
+            ("H/15 * * * *", "use a value such as 17"),
             ("0 H(0-7) * * *", "the hour: write a value, such as 3"),
             ("0 0 3 * * *", "remove the leading seconds"),
             ("0 0 3 ? * MON 2027", "it has 7 fields"),

@@ -42,13 +42,16 @@ const INPUTS_MAX: usize = 64;
     hint("steps from packages", "it belongs inside `bake:`"),
     hint("fleet strategy gates", "it belongs in an item of `rollout:`"),
     hint("group max cancelInProgress", "write `concurrency: { group: deploy-prod, max: 1 }`"),
-    hint("kind spec metadata", "a pipeline has no kind; resources are created with `oast apply -f`"),
+    hint(
+        "kind spec metadata",
+        "remove it: pipelines have no kind; to create a resource, use `oast apply -f`"
+    ),
 )]
 pub struct Pipeline {
     /// Version of the file format.
     pub api_version: ApiVersion,
     /// Name of the pipeline. Pipelines of a team with the same name replace each other's schedule.
-    #[key(NameFormat("a pipeline's name"))]
+    #[key(NameFormat("a pipeline name"))]
     pub name: PipelineName,
     /// Team that owns the pipeline, its image and the fleets that it rolls out to.
     #[key(TEAM_NAME)]
@@ -323,7 +326,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let group = reader.fixed(node, "a concurrency group")?;
     if let Err(error) = crate::names::check(group) {
         let message = format!(
-            "`{}` is not a concurrency group: {error}",
+            "`{}` is not a valid concurrency group name: {error}",
             shorten_for_message(group)
         );
         reader.error(DiagnosticCode::Name, node.place, message);

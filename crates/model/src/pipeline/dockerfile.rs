@@ -145,7 +145,12 @@ fn check_bases(
                 "`{}` is in both `bases` and `contexts`",
                 shorten_for_message(name)
             );
-            reader.error_hint(DiagnosticCode::Contradiction, place, message, "keep one");
+            reader.error_hint(
+                DiagnosticCode::Contradiction,
+                place,
+                message,
+                "remove one of them",
+            );
         }
         if let Some(key) = base.machine_key() {
             let message = format!("a stage cannot start from `{key}`");

@@ -91,7 +91,7 @@ pub struct MetricGate {
     /// Time that the value must stay within the limits. Default: a single sample.
     #[serde(default)]
     #[key(
-        DurationIn("the time for which a gate must pass", NO_TIME, SOAK_MAX),
+        DurationIn("the duration for which a gate must pass", NO_TIME, SOAK_MAX),
         name = "for",
         default
     )]
@@ -122,7 +122,11 @@ fn check_limits(
             format!("{what} needs `min` or `max`"),
         ),
         (Some(min), Some(max)) if min.value() > max.value() => {
-            let message = format!("`min` ({}) is above `max` ({})", min.as_str(), max.as_str());
+            let message = format!(
+                "`min` ({}) is greater than `max` ({})",
+                min.as_str(),
+                max.as_str()
+            );
             reader.error(DiagnosticCode::Contradiction, node.place, message);
         }
         _ => {}
@@ -184,7 +188,7 @@ pub struct LogErrorsGate {
     pub workspace: Option<String>,
     /// Time for which each instance of the batch must have sent heartbeats.
     #[key(
-        DurationIn("the period over which logs are compared", TimeSpan::from_secs(60), SOAK_MAX),
+        DurationIn("the log comparison period", TimeSpan::from_secs(60), SOAK_MAX),
         name = "for",
         default = TimeSpan::from_secs(5 * 60)
     )]
@@ -263,11 +267,7 @@ pub struct CompareGate {
     /// Default: `1m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(
-        DurationIn(
-            "the period over which releases are compared",
-            TimeSpan::from_secs(5),
-            SOAK_MAX
-        ),
+        DurationIn("the release comparison period", TimeSpan::from_secs(5), SOAK_MAX),
         name = "for"
     )]
     #[since(Feature::ReleaseAnalysis)]
@@ -319,7 +319,7 @@ fn lacks_queries(_: &mut DocumentReader, node: &YamlNode) -> Option<bool> {
 
 fn check_comparison(reader: &mut DocumentReader, node: &YamlNode, gate: &CompareGate) {
     let (keys, problem): (&[&str], &str) = match gate.is_built_in {
-        true => (&["url"], "needs the queries `errors` and `requests`"),
+        true => (&["url"], "requires the `errors` and `requests` queries"),
         false => (&["for", "maxRatio", "ignore"], "does not apply to queries"),
     };
     for key in keys.iter().filter(|key| node.get(key).is_some()) {
@@ -499,7 +499,7 @@ pub(crate) fn read_decimal(reader: &mut DocumentReader, node: &YamlNode) -> Opti
         Ok(decimal) => Some(decimal),
         Err(_) => {
             let message = format!(
-                "`{}` is not a decimal number, such as 0.01",
+                "`{}` is not a decimal number; use a value such as 0.01",
                 shorten_for_message(text)
             );
             reader.error(DiagnosticCode::WrongType, node.place, message);

@@ -33,7 +33,7 @@ const NO_URL_HINT: &str = "each instance is probed at its own address: give `pat
     what = "a test",
     schema = "Test",
     extend = key_count(1, 1),
-    hint("checks timeout", "it belongs inside: `boot: { timeout: 3m, checks: [...] }`"),
+    hint("checks timeout", "nest it, as in `boot: { timeout: 3m, checks: [...] }`"),
 )]
 pub enum TestSpec {
     /// Checks the disk and its files without booting. It has no settings: write `static: {}`.

@@ -48,7 +48,7 @@ pub enum InputError {
         nearest: Option<String>,
     },
     /// The value has the wrong type.
-    #[error("the input `{name}` takes {}, not {given:?}", describe_accepted_values(*.kind))]
+    #[error("the input `{name}` must be {}, not {given:?}", describe_accepted_values(*.kind))]
     Type {
         /// The input.
         name: String,

@@ -30,10 +30,7 @@ const WAIT_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
 #[keys(
     what = "an installer",
     schema = "Installer",
-    hint(
-        "url path",
-        "it belongs inside: `iso: { url: https://..., sha256: ... }`"
-    ),
+    hint("url path", "nest it, as in `iso: { url: https://..., sha256: ... }`"),
     hint("boot_command command type", "the key is `keys`"),
     hint("http http_directory files", "the key is `answers`")
 )]

@@ -32,7 +32,7 @@ const VARS: TableOf<PackerValueFormat> = TableOf("`vars`", PackerValueFormat, an
         "write `packer: { template: $TEXT }`"
     ),
     hint("var variables", "the key is `vars`"),
-    hint("varFile var-file", "the key is `varFiles`, a list"),
+    hint("varFile var-file", "the key is `varFiles` and takes a list"),
     hint("file path", "the key is `template`"),
     hint("from", "it belongs beside `packer`, not inside it")
 )]
@@ -86,7 +86,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(name.to_owned());
     }
     let message = format!(
-        "`{}` is not a user name such as root",
+        "`{}` is not a valid user name; use a name such as root",
         shorten_for_message(name)
     );
     reader.error(DiagnosticCode::Text, node.place, message);

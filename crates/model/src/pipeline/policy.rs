@@ -15,7 +15,7 @@ use crate::format::*;
 use crate::names::TeamName;
 
 const POLICY_NAME: CustomFormat<String> = CustomFormat {
-    read: |reader, node| reader.name(node, "a policy's name").map(str::to_owned),
+    read: |reader, node| reader.name(node, "a policy name").map(str::to_owned),
     print: |name| json!(name),
     schema: name_schema,
 };

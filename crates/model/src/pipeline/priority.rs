@@ -67,5 +67,5 @@ impl fmt::Display for Priority {
 
 /// A word that is no priority.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a priority: use interactive, normal or batch")]
+#[error("`{0}` is not a valid priority: use interactive, normal or batch")]
 pub struct ParsePriorityError(String);

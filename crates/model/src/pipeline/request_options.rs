@@ -67,9 +67,15 @@ fn check_header_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     );
     let is_token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     let (problem, hint) = if name.is_empty() || !name.bytes().all(is_token) {
-        ("is not a header name", "write it as `X-Forwarded-Proto`")
+        (
+            "is not a valid header name",
+            "use a name such as `X-Forwarded-Proto`",
+        )
     } else if name == "host" {
-        ("has its own key", "write `host:` beside `headers`")
+        (
+            "must be set with its own key",
+            "set `host` next to `headers`",
+        )
     } else if RESERVED_HEADERS.contains(&name.as_str()) {
         ("is set by the probe", "remove it")
     } else {
@@ -146,8 +152,8 @@ mod tests {
         for (keys, wanted) in [
             ("host: 'https://shop.test/'", "is not a host name"),
             ("host: 'shop.test:http'", "is not a host name"),
-            ("headers: { 'A B': c }", "is not a header name"),
-            ("headers: { Host: shop.test }", "has its own key"),
+            ("headers: { 'A B': c }", "is not a valid header name"),
+            ("headers: { Host: shop.test }", "its own key"),
             ("headers: { Connection: upgrade }", "is set by the probe"),
             ("headers: { A: \"b\\r\\nC: d\" }", "control character"),
         ] {

@@ -16,7 +16,7 @@ pub(super) const SOAK_MAX: TimeSpan = TimeSpan::from_secs(7 * 24 * 60 * 60);
 /// The maximum number of canary steps, and of waves.
 const STAGES_MAX: usize = 32;
 const SOAK: DurationIn = DurationIn("a soak", NO_TIME, SOAK_MAX);
-const FLEET_NAME: ScopedNameFormat = ScopedNameFormat("a fleet's name");
+const FLEET_NAME: ScopedNameFormat = ScopedNameFormat("a fleet name");
 const STEP_SIZE: AmountFormat = AmountFormat::Positive("a step");
 
 /// The rollout of the image to one fleet.
@@ -189,7 +189,7 @@ fn check_strategy(reader: &mut DocumentReader, node: &YamlNode, strategy: &Rollo
     }
     if let (Some(place), false) = (place_of("canary"), strategy.steps.is_empty()) {
         let message = "`canary` and `steps` are mutually exclusive";
-        let hint = "write the canary as the first of `steps`";
+        let hint = "make the canary the first item of `steps`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if let (Some(place), true) = (place_of("waves"), strategy.blue_green) {
@@ -269,7 +269,7 @@ pub struct RolloutWave {
     pub zones: Vec<String>,
     /// Scale sets in the wave. Default: all.
     #[serde(default)]
-    #[key(ListOf(NameFormat("a scale set's name")))]
+    #[key(ListOf(NameFormat("a scale set name")))]
     pub sets: Vec<SetName>,
     /// Time that the wave must stay healthy before the next starts. Default: the strategy's `soak`.
     #[serde(default)]

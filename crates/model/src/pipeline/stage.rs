@@ -18,7 +18,7 @@ pub type StageName = String;
 
 /// The format of a key that names a stage.
 pub(crate) const STAGE_NAME: FixedText<StageName> =
-    FixedText(|reader, node| reader.name(node, "a stage's name").map(str::to_owned));
+    FixedText(|reader, node| reader.name(node, "a stage name").map(str::to_owned));
 
 /// A root file system without kernel or disk, in which results are built.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -229,7 +229,7 @@ fn report_cycle(reader: &mut DocumentReader, stages: &YamlNode, cycle: &[StageNa
     let (message, hint) = match cycle {
         [_] => (
             format!("stage `{first}` depends on itself"),
-            "name another stage; a step already has the files of its own stage",
+            "use another stage; a step can already access the files in its own stage",
         ),
         _ => (
             format!("the stages form a cycle: {} -> {first}", cycle.join(" -> ")),

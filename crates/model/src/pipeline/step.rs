@@ -46,15 +46,15 @@ pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
     if_text(DiagnosticCode::WrongType, "a step must be a map of keys and values", "write `- run: $TEXT`"),
     hint(
         "timeout shell retries network script caches",
-        "it belongs inside: `run: { command: \"...\", timeout: 5m }`"
+        "nest it, as in `run: { command: \"...\", timeout: 5m }`"
     ),
     hint(
         "from to mode owner url sha256 exclude stage",
-        "it belongs inside: `copy: { from: web/site, to: /var/www/html }`"
+        "nest it, as in `copy: { from: web/site, to: /var/www/html }`"
     ),
-    hint("enable disable mask", "it belongs inside: `systemd: { enable: [nginx.service] }`"),
-    hint("playbook", "it belongs inside: `ansible: { playbook: site.yml }`"),
-    hint("uses", "actions are not supported: a step runs commands or copies files"),
+    hint("enable disable mask", "nest it, as in `systemd: { enable: [nginx.service] }`"),
+    hint("playbook", "nest it, as in `ansible: { playbook: site.yml }`"),
+    hint("uses", "actions are not supported: use `run` for commands or `copy` for files"),
 )]
 pub struct BakeStep {
     /// Display name of the step. Default: derived from the action.
@@ -360,7 +360,7 @@ fn read_owner(reader: &mut DocumentReader, node: &YamlNode, what: &str) -> Optio
         return Some(text.to_owned());
     }
     let message = format!(
-        "`{}` is not {what}, such as www-data:www-data",
+        "`{}` is not {what}; use a value such as www-data:www-data",
         shorten_for_message(text)
     );
     reader.error(DiagnosticCode::Text, node.place, message);
@@ -444,7 +444,7 @@ pub enum SecretDelivery {
 }
 
 fn read_secret_variable(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a variable's name")?;
+    let text = reader.fixed(node, "a variable name")?;
     if let Err(wrong) = rules::check_variable_name(text) {
         let message = format!("`{}` {wrong}", shorten_for_message(text));
         reader.error(DiagnosticCode::Text, node.place, message);
@@ -454,7 +454,7 @@ fn read_secret_variable(reader: &mut DocumentReader, node: &YamlNode) -> Option<
 }
 
 fn read_secret_file(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a file's name")?;
+    let text = reader.fixed(node, "a file name")?;
     if text.contains('/') || text.starts_with('.') {
         let message = format!(
             "`{}` is a path, not a file name; secret files are always in $OAST_SECRETS",

@@ -71,7 +71,7 @@ impl TestSetup {
 fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if node.get("secret").is_some() {
         let message = "a test cannot receive secrets";
-        let hint = "write a value that works only in the test";
+        let hint = "use a test-only value instead";
         reader.error_hint(DiagnosticCode::Secret, node.place, message, hint);
         return None;
     }
@@ -79,7 +79,7 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 }
 
 fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    reader.name(node, "a command's name").map(str::to_owned)
+    reader.name(node, "a command name").map(str::to_owned)
 }
 
 fn check_variable(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
@@ -95,8 +95,11 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
 
 fn check_file(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if !is_setting_name(&key.text) {
-        let message = format!("`{}` is not a file name", shorten_for_message(&key.text));
-        let hint = "use letters, digits, `_`, `-` and `.`; the file is in /run/oast/files";
+        let message = format!(
+            "`{}` is not a valid file name",
+            shorten_for_message(&key.text)
+        );
+        let hint = "use letters, digits, `_`, `-` and `.`; the file is created in /run/oast/files";
         reader.error_hint(DiagnosticCode::Path, key.place, message, hint);
     }
 }

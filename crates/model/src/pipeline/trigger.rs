@@ -20,7 +20,7 @@ const GLOBS_MAX: usize = 100;
     hint("schedule", "the key is `cron`: `- cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
     hint("push branches paths", "write `- git: { branches: [main], paths: [\"web/**\"] }`"),
     hint("parent from image", "the key is `base`: `- base: {}`"),
-    hint("timezone", "it belongs inside: `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
+    hint("timezone", "nest it, as in `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
 )]
 pub enum PipelineTrigger {
     /// Starts a run on a push to the repository.
@@ -237,7 +237,7 @@ pub(crate) fn read_timezone(reader: &mut DocumentReader, node: &YamlNode) -> Opt
     if cron::find_time_zone(name).is_some() {
         return Some(name.to_owned());
     }
-    let message = format!("`{}` is not a time zone", shorten_for_message(name));
+    let message = format!("`{}` is not a known time zone", shorten_for_message(name));
     let hint = match cron::nearest_zone(name) {
         Some(near) => format!("did you mean `{near}`?"),
         None => "use UTC or an IANA name such as Europe/Berlin".to_owned(),

@@ -146,7 +146,7 @@ fn read_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if plain && !text.is_empty() && text.len() <= 64 {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a VM size", shorten_for_message(text));
+    let message = format!("`{}` is not a valid VM size", shorten_for_message(text));
     let hint = "write a size such as Standard_D2s_v5";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
@@ -229,7 +229,8 @@ fn option_violations(
         (
             uniform && options.data_disks.iter().any(|disk| disk.is_persistent()),
             "a Uniform scale set cannot keep the `azure.dataDisks` of a deleted instance",
-            "set `deleteOption: Delete`, which keeps them during rollouts, or use `flexible`",
+            "set `deleteOption: Delete`, which keeps them during rollouts, or use \
+             `orchestration: flexible`",
         ),
         (
             vm.os_disk.placement.is_some() && disk_type.is_some_and(|kind| kind != "Standard_LRS"),
@@ -289,7 +290,8 @@ fn log_violations(azure: &AzureInstances) -> Vec<RuleViolation> {
         (
             azure.adopt && azure.orchestration == OrchestrationMode::Uniform,
             "`azure.logs` would change the model of an adopted Uniform set, which its owner manages",
-            "remove `azure.logs`, and add the agent and the rule association where the set is declared",
+            "remove `azure.logs`, and add the agent and the data collection rule association to \
+             the set's own definition",
         ),
         (
             has_agent,

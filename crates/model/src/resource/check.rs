@@ -44,7 +44,7 @@ pub fn parse_resources(file: &str, text: &str) -> CheckedDocument<Vec<Resource>>
                 DiagnosticCode::Contradiction,
                 document.place,
                 message,
-                format!("the first is on line {line}"),
+                format!("it was first declared on line {line}"),
             );
         }
         resources.push(resource);

@@ -126,7 +126,7 @@ impl FleetSpec {
 }
 
 fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a command's name")?;
+    let text = reader.fixed(node, "a command name")?;
     if crate::names::check(text).is_ok() {
         return Some(text.to_owned());
     }

@@ -30,7 +30,7 @@ const IDLE_MAX: TimeSpan = TimeSpan::from_secs(7 * 24 * 60 * 60);
 /// The maximum combined length of a worker fleet's name and a set's name. Both are part of the
 /// Azure VM name, which identifies the worker.
 pub(crate) const WORKER_NAMES_MAX: usize = 38;
-const SET_NAME: NameFormat = NameFormat("a scale set's name");
+const SET_NAME: NameFormat = NameFormat("a scale set name");
 
 /// Scale sets of identical instances behind one address that follow one image channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -226,14 +226,14 @@ fn read_listen(reader: &mut DocumentReader, node: &YamlNode) -> Option<SocketAdd
     let text = text.replacen("localhost:", "127.0.0.1:", 1);
     let Ok(address) = text.parse::<SocketAddr>() else {
         let message = format!(
-            "`{}` is not an address with a port",
+            "`{}` is not a valid address and port",
             shorten_for_message(&text)
         );
         reader.error_hint(
             DiagnosticCode::Address,
             node.place,
             message,
-            "write it as 127.0.0.1:8080",
+            "use an address such as 127.0.0.1:8080",
         );
         return None;
     };

@@ -276,7 +276,7 @@ pub(super) fn check_host_is_known(
             "remove the key, or use a repository on a Git host",
         ),
         (false, true) => (
-            "`url` does not name a repository on that host",
+            "`url` does not refer to a repository on that host",
             "write the clone URL that the host shows; for a local path, also set `host.api`",
         ),
         (false, false) => (
@@ -333,7 +333,7 @@ fn read_api(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     // Do not echo the URL: it may contain a token.
     let message = "an API address must be an HTTP or HTTPS URL without credentials or a query";
-    let hint = "write it as https://git.example.com/api/v1, and put the token in `token`";
+    let hint = "use a URL such as https://git.example.com/api/v1, and put the token in `token`";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }

@@ -49,13 +49,13 @@ pub struct NotificationRule {
     pub events: Vec<NotificationEvent>,
     /// Limits the rule to these fleets, and to `repositories`. Default: no limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(ScopedNameFormat("a fleet's name")).at_most(100, "a rule can have at most $MAX fleets"))]
+    #[key(ListOf(ScopedNameFormat("a fleet name")).at_most(100, "a rule can have at most $MAX fleets"))]
     #[since(Feature::Notifications)]
     pub fleets: Vec<FleetName>,
     /// Limits the rule to these repositories and the rollouts of their versions, and to `fleets`.
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(ScopedNameFormat("a repository's name")).at_most(100, "a rule can have at most $MAX repositories"))]
+    #[key(ListOf(ScopedNameFormat("a repository name")).at_most(100, "a rule can have at most $MAX repositories"))]
     #[since(Feature::Notifications)]
     pub repositories: Vec<RepositoryName>,
 }

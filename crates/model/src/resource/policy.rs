@@ -61,7 +61,7 @@ pub struct FleetPolicy {
 )]
 pub struct PrecedingFleet {
     /// Name of another fleet of the team.
-    #[key(ScopedNameFormat("a fleet's name"))]
+    #[key(ScopedNameFormat("a fleet name"))]
     #[since(Feature::FleetPolicies, unless = |_: &FleetName| false)]
     pub fleet: FleetName,
     /// Time for which that whole fleet must have run the version. Default: no minimum.
@@ -82,7 +82,7 @@ pub struct AcceptedSources {
     /// Repository that published it first. Default: the one that first published the fleet's image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[key(
-        ListOf(ScopedNameFormat("a repository's name"))
+        ListOf(ScopedNameFormat("a repository name"))
             .at_most(100, "a policy can have at most $MAX repositories")
     )]
     #[since(Feature::FleetPolicies)]

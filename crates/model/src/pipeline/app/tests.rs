@@ -100,7 +100,7 @@ fn mistakes_in_an_app_are_named() {
             "services: { a: { unit: x, stopTimeout: 2h } }".to_owned(),
             "stop timeout",
         ),
-        (format!("{web}, user: 'www:www'"), "not a user name"),
+        (format!("{web}, user: 'www:www'"), "not a valid user name"),
         (format!("{web}, workdir: srv"), "not absolute"),
         (format!("{web}, needs: [A, A]"), "listed twice"),
         (
@@ -141,7 +141,7 @@ fn a_boot_test_is_checked_against_the_app() {
             "settings: { env: { DB_URL: { secret: db } } }",
             "cannot receive secrets",
         ),
-        ("settings: { files: { ../a: b } }", "not a file name"),
+        ("settings: { files: { ../a: b } }", "not a valid file name"),
         ("before: [migrat]", "does not define `migrat`"),
         ("in: vm, steps: [{ run: id }]", "cannot have `steps`"),
         (

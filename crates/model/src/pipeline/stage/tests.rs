@@ -122,7 +122,7 @@ fn each_mistake_names_its_line_and_the_fix() {
         ),
         (
             "    a: { from: { stage: b } }\n    b: { from: { stage: b } }\n",
-            "7: stage `b` depends on itself; name another stage",
+            "7: stage `b` depends on itself; use another stage",
         ),
         (
             "    build: { from: scratch }\n    test: { from: { stage: biuld } }\n",

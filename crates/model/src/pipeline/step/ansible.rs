@@ -134,7 +134,7 @@ fn read_tag(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     reader.error(
         DiagnosticCode::Text,
         node.place,
-        format!("`{}` is not a tag", shorten_for_message(tag)),
+        format!("`{}` is not a valid tag", shorten_for_message(tag)),
     );
     None
 }

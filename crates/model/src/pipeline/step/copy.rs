@@ -384,7 +384,7 @@ fn read_mode(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
         }
         _ => {
             let message = format!(
-                "`{}` is not a mode: use octal digits, such as \"0644\"",
+                "`{}` is not a valid file mode: use octal digits, such as \"0644\"",
                 shorten_for_message(text)
             );
             reader.error(DiagnosticCode::Text, node.place, message);

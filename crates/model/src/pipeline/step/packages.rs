@@ -73,7 +73,7 @@ fn read_package(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> 
             DiagnosticCode::Contradiction,
             node.place,
             message,
-            "keep one",
+            "remove one of them",
         );
     }
     Some(package)

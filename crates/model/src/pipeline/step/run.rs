@@ -243,7 +243,8 @@ fn read_exec(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<String>
 
 fn check_args(reader: &mut DocumentReader, node: &YamlNode, _: &[String], chosen: Option<&str>) {
     if let (Some("command"), Some(args)) = (chosen, node.get("args")) {
-        let message = "`args` applies only to `script`; a command includes its own arguments";
+        let message =
+            "`args` applies only to `script`; put a command's arguments in the command itself";
         reader.error(DiagnosticCode::Contradiction, args.place, message);
     }
     for key in ["args", "shell"] {
@@ -281,9 +282,11 @@ fn read_cache(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         .find(|own| path == **own || path.starts_with(&format!("{own}/")));
     let wrong = match (TextRule::Target.validate(path), own) {
         (Err(wrong), _) => wrong,
-        (Ok(()), Some(own)) => format!("is in {own}, which is in memory while a step runs"),
+        (Ok(()), Some(own)) => {
+            format!("is in {own}, which is an in-memory file system while a step runs")
+        }
         (Ok(()), None) if path.trim_matches('/').is_empty() => {
-            "is the whole image: specify a program's cache directory".to_owned()
+            "is the image's root directory: specify a program's cache directory".to_owned()
         }
         (Ok(()), None) => return Some(path.trim_end_matches('/').to_owned()),
     };

@@ -69,7 +69,7 @@ fn check_units(reader: &mut DocumentReader, node: &YamlNode, systemd: &SystemdSt
         reader.error(
             DiagnosticCode::MissingKey,
             node.place,
-            "`systemd` has nothing to do",
+            "`systemd` must specify at least one unit",
         );
     }
     let both = systemd
@@ -78,7 +78,7 @@ fn check_units(reader: &mut DocumentReader, node: &YamlNode, systemd: &SystemdSt
         .find(|unit| systemd.disable.contains(unit) || systemd.mask.contains(unit));
     if let Some(unit) = both {
         let message = format!(
-            "`{}` cannot be both enabled and disabled or masked",
+            "`{}` is listed in `enable`, so it cannot also be disabled or masked",
             shorten_for_message(unit)
         );
         reader.error(DiagnosticCode::Contradiction, node.place, message);
@@ -104,7 +104,7 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(target);
     }
     let message = format!(
-        "`{}` is not a target such as multi-user.target",
+        "`{}` is not a systemd target; use a name such as multi-user.target",
         shorten_for_message(&target)
     );
     reader.error(DiagnosticCode::Text, node.place, message);

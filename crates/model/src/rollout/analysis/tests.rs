@@ -300,7 +300,7 @@ fn keys_select_the_kind_of_comparison_and_what_it_judges() {
         (format!("{{ {queries}, for: 1m }}"), "does not apply"),
         (
             "{ url: \"http://127.0.0.1:9\" }".to_owned(),
-            "needs the queries",
+            "requires the `errors` and `requests` queries",
         ),
         (
             "{ errors: \"e{a=~'$instances'}\" }".to_owned(),
