@@ -90,7 +90,7 @@ impl v1::BakeKeys {
         }
         let changed = changed_parts(&other.parts, &step.parts);
         let reason = match (&describe_changes(&changed)[..], changed.is_empty()) {
-            ([], true) => format!("its key changed since {id}, but no recorded input did"),
+            ([], true) => format!("its key has changed since {id}, but no recorded input has"),
             ([], false) => "only the layer below it changed".to_owned(),
             ([one], _) => format!("{one} changed since {id}"),
             ([first, second], _) => format!("{first} and {second} changed since {id}"),

@@ -95,7 +95,10 @@ async fn runs_complete_over_mutual_tls_and_strangers_are_refused() -> Result<()>
     // Another farm's worker with a certificate that is as good, but not ours: it does not believe
     // us; and one that believes everybody is told by us.
     let said = [
-        ("foreign", "belongs to the farm `test`, but this is `evil`"),
+        (
+            "foreign",
+            "belongs to the farm `test`, but this farm is `evil`",
+        ),
         (
             "gullible",
             "the peer does not trust the certificate's issuer",
@@ -234,7 +237,7 @@ async fn certificates_are_renewed_under_load_and_nothing_is_interrupted() -> Res
     let taken = until("the new files are in use", START, async || {
         let log = farm.log("member-1");
         Ok(seen(
-            log.contains("the new ones are in use").then_some(()),
+            log.contains("now using the new ones").then_some(()),
             log,
         ))
     });

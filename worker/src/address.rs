@@ -65,7 +65,7 @@ impl FromStr for MemberAddress {
         let port = port.map(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
         if port != Some(true) || address.parse::<IpAddr>().is_ok() {
             return Err(format!(
-                "`{trimmed_text}` has no port: write it as member-1.example.com:7444"
+                "`{trimmed_text}` has no port: use an address such as member-1.example.com:7444"
             ));
         }
         let plain =
@@ -73,7 +73,7 @@ impl FromStr for MemberAddress {
         match address.chars().all(plain) {
             true => Ok(MemberAddress::intern(address)),
             false => Err(format!(
-                "`{trimmed_text}` is not an address: expected host:port"
+                "`{trimmed_text}` is not a valid address: expected host:port"
             )),
         }
     }

@@ -391,12 +391,13 @@ async fn last_log_lines(machine: &CheckTarget, unit: &str) -> String {
 
 fn file_check_command(path: &str, contains: Option<&str>) -> String {
     let path = shell_quote(path);
-    let there = format!("[ -e {path} ] || {{ echo 'is not there'; exit 1; }}");
+    let there = format!("[ -e {path} ] || {{ echo 'does not exist'; exit 1; }}");
     match contains {
         None => there,
         // A quoted pattern matches literally, even across several lines.
         Some(text) => format!(
-            "{there}; case \"$(cat {path})\" in *{}*) ;; *) echo 'does not have the text'; exit 1;; esac",
+            "{there}; case \"$(cat {path})\" in *{}*) ;; \
+             *) echo 'does not contain the expected text'; exit 1;; esac",
             shell_quote(text)
         ),
     }

@@ -502,7 +502,7 @@ pub enum TokenFileError {
         err: std::io::Error,
     },
     /// It has nothing in it.
-    #[error("the token file {file} is empty; write an access token into it")]
+    #[error("the token file {file} is empty; write an access token to it")]
     Empty {
         /// Which.
         file: Utf8PathBuf,

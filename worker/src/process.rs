@@ -112,7 +112,7 @@ type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     /// Its name is invalid.
-    #[error("use {name:?} as a worker's name")]
+    #[error("cannot use {name:?} as a worker's name")]
     Name {
         /// As configured.
         name: String,
@@ -120,10 +120,10 @@ pub enum WorkerError {
         err: NameError,
     },
     /// The data directory cannot be locked.
-    #[error("lock the data directory")]
+    #[error("cannot lock the data directory")]
     Lock(#[from] LockError),
     /// An I/O error on a directory in the data directory.
-    #[error("prepare {path}")]
+    #[error("cannot prepare {path}")]
     Folder {
         /// The directory's path.
         path: Utf8PathBuf,
@@ -131,31 +131,31 @@ pub enum WorkerError {
         err: std::io::Error,
     },
     /// The token.
-    #[error("read the access token")]
+    #[error("cannot read the access token")]
     Token(#[from] TokenFileError),
     /// The certificate.
-    #[error("use the worker's certificate")]
+    #[error("cannot use the worker's certificate")]
     Identity(#[from] TlsIdentityError),
     /// The artifact store.
-    #[error("open the artifact store")]
+    #[error("cannot open the artifact store")]
     Store(#[from] StoreError),
     /// The connection to the remote store.
-    #[error("start the client for the members' artifact store")]
+    #[error("cannot start the client for the members' artifact store")]
     Upstream(#[source] std::io::Error),
     /// Azure.
-    #[error("reach Azure")]
+    #[error("cannot reach Azure")]
     Azure(#[source] BoxedError),
     /// A cache.
-    #[error("open a cache")]
+    #[error("cannot open a cache")]
     Cache(#[from] CacheError),
     /// The Git cache.
     #[error(transparent)]
     Git(#[from] PrepareError),
     /// The id mapping for sandboxes.
-    #[error("find ids for sandboxes")]
+    #[error("cannot find user and group IDs for sandboxes")]
     Ids(#[from] oast_sandbox::isolate::IdMapError),
     /// A proxy rule or a certificate authority is invalid.
-    #[error("read bake.{field}: {reason}")]
+    #[error("cannot read bake.{field}: {reason}")]
     Rule {
         /// The config field.
         field: &'static str,
@@ -166,16 +166,16 @@ pub enum WorkerError {
     #[error(transparent)]
     Provider(#[from] ProviderError),
     /// The runtime that boots images for tests.
-    #[error("prepare image tests")]
+    #[error("cannot prepare image tests")]
     Instances(#[from] BootError),
     /// The port cannot be bound.
-    #[error("listen for /metrics and /healthz")]
+    #[error("cannot listen for /metrics and /healthz")]
     Bind(#[from] BindError),
     /// The port for nearby workers cannot be bound.
-    #[error("listen on `share_cache`")]
+    #[error("cannot listen on `share_cache`")]
     ShareCache(#[source] BindError),
     /// Serving on the bound port failed.
-    #[error("serve /metrics and /healthz")]
+    #[error("cannot serve /metrics and /healthz")]
     Serve(#[source] std::io::Error),
 }
 

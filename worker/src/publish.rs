@@ -73,7 +73,7 @@ pub trait ImageGallery: std::fmt::Debug + Send + Sync + 'static {
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
     /// A layer cannot be read.
-    #[error("publish: layer {place} of the image")]
+    #[error("cannot publish layer {place} of the image")]
     Layer {
         /// The layer's position, starting at 1 for the base.
         place: usize,
@@ -81,7 +81,7 @@ pub enum PublishError {
         err: Box<LayerManifestError>,
     },
     /// A blob is incomplete.
-    #[error("publish: the {what} of the image")]
+    #[error("cannot publish the {what} of the image")]
     Blob {
         /// A description of the blob.
         what: String,

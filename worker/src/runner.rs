@@ -428,7 +428,7 @@ impl TaskRunner {
             Ok(log) => log,
             Err(cause) => {
                 return AttemptOutcome::Errored {
-                    reason: format!("open the log: {cause}"),
+                    reason: format!("cannot open the log: {cause}"),
                 };
             }
         };
@@ -481,7 +481,7 @@ impl TaskRunner {
                 Ok(Ok(output)) => AttemptOutcome::Succeeded(Box::new(output)),
                 Ok(Err(halt)) => log_attempt_error(&log, halt),
                 Err(lost) => AttemptOutcome::Errored {
-                    reason: format!("a bug in the worker: {}", error_chain(&lost)),
+                    reason: format!("internal error in the worker: {}", error_chain(&lost)),
                 },
             };
             if let AttemptOutcome::Failed { commit, .. } = &mut outcome {

@@ -139,13 +139,13 @@ pub struct WorkerSession {
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
 enum SessionError {
-    #[error("connect to {address}")]
+    #[error("cannot connect to {address}")]
     Connect {
         address: MemberAddress,
         #[source]
         err: tonic::transport::Error,
     },
-    #[error("open a session with {address}")]
+    #[error("cannot open a session with {address}")]
     Open {
         address: MemberAddress,
         #[source]
@@ -166,7 +166,7 @@ enum SessionError {
     },
     #[error("{address} stopped responding")]
     Silent { address: MemberAddress },
-    #[error("{address} is an old leader (term {term}, the latest is {newest})")]
+    #[error("{address} is a former leader (its term is {term}, but the latest is {newest})")]
     Old {
         address: MemberAddress,
         term: u64,

@@ -108,7 +108,7 @@ impl ShellService {
                         .unwrap_or_else(|_| Err(AttemptError::errored("it was open for too long")))
                 }
                 Err(_) => Err(AttemptError::errored(format!(
-                    "this worker already has {SHELLS_MAX} open shells"
+                    "this worker has reached its limit of {SHELLS_MAX} open shells"
                 ))),
             };
             let last = match outcome {
@@ -135,7 +135,7 @@ impl ShellContext {
         let order = ShellOrder::unpack(&request.order).map_err(|err| AttemptError::error(&err))?;
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, "shell-", &self.tasks)
             .map_err(|err| {
-                AttemptError::errored(format!("create a directory for the shell: {err}"))
+                AttemptError::errored(format!("cannot create a directory for the shell: {err}"))
             })?;
         let key = SegmentKey {
             run: order.run.to_string(),
@@ -283,8 +283,9 @@ async fn relay_terminal(
     to: &CallSender,
     log: &TaskLog,
 ) -> Result<Option<SandboxExit>, AttemptError> {
-    let broken =
-        |err: std::io::Error| AttemptError::errored(format!("use the shell's terminal: {err}"));
+    let broken = |err: std::io::Error| {
+        AttemptError::errored(format!("cannot use the shell's terminal: {err}"))
+    };
     rustix::io::ioctl_fionbio(&terminal, true).map_err(|errno| broken(errno.into()))?;
     // SAFETY: the descriptor is owned by the AsyncFd from here on and never replaced or lent out
     // mutably.

@@ -105,7 +105,7 @@ impl Hypervisor {
         };
         let output_file = fs::File::create(place.files.join(SAID));
         let output_file = output_file
-            .map_err(|err| AttemptError::errored(format!("write the output of qemu: {err}")))?;
+            .map_err(|err| AttemptError::errored(format!("cannot write qemu's output: {err}")))?;
         let started = self
             .launcher
             .spawn(spec, SandboxOutput::File(output_file))
@@ -113,9 +113,9 @@ impl Hypervisor {
         let mut sandbox = started.map_err(|err| AttemptError::error(&err))?;
         let network = sandbox.namespace.take();
         let network = network.ok_or_else(|| AttemptError::errored("qemu exited immediately"))?;
-        let dialer = NamespaceDialer::enter(network)
-            .await
-            .map_err(|err| AttemptError::errored(format!("enter the network of qemu: {err}")))?;
+        let dialer = NamespaceDialer::enter(network).await.map_err(|err| {
+            AttemptError::errored(format!("cannot enter qemu's network namespace: {err}"))
+        })?;
         Ok(StartedVm {
             sandbox,
             dialer,

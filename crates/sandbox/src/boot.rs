@@ -121,7 +121,7 @@ fn run_step(
         if !state.ended.is_empty() {
             let ended_processes = state.ended.join(", ");
             print_note(&format!(
-                "the previous step's background processes are not running: {ended_processes}"
+                "the previous step's background processes are no longer running: {ended_processes}"
             ));
         }
         check_shutdown_hooks(supervisor, state)?;
@@ -144,7 +144,8 @@ fn run_step(
     if end == SystemEnd::Restart || state.is_none() {
         if plan.must_finish && !exit.success() {
             print_note(
-                "the system went down before the play had finished; use the `reboot` module, or reboot in a separate step",
+                "the system went down before the play finished; use the `reboot` module, or \
+                 reboot in a separate step",
             );
         } else if is_interruption(exit) {
             print_note("the system went down, which ended the script, as it would over SSH");
@@ -163,7 +164,7 @@ fn run_step(
         start_services(supervisor, &start)?;
         (state, end) = shut_down(supervisor, plan)?;
         if end == SystemEnd::Restart {
-            return Err(supervisor.failure("a service restarted it again while it booted"));
+            return Err(supervisor.failure("a service restarted it again while it was booting"));
         }
     }
 
@@ -277,7 +278,7 @@ fn report_kernel_services(supervisor: &mut Supervisor<'_>) -> Result<(), Syscall
         )?;
         if asked_at.is_some_and(|time| !matches!(time.trim(), "" | "0")) {
             print_note(&format!(
-                "{unit} needs its own kernel, so it stays stopped until the image boots"
+                "{unit} needs its own kernel, so it will stay stopped until the image boots"
             ));
         }
     }

@@ -291,7 +291,12 @@ fn enter_root(spec: &SandboxSpec, stage: &StagedMounts) -> Result<(), SyscallErr
             };
             rustix::mount::mount("overlay", &root, "overlay", MountFlags::empty(), &*data)
                 .at("mount overlay with upper", root_path)
-                .map_err(|fault| fault.hint("the kernel's log has details; the directory's file system must support user.* attributes"))?;
+                .map_err(|fault| {
+                    fault.hint(
+                        "see the kernel log for details; the directory's file \
+                    system must support user.* attributes",
+                    )
+                })?;
         }
         // Add our own mount over the staged one, which is locked in place.
         None => {
@@ -364,7 +369,7 @@ fn write_secrets(spec: &SandboxSpec) -> Result<(), SyscallError> {
             return Err(SyscallError::refused(
                 "write secret",
                 &secret.target,
-                "not in a memory file system of this sandbox",
+                "the path is not on an in-memory file system in this sandbox",
             ));
         }
         if let Some(folder) = secret.target.parent() {

@@ -98,15 +98,15 @@ pub enum SandboxError {
         "this worker does not allow `network: host`; its operator can enable it with allow_host_network"
     )]
     HostNetwork,
-    #[error("start the sandbox helper {exe}")]
+    #[error("cannot start the sandbox helper {exe}")]
     Start { exe: PathBuf, source: io::Error },
     #[error("{0}")]
     Setup(SyscallError),
-    #[error("talk to the sandbox helper")]
+    #[error("cannot communicate with the sandbox helper")]
     Talk(#[source] io::Error),
     #[error("the sandbox helper exited without a message ({0})")]
     Lost(std::process::ExitStatus),
-    #[error("read the command's output")]
+    #[error("cannot read the command's output")]
     Output(#[source] io::Error),
 }
 

@@ -158,7 +158,8 @@ fn overlay_trees(
         return Err(SyscallError::refused(
             "stage overlay",
             parent,
-            "the sandbox's root cannot enter the directory of upper and work; chmod o+x or use Overlay::prepare",
+            "the sandbox's root user cannot enter the directory that contains upper and work; run \
+             chmod o+x on it, or use Overlay::prepare",
         ));
     }
     check_owned_by_root(&overlay.upper, idmap)?;
@@ -206,7 +207,7 @@ fn check_owned_by_root(folder: &Path, idmap: IdMap) -> Result<(), SyscallError> 
         return Ok(());
     }
     let detail = format!(
-        "owned by uid {owner}; a sandbox's root is uid {} here, so chown it",
+        "owned by uid {owner}; chown it to uid {}, which is the sandbox's root user",
         idmap.host_id(0)
     );
     Err(SyscallError::refused("check root", folder, detail))

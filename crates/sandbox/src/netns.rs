@@ -130,5 +130,5 @@ fn nonblocking_socket(family: AddressFamily, kind: SocketType) -> io::Result<Own
 }
 
 fn thread_gone() -> io::Error {
-    io::Error::other("the thread of this network namespace has ended")
+    io::Error::other("this network namespace's thread has exited")
 }

@@ -59,7 +59,7 @@ pub struct PreflightFinding {
 
 #[derive(Debug, thiserror::Error)]
 pub enum PreflightError {
-    #[error("run the preflight helper {exe}")]
+    #[error("cannot run the preflight helper {exe}")]
     Run {
         exe: PathBuf,
         #[source]

@@ -390,7 +390,7 @@ impl ProxyState {
     fn record_refusal(&self, refused: RefusedDestination) {
         self.refused.fetch_add(1, Ordering::Relaxed);
         warn!(destination = %refused.destination, address = %refused.address, why = %refused.why,
-            "a step may not connect to that address");
+            "steps are not allowed to connect to that address");
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if refusals.len() == KEPT_REFUSALS {
             refusals.pop_front();

@@ -16,7 +16,7 @@ pub(crate) fn describe_listener(port: u16) -> String {
     };
     match socket_owner(inode) {
         Some((pid, command)) => format!("process {pid} ({command})"),
-        None => format!("a process of another user (see: ss -ltnp 'sport = :{port}')"),
+        None => format!("another user's process (see: ss -ltnp 'sport = :{port}')"),
     }
 }
 

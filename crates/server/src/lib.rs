@@ -148,7 +148,7 @@ impl Validate for PortLimits {
 pub enum BindError {
     /// Others could reach it, and there is no TLS to protect the tokens they would send.
     #[error(
-        "refusing to listen on {address}: without TLS only loopback addresses are allowed; use \
+        "refusing to listen on {address}: without TLS, only loopback addresses are allowed; use \
          127.0.0.1:{port} or [::1]:{port}, or enable TLS with `oast operator pki init` and a \
          [tls] table in the configuration",
         port = address.port()

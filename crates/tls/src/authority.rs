@@ -54,13 +54,13 @@ pub enum IssueError {
     #[error("`{0}` is neither a host name nor an IP address")]
     Host(String),
     /// There are too many hosts.
-    #[error("a certificate can name at most {HOSTS_MAX} hosts")]
+    #[error("a certificate can list at most {HOSTS_MAX} hosts")]
     Hosts,
     /// It is not a CA, or not one that Oast created.
     #[error("{0}")]
     NoAuthority(&'static str),
     /// The CA's certificate has expired or is not yet valid.
-    #[error("the authority `{authority}` is only valid from {from} to {until}: {way_out}")]
+    #[error("the CA `{authority}` is only valid from {from} to {until}: {way_out}")]
     Over {
         /// Its subject.
         authority: String,
@@ -72,10 +72,10 @@ pub enum IssueError {
         way_out: &'static str,
     },
     /// The signing library returned an error.
-    #[error("sign a certificate")]
+    #[error("cannot sign a certificate")]
     Sign(#[source] rcgen::Error),
     /// The signed certificate cannot be parsed.
-    #[error("read the certificate that was just signed")]
+    #[error("cannot read the certificate that was just signed")]
     ReadBack(#[source] MalformedDer),
 }
 

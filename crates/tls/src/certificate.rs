@@ -246,7 +246,7 @@ impl Certificate {
     pub fn describe(&self, now: Timestamp) -> Vec<(&'static str, String)> {
         let who = match self.name() {
             Some(name) => name.to_string(),
-            None => "no farm identity (it carries no oast:// name)".to_owned(),
+            None => "no farm identity (it has no oast:// name)".to_owned(),
         };
         let kind = match (self.is_root(), self.authority) {
             (true, _) => "a farm's root CA, self-signed",

@@ -51,7 +51,7 @@ pub struct ConnectionRefusal {
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// The CA file cannot be read.
-    #[error("read the trusted CA certificates")]
+    #[error("cannot read the trusted CA certificates")]
     Roots(#[from] FileError),
     /// No CA is configured.
     #[error(
@@ -61,11 +61,12 @@ pub enum DialError {
     NoRoots,
     /// The pin is malformed.
     #[error(
-        "`{0}` is not a CA pin: expected `sha256:` and 64 hex digits, as printed by `oast operator worker-token create`"
+        "`{0}` is not a valid CA pin: expected `sha256:` and 64 hex digits, as printed by `oast \
+         operator worker-token create`"
     )]
     Pin(String),
     /// rustls rejected the configuration.
-    #[error("set up TLS")]
+    #[error("cannot set up TLS")]
     Setup(#[source] rustls::Error),
 }
 

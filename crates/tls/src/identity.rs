@@ -86,7 +86,7 @@ pub enum TlsIdentityError {
         what: String,
     },
     /// A key is unusable.
-    #[error("use the key in {}", path.display())]
+    #[error("cannot use the key in {}", path.display())]
     Key {
         /// The file that holds the key.
         path: PathBuf,
@@ -94,7 +94,7 @@ pub enum TlsIdentityError {
         err: KeyError,
     },
     /// The issuer is unusable.
-    #[error("use the issuer in {}", path.display())]
+    #[error("cannot use the issuer in {}", path.display())]
     Issuer {
         /// The file that holds the issuer.
         path: PathBuf,
@@ -102,7 +102,7 @@ pub enum TlsIdentityError {
         err: IssueError,
     },
     /// rustls rejected the certificates.
-    #[error("set up TLS with the files in {}", folder.display())]
+    #[error("cannot set up TLS with the files in {}", folder.display())]
     Setup {
         /// The certificate directory.
         folder: PathBuf,

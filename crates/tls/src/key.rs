@@ -23,11 +23,12 @@ impl fmt::Debug for PrivateKey {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The host provided no randomness, or key generation failed.
-    #[error("generate a key")]
+    #[error("cannot generate a key")]
     Make(#[source] rcgen::Error),
     /// The bytes are not a supported key.
     #[error(
-        "use a private key: it must be ECDSA P-256, P-384 or Ed25519 as PKCS#8 (`BEGIN PRIVATE KEY`)"
+        "cannot use the private key: it must be ECDSA P-256, P-384 or Ed25519 in PKCS#8 format \
+         (`BEGIN PRIVATE KEY`)"
     )]
     Use(#[source] rcgen::Error),
 }

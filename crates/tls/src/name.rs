@@ -61,7 +61,7 @@ pub struct CertificateName {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadName {
     /// The string does not have the form of an identity.
-    #[error("`{0}` is not an identity; expected a URI such as oast://acme/member/m1")]
+    #[error("`{0}` is not a valid identity; expected a URI such as oast://acme/member/m1")]
     Form(String),
     /// One of its parts is not a valid name.
     #[error("`{part}` cannot be used as {what}")]

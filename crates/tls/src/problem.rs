@@ -48,7 +48,7 @@ pub enum CertificateProblem {
     },
     /// The certificate belongs to another farm.
     #[error(
-        "{whose} belongs to the farm `{theirs}`, but this is `{ours}`: use an address and a \
+        "{whose} belongs to the farm `{theirs}`, but this farm is `{ours}`: use an address and a \
          certificate from the same farm"
     )]
     Farm {
@@ -61,7 +61,8 @@ pub enum CertificateProblem {
     },
     /// The certificate does not cover the dialled host.
     #[error(
-        "{whose} is not valid for the host {host}, only for {hosts}: connect with one of those names, or issue it again with `--host {host}`"
+        "{whose} is not valid for the host {host}, only for {hosts}: connect with one of those \
+         names, or reissue it with `--host {host}`"
     )]
     Host {
         /// The certificate's owner.
@@ -72,7 +73,7 @@ pub enum CertificateProblem {
         hosts: String,
     },
     /// The certificate's role is not allowed here.
-    #[error("{whose} may not be used here: {why}")]
+    #[error("{whose} is not allowed here: {why}")]
     Role {
         /// The certificate's owner.
         whose: String,
@@ -246,7 +247,9 @@ impl CertificateProblem {
             }
             Some(Error::InvalidMessage(
                 InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
-            )) => CertificateProblem::Plain("is the address right, and is TLS configured there?"),
+            )) => CertificateProblem::Plain(
+                "check that the address is correct and that TLS is configured there",
+            ),
             Some(other) => CertificateProblem::Other(other.to_string()),
             None => match error.kind() {
                 std::io::ErrorKind::TimedOut => CertificateProblem::Slow,
@@ -299,7 +302,8 @@ fn explain_alert(alert: AlertDescription, own: Option<&Certificate>) -> String {
     };
     match alert {
         AlertDescription::CertificateExpired => format!(
-            "the peer reports that the certificate has expired or is not yet valid; it rejected {description}: renew it, or compare both clocks"
+            "the peer reports that the certificate has expired or is not yet valid; it rejected \
+             {description}: renew it, or check the clocks on both machines"
         ),
         AlertDescription::UnknownCA => format!(
             "the peer does not trust the certificate's issuer; it rejected {description}: both must belong to the same farm, and its ca.pem must contain this CA"
@@ -331,7 +335,7 @@ pub(crate) fn check_identity(
     let Some(name) = certificate.name() else {
         return Err(CertificateProblem::Certificate {
             whose,
-            why: "it carries no oast:// name, so it has no farm identity".to_owned(),
+            why: "it has no oast:// name, so it has no farm identity".to_owned(),
         });
     };
     if name.farm() != ours.farm() {

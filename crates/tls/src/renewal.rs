@@ -41,13 +41,13 @@ pub enum RenewError {
     )]
     NoIssuer,
     /// Signing failed.
-    #[error("sign it")]
+    #[error("cannot sign the certificate")]
     Issue(#[source] IssueError),
     /// No signer is reachable.
-    #[error("ask a member to sign it: {0}")]
+    #[error("cannot get the certificate signed by a member: {0}")]
     Asked(String),
     /// The returned certificate cannot be installed.
-    #[error("use the new certificate")]
+    #[error("cannot use the new certificate")]
     Install(#[source] TlsIdentityError),
 }
 
@@ -200,13 +200,15 @@ fn reload_identity(identity: &TlsIdentity, last_message: &mut String) {
             last_message.clear();
             let current = identity.current();
             let until = current.certificate().not_after();
-            info!(name = %current.name(), %until, "The certificate files have changed; the new ones are in use.");
+            info!(name = %current.name(), %until, "The certificate files have changed; now using \
+                the new ones.");
         }
         Err(err) => {
             // Files that are replaced one at a time may be briefly inconsistent.
             let text = error_chain(&err).to_string();
             if *last_message != text {
-                error!(error = %text, "The certificate files have changed and cannot be used; the old ones stay in use.");
+                error!(error = %text, "The certificate files have changed and cannot be used; \
+                    continuing with the old ones.");
                 *last_message = text;
             }
         }

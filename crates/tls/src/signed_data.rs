@@ -26,7 +26,7 @@ const SHA2: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02];
 pub enum SignedMessageError {
     #[error("it is not a PKCS #7 message with its content and one signer")]
     Malformed,
-    #[error("it lacks its signer's certificate")]
+    #[error("it does not include its signer's certificate")]
     NoSigner,
     #[error("its signature is invalid or does not use SHA-2")]
     Signature,

@@ -198,7 +198,7 @@ async fn another_farms_member_is_refused_by_both_ends_with_its_name() {
     .await;
     let text = met.answer.expect_err("the caller judges first");
     assert!(
-        text.contains("oast://acme/member/m1 belongs to the farm `acme`, but this is `evil`"),
+        text.contains("oast://acme/member/m1 belongs to the farm `acme`, but this farm is `evil`"),
         "{text}"
     );
 

@@ -12,7 +12,7 @@ pub struct Digest([u8; 32]);
 
 /// An invalid content address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a digest: expected 64 hex digits")]
+#[error("`{0}` is not a valid digest: expected 64 hex digits")]
 pub struct ParseDigestError(String);
 
 impl Digest {

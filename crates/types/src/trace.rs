@@ -22,7 +22,7 @@ pub struct TraceSpan {
 /// An invalid `traceparent` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not a traceparent; expected a value such as \
+    "`{0}` is not a valid traceparent; expected a value such as \
      00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 )]
 pub struct ParseSpanError(String);

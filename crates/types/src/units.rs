@@ -33,7 +33,7 @@ pub enum UnitError {
     #[error("`M` can mean minutes or months: write {0}m")]
     DurationCapital(String),
     /// `30m1h` or `1m1m`.
-    #[error("the units of a duration must go from largest to smallest, each once, as in 1h30m")]
+    #[error("the units of a duration must be in descending order and not repeat, as in 1h30m")]
     DurationOrder,
     /// Finer than the smallest unit.
     #[error("a duration must be a whole number of milliseconds")]

@@ -120,7 +120,7 @@ async fn an_app_is_baked_tested_with_its_own_settings_and_given_time_to_stop() -
         &said,
         &[
             "all 3 checks passed",
-            "tcp :9 is skipped",
+            "tcp :9 was skipped",
             "1 of 2 checks passed",
         ],
     )?;

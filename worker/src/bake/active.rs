@@ -160,7 +160,7 @@ impl<'a> ActiveBake<'a> {
     /// A stage that the current step reads. The loop has waited for it.
     pub fn stage(&self, name: &str) -> Result<Arc<FinishedStage>, AttemptError> {
         let finished = self.request.stages.finished(name);
-        finished.ok_or_else(|| AttemptError::errored(format!("stage {name} is not finished")))
+        finished.ok_or_else(|| AttemptError::errored(format!("stage {name} has not finished")))
     }
 
     /// The configuration with which a stage ends.

@@ -47,7 +47,7 @@ const GONE: &str = "gone";
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     /// An I/O error on a cache directory or file.
-    #[error("{doing} {path}")]
+    #[error("cannot {doing} {path}")]
     Io {
         /// The failed operation.
         doing: &'static str,
@@ -66,7 +66,7 @@ pub enum CacheError {
     #[error(transparent)]
     Unpack(#[from] LayerUnpackError),
     /// A step's output differs from what was packed.
-    #[error("store a layer intact")]
+    #[error("cannot store a layer intact")]
     Damaged(#[from] LayerDamage),
     /// A bug.
     #[error(transparent)]
@@ -305,7 +305,7 @@ impl LayerCache {
     fn pinned_root(&self, name: &str) -> Result<Utf8PathBuf, String> {
         let manifest = name
             .parse()
-            .map_err(|_| format!("{name:?} is not a layer address"))?;
+            .map_err(|_| format!("{name:?} is not a valid layer address"))?;
         let root = self.root(manifest);
         match self.lru.has(&root) {
             true => Ok(root),

@@ -65,7 +65,7 @@ pub enum MakeError {
     #[error("the disk is no longer needed")]
     Stopped,
     /// A local I/O error.
-    #[error("{doing} {path}")]
+    #[error("cannot {doing} {path}")]
     Io {
         /// The failed operation.
         doing: &'static str,

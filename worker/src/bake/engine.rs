@@ -162,13 +162,16 @@ impl DiskEngine {
         let prefix = format!("{}-", attempt.lease.token);
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, &prefix, &self.tasks)
             .map_err(|err| {
-                AttemptError::errored(format!("create a directory in {}: {err}", self.work_folder))
+                AttemptError::errored(format!(
+                    "cannot create a directory in {}: {err}",
+                    self.work_folder
+                ))
             })?;
         oast_disk::acl::remove_inherited(folder.as_std_path())
             .and_then(|()| allow_traversal(folder.as_std_path()))
             .map_err(|err| {
                 AttemptError::errored(format!(
-                    "set the permissions of {}: {err}",
+                    "cannot set the permissions of {}: {err}",
                     self.work_folder
                 ))
             })?;

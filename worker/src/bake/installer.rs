@@ -93,7 +93,8 @@ impl IsoInstaller<'_> {
             Some(_) => EMULATED_PACE,
         };
         let egress = self.proxy.serve_machine(&machine.dialer).await;
-        let egress = egress.map_err(|err| AttemptError::errored(format!("serve the VM: {err}")))?;
+        let egress = egress
+            .map_err(|err| AttemptError::errored(format!("cannot start the VM's proxy: {err}")))?;
         let files = web::serve_directory(&machine.dialer, self.tasks, self.attempt, &order.answers);
         let typing = self.type_all(&machine.dialer, installation, &keys, pace);
         let mut console = SerialConsole {
@@ -112,7 +113,7 @@ impl IsoInstaller<'_> {
         console.copy_to_log(self.attempt);
         for refused in egress.refusals() {
             self.log(format!(
-                "the VM may not reach {}: it is {}",
+                "the VM is not allowed to reach {}: it is {}",
                 refused.destination, refused.why
             ));
         }
@@ -145,8 +146,9 @@ impl IsoInstaller<'_> {
             create_vm_files(&work_place, disk_bytes, firmware)
         };
         let prepared = self.tasks.blocking("prepare-installer", preparing).await?;
-        prepared
-            .map_err(|err| AttemptError::errored(format!("prepare the installer's VM: {err}")))?;
+        prepared.map_err(|err| {
+            AttemptError::errored(format!("cannot prepare the installer's VM: {err}"))
+        })?;
         let mut spec = place.spec(qemu_arguments(installation));
         let binds = [(&order.disc, DISC), (&order.answers, ANSWERS)];
         let binds = binds.map(|(from, to)| BindMount::read_only(from.as_std_path(), to));

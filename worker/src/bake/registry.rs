@@ -59,7 +59,9 @@ impl RegistryBases {
     pub(crate) fn get(&self, image: &RegistryImage) -> Result<&ResolvedImage, AttemptError> {
         let name = image.parse().ok().map(|reference| reference.to_string());
         let resolved = name.and_then(|name| self.images.get(&name));
-        resolved.ok_or_else(|| AttemptError::errored(format!("the image {image} is not resolved")))
+        resolved.ok_or_else(|| {
+            AttemptError::errored(format!("the image {image} has not been resolved"))
+        })
     }
 
     /// Resolves all images of a recipe at the same time, and reports their digests.

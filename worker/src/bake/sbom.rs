@@ -149,9 +149,9 @@ fn store_sbom(
 fn unreadable_warnings(unreadable: &[(String, String)]) -> Vec<String> {
     let listed_files = unreadable.iter().take(WARNINGS_MAX);
     let listed_files = listed_files
-        .map(|(path, why)| format!("warning: the SBOM omits the packages of {path:?}: {why}"));
+        .map(|(path, why)| format!("warning: the SBOM omits the packages in {path:?}: {why}"));
     let more = unreadable.len().saturating_sub(WARNINGS_MAX);
     let more =
-        (more > 0).then(|| format!("warning: the SBOM omits the packages of {more} more files"));
+        (more > 0).then(|| format!("warning: the SBOM omits the packages in {more} more files"));
     listed_files.chain(more).collect()
 }

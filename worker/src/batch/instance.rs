@@ -284,7 +284,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     async fn remove(&mut self) -> Result<String, InstanceFailure> {
         for _ in 0..LOOKS_MAX {
             let Some(observation) = self.latest() else {
-                return Ok("is deleted".to_owned());
+                return Ok("was deleted".to_owned());
             };
             if observation.phase != ProvisioningPhase::Deleting
                 && let Err(refused) = self.delete(observation).await

@@ -81,12 +81,16 @@ pub async fn start_app(
         on_progress("app: its services are running".to_owned());
     } else if !missing.is_empty() {
         on_progress(format!(
-            "warning: the services did not start; the test does not provide {missing}; add `settings` to the test"
+            "warning: the services did not start because the test does not provide {missing}; add \
+             `settings` to the test"
         ));
         rest.checks.retain(|check| {
             let is_skipped = needs_services(check, &units);
             if is_skipped {
-                on_progress(format!("warning: {} is skipped", check_display_name(check)));
+                on_progress(format!(
+                    "warning: {} was skipped",
+                    check_display_name(check)
+                ));
             }
             !is_skipped
         });
@@ -112,7 +116,7 @@ async fn run_with_timeout(
     limit: Duration,
 ) -> Result<GuestOutput, AttemptError> {
     match with_timeout(clock, limit, machine.shell.run(command)).await {
-        Ok(ran) => ran.map_err(|why| AttemptError::errored(format!("start the app: {why}"))),
+        Ok(ran) => ran.map_err(|why| AttemptError::errored(format!("cannot start the app: {why}"))),
         Err(_) => Err(AttemptError::failed(
             "the `app` services and the `before` commands took longer than the test's `timeout`",
         )),
@@ -272,6 +276,6 @@ mod tests {
         assert_eq!(rest.checks, [ImageCheck::Command("id".to_owned())]);
         assert_eq!(rest.allow_failed_units, ["app-web.service"]);
         assert!(said.contains("does not provide DB"), "{said}");
-        assert!(said.contains("tcp :80 is skipped"), "{said}");
+        assert!(said.contains("tcp :80 was skipped"), "{said}");
     }
 }

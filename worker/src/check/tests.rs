@@ -169,14 +169,14 @@ async fn a_failed_check_reports_its_last_observation() {
                 path: "/etc/passwd".to_owned(),
                 contains: Some("nobody at all".to_owned()),
             },
-            "does not have the text",
+            "does not contain the expected text",
         ),
         (
             ImageCheck::File {
                 path: "/nowhere".to_owned(),
                 contains: None,
             },
-            "is not there",
+            "does not exist",
         ),
     ];
     for (check, said) in wrong {

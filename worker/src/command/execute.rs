@@ -160,7 +160,9 @@ impl CommandContext<'_> {
                 return CommandEnd::Unknown("it was stopped on its instance".to_owned());
             }
             GuestRunOutcome::Unknown => {
-                return CommandEnd::Unknown("its instance restarted while it ran".to_owned());
+                return CommandEnd::Unknown(
+                    "its instance restarted while it was running".to_owned(),
+                );
             }
         };
         output.flush();

@@ -102,7 +102,7 @@ pub(super) fn validate_registries(
         let host = &registry.host;
         match registry_host(host) {
             Some(canonical) if canonical == *host => {}
-            Some(canonical) => report(format!("write the host {host} as {canonical}")),
+            Some(canonical) => report(format!("the host {host} must be written as {canonical}")),
             None => {
                 report(
                     "each `host` must be a host name with an optional port, such as docker.io"

@@ -236,7 +236,7 @@ impl GateHistory {
             }
             (_, GateResult::Alone) => (
                 GateOutcome::Open,
-                "no instance runs the previous version any more".to_owned(),
+                "no instances are still running the previous version".to_owned(),
             ),
             (_, GateResult::Said(outcome, measured)) => (outcome, measured),
             (_, GateResult::Metric(_) | GateResult::Sides(_)) => {

@@ -84,7 +84,8 @@ impl PrometheusServer {
         let status = response.status.as_u16();
         if matches!(status, 401 | 403) {
             return Err(format!(
-                "{name} refused the worker with status {status}; set `prometheus` to this URL in the worker's configuration, and check `prometheus_credentials_file`"
+                "{name} rejected the worker's request with status {status}; set `prometheus` to \
+                 this URL in the worker's configuration, and check `prometheus_credentials_file`"
             ));
         }
         let body = response.bytes(BODY_MAX).await.map_err(failed)?;

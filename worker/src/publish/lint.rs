@@ -61,7 +61,9 @@ fn lint_stored(
     let report = lint::lint_for_azure(&reader, UploadMethod::Exported, agent);
     match chunks.store_error.get() {
         None => Ok(report),
-        Some(err) => Err(AttemptError::errored(format!("lint the disk: {err}"))),
+        Some(err) => Err(AttemptError::errored(format!(
+            "cannot lint the disk: {err}"
+        ))),
     }
 }
 
@@ -108,7 +110,10 @@ fn check_needs(
         return Ok(());
     };
     let problems = needs.vm_agent.iter().map(|setting| {
-        format!("waagent must run for {setting}, but {why} (fix: install and enable it, or remove the setting)")
+        format!(
+            "waagent must be running for {setting}, but {why} (fix: install and enable it, or \
+            remove the setting)"
+        )
     });
     let reason = "the image has no working VM agent";
     reject_if_strict(attempt, 0, reason, problems.collect())
@@ -123,7 +128,7 @@ fn reject_if_strict(
 ) -> Result<(), AttemptError> {
     if attempt.is_strict && !details.is_empty() {
         return Err(AttemptError::Failed {
-            reason: format!("{reason}, so it is not published: {}", details[0]),
+            reason: format!("{reason}, so it was not published: {}", details[0]),
             details: details[1..].to_vec(),
         });
     }

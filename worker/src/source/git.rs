@@ -131,7 +131,7 @@ pub struct StoredCommit {
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
     /// An I/O error on a cache directory or file.
-    #[error("prepare the Git cache {path}")]
+    #[error("cannot prepare the Git cache {path}")]
     Folder {
         /// The affected path.
         path: Utf8PathBuf,
@@ -303,7 +303,8 @@ impl GitFetcher {
             _ => (path, None),
         };
         let (mark, boot) = (path.join(BOOT_FILE), current_boot_id());
-        let failed = |err| AttemptError::errored(format!("prepare the Git cache {path}: {err}"));
+        let failed =
+            |err| AttemptError::errored(format!("cannot prepare the Git cache {path}: {err}"));
         if std::fs::read_to_string(&mark).ok().as_deref() == Some(boot.as_str()) {
             remove_git_leftovers(&path).map_err(failed)?;
         } else {
@@ -463,7 +464,7 @@ impl CommitFetch<'_> {
         }
         self.attempt.log.engine(
             0,
-            format!("fetch commit {short} ({}) from {url}", self.branch),
+            format!("fetching commit {short} ({}) from {url}", self.branch),
         );
         let exact = self.fetch(&["--depth=1"], commit).await;
         if exact.is_ok() && self.has(commit).await {

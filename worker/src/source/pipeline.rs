@@ -29,7 +29,7 @@ pub(super) fn read_pipeline_text(
                 .find(|entry| entry.ends_with("oast.yaml") || entry.ends_with("oast.yml"));
             let hint = near.map_or_else(
                 || "run `oast init` to create one".to_owned(),
-                |near| format!("found {near}: set it in the repository's `path`"),
+                |near| format!("found {near}: to use it, set the repository's `path`"),
             );
             let reason = format!("the commit has no file {path}; {hint}");
             return Err(AttemptError::NoFile { reason });

@@ -12,7 +12,9 @@ use crate::runner::AttemptError;
 /// Reads and checks the file.
 pub(super) fn read_policies(file: &Utf8Path) -> Result<Vec<PipelinePolicy>, AttemptError> {
     let wrong = |why: &dyn std::fmt::Display| {
-        AttemptError::errored(format!("read the operator's policies in {file}: {why}"))
+        AttemptError::errored(format!(
+            "cannot read the operator's policies in {file}: {why}"
+        ))
     };
     let bytes = std::fs::read(file).map_err(|err| wrong(&err))?;
     let text = text::decode(bytes).map_err(|err| wrong(&err))?;

@@ -37,7 +37,7 @@ const KEPT_MAX: usize = 4096;
 /// Returns the bind mount for KVM, or why it is unavailable.
 pub(super) async fn probe_kvm(hypervisor: &Hypervisor) -> Result<BindMount, String> {
     if fs::metadata(DEVICE).is_err() {
-        return Err(format!("there is no {DEVICE}"));
+        return Err(format!("{DEVICE} does not exist"));
     }
     let mut why = None;
     // The device belongs to the host's root. It is usable in the sandbox directly if any user may
@@ -59,7 +59,7 @@ pub(super) async fn probe_kvm(hypervisor: &Hypervisor) -> Result<BindMount, Stri
 
 async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<(), String> {
     let folder = tempfile::tempdir_in(&hypervisor.work_folder)
-        .map_err(|err| format!("create a directory for the KVM test: {err}"))?;
+        .map_err(|err| format!("cannot create a directory for the KVM test: {err}"))?;
     let path = Utf8Path::from_path(folder.path()).ok_or("no directory for the KVM test")?;
     let place = hypervisor.place(path);
     let mut sector = GUEST.to_vec();
@@ -69,7 +69,7 @@ async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<
         .make()
         .and_then(|()| fs::write(place.files.join("guest"), sector))
         .and_then(|()| place.make_writable(&["guest"]))
-        .map_err(|err| format!("prepare the KVM test: {err}"))?;
+        .map_err(|err| format!("cannot prepare the KVM test: {err}"))?;
     let arguments = [
         "-accel",
         "kvm",

@@ -195,7 +195,10 @@ pub async fn failures_of_a_booted_step_name_their_cause(bench: &Bench) -> Result
         "nohup sleep 600 > /dev/null 2>&1 &\nuntil grep -q sleep /proc/$!/comm; do :; done",
     );
     let failure = failure(background + &step("", "false")).await?;
-    contains(&failure, &["background processes are not running: sleep"])
+    contains(
+        &failure,
+        &["background processes are no longer running: sleep"],
+    )
 }
 
 pub async fn a_script_finds_the_resolver_and_may_restart_auditd(bench: &Bench) -> Result<()> {

@@ -185,7 +185,7 @@ pub async fn a_play_has_the_images_python_services_and_community_collections(
     );
     for (playbook, cause) in [
         ("unknown.yml", "list others in `requirements`"),
-        ("cut.yml", "went down before the play had finished"),
+        ("cut.yml", "went down before the play finished"),
     ] {
         contains(&bench.bake(&steps(playbook)).await?.failure()?, &[cause])?;
     }

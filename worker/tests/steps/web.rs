@@ -81,7 +81,10 @@ pub async fn a_pipeline_cannot_reach_what_trusts_the_worker(bench: &Bench) -> Re
                 "    - copy: {{ url: \"http://{host}/x\", sha256: {digest}, to: /srv/x }}\n"
             ))
             .await?;
-        contains(&done.failure()?, &["may not reach", "bake.proxy_allow"])?;
+        contains(
+            &done.failure()?,
+            &["not allowed to reach", "bake.proxy_allow"],
+        )?;
     }
     Ok(())
 }

@@ -68,7 +68,8 @@ pub struct LogWrite {
 pub enum RaftLogError {
     /// The engine failed to open.
     #[error(
-        "open the raft log in {place}; if the disk is full, free some space; if the files are damaged, remove this member and add it again under a new id"
+        "cannot open the raft log in {place}; if the disk is full, free some space; if the files \
+         are damaged, remove this member and add it again under a new id"
     )]
     Open {
         /// Directory.
@@ -79,7 +80,8 @@ pub enum RaftLogError {
     },
     /// The engine refused a write.
     #[error(
-        "write the raft log in {place}; none of it was acknowledged. Check the disk and free some space, then start the member again"
+        "cannot write the raft log in {place}; none of it was acknowledged. Check the disk and \
+         free some space, then start the member again"
     )]
     Write {
         /// Directory.
@@ -90,7 +92,8 @@ pub enum RaftLogError {
     },
     /// Entries cannot be read back.
     #[error(
-        "read entries {low}..{high} of the raft log in {place}; the record is damaged: remove this member and add it again under a new id"
+        "cannot read entries {low}..{high} of the raft log in {place}; the record is damaged: \
+         remove this member and add it again under a new id"
     )]
     Read {
         /// Directory.
@@ -105,7 +108,8 @@ pub enum RaftLogError {
     },
     /// The stored data is inconsistent.
     #[error(
-        "trust the raft log in {place}: {problem}; remove this member and add it again under a new id"
+        "cannot trust the raft log in {place}: {problem}; remove this member and add it again \
+         under a new id"
     )]
     Inconsistent {
         /// Directory.

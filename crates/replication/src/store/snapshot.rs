@@ -85,10 +85,10 @@ pub struct SnapshotOffer {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The file system failed.
-    #[error("use a snapshot file")]
+    #[error("cannot use a snapshot file")]
     Disk(#[source] FileIoError),
     /// The content is damaged.
-    #[error("trust the snapshot {}: {problem}", path.display())]
+    #[error("cannot trust the snapshot {}: {problem}", path.display())]
     Damaged {
         /// Path.
         path: PathBuf,

@@ -110,7 +110,7 @@ pub struct HistoryGap {
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// The engine failed.
-    #[error("{action} the state in {place}")]
+    #[error("cannot {action} the state in {place}")]
     Engine {
         /// The failed operation, as a verb.
         action: &'static str,
@@ -121,10 +121,10 @@ pub enum StateError {
         source: sled::Error,
     },
     /// One of its files cannot be synced or removed.
-    #[error("keep the state on disk")]
+    #[error("cannot persist the state to disk")]
     Disk(#[source] FileIoError),
     /// The stored data is corrupt.
-    #[error("trust the state in {place}: {problem}")]
+    #[error("cannot trust the state in {place}: {problem}")]
     Damaged {
         /// Directory.
         place: String,
@@ -132,7 +132,7 @@ pub enum StateError {
         problem: String,
     },
     /// A peer sent history that does not continue ours.
-    #[error("accept history {first}..={last} from a peer: {problem}")]
+    #[error("cannot accept history {first}..={last} from a peer: {problem}")]
     ForeignHistory {
         /// First record offered.
         first: u64,

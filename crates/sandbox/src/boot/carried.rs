@@ -78,7 +78,7 @@ impl CarriedState {
             if has_secrets {
                 // Its command or environment could hold a secret, and any listener could be its own.
                 super::print_note(&format!(
-                    "{unit} is stopped at the end of the step, because the step has secrets"
+                    "{unit} will be stopped at the end of the step, because the step has secrets"
                 ));
                 state.active.remove(&unit);
                 state.listeners.clear();

@@ -182,7 +182,9 @@ pub fn find_uidmap_helper(name: &str) -> Result<PathBuf, SyscallError> {
         .iter()
         .map(|folder| Path::new(folder).join(name))
         .find(|path| fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o111 != 0))
-        .ok_or_else(|| SyscallError::refused("find", name, "not installed (package uidmap)"))
+        .ok_or_else(|| {
+            SyscallError::refused("find", name, "not installed (install the uidmap package)")
+        })
 }
 
 fn write_maps(pid: i32, caller: &CallerIds, helpers: &[PathBuf; 2]) -> Result<(), SyscallError> {

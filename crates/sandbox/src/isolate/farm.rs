@@ -105,7 +105,7 @@ pub struct FarmEvents {
 
 #[derive(Debug, thiserror::Error)]
 pub enum FarmError {
-    #[error("start the farm's init {exe}")]
+    #[error("cannot start the farm's init {exe}")]
     Start {
         exe: PathBuf,
         #[source]
@@ -113,7 +113,7 @@ pub enum FarmError {
     },
     #[error("{0}")]
     Setup(SyscallError),
-    #[error("talk to the farm's init")]
+    #[error("cannot communicate with the farm's init")]
     Talk(#[source] io::Error),
     #[error("the farm's init has exited")]
     Gone,

@@ -50,7 +50,7 @@ pub struct IdMap {
 
 #[derive(Debug, Error)]
 pub enum IdMapError {
-    #[error("read {path}")]
+    #[error("cannot read {path}")]
     Read {
         path: &'static str,
         source: io::Error,

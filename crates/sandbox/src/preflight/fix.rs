@@ -61,7 +61,8 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
         "data folder" => "choose a writable directory with --data-dir DIR".into(),
         "disk" => "free up space there, or choose another file system with --data-dir DIR".into(),
         "overlay" if !denied => format!(
-            "the data directory is on {}, which cannot hold an overlay; choose ext4, xfs or btrfs with --data-dir DIR",
+            "the data directory is on {}, which does not support overlays; choose ext4, xfs or \
+             btrfs with --data-dir DIR",
             machine.file_system
         ),
         _ if machine.container => container_fix(machine.root),
@@ -70,7 +71,8 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
             "give the container or user namespace 65,536 ids (for example podman run --userns=host)".into()
         }
         "id map" => "check that newuidmap and newgidmap are setuid root: sudo apt install --reinstall uidmap".into(),
-        _ if machine.root => "run it outside of this restricted environment (see the failing call above)".into(),
+        _ if machine.root => "run it outside this restricted environment (see the failing call \
+            above)".into(),
         _ => format!("run it as root: sudo {} quickstart (you will still own the files)", machine.exe),
     }
 }

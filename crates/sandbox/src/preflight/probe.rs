@@ -18,7 +18,7 @@ use crate::isolate::{IdMap, SyscallContext, SyscallError, cgroup, wire};
 
 /// Every check in order, with its success message.
 const CHECKS: [(&str, &str); 12] = [
-    ("data folder", "can be written"),
+    ("data folder", "is writable"),
     ("disk", "has enough free space"),
     ("newuidmap", "newuidmap and newgidmap are installed"),
     ("subordinate ids", "65,536 ids belong to this user"),
@@ -34,7 +34,7 @@ const CHECKS: [(&str, &str); 12] = [
     ("root", "pivot_root works"),
     (
         "control groups",
-        "an image's own init can be process 1 of an instance",
+        "an image's own init can run as PID 1 in an instance",
     ),
 ];
 

@@ -77,7 +77,10 @@ fn describe_container(name: &str, config: &ContainerConfig) -> Result<ImageConta
     let stop_signal = config.stop_signal.as_deref();
     let stop_signal = stop_signal.filter(|text| !text.is_empty()).map(|text| {
         signal_number(text).ok_or_else(|| {
-            format!("the STOPSIGNAL of the stage `{name}` is `{text}`, which is not a signal: use a name such as SIGQUIT")
+            format!(
+                "the STOPSIGNAL of the stage `{name}` is `{text}`, which is not a valid \
+                signal: use a name such as SIGQUIT"
+            )
         })
     });
     let absolute = |path: &str| format!("/{}", path.trim_start_matches('/'));
@@ -166,7 +169,7 @@ mod tests {
         config.stop_signal = Some("SIGNAP".to_owned());
         let problem = described(own.clone(), &config).unwrap_err();
         assert!(
-            problem.contains("`SIGNAP`, which is not a signal"),
+            problem.contains("`SIGNAP`, which is not a valid signal"),
             "{problem}"
         );
         let problem = described(own, &ContainerConfig::default()).unwrap_err();

@@ -58,7 +58,10 @@ impl SandboxBackend<'_> {
             .partition(|argument| argument.starts_with("root="));
         arguments.extend(self.kernel_args());
         warnings.extend(roots.first().map(|root| {
-            format!("warning: `{root}` in GRUB's settings is ignored, because the disk's root is found by its UUID")
+            format!(
+                "warning: `{root}` in GRUB's settings is ignored, because the root file \
+                system is located by its UUID"
+            )
         }));
         let script = initramfs_script(layers);
         let uses_image_initrd = script.is_some() && has_generated_initrd(layers);

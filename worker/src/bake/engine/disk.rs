@@ -236,7 +236,8 @@ impl SandboxBackend<'_> {
             && size.bytes() < disk.size
         {
             return Err(AttemptError::failed(format!(
-                "bake.disk.size is {} bytes, but the base disk has {}; a disk can grow but not shrink",
+                "bake.disk.size is {} bytes, but the base disk is {} bytes; a disk can grow but \
+                 not shrink",
                 size.bytes(),
                 disk.size
             )));

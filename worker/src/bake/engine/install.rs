@@ -60,7 +60,7 @@ impl SandboxBackend<'_> {
     ) -> Result<Utf8PathBuf, AttemptError> {
         if self.request.bake.arch != Arch::Amd64 {
             return Err(AttemptError::failed(format!(
-                "{label}: installer VMs are amd64, but this bake is for {}",
+                "{label}: installer VMs support only amd64, but this bake is for {}",
                 self.request.bake.arch.as_str()
             )));
         }
@@ -69,7 +69,8 @@ impl SandboxBackend<'_> {
             Some(folder) => self.check_out(normal_path(folder), "answers").await?,
             None => self.path("answers"),
         };
-        let io = |err| AttemptError::errored(format!("write the installer's answers: {err}"));
+        let io =
+            |err| AttemptError::errored(format!("cannot write the installer's answers: {err}"));
         if !answers.exists() {
             fs::create_dir(&answers).map_err(io)?;
         }

@@ -60,7 +60,10 @@ impl SandboxBackend<'_> {
     pub(super) async fn make(&self, place: usize, key: Digest) -> Result<BuiltLayer, AttemptError> {
         let context = &self.base_context;
         let began = time::file_system_now(&self.path("")).map_err(|err| {
-            AttemptError::errored(format!("write in {}: {err}", self.engine.work_folder))
+            AttemptError::errored(format!(
+                "cannot write to {}: {err}",
+                self.engine.work_folder
+            ))
         })?;
         let upper = match place.checked_sub(1) {
             None => self.make_base(key, began, context).await?,

@@ -131,15 +131,16 @@ impl SandboxBackend<'_> {
         if let Some(files) = disk_files {
             let removed = files.remove_from(&upper);
             removed.map_err(|err| {
-                AttemptError::errored(format!("{label}: clean up {upper}: {err}"))
+                AttemptError::errored(format!("{label}: cannot clean up {upper}: {err}"))
             })?;
         }
         self.check_for_leaks(at, &upper).await?;
         // A stage never boots, and its tree must hold only what its steps wrote.
         if has_labels && !self.is_stage() {
             let owner = self.engine.step_context.launcher.idmap().host_id(0);
-            view::request_relabel(&upper, owner)
-                .map_err(|err| AttemptError::errored(format!("{label}: request labels: {err}")))?;
+            view::request_relabel(&upper, owner).map_err(|err| {
+                AttemptError::errored(format!("{label}: cannot request SELinux relabeling: {err}"))
+            })?;
         }
         Ok(upper)
     }
@@ -175,7 +176,9 @@ impl SandboxBackend<'_> {
         let leaks = self.engine.tasks.blocking("find-leaks", searching).await?;
         let leaks = leaks.map_err(|err| {
             let label = self.bake.label(at);
-            AttemptError::errored(format!("search the files of {label} for secrets: {err}"))
+            AttemptError::errored(format!(
+                "cannot search the files of {label} for secrets: {err}"
+            ))
         })?;
         self.bake.report_leaks(at, &leaks)
     }
@@ -232,7 +235,7 @@ impl SandboxBackend<'_> {
         let reading = move || store.read_file(&tree, &normalized_path, bytes_max);
         let read = self.engine.tasks.blocking("read-file", reading).await?;
         read.map_err(|err| {
-            AttemptError::failed(format!("{label} reads {path}: {}", error_chain(&err)))
+            AttemptError::failed(format!("{label} cannot read {path}: {}", error_chain(&err)))
         })
     }
 

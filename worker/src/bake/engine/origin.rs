@@ -35,7 +35,7 @@ const CHAIN_MAX: usize = 20_000;
 
 /// The error for an unresolved template, which the source task should have replaced with a base.
 fn unresolved_template_error() -> AttemptError {
-    AttemptError::errored("the Packer template of this bake was not read by its source task")
+    AttemptError::errored("this bake's Packer template was not read by its source task")
 }
 
 /// A template's directory in the commit; empty for the root.
@@ -386,7 +386,7 @@ impl SandboxBackend<'_> {
         let before = self.engine.tasks.blocking("give-folder", giving).await?;
         let before = before.map_err(|err| {
             AttemptError::errored(format!(
-                "change the owner of the template's directory: {err}"
+                "cannot change the owner of the template's directory: {err}"
             ))
         })?;
         let (run, mounts) = packer::step_command(build, &folder);

@@ -138,7 +138,7 @@ impl SandboxBackend<'_> {
         let changes = RootTree::open(&upper_dir, context.host_base);
         let clean = changes.and_then(|changes| noise::remove_build_files(&changes));
         clean.map_err(|err| {
-            AttemptError::errored(format!("{label}: clean up {upper_dir}: {err}"))
+            AttemptError::errored(format!("{label}: cannot clean up {upper_dir}: {err}"))
         })?;
         Ok(upper_dir)
     }

@@ -46,7 +46,7 @@ impl DiskEngine {
         oast_disk::acl::remove_inherited(folder.as_std_path())
             .and_then(|()| allow_traversal(folder.as_std_path()))
             .map_err(|err| {
-                AttemptError::errored(format!("set the permissions of {folder}: {err}"))
+                AttemptError::errored(format!("cannot set the permissions of {folder}: {err}"))
             })?;
         let request = empty_bake_request(attempt, order.arch);
         let bake = ActiveBake {

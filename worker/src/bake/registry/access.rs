@@ -118,7 +118,7 @@ impl RegistryAccess<'_> {
     ) -> Result<T, AttemptError> {
         let (login, credentials) = self.login(target).await?;
         let (egress, proxy) = self.open_filter(target).map_err(|err| {
-            AttemptError::errored(format!("open the proxy for registries: {err}"))
+            AttemptError::errored(format!("cannot open the proxy for registries: {err}"))
         })?;
         let trust = TrustStore::default().with_authorities(self.authorities.to_pem().as_bytes());
         let trust = trust.map_err(|err| {
@@ -213,7 +213,8 @@ impl RegistryAccess<'_> {
                 return format!("its login needs the secret {name}: {advice}");
             }
             format!(
-                "its login needs the secret {name}, which team {} does not have or this run may not use; set it with `oast secret set {name}`",
+                "its login needs the secret {name}, which team {} does not have or this run is \
+                 not allowed to use; set it with `oast secret set {name}`",
                 self.attempt.team
             )
         })?;
@@ -255,7 +256,9 @@ impl PullTarget<'_> {
         let start = self.cannot_pull();
         if let Some(refused) = egress.refusals().into_iter().next() {
             return AttemptError::failed(format!(
-                "{start}: {} is {}, which a pipeline may not reach; the operator can list the registry in [[bake.registries]], or allow the address with bake.proxy_allow",
+                "{start}: {} is {}, which pipelines are not allowed to reach; the operator can \
+                 list the registry in [[bake.registries]], or allow the address with \
+                 bake.proxy_allow",
                 refused.destination, refused.why
             ));
         }

@@ -83,7 +83,8 @@ pub(super) fn error_advice(
             "check the name, and store a login with pull access by running `oast secret set {name}`"
         ),
         (RegistryError::Denied { .. }, LoginSource::Worker) => format!(
-            "check the name, ask the operator to let the worker's login pull it (on Azure, with the role AcrPull), or {add_login}"
+            "check the name, ask the operator to let the worker's login pull it (on Azure, with \
+             the AcrPull role), or {add_login}"
         ),
         (RegistryError::RateLimited { .. }, LoginSource::Anonymous) => format!(
             "retry later, {add_login} for a higher limit, or ask the operator for a mirror in [[bake.registries]]"

@@ -39,7 +39,7 @@ const END: &str = "-----END CERTIFICATE-----";
 #[derive(Debug, thiserror::Error)]
 pub enum StepAuthoritiesError {
     /// A file or directory cannot be read.
-    #[error("read {path}: {reason}")]
+    #[error("cannot read {path}: {reason}")]
     Read {
         /// The configured path, or a file in it.
         path: Utf8PathBuf,
@@ -47,7 +47,7 @@ pub enum StepAuthoritiesError {
         reason: io::Error,
     },
     /// A file has no certificate.
-    #[error("{0} has no PEM certificate; convert a DER file with `openssl x509 -inform der`")]
+    #[error("{0} contains no PEM certificate; convert a DER file with `openssl x509 -inform der`")]
     NoCertificate(Utf8PathBuf),
 }
 

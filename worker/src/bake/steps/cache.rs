@@ -30,7 +30,7 @@ use crate::bake::cache::{CacheError, open_folder};
 
 /// An I/O error on a cache directory.
 #[derive(Debug, thiserror::Error)]
-#[error("{doing} {path}")]
+#[error("cannot {doing} {path}")]
 pub struct StepCacheError {
     doing: &'static str,
     path: Utf8PathBuf,

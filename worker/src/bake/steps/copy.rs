@@ -81,7 +81,7 @@ pub enum CopyError {
         path: String,
     },
     /// A local I/O error.
-    #[error("{doing} {path}")]
+    #[error("cannot {doing} {path}")]
     Io {
         /// The failed operation.
         doing: &'static str,

@@ -28,14 +28,15 @@ pub struct DownloadRequest<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
     /// The download's proxy failed.
-    #[error("open the proxy for downloads")]
+    #[error("cannot open the proxy for downloads")]
     Proxy(#[source] std::io::Error),
     /// It cannot be fetched.
     #[error(transparent)]
     Fetch(#[from] FetchError),
     /// The proxy blocked it.
     #[error(
-        "fetch {url}: {host} is {why}, which a pipeline may not reach; the operator can allow it with bake.proxy_allow"
+        "cannot fetch {url}: {host} is {why}, which pipelines are not allowed to reach; the \
+         operator can allow it with bake.proxy_allow"
     )]
     Refused {
         /// The URL.

@@ -177,7 +177,7 @@ impl StepContext {
     ) -> Result<Utf8PathBuf, AttemptError> {
         let number = order.label.number;
         let tries = order.run.retries + 1;
-        let mut failure = AttemptError::errored("the step was never tried");
+        let mut failure = AttemptError::errored("the step was never attempted");
         for nth in 1..=tries {
             if nth > 1 {
                 let text = format!("try {nth} of {tries}, starting from the previous layer");
@@ -209,7 +209,7 @@ impl StepContext {
                         .remove_from(upper.as_std_path())
                         .map_err(|err| {
                             AttemptError::errored(format!(
-                                "remove the mount points of {}: {err}",
+                                "cannot remove the mount points of {}: {err}",
                                 order.label
                             ))
                         })?;
@@ -297,7 +297,9 @@ impl StepContext {
             .map(|layer| layer.root.as_std_path().to_owned())
             .collect();
         OverlayMount::prepare(folder.as_std_path(), lowers, self.launcher.idmap()).map_err(
-            |fault| AttemptError::errored(format!("prepare the step's directories: {fault}")),
+            |fault| {
+                AttemptError::errored(format!("cannot prepare the step's directories: {fault}"))
+            },
         )
     }
 
@@ -310,13 +312,12 @@ impl StepContext {
         let number = order.label.number;
         let started = self.launcher.spawn(spec, SandboxOutput::Joined).await;
         let mut sandbox = started.map_err(|err| sandbox_failure(order, &err))?;
-        let egress =
-            match sandbox.listener.take() {
-                Some(listener) => Some(self.proxy.serve(listener).map_err(|err| {
-                    AttemptError::errored(format!("serve the step's proxy: {err}"))
-                })?),
-                None => None,
-            };
+        let egress = match sandbox.listener.take() {
+            Some(listener) => Some(self.proxy.serve(listener).map_err(|err| {
+                AttemptError::errored(format!("cannot start the step's proxy: {err}"))
+            })?),
+            None => None,
+        };
         let mut tail = OutputTail::new(self.failure_lines);
         let limit = order.run.timeout.duration();
         let outcome = with_timeout(
@@ -412,9 +413,9 @@ impl StepContext {
         let mut sandbox = started.map_err(|err| AttemptError::error(&err))?;
         let listener = sandbox.listener.take();
         let egress = listener.map(|listener| self.proxy.serve(listener));
-        let egress = egress
-            .transpose()
-            .map_err(|err| AttemptError::errored(format!("serve the shell's proxy: {err}")))?;
+        let egress = egress.transpose().map_err(|err| {
+            AttemptError::errored(format!("cannot start the shell's proxy: {err}"))
+        })?;
         Ok((sandbox, egress))
     }
 

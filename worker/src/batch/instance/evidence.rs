@@ -139,7 +139,7 @@ impl InstanceReplacement<'_, '_> {
         evidence.problem = read.err().unwrap_or_default();
         let writing = writer.write(&batch.fleet.name, attempt.lease.token, number, &evidence);
         match writing.await {
-            Ok(()) => self.log("its unit states and last log lines are stored"),
+            Ok(()) => self.log("its unit states and last log lines were stored"),
             Err(why) => self.log(&format!("its unit states and logs were not stored: {why}")),
         }
     }

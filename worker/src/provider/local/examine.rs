@@ -34,7 +34,7 @@ pub(super) async fn examine_fleet(
             blockers.collect()
         }
         Err(status) if status.code() == Code::Unimplemented => vec![FleetFinding::blocker(
-            "the local cloud is too old for `local`, and listens only on loopback",
+            "the local cloud is too old to support `local` and listens only on loopback",
             "upgrade and restart the local cloud",
         )],
         Err(status) => vec![FleetFinding::blocker(
@@ -42,7 +42,7 @@ pub(super) async fn examine_fleet(
                 "the local cloud could not check the fleet: {}",
                 status.message()
             ),
-            "check that it is running, and check the worker's [local_cloud]",
+            "check that it is running, and check the worker's [local_cloud] section",
         )],
     };
     Some(FleetExamination {

@@ -81,8 +81,8 @@ impl InstanceSelector<'_> {
             false => INSTANCE_ADDRESSES,
         };
         Some(format!(
-            "`{placeholder}` matches no `{label}` of `{metric}` (example value: {example:?}); try \
-             `{other}`"
+            "`{placeholder}` matches no `{label}` value of `{metric}` (example value: \
+             {example:?}); try `{other}`"
         ))
     }
 }

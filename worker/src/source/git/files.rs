@@ -169,7 +169,7 @@ impl CommitFetch<'_> {
         paths: impl Iterator<Item = &str>,
     ) -> Result<BTreeSet<String>, AttemptError> {
         let scratch = tempfile::tempdir().map_err(|err| {
-            AttemptError::errored(format!("create a directory for an index: {err}"))
+            AttemptError::errored(format!("cannot create a directory for an index: {err}"))
         })?;
         let index = scratch.path().join("index");
         // Attributes are read from an index: a cache has no work tree.
@@ -232,7 +232,7 @@ impl TreeListing {
             let (head, path) = (&line[..tab], &line[tab + 1..]);
             let path = std::str::from_utf8(path).map_err(|_| {
                 AttemptError::failed(format!(
-                    "the file name {:?} is not UTF-8; rename it",
+                    "the file name {:?} is not valid UTF-8; rename it",
                     String::from_utf8_lossy(path)
                 ))
             })?;
@@ -296,19 +296,19 @@ fn read_commit_files(
     let mut source = std::io::BufReader::with_capacity(1 << 18, source);
     let errored = |what: &str, err: std::io::Error| AttemptError::errored(format!("{what}: {err}"));
     // This is in the directory that the worker's next start empties.
-    let large =
-        tempfile::tempdir().map_err(|err| errored("create a directory for large files", err))?;
+    let large = tempfile::tempdir()
+        .map_err(|err| errored("cannot create a directory for large files", err))?;
     let large_path = Utf8PathBuf::from_path_buf(large.path().to_owned())
-        .map_err(|_| AttemptError::errored("the data directory's path is not UTF-8"))?;
+        .map_err(|_| AttemptError::errored("the data directory's path is not valid UTF-8"))?;
     let mut all = Vec::with_capacity(entries.len());
     for (entry, place) in entries.iter().zip(0..) {
-        let broken = |err| errored(&format!("read {} from git", entry.path), err);
+        let broken = |err| errored(&format!("cannot read {} from git", entry.path), err);
         let mut header = String::new();
         source.read_line(&mut header).map_err(broken)?;
         // `<id> blob <size>`, or `<id> missing`.
         if header.trim_end() != format!("{} blob {}", entry.id, entry.size) {
             return Err(AttemptError::errored(format!(
-                "git has no {}: {}",
+                "git cannot find {}: {}",
                 entry.path,
                 header.trim_end()
             )));
@@ -328,7 +328,7 @@ fn read_commit_files(
             if entry.kind == ObjectKind::Link {
                 let target = String::from_utf8(bytes).map_err(|_| {
                     AttemptError::failed(format!(
-                        "the symbolic link {} points to a name that is not UTF-8",
+                        "the symbolic link {} points to a name that is not valid UTF-8",
                         entry.path
                     ))
                 })?;

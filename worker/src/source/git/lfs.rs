@@ -308,7 +308,7 @@ impl CommitFetch<'_> {
         };
         let action: TransferAction = serde_json::from_slice(&stdout).map_err(|err| {
             ObjectFailure::retryable(format!(
-                "{} responded to git-lfs-authenticate with {err}",
+                "{} sent an invalid response to git-lfs-authenticate: {err}",
                 ssh.host
             ))
         })?;

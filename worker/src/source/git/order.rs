@@ -149,14 +149,15 @@ impl GitFetcher {
                 reference.secret, attempt.team
             )))?;
             GitCredentials::new(value, url, &order.access.host_keys).map_err(|err| {
-                AttemptError::errored(format!("keep the repository's credential in memory: {err}"))
+                AttemptError::errored(format!("cannot keep the repository's credential in memory: \
+                    {err}"))
             })
         });
         let secret = secret.transpose()?;
         let egress = order.remote.is_foreign.then(|| self.start_egress_filter());
-        let egress = egress
-            .transpose()
-            .map_err(|err| AttemptError::errored(format!("start the egress filter: {err}")))?;
+        let egress = egress.transpose().map_err(|err| {
+            AttemptError::errored(format!("cannot start the egress filter: {err}"))
+        })?;
         Ok(OpenRemote {
             cache: self.cache(path, commit, attempt).await?,
             place: self.remote_location(url),

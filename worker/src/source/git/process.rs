@@ -21,13 +21,13 @@ const COMPLAINT_MAX: usize = 8 << 10;
 /// Why a git process failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProcessError {
-    #[error("start {program}; is git installed? (apt install git)")]
+    #[error("cannot start {program}; is git installed? (apt install git)")]
     Start {
         program: Utf8PathBuf,
         #[source]
         err: std::io::Error,
     },
-    #[error("talk to git")]
+    #[error("cannot communicate with git")]
     Talk(#[source] std::io::Error),
     #[error("git {verb} took longer than {limit:?}")]
     Late { verb: String, limit: Duration },
@@ -39,7 +39,7 @@ pub(super) enum ProcessError {
         status: std::process::ExitStatus,
         complaint: String,
     },
-    #[error("ask the members for a commit of the farm's own repository")]
+    #[error("cannot ask the members for a commit from the farm's own repository")]
     Member(#[source] RemoteStoreError),
 }
 

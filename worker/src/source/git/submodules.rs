@@ -89,7 +89,9 @@ impl GitFetcher {
                 let why = format!("a run can fetch at most {SUBMODULES_MAX} submodules");
                 Err(AttemptError::failed(why))
             } else if bytes > self.config.tree_max.bytes() {
-                Err(AttemptError::failed("the tree has reached source.tree_max"))
+                Err(AttemptError::failed(
+                    "the tree has reached the source.tree_max limit",
+                ))
             } else {
                 self.submodule(attempt, &top, &parent, &module).await
             };

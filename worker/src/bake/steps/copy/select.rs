@@ -158,7 +158,8 @@ fn check_collisions(selection: &Selection<'_>) -> Result<(), CopyError> {
             && !(other.is_folder() && node.is_folder())
         {
             return Err(CopyError::Selection(format!(
-                "two sources would both become {path}; copy them in separate steps, or copy their directories"
+                "two sources would both be copied to {path}; copy them in separate steps, or copy \
+                 their directories"
             )));
         }
     }

@@ -19,10 +19,11 @@ pub(super) fn sandbox_failure(order: StepCommand<'_>, err: &SandboxError) -> Att
             "{label}: {why}; check what earlier steps changed, or bake in a VM (`engine: azure-vm`)"
         )),
         _ if is_program_error(err) => AttemptError::failed(format!(
-            "start {label}: {why}; the image needs the program, and the interpreter or C library that it was built for"
+            "cannot start {label}: {why}; the image must contain the program and the interpreter \
+             or C library that it was built for"
         )),
         _ if order.run.container.is_some() && is_path_error(err) => AttemptError::failed(format!(
-            "start {label}: {why}; check the step's mounts, user and working directory"
+            "cannot start {label}: {why}; check the step's mounts, user and working directory"
         )),
         _ => AttemptError::errored(format!("start {label}: {why}")),
     }

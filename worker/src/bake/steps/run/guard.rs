@@ -210,7 +210,7 @@ fn other_way(operation: &KernelOperation, is_machine: bool) -> &'static str {
             "add a `w` line for it to /etc/tmpfiles.d in this step, "
         }
         KernelFacility::Modules => "list the module in /etc/modules-load.d in this step, ",
-        KernelFacility::Sysctl => "put the setting into /etc/sysctl.d in this step, ",
+        KernelFacility::Sysctl => "add the setting to /etc/sysctl.d in this step, ",
         KernelFacility::Swap => "list the file in /etc/fstab in this step, ",
         KernelFacility::Mounts | KernelFacility::Firewall if !is_machine => {
             "try `machine: true`, do it in a unit at boot, "

@@ -74,7 +74,7 @@ pub(super) fn root_user_warning(spec: &SandboxSpec, order: StepCommand<'_>) -> O
         false => "`sudo`; add it to the base's packages",
     };
     (spec.uid == 0 && order.state.user.as_deref().unwrap_or("root") == "root").then(|| {
-        format!("warning: the step runs as root and not as {name}, because the image lacks {lack}")
+        format!("warning: the step runs as root instead of {name} because the image lacks {lack}")
     })
 }
 

@@ -58,8 +58,9 @@ pub(super) async fn stream_to_log(
     tail: &mut OutputTail,
 ) -> Result<SandboxExit, AttemptError> {
     let mut output = LineReader::new(sandbox.stdout.take());
-    let read =
-        |err: std::io::Error| AttemptError::errored(format!("read the step's output: {err}"));
+    let read = |err: std::io::Error| {
+        AttemptError::errored(format!("cannot read the step's output: {err}"))
+    };
     while !output.ended() {
         let line = output.next(attempt.log.masks()).await;
         let line = line

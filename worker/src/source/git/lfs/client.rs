@@ -100,8 +100,9 @@ impl LfsClient<'_> {
         };
         if let Some((filter, _)) = &server.egress {
             let filter = ProxyServer::parse(filter);
-            let filter = filter
-                .map_err(|err| ObjectFailure::retryable(format!("use the egress filter: {err}")))?;
+            let filter = filter.map_err(|err| {
+                ObjectFailure::retryable(format!("cannot use the egress filter: {err}"))
+            })?;
             options.proxies = ProxySettings::always(filter);
         }
         let client = BlockingHttpClient::new(options, cancel);
@@ -218,7 +219,7 @@ impl LfsClient<'_> {
             return Err(self.refused(response.status(), response.explanation()));
         }
         let answer = response.into_bytes(ANSWER_MAX).map_err(|err| {
-            let reason = format!("cannot read the response of {}: {err}", self.name());
+            let reason = format!("cannot read the response from {}: {err}", self.name());
             match err {
                 HttpError::TooLarge { .. } => ObjectFailure::permanent(reason),
                 _ => ObjectFailure::retryable(reason),

@@ -179,7 +179,7 @@ fn a_selection_that_would_lose_files_fails_with_the_fix() {
         ),
         (
             list(&["package.json", "tools/package.json"], &[]),
-            "would both become package.json",
+            "would both be copied to package.json",
         ),
     ] {
         let err = bench.copied(&copy).unwrap_err();
