@@ -32,9 +32,10 @@ pub(crate) fn workspace_problem(workspace: &str) -> Option<String> {
 
 impl LogWorkspaces {
     async fn rows(&self, workspace: Option<&str>, query: &str) -> Result<Vec<Vec<Value>>, String> {
-        let workspace = workspace
-            .or(self.usual.as_deref())
-            .ok_or("no workspace: set the gate's `workspace` or the worker's `azure.workspace`")?;
+        let workspace = workspace.or(self.usual.as_deref()).ok_or(
+            "no workspace is configured: set the gate's `workspace` or the worker's \
+                 `azure.workspace`",
+        )?;
         if let Some(problem) = workspace_problem(workspace) {
             return Err(problem);
         }
@@ -93,8 +94,10 @@ fn single_value(rows: &[Vec<Value>]) -> MetricSample {
     let mut numbers = row.iter().filter_map(Value::as_f64);
     match (numbers.next(), numbers.next()) {
         (Some(value), None) if value.is_finite() => MetricSample::Value(value),
-        (None, _) => MetricSample::Nothing("the query's row has no number".to_owned()),
-        _ => MetricSample::Nothing("the query's row has several numbers instead of one".to_owned()),
+        (None, _) => MetricSample::Nothing("the query result contains no number".to_owned()),
+        _ => MetricSample::Nothing(
+            "the query result contains several numbers instead of one".to_owned(),
+        ),
     }
 }
 

@@ -207,7 +207,10 @@ impl DoctorRun {
             .filter(|action| !groups::allows_action(&permissions, action));
         let missing: Vec<&str> = missing.copied().collect();
         if missing.is_empty() {
-            let detail = format!("all {} that a worker needs are granted", ACTIONS.len());
+            let detail = format!(
+                "all {} permissions that a worker needs are granted",
+                ACTIONS.len()
+            );
             return self.add_finding("permissions", PreflightOutcome::Passed, detail, None);
         }
         let fix = format!(

@@ -371,14 +371,17 @@ impl DesiredSet {
     fn is_satisfied_by(&self, observed_set: &ObservedSet) -> ProviderResult<bool> {
         if observed_set.region != self.region {
             let (now, region) = (&observed_set.region, &self.region);
-            let reason =
-                format!("it is in {now} and cannot move to {region}: give it another name");
+            let reason = format!(
+                "it is in {now} and cannot move to {region}: to create a new set, use a \
+                 different name"
+            );
             return Err(self.permanent_error(reason));
         }
         if observed_set.record.is_uniform() != self.record.is_uniform() {
             let now = observed_set.record.machines.orchestration.as_str();
             let reason = format!(
-                "its orchestration is {now}, which cannot be changed: give the set another name"
+                "its orchestration is {now}, which cannot be changed: to create a new set, use a \
+                 different name"
             );
             return Err(self.permanent_error(reason));
         }
@@ -433,7 +436,7 @@ fn explain_missing_image(error: ProviderError, image: &ImageRef, region: &str) -
     ProviderError {
         kind: ErrorKind::Permanent,
         reason: format!(
-            "{}; is {}:{} published to {region}? (`publish: regions` in its pipeline)",
+            "{}; is {}:{} published to {region}? Check `publish: regions` in its pipeline",
             error.reason, image.name, image.version
         ),
         ..error

@@ -279,7 +279,9 @@ impl PublishJob<'_> {
         self.release_fast_copies().await?;
         let name = self.record_name();
         let settled = self.copies.cleanup_log.mark_complete(&name).await;
-        settled.map_err(|err| AttemptError::errored(format!("clear the cleanup record: {err}")))?;
+        settled.map_err(|err| {
+            AttemptError::errored(format!("cannot clear the cleanup record: {err}"))
+        })?;
         self.log_line(format!("{} can start in {}", self.version, self.region));
         Ok(())
     }
@@ -396,8 +398,9 @@ impl PublishJob<'_> {
             ..CleanupRecord::default()
         };
         let write_result = self.copies.cleanup_log.record_intent(name, &debt).await;
-        write_result
-            .map_err(|err| AttemptError::errored(format!("write the Azure cleanup record: {err}")))
+        write_result.map_err(|err| {
+            AttemptError::errored(format!("cannot write the Azure cleanup record: {err}"))
+        })
     }
 
     fn count(&self, route: CopyRoute, is_made: bool) {
@@ -485,7 +488,7 @@ impl PublishJob<'_> {
         if self.copy.tests.is_empty() {
             return Ok(());
         }
-        self.log_line(format!("test {route} in {} on a new VM", self.region));
+        self.log_line(format!("testing {route} in {} on a new VM", self.region));
         let version = copy_id(
             &self.copies.scope,
             (&self.copies.gallery_scope, &self.copies.gallery),

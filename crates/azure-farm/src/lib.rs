@@ -180,7 +180,7 @@ impl AzureComponents {
         )?;
         let workspace = settings.workspace.as_deref();
         if let Some(problem) = workspace.and_then(analytics::workspace_problem) {
-            tracing::warn!(problem, "Log gates will have no result.");
+            tracing::warn!(problem, "Log gates cannot be evaluated.");
         }
         let logs = LogWorkspaces {
             analytics: AnalyticsClient::new(azure.clone(), storage.clone()),

@@ -115,16 +115,16 @@ impl Validate for ShipConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ShipError {
     /// The cloud's addresses.
-    #[error("read the cloud settings")]
+    #[error("cannot read the cloud settings")]
     Cloud(#[from] CloudConfigError),
     /// TLS.
-    #[error("prepare connections to Azure")]
+    #[error("cannot prepare connections to Azure")]
     Pool(#[from] TrustStoreError),
     /// The data collection rule.
-    #[error("use the data collection rule")]
+    #[error("cannot use the data collection rule")]
     Rule(#[from] IngestionError),
     /// The folder.
-    #[error("buffer records on disk")]
+    #[error("cannot buffer records on disk")]
     Spool(#[from] SpoolError),
 }
 

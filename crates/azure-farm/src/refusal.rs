@@ -43,7 +43,7 @@ pub(crate) fn provider_error(doing: impl Into<String>, problem: &AzureError) -> 
 /// Maps an Azure error in a long task to an infrastructure error. The whole task is retried and
 /// resumes where it stopped, so every error except an invalid request counts as the farm's fault.
 pub(crate) fn attempt_error(doing: &str, problem: &AzureError) -> AttemptError {
-    AttemptError::errored(format!("{doing}: {}", message_with_fix(problem)))
+    AttemptError::errored(format!("cannot {doing}: {}", message_with_fix(problem)))
 }
 
 pub(crate) fn operation_attempt_error(doing: &str, error: &OperationError) -> AttemptError {

@@ -111,31 +111,31 @@ fn as_published() -> NonZeroU32 {
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// A key is missing, unknown or of another type.
-    #[error("read [azure] in the worker's configuration")]
+    #[error("cannot read [azure] in the worker's configuration")]
     Read(#[source] serde_json::Error),
     /// The same in the table `azure` of a key vault.
-    #[error("read a key vault's `azure` settings")]
+    #[error("cannot read a key vault's `azure` settings")]
     Vault(#[source] serde_json::Error),
     /// The same in `store_azure`.
-    #[error("read `store_azure`")]
+    #[error("cannot read `store_azure`")]
     Store(#[source] serde_json::Error),
     /// The URL of the artifact store's container.
     #[error(transparent)]
     Container(#[from] oast_azure::container::ContainerUrlError),
     /// The threads that talk to the storage account.
-    #[error("start the storage account client's threads")]
+    #[error("cannot start the storage account client's threads")]
     Threads(#[source] std::io::Error),
     /// The same in a member's `[export]`.
-    #[error("read `export.azure`")]
+    #[error("cannot read `export.azure`")]
     Export(#[source] serde_json::Error),
     /// The data collection rule of a member's `[export]`.
-    #[error("use `export.endpoint` and `export.rule`")]
+    #[error("cannot use `export.endpoint` and `export.rule`")]
     Rule(#[source] oast_azure::ingest::IngestionError),
     /// An address of the cloud.
-    #[error("read azure.cloud")]
+    #[error("cannot read azure.cloud")]
     Cloud(#[from] CloudConfigError),
     /// A name.
-    #[error("use azure.{field}")]
+    #[error("cannot use azure.{field}")]
     Name {
         /// Which.
         field: &'static str,
@@ -144,10 +144,10 @@ pub enum SettingsError {
         problem: AzureError,
     },
     /// A tag, with the rule that it breaks.
-    #[error("use `{0}` in azure.tags: {1}")]
+    #[error("cannot use `{0}` in azure.tags: {1}")]
     Tag(String, &'static str),
     /// The file with certificates.
-    #[error("read {path} (azure.authorities)")]
+    #[error("cannot read {path} (azure.authorities)")]
     Authorities {
         /// Which.
         path: PathBuf,
@@ -156,10 +156,10 @@ pub enum SettingsError {
         err: std::io::Error,
     },
     /// A file of `attestation`.
-    #[error("use azure.attestation")]
+    #[error("cannot use azure.attestation")]
     Attestation(#[source] oast_tls::FileError),
     /// TLS.
-    #[error("prepare connections to Azure")]
+    #[error("cannot prepare connections to Azure")]
     Pool(#[from] TrustStoreError),
 }
 
@@ -232,8 +232,8 @@ impl AzureSettings {
         if begins(&own) || begins(&self.gallery) {
             return Some(format!(
                 "it is in the farm's own resource group or gallery, which also holds other teams' \
-                 images; refer to your own image with `from: {{ image: NAME, channel: stable }}`, \
-                 or {way}"
+                 images; either refer to your own image with `from: {{ image: NAME, channel: \
+                 stable }}`, or {way}"
             ));
         }
         self.sources.as_ref().map(|_| way.to_owned())

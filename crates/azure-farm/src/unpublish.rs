@@ -141,7 +141,9 @@ impl UnpublishJob<'_> {
         if problem.code != HAS_VERSIONS && problem.class != ErrorClass::Denied {
             return Err(attempt_error(&doing, problem));
         }
-        self.attempt.log.engine(0, format!("{doing}: {problem}"));
+        self.attempt
+            .log
+            .engine(0, format!("cannot {doing}: {problem}"));
         if problem.class == ErrorClass::Denied {
             warn!(definition = %definition.image, %problem,
                 "Failed to delete an image definition.");

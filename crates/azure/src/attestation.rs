@@ -85,7 +85,7 @@ pub enum AttestationError {
     Nonce,
     #[error("the attested document is valid only from {from} to {until}; check the worker's clock")]
     Time { from: Timestamp, until: Timestamp },
-    #[error("the attested document has the {field} {found}, but Azure reports {expected}")]
+    #[error("the attested document's {field} is {found}, but Azure reports {expected}")]
     OtherMachine {
         field: &'static str,
         found: String,

@@ -530,7 +530,8 @@ fn no_permit_error(wait: Duration) -> AzureError {
         retry_after: Some(wait),
     };
     let why = format!(
-        "the farm's own calls have exhausted an Azure rate limit: this call would have to wait for {} s",
+        "the farm's own calls have exhausted an Azure rate limit: this call would have to wait {} \
+         s",
         wait.as_secs()
     );
     AzureError::ours(class, ours::RATE_LIMITED, why)

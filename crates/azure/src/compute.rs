@@ -69,7 +69,7 @@ impl<Model: DeserializeOwned> ListResult<Model> {
         };
         for element in elements {
             let id = element.get("id").and_then(Value::as_str);
-            let id = id.unwrap_or("without an id").to_owned();
+            let id = id.unwrap_or("without an ID").to_owned();
             match serde_json::from_value(element) {
                 Ok(model) => result.found.push(model),
                 Err(error) => result.unread.push((id, error.to_string())),

@@ -44,7 +44,7 @@ pub enum IngestionError {
     #[error(transparent)]
     Endpoint(#[from] CloudConfigError),
     /// The immutable id is invalid.
-    #[error("the rule's immutable id must look like dcr-0123456789abcdef0123456789abcdef: {0}")]
+    #[error("the rule's immutable ID must look like dcr-0123456789abcdef0123456789abcdef: {0}")]
     Rule(AzureError),
 }
 

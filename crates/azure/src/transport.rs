@@ -59,7 +59,7 @@ impl HttpReply {
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
     /// The connection failed, so the request was not executed.
-    #[error("no connection to {host}")]
+    #[error("cannot connect to {host}")]
     Unsent {
         /// The target host.
         host: String,

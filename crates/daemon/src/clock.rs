@@ -42,7 +42,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 
 /// The timeout expired before the work completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no result within {limit:?}")]
+#[error("timed out after {limit:?}")]
 pub struct TimedOut {
     /// The timeout.
     pub limit: Duration,

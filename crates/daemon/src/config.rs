@@ -305,7 +305,7 @@ fn needlessly_quoted(err: &toml::de::Error, text: &str) -> Option<String> {
         }
     };
     Some(format!(
-        "{source_text} is a string: write {suggestion} without quotes"
+        "{source_text} is a string: use {suggestion} without quotes"
     ))
 }
 
@@ -325,7 +325,9 @@ fn missing_quotes_hint(line: &str) -> Option<String> {
             format!("{:?}", value.trim_matches(is_quote))
         }
     };
-    Some(format!("`{value}` is not a TOML value: write {suggestion}"))
+    Some(format!(
+        "`{value}` is not a valid TOML value: use {suggestion}"
+    ))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub const TABLE: [(ProcessExit, &str); 10] = [
     (ProcessExit::Ok, "success"),
     (
         ProcessExit::Failed,
-        "it failed: a failed run, an aborted or rolled-back rollout, an invalid file",
+        "failure, such as a failed run, an aborted or rolled-back rollout, or an invalid file",
     ),
     (
         ProcessExit::Changes,
@@ -52,7 +52,8 @@ pub const TABLE: [(ProcessExit, &str); 10] = [
     (ProcessExit::Usage, "invalid command-line usage"),
     (
         ProcessExit::Halted,
-        "a daemon needs an operator: its configuration or data is unusable; do not restart it",
+        "a daemon needs operator attention: its configuration or data is unusable; do not restart \
+         it",
     ),
     (
         ProcessExit::TimedOut,

@@ -38,7 +38,7 @@ pub struct AptFile {
 
 /// Unusable output from `apt-get --print-uris`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("parse apt's download list: `{line}` {why}")]
+#[error("cannot parse apt's download list: `{line}` {why}")]
 pub struct AptAnswer {
     line: String,
     why: &'static str,

@@ -42,16 +42,16 @@ pub enum AptArchiveError {
     Fetch(#[from] FetchError),
     #[error(transparent)]
     Solve(#[from] SolveError),
-    #[error("read the package index of {suite}/{component}")]
+    #[error("cannot read the package index of {suite}/{component}")]
     Index {
         suite: String,
         component: String,
         #[source]
         source: PackageIndexError,
     },
-    #[error("unpack the package index {url}: {problem}")]
+    #[error("cannot unpack the package index {url}: {problem}")]
     Damaged { url: String, problem: String },
-    #[error("store the package index {path}")]
+    #[error("cannot store the package index {path}")]
     Store {
         path: Utf8PathBuf,
         #[source]
@@ -138,8 +138,8 @@ impl VerifiedArchives {
             let source = &vendor.source;
             format!(
                 "warning: using the vendor archive {} ({}, in {}), because the distribution lacks \
-                 a required package; list it under [[bake.mirrors]] so that the image does not \
-                 depend on this worker's apt sources",
+                 a required package; add it to [[bake.mirrors]] so that the image does not depend \
+                 on this worker's apt sources",
                 source.url, source.suite, source.named_by
             )
         };

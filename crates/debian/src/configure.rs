@@ -66,7 +66,7 @@ pub struct ConfinedOutput {
 
 /// A sandbox that could not be made, as opposed to a program that failed in it.
 #[derive(Debug, thiserror::Error)]
-#[error("run {program} in a sandbox: {reason}")]
+#[error("cannot run {program} in a sandbox: {reason}")]
 pub struct ConfineError {
     pub program: String,
     pub reason: String,
@@ -79,15 +79,15 @@ pub enum ConfigureError {
     Confine(#[from] ConfineError),
     #[error(transparent)]
     Database(#[from] DatabaseError),
-    #[error("configure the base system: {what} exited with status {status}:\n{output}")]
+    #[error("cannot configure the base system: {what} exited with status {status}:\n{output}")]
     Failed {
         what: &'static str,
         status: i32,
         output: String,
     },
     #[error(
-        "configure the base system: the preinst script of {package} exited with status {status}; \
-         try installing that package in a `packages` step. It printed{}",
+        "cannot configure the base system: the preinst script of {package} exited with status \
+         {status}; try installing that package in a `packages` step. It printed{}",
         if output.is_empty() { " nothing".to_owned() } else { format!(":\n{output}") }
     )]
     Preinst {
@@ -95,9 +95,9 @@ pub enum ConfigureError {
         status: i32,
         output: String,
     },
-    #[error("configure the base system: {packages} remained unconfigured:\n{output}")]
+    #[error("cannot configure the base system: {packages} remained unconfigured:\n{output}")]
     Incomplete { packages: String, output: String },
-    #[error("configure the base system: write {path}")]
+    #[error("cannot write {path} while configuring the base system")]
     Write {
         path: String,
         #[source]

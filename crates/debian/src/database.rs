@@ -26,13 +26,13 @@ pub struct StandIn {
 /// A database that cannot be written.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
-    #[error("write dpkg's database: /{path}")]
+    #[error("cannot write dpkg's database: /{path}")]
     Write {
         path: String,
         #[source]
         source: io::Error,
     },
-    #[error("write dpkg's database: the control file of {package} is not UTF-8 text")]
+    #[error("cannot write dpkg's database: the control file of {package} is not UTF-8 text")]
     NotText { package: String },
 }
 

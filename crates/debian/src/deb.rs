@@ -17,13 +17,13 @@ const XZ_MEMORY_BYTES_MAX: u64 = 256 << 20;
 /// A package file that cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum DebError {
-    #[error("read package file {path}")]
+    #[error("cannot read package file {path}")]
     Read {
         path: Utf8PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("read package file {path}: {problem}")]
+    #[error("cannot read package file {path}: {problem}")]
     Malformed { path: Utf8PathBuf, problem: String },
 }
 

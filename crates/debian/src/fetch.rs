@@ -522,7 +522,10 @@ impl CachingFetcher {
                 count(have);
             }
             if have < indexed_file.size {
-                let reason = format!("it ended after {have} of {} bytes", indexed_file.size);
+                let reason = format!(
+                    "the download ended after {have} of {} bytes",
+                    indexed_file.size
+                );
                 return Err(unreachable_error(&indexed_file.url, &reason));
             }
         }

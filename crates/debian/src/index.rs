@@ -39,12 +39,12 @@ pub struct IndexedPackage<'a> {
 /// An index that cannot be used.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PackageIndexError {
-    #[error("read stanza {stanza} of the package index: it has no `{field}` field")]
+    #[error("cannot read stanza {stanza} of the package index: it has no `{field}` field")]
     MissingField { stanza: usize, field: &'static str },
-    #[error("read package {package} of the package index: `{value}` is not a size")]
+    #[error("cannot read package {package} in the package index: `{value}` is not a valid size")]
     Size { package: String, value: String },
     #[error(
-        "read package {package} of the package index: `{value}` is not a SHA-256 digest; \
+        "cannot read package {package} in the package index: `{value}` is not a SHA-256 digest; \
          the archive is too old for this engine"
     )]
     Digest { package: String, value: String },

@@ -182,14 +182,14 @@ pub struct UnpackedBase {
 /// A base cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BaseError {
-    #[error("build a base from `{name}`: the engine supports only {known}")]
+    #[error("cannot build a base from `{name}`: the engine supports only {known}")]
     Distribution { name: String, known: String },
-    #[error("build a base for {wanted}: this worker runs only {native} programs")]
+    #[error("cannot build a base for {wanted}: this worker can only run {native} programs")]
     Architecture {
         wanted: String,
         native: &'static str,
     },
-    #[error("build a base from {distribution}: it has no kernel package for {architecture}")]
+    #[error("cannot build a base from {distribution}: it has no kernel package for {architecture}")]
     Kernel {
         distribution: &'static str,
         architecture: String,
@@ -208,13 +208,13 @@ pub enum BaseError {
     Configure(#[from] ConfigureError),
     #[error(transparent)]
     Lists(#[from] lists::ListsError),
-    #[error("create the root directory {path}")]
+    #[error("cannot create the root directory {path}")]
     Root {
         path: Utf8PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("build the base: the work was cancelled")]
+    #[error("cannot build the base: the operation was cancelled")]
     Cancelled,
 }
 

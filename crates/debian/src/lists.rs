@@ -18,14 +18,14 @@ use super::fetch::CachingFetcher;
 pub enum ListsError {
     #[error(transparent)]
     Archive(#[from] AptArchiveError),
-    #[error("write the image's package sources: /{path}")]
+    #[error("cannot write the image's package sources: /{path}")]
     Write {
         path: String,
         #[source]
         source: io::Error,
     },
     #[error(
-        "write the image's package sources: `{line}` must have the form \
+        "cannot write the image's package sources: `{line}` must have the form \
          `deb http://host/debian suite component`"
     )]
     Line { line: String },

@@ -47,7 +47,7 @@ pub fn select_archives(
         let own = accepted.get(&source.suite);
         let own = own.filter(|_| source.standing != SourceOrigin::Named);
         let place = format!(
-            "packages of {} ({}, in {}) are not used",
+            "packages from {} ({}, in {}) are not used",
             source.url, source.suite, source.named_by
         );
         match (own, release) {

@@ -24,7 +24,7 @@ const CLOCK_SKEW_SECONDS: i64 = 24 * 3600;
 /// A release file that cannot be trusted or used.
 #[derive(Debug, thiserror::Error)]
 pub enum ReleaseError {
-    #[error("get the release file of {suite} from {url}")]
+    #[error("cannot get the release file for {suite} from {url}")]
     Fetch {
         suite: String,
         url: String,
@@ -37,14 +37,17 @@ pub enum ReleaseError {
         source: SignatureError,
     },
     #[error(
-        "use {url}: it expired on {valid_until}. The mirror is stale (or this machine's clock is \
-         wrong); use a current mirror, or `Check-Valid-Until: no` for a frozen snapshot"
+        "cannot use {url}: it expired on {valid_until}. The mirror is stale (or this machine's \
+         clock is wrong); use a current mirror, or `Check-Valid-Until: no` for a frozen snapshot"
     )]
     Expired { url: String, valid_until: String },
-    #[error("use {url}: it is dated {date}, which is in the future; check this machine's clock")]
+    #[error(
+        "cannot use {url}: it is dated {date}, which is in the future; check this machine's clock"
+    )]
     Future { url: String, date: String },
     #[error(
-        "use {url}: it is for suite {found}, not {expected}; the mirror serves the wrong release file"
+        "cannot use {url}: it is for suite {found}, not {expected}; the mirror serves the wrong \
+         release file"
     )]
     OtherSuite {
         url: String,
@@ -52,8 +55,8 @@ pub enum ReleaseError {
         found: String,
     },
     #[error(
-        "use {url}: it lists no packages in component {component} for {architecture}. Available: \
-         {available}"
+        "cannot use {url}: it lists no packages in component {component} for {architecture}. \
+         Available: {available}"
     )]
     NoIndex {
         url: String,
@@ -61,9 +64,9 @@ pub enum ReleaseError {
         architecture: String,
         available: String,
     },
-    #[error("read {url}: {problem}")]
+    #[error("cannot read {url}: {problem}")]
     Malformed { url: String, problem: String },
-    #[error("store the release file {path}")]
+    #[error("cannot store the release file {path}")]
     Store {
         path: Utf8PathBuf,
         #[source]
@@ -159,7 +162,7 @@ pub fn get_verified_release(
             tracing::info!(
                 suite = source.suite,
                 url = base,
-                "The mirror has no such suite."
+                "The mirror does not have this suite."
             );
             stored.save_record(&ReleaseRecord::absent(&base, freshness.now))?;
             Ok(None)
@@ -443,7 +446,7 @@ fn parse_release(
         let hexadecimal = digest.len() == 64 && digest.bytes().all(|b| b.is_ascii_hexdigit());
         let (true, Ok(size)) = (hexadecimal, size.parse()) else {
             return Err(malformed(format!(
-                "its list of digests has the invalid line `{line}`"
+                "its list of digests contains the invalid line `{line}`"
             )));
         };
         let listing = ListedFile {

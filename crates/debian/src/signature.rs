@@ -19,29 +19,33 @@ use super::source::ArchiveKeyring;
 #[derive(Debug, thiserror::Error)]
 pub enum SignatureError {
     #[error(
-        "check the signature of {what}: the program `gpgv` is not installed; install it with \
-         `apt-get install gpgv`"
+        "cannot check the signature of {what}: the program `gpgv` is not installed; install it \
+         with `apt-get install gpgv`"
     )]
     NoGpgv { what: String },
-    #[error("check the signature of {what}: {path}")]
+    #[error("cannot check the signature of {what}: {path}")]
     Io {
         what: String,
         path: String,
         #[source]
         source: std::io::Error,
     },
-    #[error("check the signature of {what}: the keyring {keyring} is not an OpenPGP keyring")]
+    #[error(
+        "cannot check the signature of {what}: the keyring {keyring} is not an OpenPGP keyring"
+    )]
     Keyring { what: String, keyring: String },
     #[error(
-        "trust {what}: it is not signed by any key in {keyring} ({detail}). Either the archive was \
-         tampered with, or the keyring does not belong to this archive"
+        "cannot trust {what}: it is not signed by any key in {keyring} ({detail}). Either the \
+         archive was tampered with, or the keyring does not belong to this archive"
     )]
     Untrusted {
         what: String,
         keyring: String,
         detail: String,
     },
-    #[error("trust {what}: its signature is bad ({detail}); the text was changed after signing")]
+    #[error(
+        "cannot trust {what}: its signature is bad ({detail}); the text was changed after signing"
+    )]
     Bad { what: String, detail: String },
 }
 

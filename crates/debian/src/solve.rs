@@ -31,15 +31,15 @@ pub struct SolveRequest<'a> {
 /// A request that cannot be satisfied.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SolveError {
-    #[error("find package {name}: no configured archive has it for this suite{hint}")]
+    #[error("cannot find package {name}: no configured archive has it for this suite{hint}")]
     Unknown { name: String, hint: String },
-    #[error("install {chain}: nothing satisfies `{wanted}`; {reasons}")]
+    #[error("cannot install {chain}: nothing satisfies `{wanted}`; {reasons}")]
     Unsatisfiable {
         chain: String,
         wanted: String,
         reasons: String,
     },
-    #[error("install {chain}: it conflicts with {other} (`{rule}`)")]
+    #[error("cannot install {chain}: it conflicts with {other} (`{rule}`)")]
     Conflict {
         chain: String,
         other: String,

@@ -101,8 +101,8 @@ pub struct SuiteQuery<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     #[error(
-        "find packages for suite {suite} ({architecture}): no package source is configured. Add \
-         `mirror: {{ url: ..., keyring: ... }}` under `bake:` in the pipeline, or a \
+        "cannot find packages for suite {suite} ({architecture}): no package source is configured. \
+         Add `mirror: {{ url: ..., keyring: ... }}` under `bake:` in the pipeline, or a \
          `[[bake.mirrors]]` entry with `suites = [\"{suite}\"]` in the worker's configuration, or \
          give this machine an apt source for {suite} under {apt_root}"
     )]
@@ -112,12 +112,12 @@ pub enum SourceError {
         apt_root: Utf8PathBuf,
     },
     #[error(
-        "find packages for suite {suite}: {named_by} has no keyring to verify its signature. \
-         Specify one (`keyring:` in the pipeline or worker configuration, `Signed-By:` in an apt \
-         source)"
+        "cannot find packages for suite {suite}: {named_by} has no keyring to verify its \
+         signature. Specify one (`keyring:` in the pipeline or worker configuration, `Signed-By:` \
+         in an apt source)"
     )]
     NoKeyring { suite: String, named_by: String },
-    #[error("read the package sources in {path}")]
+    #[error("cannot read the package sources in {path}")]
     Read {
         path: Utf8PathBuf,
         #[source]

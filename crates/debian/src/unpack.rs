@@ -27,32 +27,32 @@ use super::index::{ControlStanzas, parse_relations};
 pub enum DebUnpackError {
     #[error(transparent)]
     Deb(#[from] DebError),
-    #[error("unpack {package}: /{path}")]
+    #[error("cannot unpack {package}: /{path}")]
     Write {
         package: String,
         path: String,
         #[source]
         source: std::io::Error,
     },
-    #[error("unpack {package}: the entry `{path}` {problem}; the package was rejected")]
+    #[error("cannot unpack {package}: the entry `{path}` {problem}; the package was rejected")]
     Refused {
         package: String,
         path: String,
         problem: &'static str,
     },
-    #[error("unpack {package}: /{path} is also in {other}, and neither replaces the other")]
+    #[error("cannot unpack {package}: /{path} is also in {other}, and neither replaces the other")]
     Overlap {
         package: String,
         other: String,
         path: String,
     },
-    #[error("unpack {package}: the file {path} contains {found}")]
+    #[error("cannot unpack {package}: the file {path} contains {found}")]
     Misnamed {
         package: String,
         path: Utf8PathBuf,
         found: String,
     },
-    #[error("unpack the packages: cancelled")]
+    #[error("cannot unpack the packages: cancelled")]
     Cancelled,
 }
 

@@ -183,7 +183,7 @@ pub async fn a_root_file_system_is_a_base(bench: &Bench) -> Result<()> {
     let done = bench
         .bake_from("{ rootfs: { path: oast.yaml } }", LOOK, Given::default())
         .await?;
-    contains(&done.failure()?, &["is it a tar archive"])
+    contains(&done.failure()?, &["must be a tar archive"])
 }
 
 pub async fn an_oci_image_of_the_web_is_a_base(bench: &Bench) -> Result<()> {

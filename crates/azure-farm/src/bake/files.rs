@@ -66,7 +66,9 @@ impl AzureBaker {
         let link = link.map_err(|problem| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         let sent = upload(&self.storage, &link, &source, UploadOptions::default()).await;
-        sent.map_err(|err| AttemptError::errored(format!("upload files: {}", error_chain(&err))))?;
+        sent.map_err(|err| {
+            AttemptError::errored(format!("cannot upload files: {}", error_chain(&err)))
+        })?;
         let call = disks::revoke_access(&self.scope, name);
         self.ask
             .run_to_completion("finish the upload", call, SHORT)
@@ -182,7 +184,7 @@ impl VmBackend<'_> {
                             .read_file(&self.bake.tree, &entry.path, left);
                     let bytes = bytes.map_err(|err| {
                         let text = error_chain(&err).to_string();
-                        AttemptError::failed(format!("copy {} to a VM: {text}", entry.path))
+                        AttemptError::failed(format!("cannot copy {} to a VM: {text}", entry.path))
                     })?;
                     left = left.saturating_sub(*size);
                     header.set_mode(if *executable { 0o755 } else { 0o644 });
@@ -208,7 +210,7 @@ impl VmBackend<'_> {
             stage_copy::append_stage_files(&mut archive, *index, export, &mut left).map_err(
                 |err| {
                     let text = format!(
-                        "{}: copy its files to the VM: {err}",
+                        "{}: cannot copy its files to the VM: {err}",
                         self.bake.label(*index)
                     );
                     match err.kind() {
@@ -230,6 +232,6 @@ impl VmBackend<'_> {
         let archive = archive.into_inner();
         archive
             .map(Some)
-            .map_err(|err| AttemptError::errored(format!("pack the commit's files: {err}")))
+            .map_err(|err| AttemptError::errored(format!("cannot pack the commit's files: {err}")))
     }
 }

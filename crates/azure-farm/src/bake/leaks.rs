@@ -37,7 +37,8 @@ impl VmBackend<'_> {
             return Ok(());
         }
         if self.base.os == OsFamily::Windows {
-            let note = "warning: Windows disks are not searched for secrets; check that this step stores none";
+            let note = "warning: Windows disks are not searched for secrets; check that this \
+                        step does not store any";
             self.log_step(label.number, note);
             return Ok(());
         }
@@ -63,7 +64,7 @@ impl VmBackend<'_> {
             ScriptResult::Gone => "the VM was evicted".to_owned(),
         };
         Err(AttemptError::errored(format!(
-            "search the files of {label} for secrets: {problem}"
+            "cannot search the files of {label} for secrets: {problem}"
         )))
     }
 }

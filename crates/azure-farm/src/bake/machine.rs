@@ -171,7 +171,7 @@ impl AzureBaker {
     ) -> Result<(), AttemptError> {
         let all = self.cleanup_log.pending_records().await;
         let all = all.map_err(|err| {
-            AttemptError::errored(format!("read the Azure cleanup records: {err}"))
+            AttemptError::errored(format!("cannot read the Azure cleanup records: {err}"))
         })?;
         let (ours, own) = (
             format!("bake-{}-", attempt.task),
@@ -261,7 +261,7 @@ impl AzureBaker {
             if !may_run && self.interruption(machine).await?.is_none() {
                 return Err(operation_attempt_error("run a script", &error));
             }
-            hear(LogStream::Stderr, &format!("run a script: {error}"));
+            hear(LogStream::Stderr, &format!("cannot run a script: {error}"));
             if !may_run {
                 // Not `Off`, which means that the script has started.
                 return Ok(ScriptResult::Gone);
@@ -412,8 +412,9 @@ impl<'a> BuilderVm<'a> {
             .cleanup_log
             .record_intent(&cleanup_record_name(self.attempt), &debt)
             .await;
-        write_result
-            .map_err(|err| AttemptError::errored(format!("write the Azure cleanup record: {err}")))
+        write_result.map_err(|err| {
+            AttemptError::errored(format!("cannot write the Azure cleanup record: {err}"))
+        })
     }
 
     /// Uploads the archive of the commit's files to a disk that is attached to each VM of the
@@ -427,7 +428,7 @@ impl<'a> BuilderVm<'a> {
         self.files = Some(name.clone());
         self.record_intent().await?;
         self.log_line(format!(
-            "copy {} KiB of the commit's files",
+            "copying {} KiB of the commit's files",
             archive.len() >> 10
         ));
         let tags = json!({RUN: self.run_tag()});
@@ -520,7 +521,7 @@ impl<'a> BuilderVm<'a> {
             });
             let call = call.map_err(|problem| attempt_error("create a VM", &problem))?;
             self.log_line(format!(
-                "create a VM of size {size}{}",
+                "creating a VM of size {size}{}",
                 if spot { ", spot" } else { "" }
             ));
             match self.bakes.ask.0.run(&call, CREATION).await {

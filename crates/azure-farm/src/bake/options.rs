@@ -94,7 +94,8 @@ impl AzureBaker {
         ] {
             if differs {
                 return Err(AttemptError::failed(format!(
-                    "`{key}` does not match the base image {id}: change it or `bake.from`"
+                    "`{key}` does not match the base image {id}: change either this key or \
+                     `bake.from`"
                 )));
             }
         }

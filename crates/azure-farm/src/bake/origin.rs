@@ -51,7 +51,7 @@ impl AzureBaker {
             .record_intent(&cleanup_record_name(attempt), &debt)
             .await;
         write_result.map_err(|err| {
-            AttemptError::errored(format!("write the Azure cleanup record: {err}"))
+            AttemptError::errored(format!("cannot write the Azure cleanup record: {err}"))
         })?;
         self.read_disk(attempt, &name, (&image.image, source), to)
             .await
@@ -83,7 +83,9 @@ impl AzureBaker {
         let link = link
             .map_err(|problem: AzureError| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
-        attempt.log.engine(0, format!("read the disk of {image}"));
+        attempt
+            .log
+            .engine(0, format!("reading the disk of {image}"));
         let read = download(&self.storage, &link, to.as_std_path(), PART).await;
         // A disk cannot be deleted while it has an active SAS.
         let call = disks::revoke_access(scope, name);
@@ -91,7 +93,7 @@ impl AzureBaker {
             .run_to_completion("revoke the SAS URL", call, SHORT)
             .await?;
         let read = read.map_err(|err| {
-            AttemptError::errored(format!("read the disk: {}", error_chain(&err)))
+            AttemptError::errored(format!("cannot read the disk: {}", error_chain(&err)))
         })?;
         attempt
             .log

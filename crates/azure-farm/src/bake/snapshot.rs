@@ -106,7 +106,9 @@ impl VmBackend<'_> {
     /// Marks a snapshot as used. Returns false if it is about to be deleted.
     pub(super) async fn renew_snapshot(&self, name: &str) -> Result<bool, AttemptError> {
         let renewal = self.baker.cleanup_log.renew(name).await;
-        renewal.map_err(|err| AttemptError::errored(format!("renew the record of {name}: {err}")))
+        renewal.map_err(|err| {
+            AttemptError::errored(format!("cannot renew the record of {name}: {err}"))
+        })
     }
 
     /// Whether a VM can be created from a layer's snapshot. Also marks the snapshot as used.
@@ -143,7 +145,7 @@ impl VmBackend<'_> {
         };
         let intent = self.baker.cleanup_log.record_intent(name.as_str(), &record);
         intent.await.map_err(|err| {
-            AttemptError::errored(format!("write the Azure cleanup record: {err}"))
+            AttemptError::errored(format!("cannot write the Azure cleanup record: {err}"))
         })?;
         let owner = &self.baker.cleanup_log.owner;
         let mut tags = owner.tagged(json!({RUN: run, KEY: key.to_string()}));

@@ -44,7 +44,7 @@ pub(super) async fn check_attestation(
         let body: Value = serde_json::from_slice(&reply.ok()?.ok()?.body).ok()?;
         let signature = body["signature"].as_str()?;
         if let Err(error) = verifier.verify_any_machine(signature, &nonce).await {
-            let fix = "fleets whose pipeline defines `app` need this check; see \
+            let fix = "this check must pass for fleets whose pipeline defines `app`; see \
                 docs/guides/azure-services.md";
             let text = error.to_string();
             return Some(new_finding(

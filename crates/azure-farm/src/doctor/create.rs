@@ -121,7 +121,8 @@ impl CreateCheck {
             .subnet
             .or_else(|| Some(sets.first()?.1.subnet.clone()));
         if settings.subnet.is_none() {
-            skipped.push("VMs and scale sets need `azure.subnet` or --fleet".to_owned());
+            skipped
+                .push("checking VMs and scale sets requires `azure.subnet` or --fleet".to_owned());
         }
         if let ([], Some(subnet), Some(size)) = (fleets, &settings.subnet, settings.sizes.first()) {
             for orchestration in [OrchestrationMode::Flexible, OrchestrationMode::Uniform] {

@@ -70,8 +70,8 @@ async fn check_pool(
         && !pools::honors_admin_state(&owner, id)
     {
         return failed(
-            "cannot use `azure.drainByAdminState`, which needs a Standard load balancer, a probe \
-             for each rule, and no inbound NAT rule",
+            "cannot use `azure.drainByAdminState`, which requires a Standard load balancer, a \
+             probe for each rule, and no inbound NAT rule",
         );
     }
     (PreflightOutcome::Passed, "exists".to_owned())

@@ -45,13 +45,13 @@ pub enum AdoptionError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// The scale set or its instances cannot be read.
-    #[error("read the scale set")]
+    #[error("cannot read the scale set")]
     Read(#[from] AzureError),
     /// The request cannot be carried out as it is.
     #[error("{0}")]
     Refused(String),
     /// A tag update failed.
-    #[error("update the tags of {resource} (run the command again to continue)")]
+    #[error("cannot update the tags of {resource} (run the command again to continue)")]
     Write {
         /// The resource's name.
         resource: String,

@@ -154,7 +154,8 @@ impl InstanceDisks<'_> {
         // Disks outlive their fleet, whose name another team may take.
         if !disk_resource.is_null() && disk_resource["tags"][TEAM_TAG] != *self.options.team {
             let (name, team) = (&disk_resource["name"], &self.options.team);
-            let reason = format!("the disk {name} lacks the tag {TEAM_TAG}={team}: rename the set");
+            let reason =
+                format!("the disk {name} does not have the tag {TEAM_TAG}={team}: rename the set");
             return Err(self.error(ErrorKind::Permanent, reason));
         }
         Ok(disk_resource)

@@ -118,7 +118,7 @@ impl FleetRouter {
                 );
                 findings.push(FleetFinding::warning(
                     problem,
-                    format!("set {GROUP_KEY}, so that they keep it"),
+                    format!("set {GROUP_KEY} to keep that group"),
                 ));
             }
             let network = SetNetwork {

@@ -99,7 +99,7 @@ impl HealthProbes {
                         .map(drop)
                         .map_err(|err| format!("{address}: {err}")),
                     Err(_) => Err(format!(
-                        "no connection to {address} within {:?}",
+                        "cannot connect to {address} within {:?}",
                         check.timeout
                     )),
                 };

@@ -220,8 +220,8 @@ impl ProviderInner {
                 (None, AgentStatus::Failed(problem)) => LogAgentState::Failed(problem.clone()),
                 (None, AgentStatus::Ready) if progress.associated => LogAgentState::Ready,
                 (None, AgentStatus::Absent) if is_running => LogAgentState::Failed(
-                    "the VM was created before `azure.logs` was set, and gets the agent with its \
-                     next version"
+                    "the VM was created before `azure.logs` was set; it will get the agent with \
+                     the next image version"
                         .to_owned(),
                 ),
                 (None, _) => LogAgentState::Installing,

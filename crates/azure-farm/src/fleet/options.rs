@@ -64,7 +64,7 @@ impl ProviderInner {
         let needed = needed + usize::from(spec.health.options != Default::default());
         if needed > RESOURCE_TAGS_MAX {
             return Err(desired_set.permanent_error(format!(
-                "it needs {needed} tags, but Azure allows {RESOURCE_TAGS_MAX}: use fewer \
+                "it needs {needed} tags, but Azure allows at most {RESOURCE_TAGS_MAX}: use fewer \
                  `azure.tags` in the fleet or the worker's configuration"
             )));
         }
@@ -151,7 +151,7 @@ impl ProviderInner {
             && self.preflight.read_optional(call).await["tags"][NO_VM_AGENT_TAG].is_string()
         {
             return Err(desired_set.permanent_error(
-                "waagent does not run in this version, so Azure cannot install \
+                "waagent does not run in this image version, so Azure cannot install \
                  `azure.extensions`: remove that key, or see `oast image lint --azure`"
                     .to_owned(),
             ));

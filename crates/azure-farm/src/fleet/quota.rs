@@ -151,7 +151,7 @@ fn compute_headroom(
         region: region.to_owned(),
         instances: u32::try_from(scarcest.free() / size.cores.max(1)).unwrap_or(u32::MAX),
         limit: format!(
-            "{} of {} are free in the quota `{}`, and each instance needs {}",
+            "{} of {} vCPUs are free in the quota `{}`, and each instance needs {}",
             scarcest.free(),
             scarcest.limit,
             scarcest.label,

@@ -295,7 +295,8 @@ impl FleetProvider for FleetRouter {
         match self.adopted(set).await? {
             Some(_) => Err(permanent_error(
                 set,
-                "the farm does not delete adopted sets: run `oast fleet disown`",
+                "the farm does not delete adopted sets: to release the set, run `oast fleet \
+                 disown`",
             )),
             None => self.home().delete_set(operation_id, set).await,
         }

@@ -96,8 +96,8 @@ impl UserData {
         let all = format!("{own}\n{line}\n");
         if all.len() > USER_DATA_MAX {
             return Err(refuse(format!(
-                "its user data would be {} bytes, but Azure allows {USER_DATA_MAX}: shorten \
-                 `azure.userData` or `settings`",
+                "its user data would be {} bytes, but Azure allows at most {USER_DATA_MAX}: \
+                 shorten `azure.userData` or `settings`",
                 all.len()
             )));
         }

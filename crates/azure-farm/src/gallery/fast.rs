@@ -79,7 +79,8 @@ impl PublishJob<'_> {
         match &result {
             Ok(()) => self.log_line(format!("{route} is ready in {}", self.region)),
             Err(error) => self.log_line(format!(
-                "warning: using the full replica instead of {route} (`publish.azure.fastCopy: false` skips the attempt): {}",
+                "warning: using the full replica instead of {route} (to skip this attempt, set \
+                 `publish.azure.fastCopy: false`): {}",
                 reason_of(error)
             )),
         }
@@ -187,7 +188,7 @@ impl PublishJob<'_> {
         traits: &ImageTraits,
     ) -> Result<(), AttemptError> {
         let (ask, clock) = (&self.copies.ask, &self.copies.clock);
-        let doing = format!("make {}", desired_resource.what);
+        let doing = format!("create {}", desired_resource.what);
         let end = clock.monotonic() + STEP_LIMIT;
         while let Some(existing) = ask
             .get_optional(&doing, Ok(desired_resource.put.read_call()))
@@ -197,7 +198,7 @@ impl PublishJob<'_> {
             match state_of(&existing) {
                 "Succeeded" => return self.record_route(desired_resource.route, traits).await,
                 _ if clock.monotonic() >= end => {
-                    return Err(AttemptError::errored(format!("{doing}: timed out")));
+                    return Err(AttemptError::errored(format!("cannot {doing}: timed out")));
                 }
                 "Failed" | "Canceled" => {
                     let delete = ArmCall::new(http::Method::DELETE, &*desired_resource.put.target);

@@ -89,7 +89,7 @@ impl PublishJob<'_> {
     /// Uploads a local bake, and returns the ID of the version's source.
     async fn prepare_source(&self, traits: &ImageTraits) -> Result<String, AttemptError> {
         if self.copy.image.azure.is_none() {
-            self.log_line(format!("upload the disk to {}", self.region));
+            self.log_line(format!("uploading the disk to {}", self.region));
             self.fill_disk().await?;
         }
         self.record_intent(traits).await?;
@@ -97,7 +97,7 @@ impl PublishJob<'_> {
             true => self.ensure_image(&self.disk, traits, None).await?,
             false => self.source_id(),
         };
-        self.log_line("create the full replica; this takes 6 to 13 minutes");
+        self.log_line("creating the full replica; this takes 6 to 13 minutes");
         Ok(source)
     }
 

@@ -40,7 +40,7 @@ impl PublishJob<'_> {
         let options = UploadOptions::default();
         let sent = upload(&self.copies.storage, &link, &source, options).await;
         let sent = sent.map_err(|err| {
-            AttemptError::errored(format!("upload the disk: {}", error_chain(&err)))
+            AttemptError::errored(format!("cannot upload the disk: {}", error_chain(&err)))
         })?;
         let mib = |bytes: u64| bytes >> 20;
         self.log_line(format!(

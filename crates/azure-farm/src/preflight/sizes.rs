@@ -37,8 +37,9 @@ pub(super) fn image_problem(planned: &PlannedResources<'_>) -> Option<String> {
         )),
         _ => {
             let (requested_gb, needed) = (vm.os_disk.disk_size_gb?, image.size_gb?);
-            (u64::from(requested_gb) < needed)
-                .then(|| format!("the image needs {needed} GiB: raise `{key}.osDisk.diskSizeGB`"))
+            (u64::from(requested_gb) < needed).then(|| {
+                format!("the image needs {needed} GiB: increase `{key}.osDisk.diskSizeGB`")
+            })
         }
     }
 }

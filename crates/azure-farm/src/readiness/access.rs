@@ -97,7 +97,10 @@ impl ReadinessChecks {
             match self.missing_actions(scope, actions).await {
                 Ok(missing) if missing.is_empty() => {}
                 Ok(missing) => {
-                    let problem = format!("workers lack {} on {scope}", missing.join(", "));
+                    let problem = format!(
+                        "workers do not have permission for {} on {scope}",
+                        missing.join(", ")
+                    );
                     findings.push(FleetFinding::blocker(problem, fix));
                 }
                 // The check of the resource itself reports that.

@@ -139,7 +139,9 @@ impl RegionQuotas {
         }
         (machines < desired_count).then(|| FleetFinding {
             blocks: creates && machines < needed,
-            problem: format!("the quota allows {machines} of {desired_count} instances ({limit})"),
+            problem: format!(
+                "the quota allows only {machines} of {desired_count} instances ({limit})"
+            ),
             fix: "request a higher quota, or change `azure.size` or `count`".to_owned(),
         })
     }

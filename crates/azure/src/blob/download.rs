@@ -28,7 +28,7 @@ pub enum BlobDownloadError {
     #[error("cannot read the disk's contents")]
     Refused(#[from] AzureError),
     /// The file cannot be written.
-    #[error("write the disk to a file")]
+    #[error("cannot write the disk to a file")]
     File(#[from] io::Error),
 }
 

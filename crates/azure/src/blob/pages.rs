@@ -136,7 +136,7 @@ pub(super) async fn page_ranges_and_size(
             return Ok((normalize_spans(spans), size));
         }
     }
-    Err(unreadable_error("the page list does not end"))
+    Err(unreadable_error("the page list is too long"))
 }
 
 /// Parses one part of a page list and returns the continuation marker.

@@ -29,7 +29,7 @@ pub enum LinkError {
     #[error("the blob's SAS URL has no signature: it must end with ?sv=...&sig=...")]
     Unsigned,
     /// The URL does not use TLS.
-    #[error("the blob's SAS URL does not use https, which would expose its signature")]
+    #[error("the blob's SAS URL must use https to protect its signature")]
     Clear,
 }
 

@@ -16,8 +16,8 @@ pub enum ContainerUrlError {
     Form,
     /// It holds what may be a secret.
     #[error(
-        "the URL has a query or a user name: remove it, and put the signature in \
-         `store_azure.sas_file`"
+        "the URL must not contain a query string or a user name: remove it, and put the signature \
+         in `store_azure.sas_file`"
     )]
     Secret,
     /// It does not use TLS.

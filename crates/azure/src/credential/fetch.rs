@@ -46,7 +46,7 @@ pub enum TokenFetchError {
         why: String,
     },
     /// The service rejected the request.
-    #[error("{service} issued no token for {audience}: {problem}. {hint}")]
+    #[error("{service} did not issue a token for {audience}: {problem}. {hint}")]
     Refused {
         /// The service that was called.
         service: &'static str,

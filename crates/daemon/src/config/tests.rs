@@ -151,7 +151,7 @@ fn a_missing_file_is_named() {
 fn a_quoted_number_is_explained_and_every_line_end_is_read() {
     assert_eq!(
         read("cache = \"1GiB\"\rslots = \"100\"\r", &[]).unwrap_err(),
-        "worker.toml:2:9: \"100\" is a string: write 100 without quotes"
+        "worker.toml:2:9: \"100\" is a string: use 100 without quotes"
     );
     assert!(
         !read("slots = \"many\"", &[])

@@ -107,7 +107,7 @@ catalogue! {
     ProcessMaxFds = Gauge, "process_max_fds", [],
         "Maximum number of open file descriptors.";
     TasksLive = Gauge, "oast_process_tasks", [],
-        "Named tasks that are running.";
+        "Number of running named tasks.";
     SeriesDropped = Counter, "oast_metrics_overflow_total", ["metric"],
         "Updates counted under the label value \"other\" because a metric had too many label values.";
 
@@ -153,11 +153,11 @@ catalogue! {
     RaftLastIndex = Gauge, "oast_raft_last_index", [],
         "Highest log index in the member's log.";
     RaftLeader = Gauge, "oast_raft_leader", [],
-        "Member id of the leader, 0 if unknown.";
+        "Member ID of the leader, or 0 if unknown.";
     RaftLeaderChanges = Counter, "oast_raft_leader_changes_total", [],
         "Leader changes that this member observed.";
     RaftElectionsWon = Counter, "oast_raft_elections_won_total", [],
-        "Times that this member became leader.";
+        "Number of times this member became leader.";
     RaftMembers = Gauge, "oast_raft_members", ["role"],
         "Members by role (voter, learner).";
     RaftPeerLag = Gauge, "oast_raft_peer_lag_entries", ["member"],
@@ -173,7 +173,7 @@ catalogue! {
     RaftRefused = Counter, "oast_raft_batches_refused_total", [],
         "Message batches rejected because the sender is not a member.";
     RaftFsyncSeconds = Histogram(FAST), "oast_raft_fsync_duration_seconds", [],
-        "Time to make one batch of log entries durable.";
+        "Time to sync one batch of log entries to disk.";
     RaftApplySeconds = Histogram(FAST), "oast_raft_apply_duration_seconds", [],
         "Time to apply one batch of committed entries.";
     RaftTurnSeconds = Histogram(FAST), "oast_raft_turn_duration_seconds", [],
@@ -217,10 +217,10 @@ catalogue! {
     CompleteBackupBytes = Gauge, "oast_complete_backup_bytes", [],
         "Size of the farm's newest complete backup, with the files that it shares with others.";
     BackupFailures = Counter, "oast_backup_failures_total", [],
-        "Scheduled backups of this member that failed or lacked files.";
+        "Scheduled backups on this member that failed or had missing files.";
 
     TeamMembers = Gauge, "oast_team_members", ["team", "role"],
-        "Users and groups that each team lists, by role (viewer, operator, admin).";
+        "Users and groups in each team, by role (viewer, operator, admin).";
     Reorganizations = Counter, "oast_reorganizations_total", ["kind"],
         "Team renames and moves between teams that this member accepted, by kind (rename, move).";
 
@@ -241,7 +241,7 @@ catalogue! {
     QueueOldestWait = Gauge, "oast_queue_oldest_wait_seconds", ["priority"],
         "Wait time of the oldest ready task in each priority band.";
     QueueWaitSeconds = Histogram(SLOW), "oast_queue_wait_seconds", ["priority"],
-        "Time from ready to leased.";
+        "Time that a ready task waited before it was leased.";
     LeasesTotal = Counter, "oast_leases_total", ["event"],
         "Leases that the leader granted or expired (granted, expired).";
     StaleTokens = Counter, "oast_stale_tokens_total", [],
@@ -258,7 +258,7 @@ catalogue! {
     StepsTotal = Counter, "oast_bake_steps_total", ["result"],
         "Bake steps by result (executed, cached, failed).";
     KernelOperationsTotal = Counter, "oast_bake_kernel_operations_total", ["operation", "result"],
-        "Commands of steps that needed a kernel of their own, by result (failed, warned, ignored, deferred).";
+        "Step commands that required their own kernel, by result (failed, warned, ignored, deferred).";
     WorkerCanBoot = Gauge, "oast_worker_can_boot", [],
         "1 if this worker boots images for machine steps, 0 if it uses stand-ins.";
     WorkerStoreBytes = Counter, "oast_worker_store_bytes_total", ["route"],
@@ -283,7 +283,7 @@ catalogue! {
     FleetStatus = Gauge, "oast_fleet_status", ["team", "fleet", "state", "level"],
         "Always 1; the labels give the status of each fleet.";
     FleetServing = Gauge, "oast_fleet_serving_instances", ["team", "fleet"],
-        "Instances that are healthy and in rotation; absent while the fleet is not observed.";
+        "Instances that are healthy and in rotation; absent while the state of the fleet's instances is unknown.";
     FleetDesired = Gauge, "oast_fleet_desired_instances", ["team", "fleet"],
         "Desired number of instances, as declared or as set by scaling.";
     FleetMinInstances = Gauge, "oast_fleet_min_instances", ["team", "fleet"],
@@ -295,17 +295,17 @@ catalogue! {
     FleetDemandKnown = Gauge, "oast_fleet_demand_known", ["team", "fleet"],
         "1 if the demand of a fleet with `scale` is known, and 0 while it holds its size for lack of measurements.";
     ReleaseInstances = Gauge, "oast_release_instances", ["team", "fleet", "release"],
-        "A release's instances with a reporting guest daemon. Covers only a fleet's four latest releases.";
+        "Instances of a release whose guest daemon is reporting. Covers only a fleet's four latest releases.";
     ReleaseMemory = Gauge, "oast_release_memory_bytes", ["team", "fleet", "release"],
-        "Memory of a release's services on all instances, without the page cache.";
+        "Memory used by a release's services on all instances, excluding the page cache.";
     ReleaseCpu = Counter, "oast_release_cpu_seconds_total", ["team", "fleet", "release"],
-        "CPU time of a release's services.";
+        "CPU time used by a release's services.";
     ReleaseRestarts = Counter, "oast_release_restarts_total", ["team", "fleet", "release"],
         "Unexpected exits of a release's services.";
     ReleaseOomKills = Counter, "oast_release_oom_kills_total", ["team", "fleet", "release"],
         "Processes of a release's services that were killed for lack of memory.";
     ReleaseErrorLines = Counter, "oast_release_error_lines_total", ["team", "fleet", "release"],
-        "Log lines of a release's services that report an error.";
+        "Error lines logged by a release's services.";
     ReleaseRequests = Counter, "oast_release_requests_total", ["team", "fleet", "release"],
         "Requests that a release counted at its fleet's `metrics` endpoint.";
     ReleaseRequestErrors = Counter, "oast_release_request_errors_total", ["team", "fleet", "release"],
@@ -317,9 +317,9 @@ catalogue! {
     CommandOutcome = Gauge, "oast_fleet_command_outcome", ["team", "fleet", "command", "cause", "outcome"],
         "Always 1; the labels give the cause (before, after, job, manual) and outcome of the last execution of each named command.";
     CommandLastSuccess = Gauge, "oast_fleet_command_last_success_timestamp_seconds", ["team", "fleet", "command"],
-        "When a named command last succeeded; absent if none of its last ten executions did.";
+        "Time of a named command's last successful execution; absent if none of the last ten succeeded.";
     TemporaryInstances = Gauge, "oast_fleet_temporary_instances", ["team", "fleet"],
-        "Instances of hooks, jobs and manual commands that are not deleted yet.";
+        "Instances for hooks, jobs and manual commands that have not been deleted yet.";
     RolloutSeconds = Histogram(LONG), "oast_rollout_duration_seconds", ["outcome"],
         "Duration of a rollout from start to end.";
     PolicyOverrides = Counter, "oast_rollout_policy_overrides_total", ["team"],
@@ -347,9 +347,9 @@ catalogue! {
     DiagnosisCalls = Counter, "oast_diagnosis_calls_total", ["kind", "outcome"],
         "Requests to this worker to read logs or run commands on instances, by kind (logs, exec) and outcome (accepted, refused).";
     FleetLogLines = Counter, "oast_fleet_log_lines_total", ["outcome"],
-        "Lines of instances' logs that this worker read for users, by outcome (sent, dropped).";
+        "Instance log lines that this worker read for users, by outcome (sent, dropped).";
     GateEvaluations = Counter, "oast_gate_evaluations_total", ["result"],
-        "Gate evaluations before and during a soak, by result (open means passed, shut means failed, or unknown).";
+        "Gate evaluations before and during a soak, by result (open, shut, unknown); open means passed and shut means failed.";
     TeamSlotSeconds = Gauge, "oast_team_slot_seconds", ["team", "month"],
         "Total duration of a team's leases, in the current and the previous month.";
     TeamStoredBytes = Gauge, "oast_team_stored_bytes", ["team", "month"],
@@ -395,9 +395,9 @@ catalogue! {
     DeliveryProblems = Gauge, "oast_outbox_problems", ["team", "kind"],
         "Repositories and notification rules whose last delivery failed.";
     ExportRequests = Counter, "oast_export_requests_total", ["destination", "result"],
-        "Requests that export the farm's records to Log Analytics or a trace collector, by result (accepted, failed, rejected).";
+        "Requests to export the farm's records to Log Analytics or a trace collector, by result (accepted, failed, rejected).";
     ExportDelay = Gauge, "oast_export_delay_seconds", ["destination"],
-        "How long the oldest finished run, rollout or audit record has waited for its export.";
+        "How long the oldest finished run, rollout or audit record has been waiting to be exported.";
     ExportLosses = Gauge, "oast_export_losses", ["destination", "cause"],
         "Data losses since the export started, by cause (pruned, rejected, unreadable, gap).";
     SecretProblems = Gauge, "oast_secret_problems", ["kind"],

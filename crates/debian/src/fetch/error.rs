@@ -7,23 +7,28 @@ use oast_http::InvalidProxy;
 /// A file that cannot be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("fetch {}: {reason} (tried {attempts} times)", redact_urls(.url))]
+    #[error("cannot fetch {}: {reason} (tried {attempts} times)", redact_urls(.url))]
     Unreachable {
         url: String,
         reason: String,
         attempts: u32,
     },
-    #[error("fetch {}: the server responded with {status}{}", redact_urls(.url), explanation_suffix(.explanation.as_deref()))]
+    #[error(
+        "cannot fetch {}: the server responded with {status}{}",
+        redact_urls(.url),
+        explanation_suffix(.explanation.as_deref())
+    )]
     Status {
         url: String,
         status: u16,
         /// The server's own words.
         explanation: Option<String>,
     },
-    #[error("fetch {}: it exceeds the limit of {limit} bytes", redact_urls(.url))]
+    #[error("cannot fetch {}: it exceeds the limit of {limit} bytes", redact_urls(.url))]
     TooLong { url: String, limit: u64 },
     #[error(
-        "fetch {}: its SHA-256 is {found}, but the signed index lists {expected}; the mirror is \
+        "cannot fetch {}: its SHA-256 is {found}, but the signed index lists {expected}; the \
+         mirror is \
          being updated or serves a damaged file", redact_urls(.url)
     )]
     Mismatch {
@@ -31,13 +36,16 @@ pub enum FetchError {
         expected: String,
         found: String,
     },
-    #[error("fetch {}: its checksum {said}; if the change is expected, update the checksum", redact_urls(.url))]
+    #[error(
+        "cannot fetch {}: its checksum {said}; if the change is expected, update the checksum",
+        redact_urls(.url)
+    )]
     OtherContent {
         url: String,
         /// The actual and expected values.
         said: String,
     },
-    #[error("store {path}")]
+    #[error("cannot store {path}")]
     Store {
         path: Utf8PathBuf,
         #[source]
@@ -45,7 +53,7 @@ pub enum FetchError {
     },
     #[error("the proxy in `bake.http_proxy` or apt's configuration is invalid: {0}")]
     Proxy(InvalidProxy),
-    #[error("fetch {}: cancelled", redact_urls(.url))]
+    #[error("cannot fetch {}: cancelled", redact_urls(.url))]
     Cancelled { url: String },
 }
 

@@ -159,7 +159,10 @@ fn an_unsatisfiable_dependency_says_who_needs_what() {
 fn two_requested_packages_that_conflict_are_named() {
     let lines = [ESSENTIAL, "a 1; Conflicts: b", "b 1"];
     let error = answer(&lines, &["a", "b"]).unwrap_err().to_string();
-    assert_eq!(error, "install b: it conflicts with a (`a Conflicts: b`)");
+    assert_eq!(
+        error,
+        "cannot install b: it conflicts with a (`a Conflicts: b`)"
+    );
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub struct CheckedDisk {
 /// A failed disk check.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    #[error("read {path}")]
+    #[error("cannot read {path}")]
     Io {
         path: Utf8PathBuf,
         #[source]

@@ -107,7 +107,7 @@ pub struct PatchedDisk {
 /// Why a disk could not be built. No file is left at the output path.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    #[error("a disk needs at least one layer")]
+    #[error("a disk must have at least one layer")]
     NoLayers,
     #[error(
         "the image has no kernel (/boot/vmlinuz-*); add one to `bake.packages`, such as linux-image-cloud-amd64, and do not remove it in a step"
@@ -116,7 +116,8 @@ pub enum DiskError {
     #[error("a root partition of {bytes} bytes cannot be created; use a multiple of 1 MiB and at least {}", MIN_ROOT_BYTES / MIB)]
     RootSize { bytes: u64 },
     #[error(
-        "the kernel, its modules and the loader need {need} bytes, but the boot partition of this image has {have}; change the base so that the disk is rebuilt"
+        "the kernel, its modules and the loader need {need} bytes, but the boot partition of this \
+         image has only {have}; change the base so that the disk is rebuilt"
     )]
     BootPartition { need: u64, have: u64 },
     #[error(
@@ -133,9 +134,9 @@ pub enum DiskError {
         command_line::BYTES_MAX
     )]
     CommandLine { bytes: usize },
-    #[error("build the initrd")]
+    #[error("cannot build the initrd")]
     Initrd(#[from] InitrdError),
-    #[error("build a boot loader from {stub}")]
+    #[error("cannot build a boot loader from {stub}")]
     Uki {
         stub: Utf8PathBuf,
         #[source]
@@ -145,7 +146,7 @@ pub enum DiskError {
     Ext4(#[from] Ext4Error),
     #[error(transparent)]
     Check(#[from] CheckError),
-    #[error("{action} {path}")]
+    #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
         path: Utf8PathBuf,
@@ -266,7 +267,7 @@ pub fn patch_disk(
             .map_err(io_at("open", partial))?;
         let len = disk.metadata().map_err(io_at("open", partial))?.len() / MIB * MIB;
         // Drop a VHD parent's footer. The new disk gets its own.
-        disk.set_len(len).map_err(io_at("cut", partial))?;
+        disk.set_len(len).map_err(io_at("truncate", partial))?;
         let bad = |what| CheckError::Bad {
             path: parent.path.to_owned(),
             what,
@@ -396,7 +397,7 @@ impl LayerChain {
         let key = layers.first().ok_or(DiskError::NoLayers)?.key;
         let root_uuid = defaults::root_uuid(key);
         let place = Utf8Path::new("the temporary directory");
-        let folder = tempfile::tempdir().map_err(io_at("make", place))?;
+        let folder = tempfile::tempdir().map_err(io_at("create", place))?;
         let root = Utf8Path::from_path(folder.path())
             .ok_or_else(|| io_at("use", place)(io::Error::other("its name is not UTF-8")))?;
         let defaults = defaults::write_defaults_layer(root, &root_uuid, &options.hostname)
@@ -442,8 +443,8 @@ impl LayerChain {
         let root = ESP_START + esp_len;
         let len = options.root_bytes;
         let disk = (root + len + gpt::TAIL_BYTES).next_multiple_of(MIB);
-        let file = File::create_new(path).map_err(io_at("make", path))?;
-        file.set_len(disk).map_err(io_at("make", path))?;
+        let file = File::create_new(path).map_err(io_at("create", path))?;
+        file.set_len(disk).map_err(io_at("create", path))?;
         let id = |purpose| Guid::derived(self.key, purpose);
         let partitions = [
             GptPartition {

@@ -46,14 +46,15 @@ pub enum Ext4Error {
     #[error(transparent)]
     Tool(#[from] ToolError),
     #[error(
-        "the root file system of {mib} MiB is full; raise the image's disk size with `bake.disk.size`"
+        "the root file system ({mib} MiB) is full; increase the image's disk size with \
+         `bake.disk.size`"
     )]
     Full { mib: u64 },
     #[error("{path:?} cannot be written to a disk: the command would be too long for debugfs")]
     TooLong { path: String },
     #[error("debugfs could not apply a change: {said}")]
     Script { said: String },
-    #[error("write the script")]
+    #[error("cannot write the script")]
     Write(#[source] std::io::Error),
 }
 

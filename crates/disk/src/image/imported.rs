@@ -159,8 +159,8 @@ pub fn repair_file_system(
             .write(true)
             .create_new(true)
             .open(&copy)
-            .map_err(io_at("make", &copy))?;
-        part.set_len(len).map_err(io_at("make", &copy))?;
+            .map_err(io_at("create", &copy))?;
+        part.set_len(len).map_err(io_at("create", &copy))?;
         copy_differing_pieces(&whole, start, &part, 0, len).map_err(io_at("write", &copy))?;
         let output = tool::run("e2fsck", &["-p", copy.as_str()], None).map_err(Ext4Error::from)?;
         if output.code > REPAIRED || output.code < 0 {

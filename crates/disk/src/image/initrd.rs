@@ -40,10 +40,11 @@ pub enum InitrdError {
     #[error("the kernel {0} has no {1}; install its modules and run depmod in a step")]
     NoIndex(String, &'static str),
     #[error(
-        "the kernel {0} has no {ESSENTIAL}, neither built in nor as a module; install another kernel"
+        "the kernel {0} does not include {ESSENTIAL}, either built in or as a module; install \
+         another kernel"
     )]
     NoRootDriver(String),
-    #[error("read the module {0}")]
+    #[error("cannot read the module {0}")]
     Module(String, #[source] io::Error),
 }
 

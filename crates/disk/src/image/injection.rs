@@ -29,7 +29,7 @@ pub fn inject_files(
     files: &[InjectedFile<'_>],
 ) -> Result<(), DiskError> {
     let place = Utf8Path::new("the temporary directory");
-    let folder = tempfile::tempdir().map_err(io_at("make", place))?;
+    let folder = tempfile::tempdir().map_err(io_at("create", place))?;
     let root = Utf8Path::from_path(folder.path())
         .ok_or_else(|| io_at("use", place)(std::io::Error::other("its name is not UTF-8")))?;
     let mut entries = Vec::new();
@@ -38,7 +38,7 @@ pub fn inject_files(
             InjectedFile::File(path, content) => {
                 let on_disk = root.join(path);
                 let parent = on_disk.parent().unwrap_or(root);
-                fs::create_dir_all(parent).map_err(io_at("make", parent))?;
+                fs::create_dir_all(parent).map_err(io_at("create", parent))?;
                 fs::write(&on_disk, content).map_err(io_at("write", &on_disk))?;
                 let size = content.len() as u64;
                 (path, LayerNode::File { offset: 0, size }, 0o644)

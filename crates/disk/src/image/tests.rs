@@ -393,7 +393,7 @@ fn a_disk_that_is_too_small_says_so_and_leaves_nothing() {
     )
     .unwrap_err();
     assert!(
-        err.to_string().contains("raise the image's disk size"),
+        err.to_string().contains("increase the image's disk size"),
         "{err}"
     );
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);

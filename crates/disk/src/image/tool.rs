@@ -27,7 +27,7 @@ const MAX_QUOTED_BYTES: usize = 2000;
 pub enum ToolError {
     #[error("{tool} was not found; install it (Debian and Ubuntu: apt-get install e2fsprogs)")]
     Missing { tool: &'static str },
-    #[error("run {tool}")]
+    #[error("cannot run {tool}")]
     Run {
         tool: &'static str,
         #[source]

@@ -61,8 +61,8 @@ fn parse_pe_header(pe: &[u8]) -> Result<PeHeader, UkiError> {
         return Err(UkiError::NotPe("no PE signature"));
     }
     let coff = at + 4;
-    let count = read_u16_le(pe, coff + 2).ok_or(UkiError::NotPe("cut off"))?;
-    let size = read_u16_le(pe, coff + 16).ok_or(UkiError::NotPe("cut off"))?;
+    let count = read_u16_le(pe, coff + 2).ok_or(UkiError::NotPe("truncated"))?;
+    let size = read_u16_le(pe, coff + 16).ok_or(UkiError::NotPe("truncated"))?;
     let optional = coff + 20;
     if read_u16_le(pe, optional) != Some(0x20b) || size < 68 {
         return Err(UkiError::NotPe("not PE32+"));
@@ -81,8 +81,8 @@ pub fn section_table(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
     let mut rows = Vec::new();
     for at in 0..header.count {
         let row = header.table + at * SECTION_BYTES;
-        let name = pe.get(row..row + 8).ok_or(UkiError::NotPe("cut off"))?;
-        let get = |offset| read_u32_le(pe, row + offset).ok_or(UkiError::NotPe("cut off"));
+        let name = pe.get(row..row + 8).ok_or(UkiError::NotPe("truncated"))?;
+        let get = |offset| read_u32_le(pe, row + offset).ok_or(UkiError::NotPe("truncated"));
         rows.push(SectionRow {
             name: String::from_utf8_lossy(name)
                 .trim_end_matches('\0')
@@ -157,7 +157,7 @@ pub fn build(stub: &[u8], added: &[UkiSection<'_>]) -> Result<Vec<u8>, UkiError>
     let header = parse_pe_header(stub)?;
     let rows = check_sections(stub)?;
     let get =
-        |offset| read_u32_le(stub, header.optional + offset).ok_or(UkiError::NotPe("cut off"));
+        |offset| read_u32_le(stub, header.optional + offset).ok_or(UkiError::NotPe("truncated"));
     let memory_step = get(32)?.max(1);
     let file_step = get(36)?.max(1);
     let end_of_table = header.table + (header.count + added.len()) * SECTION_BYTES;

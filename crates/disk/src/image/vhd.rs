@@ -21,7 +21,7 @@ pub enum VhdError {
          disk"
     )]
     NotAligned { path: Utf8PathBuf, len: u64 },
-    #[error("write {path}")]
+    #[error("cannot write {path}")]
     Io {
         path: Utf8PathBuf,
         #[source]

@@ -55,7 +55,7 @@ pub enum DiskImportError {
         why: String,
     },
     /// The root file system cannot be read completely.
-    #[error("read the disk's root")]
+    #[error("cannot read the disk's root")]
     Root(#[source] Ext4ReadError),
     /// The disk has a file that a layer cannot contain.
     #[error(transparent)]
@@ -64,7 +64,7 @@ pub enum DiskImportError {
     #[error(transparent)]
     Repair(#[from] image::DiskError),
     /// An I/O error on the host.
-    #[error("{doing}")]
+    #[error("cannot {doing}")]
     Io {
         /// The operation that failed.
         doing: &'static str,

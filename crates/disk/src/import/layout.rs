@@ -30,7 +30,10 @@ const NAME_BYTES_MAX: usize = 256;
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
     /// The file is corrupt or not an archive.
-    #[error("read the image; is it a tar archive of an OCI layout, or of `docker save`?")]
+    #[error(
+        "cannot read the image; it must be a tar archive that contains an OCI layout or was \
+         created by `docker save`"
+    )]
     Read(#[source] io::Error),
     /// A part is missing.
     #[error("the image has no {name}")]
@@ -55,13 +58,13 @@ pub enum LayoutError {
         wanted: String,
     },
     /// The image exceeds a limit.
-    #[error("the image has more than {limit} bytes, which exceeds the limit for a base")]
+    #[error("the image has more than {limit} bytes, the limit for a base image")]
     TooLarge {
         /// The limit.
         limit: u64,
     },
     /// An I/O error on the host.
-    #[error("store part of the image at {path}")]
+    #[error("cannot store part of the image at {path}")]
     Store {
         /// The affected path.
         path: Utf8PathBuf,

@@ -30,14 +30,15 @@ const HOLE: usize = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum MediaError {
     /// Reading failed, because of the file or the host.
-    #[error("read the disk image")]
+    #[error("cannot read the disk image")]
     Read(#[source] io::Error),
     /// Writing the raw disk failed.
-    #[error("write the raw disk")]
+    #[error("cannot write the raw disk")]
     Write(#[source] io::Error),
     /// An unsupported format, with a fix.
     #[error(
-        "the disk image is {form}; only raw, VHD and qcow2 are supported, so convert it: qemu-img convert -O qcow2 FILE disk.qcow2"
+        "the disk image is {form}; only raw, VHD and qcow2 are supported; to convert it, run \
+         `qemu-img convert -O qcow2 FILE disk.qcow2`"
     )]
     Form {
         /// The image format.
@@ -60,7 +61,7 @@ pub enum MediaError {
         what: &'static str,
     },
     /// The image exceeds a limit.
-    #[error("the disk has more than {limit} bytes{what}, which exceeds the limit for a base")]
+    #[error("the disk has more than {limit} bytes{what}, the limit for a base image")]
     Limit {
         /// The limited quantity.
         what: &'static str,
@@ -68,7 +69,7 @@ pub enum MediaError {
         limit: u64,
     },
     /// The caller cancelled the work.
-    #[error("the work was cancelled")]
+    #[error("the operation was cancelled")]
     Cancelled,
 }
 

@@ -65,7 +65,8 @@ impl Default for TarLimits {
 pub enum TarUnpackError {
     /// The file is corrupt or not an archive.
     #[error(
-        "read the archive; is it a tar archive, plain or compressed with gzip, bzip2, xz or zstd?"
+        "cannot read the archive; it must be a tar archive, either uncompressed or compressed \
+         with gzip, bzip2, xz or zstd"
     )]
     Read(#[source] io::Error),
     /// An entry is not allowed in an image.
@@ -77,7 +78,7 @@ pub enum TarUnpackError {
         why: String,
     },
     /// The archive exceeds a limit.
-    #[error("the archive has more than {limit} {what}, which exceeds the limit for a base")]
+    #[error("the archive has more than {limit} {what}, the limit for a base image")]
     Limit {
         /// The limited quantity.
         what: &'static str,
@@ -85,7 +86,7 @@ pub enum TarUnpackError {
         limit: u64,
     },
     /// A write error on the host.
-    #[error("unpack {path:?}")]
+    #[error("cannot unpack {path:?}")]
     Write {
         /// The entry.
         path: String,
@@ -93,7 +94,7 @@ pub enum TarUnpackError {
         err: io::Error,
     },
     /// The caller cancelled the work.
-    #[error("the work was cancelled")]
+    #[error("the operation was cancelled")]
     Cancelled,
 }
 

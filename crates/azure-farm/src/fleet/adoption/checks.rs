@@ -77,7 +77,8 @@ impl AdoptionPlan {
     fn compare(&mut self, key: &str, declared: &str, actual: &str) {
         if !declared.eq_ignore_ascii_case(actual) {
             self.block(format!(
-                "the fleet has `{key}: {declared}`, but the set has {actual}: change the fleet"
+                "the fleet has `{key}: {declared}`, but the set has {actual}: change the fleet to \
+                 match"
             ));
         }
     }
@@ -121,8 +122,9 @@ pub(super) fn check_adoption(
     ) {
         plan.block(format!(
             "Azure upgrades the instances itself: run `az vmss update -g {} -n {} --set \
-             upgradePolicy.mode=Manual`. With Terraform, change `upgrade_mode` only after that and \
-             expect an empty plan: applying it first destroys the scale set",
+             upgradePolicy.mode=Manual`. If you use Terraform, run this command before you change \
+             `upgrade_mode`, and check that the plan is empty; otherwise Terraform destroys the \
+             scale set",
             set.scope.group,
             str_at(body, "/name")
         ));
@@ -137,7 +139,8 @@ pub(super) fn check_adoption(
     }
     if tags::from_resource(body).len() + new_tags > TAGS_MAX {
         plan.block(format!(
-            "the farm needs {new_tags} of the set's {TAGS_MAX} tags: remove some of your own tags"
+            "the farm needs to add {new_tags} tags, but a set can have at most {TAGS_MAX}: remove \
+             some of your own tags"
         ));
     }
     let declared = fleet.pool.iter().chain(fleet.options.pools());
@@ -162,12 +165,14 @@ pub(super) fn check_adoption(
         }
         for pool in declared.difference(&actual) {
             plan.block(format!(
-                "an instance is not in {pool}: add it, or remove the pool from the fleet"
+                "an instance is not in {pool}: add the instance to the pool, or remove the pool \
+                 from the fleet"
             ));
         }
     }
     plan.warnings.extend([
-        "The first rollout cannot roll back, because the current image was not built by the farm.",
+        "The first rollout cannot be rolled back, because the current image was not built by the \
+         farm.",
         "The fleet's `count` determines the capacity. Remove autoscale settings from the set.",
     ].map(str::to_owned));
     match mode {
@@ -243,7 +248,8 @@ fn check_uniform_set(
     // Azure does not change the type of a set's image (MicrosoftDocs/azure-docs#89791).
     match sets::image_of(body).filter(|id| id.to_lowercase().contains("/galleries/")) {
         Some(image) => plan.warnings.push(format!(
-            "Rollouts replace the model's image, now {image}, and erase the OS disks. The fleet's other VM settings are not applied."
+            "Rollouts replace the model's image (currently {image}) and erase the OS disks. The \
+             fleet's other VM settings are not applied."
         )),
         None => plan.block("the set does not use a gallery image, and Azure cannot change the image type: recreate it from a gallery image"),
     }
@@ -267,7 +273,7 @@ fn security_groups(interface: &Value, fleet: &AzureInstances, plan: &mut Adoptio
              `azure.networkSecurityGroup: {actual}`"
         )),
         (None, Some(_)) => plan.warn(
-            "New VMs get `azure.networkSecurityGroup`. The old VMs have \
+            "New VMs will use `azure.networkSecurityGroup`. The old VMs have \
             no security group of their own.",
         ),
         (None, None) => {}

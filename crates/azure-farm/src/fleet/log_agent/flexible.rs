@@ -51,9 +51,9 @@ impl<'a> WantedAgent<'a> {
     fn obstacle(self, machine: &FleetMachine) -> Option<&'static str> {
         let is_own = |id: &String| id.eq_ignore_ascii_case(self.identity);
         if machine.image.name.is_empty() {
-            Some("the VM was adopted; its replacement gets the agent")
+            Some("the VM was adopted; its replacement will get the agent")
         } else if !machine.identities.iter().any(is_own) {
-            Some("the VM lacks `azure.identity`; its replacement gets the agent")
+            Some("the VM does not have `azure.identity`; its replacement will get the agent")
         } else {
             None
         }

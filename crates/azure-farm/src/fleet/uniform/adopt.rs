@@ -17,8 +17,8 @@ pub(in crate::fleet) fn assign_adopted_slots<'a>(
         let number = id.parse().ok().filter(|number| *number < limit);
         if number.is_none() || slot >= UNIFORM_MAX {
             return Err(format!(
-                "the farm can track at most {UNIFORM_MAX} instances with IDs below {limit}: use a \
-                 new set"
+                "the farm can track at most {UNIFORM_MAX} instances, and their IDs must be below \
+                 {limit}: use a new set"
             ));
         }
         table.cells.insert(

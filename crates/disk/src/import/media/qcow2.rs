@@ -91,7 +91,8 @@ impl<'a> Qcow2Header<'a> {
         }
         if read_u64_be(&header, 8) != 0 {
             return Err(needs_feature_error(
-                "has a backing file; merge the two first: qemu-img convert -O qcow2 FILE disk.qcow2",
+                "has a backing file; to merge the two, run `qemu-img convert -O qcow2 FILE \
+                 disk.qcow2`",
             ));
         }
         if read_u32_be(&header, 32) != 0 {
@@ -101,7 +102,9 @@ impl<'a> Qcow2Header<'a> {
         if version == 3 {
             let features = read_u64_be(&header, 72);
             if features & CORRUPT != 0 {
-                return Err(damaged_error("it is marked as corrupt; run qemu-img check"));
+                return Err(damaged_error(
+                    "it is marked as corrupt; run `qemu-img check`",
+                ));
             }
             if features & EXTERNAL != 0 {
                 return Err(needs_feature_error(
@@ -110,8 +113,8 @@ impl<'a> Qcow2Header<'a> {
             }
             if features & EXTENDED != 0 {
                 return Err(needs_feature_error(
-                    "uses extended L2 entries; convert it: qemu-img convert -O qcow2 FILE \
-                     disk.qcow2",
+                    "uses extended L2 entries; to convert it, run `qemu-img convert -O qcow2 FILE \
+                     disk.qcow2`",
                 ));
             }
             if features & !UNDERSTOOD != 0 {
