@@ -65,16 +65,16 @@ struct IndexedState {
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The history's storage failed.
-    #[error("read the history of finished runs")]
+    #[error("cannot read the history of finished runs")]
     State(#[source] StateError),
     /// The index's storage failed.
-    #[error("use the index of finished runs")]
+    #[error("cannot use the index of finished runs")]
     Index(#[source] sled::Error),
     /// The index's directory is unusable.
-    #[error("create the index of finished runs")]
+    #[error("cannot create the index of finished runs")]
     Folder(#[source] FileIoError),
     /// A record is corrupt or was written by a newer binary.
-    #[error("read record {number} of the history")]
+    #[error("cannot read record {number} of the history")]
     Record {
         /// The record's number.
         number: u64,
@@ -83,7 +83,7 @@ pub enum ArchiveError {
         err: DecodeError,
     },
     /// An entry of the index that cannot be read.
-    #[error("read the index of finished runs: remove its directory to rebuild it")]
+    #[error("cannot read the index of finished runs: remove its directory to rebuild it")]
     Entry(#[source] DecodeError),
 }
 

@@ -220,7 +220,7 @@ impl ArtifactService {
         let allows = |view: &Ledger| Ok(access::may_read(view, worker, now));
         self.require(
             worker,
-            "this worker holds no lease and serves no shell",
+            "this worker holds no lease and is not serving a shell",
             allows,
         )
         .await

@@ -119,7 +119,7 @@ impl Certificates for CertificateService {
             && self.farm.read().await?.join_token(&token).is_none()
         {
             let message = "this join token is unknown: it was revoked, has expired, or belongs \
-                 to another farm; ask an administrator for a new one: `oast operator \
+                 to another farm; ask an administrator to create a new one with `oast operator \
                  worker-token create`";
             return Err(status::unauthenticated(message));
         }
@@ -173,8 +173,7 @@ impl Certificates for CertificateService {
         let Some(certificate_name) = certificate_name
             .filter(|certificate_name| certificate_name.role() == CertificateRole::Worker)
         else {
-            let message = "only a worker can renew its certificate; a new worker joins with a \
-                 token: `oast operator worker-token create`";
+            let message = "only a worker can renew its certificate; to join a new worker, create a token with `oast operator worker-token create`";
             return Err(status::unauthenticated(message));
         };
         if let Some(why) = self.farm.view().why_removed(certificate_name.name()) {

@@ -446,19 +446,19 @@ impl Validate for CoordinatorConfig {
         problems.require(
             self.store.is_none() || self.supported_version() >= since,
             "store",
-            format!("needs cluster version {since}: raise `cluster_version_cap`"),
+            format!("requires cluster version {since}: raise `cluster_version_cap`"),
         );
         for (id, address) in &self.peers {
             let number = id.parse::<u64>().is_ok_and(|id| id > 0);
             problems.require(
                 number,
                 "peers",
-                format!("`{id}` is not a member ID: use 1, 2, 3 ..."),
+                format!("`{id}` is not a valid member ID: use a positive integer"),
             );
             problems.require(
                 is_address(address),
                 "peers",
-                format!("`{address}` is not a host:port address"),
+                format!("`{address}` is not a valid host:port address"),
             );
         }
         for (field, addresses) in [
@@ -466,7 +466,7 @@ impl Validate for CoordinatorConfig {
             ("advertise", self.advertise.as_slice()),
         ] {
             for address in addresses {
-                let problem = format!("`{address}` is not a host:port");
+                let problem = format!("`{address}` is not a valid host:port address");
                 problems.require(is_address(address), field, problem);
             }
         }
@@ -620,8 +620,8 @@ mod tests {
         for part in [
             "farm:",
             "member:",
-            "`x` is not a member ID",
-            "`here` is not a host:port",
+            "`x` is not a valid member ID",
+            "`here` is not a valid host:port",
             "heartbeat:",
         ] {
             assert!(error.contains(part), "{part} in {error}");

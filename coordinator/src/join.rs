@@ -23,7 +23,7 @@ pub enum WhoError {
     #[error(transparent)]
     Identity(MemberIdentityError),
     /// The data directory is unusable.
-    #[error("prepare the data directory")]
+    #[error("cannot prepare the data directory")]
     Disk(#[source] FileIoError),
     /// The cluster rejected the join.
     #[error(transparent)]

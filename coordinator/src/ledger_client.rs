@@ -139,7 +139,7 @@ pub enum LedgerReadError {
 
 fn format_age(age: Option<Duration>) -> String {
     age.map_or_else(
-        || "as long as it runs".to_owned(),
+        || "as long as it has been running".to_owned(),
         |age| format!("{} ms", age.as_millis()),
     )
 }

@@ -217,7 +217,10 @@ impl OutboxSender {
     }
 
     fn count_dropped(&self, destination: &OutboxDestination) {
-        warn!(?destination, "Dropped a message that has waited too long.");
+        warn!(
+            ?destination,
+            "Dropped a message that was queued for too long."
+        );
         self.attempts.with(&[destination.kind(), "dropped"]).inc();
     }
 }

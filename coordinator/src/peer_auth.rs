@@ -48,7 +48,10 @@ fn refusal_reason(path: &str, caller: Option<&CertificateName>) -> Option<(Code,
         )),
         None => Some((
             Code::Unauthenticated,
-            "this is the internal port, where members and workers must present a certificate: a new worker joins with `oast worker --join TOKEN`, and clients use the API port".to_owned(),
+            "this is the internal port, where members and workers must present a certificate: to \
+             join a new worker, run `oast worker --join TOKEN`; clients must use the API \
+             port"
+                .to_owned(),
         )),
     }
 }
@@ -120,8 +123,8 @@ pub async fn authorize_metrics(
     match authorization.is_some_and(|token| reads_all(&farm.view(), token, farm.clock().wall())) {
         true => next.run(request).await,
         false => {
-            let why =
-                "/metrics requires a token with farm-wide read access: `metrics = \"token\"`\n";
+            let why = "/metrics requires a token with farm-wide read access, because the \
+                configuration sets `metrics = \"token\"`\n";
             let asks = [(WWW_AUTHENTICATE, "Bearer")];
             (StatusCode::UNAUTHORIZED, asks, why).into_response()
         }

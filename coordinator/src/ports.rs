@@ -26,7 +26,7 @@ pub enum PortsError {
     #[error(transparent)]
     Bind(#[from] BindError),
     /// The certificates are unusable.
-    #[error("use the member's certificates")]
+    #[error("cannot use the member's certificates")]
     Identity(#[from] TlsIdentityError),
 }
 

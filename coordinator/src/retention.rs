@@ -63,15 +63,15 @@ struct SweepPosition {
 /// A piece of the history cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum PieceError {
-    #[error("read the history")]
+    #[error("cannot read the history")]
     State(#[source] StateError),
-    #[error("read record {number} of the history")]
+    #[error("cannot read record {number} of the history")]
     Record {
         number: u64,
         #[source]
         err: DecodeError,
     },
-    #[error("read the history: the reading task was lost")]
+    #[error("cannot read the history: the task ended unexpectedly")]
     Lost,
 }
 

@@ -82,7 +82,7 @@ pub enum RunError {
     #[error(transparent)]
     Ports(PortsError),
     /// The peer secret cannot be read.
-    #[error("read the members' secret from {}", path.display())]
+    #[error("cannot read the members' secret from {}", path.display())]
     PeerToken {
         /// The file's path.
         path: PathBuf,
@@ -90,7 +90,7 @@ pub enum RunError {
         err: std::io::Error,
     },
     /// The sign-in provider's secret cannot be read.
-    #[error("read `sign_in.client_secret_file` {}", path.display())]
+    #[error("cannot read `sign_in.client_secret_file` {}", path.display())]
     ClientSecret {
         /// The file's path.
         path: PathBuf,
@@ -104,31 +104,31 @@ pub enum RunError {
         path: PathBuf,
     },
     /// Log or state cannot be opened.
-    #[error("open the member's data")]
+    #[error("cannot open the member's data")]
     Open(#[source] MemberOpenError),
     /// The job that opens the log and state was aborted.
-    #[error("open the member's data")]
+    #[error("cannot open the member's data")]
     OpenLost(#[source] JobLost),
     /// This member's identity in the group cannot be determined.
     #[error(transparent)]
     Who(WhoError),
     /// The artifact store cannot be opened.
-    #[error("open the artifact store")]
+    #[error("cannot open the artifact store")]
     Store(#[source] oast_artifacts::StoreError),
     /// The index of finished runs cannot be created.
     #[error(transparent)]
     Archive(ArchiveError),
     /// An encryption key or the signing key cannot be used.
-    #[error("load the encryption and signing keys")]
+    #[error("cannot load the encryption and signing keys")]
     Secrets(#[source] SecretError),
     /// The store's path, URL or settings cannot be used.
-    #[error("use the artifact store")]
+    #[error("cannot use the artifact store")]
     StorePlace(#[source] AccountOpenError),
     /// The store is migrating, and this member cannot write to both places.
-    #[error("follow the store's migration")]
+    #[error("cannot follow the store's migration")]
     Migration(#[source] MigrationError),
     /// The free space of the data directory cannot be determined.
-    #[error("check the free disk space")]
+    #[error("cannot check the free disk space")]
     Space(#[source] FileIoError),
     /// The farm has moved to a cluster version that this binary does not support.
     #[error("{}", version::binary_too_old_message(*version, *supported))]
@@ -139,7 +139,7 @@ pub enum RunError {
         supported: u32,
     },
     /// The runtime failed to start a component.
-    #[error("start serving")]
+    #[error("cannot start serving")]
     Start(#[source] std::io::Error),
 }
 

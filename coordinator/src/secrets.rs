@@ -95,7 +95,7 @@ pub enum SecretError {
     #[error("a secret must have 1 to {SECRET_MAX} bytes, found {0}")]
     Size(usize),
     /// A file could not be written.
-    #[error("write {}", path.display())]
+    #[error("cannot write {}", path.display())]
     Write {
         /// The file's path.
         path: PathBuf,
@@ -103,7 +103,7 @@ pub enum SecretError {
         err: io::Error,
     },
     /// A file could not be read.
-    #[error("read {}", path.display())]
+    #[error("cannot read {}", path.display())]
     Read {
         /// The file's path.
         path: PathBuf,
@@ -111,7 +111,7 @@ pub enum SecretError {
         err: io::Error,
     },
     /// A value could not be decrypted.
-    #[error("decrypt {what}: {why}")]
+    #[error("cannot decrypt {what}: {why}")]
     Decrypt {
         /// The secret or its file.
         what: String,
@@ -132,7 +132,7 @@ pub enum SecretError {
         why: String,
     },
     /// The signing key is invalid or could not be generated.
-    #[error("use {what} as the signing key")]
+    #[error("cannot use {what} as the signing key")]
     SigningKey {
         /// Where the key comes from.
         what: String,
@@ -146,11 +146,11 @@ pub enum SecretError {
     #[error("the ledger has no instance authority yet: try again")]
     NoInstanceAuthority,
     /// The value is not text, and workers accept only text.
-    #[error("secret `{0}` is not text, so a task cannot receive it")]
+    #[error("secret `{0}` is not text, so it cannot be passed to a task")]
     NotText(SecretName),
     /// A fleet's secret cannot be put into a variable.
     #[error(
-        "a fleet's secret must be UTF-8 text without NUL characters: encode other data in base64"
+        "a fleet secret must be UTF-8 text without NUL characters: encode other data in base64"
     )]
     NotSetting,
     /// The ledger did not accept a change.

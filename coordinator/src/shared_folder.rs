@@ -249,7 +249,7 @@ impl FolderFault {
                 FolderFault::full(folder, &err.to_string())
             }
             _ => {
-                let advice = format!("{err}; check its mount and its owner");
+                let advice = format!("{err}; check its mount and ownership");
                 FolderFault::new(FolderState::Failing, folder, &advice)
             }
         }
@@ -454,12 +454,15 @@ impl FolderGate {
     ) -> Result<T, FolderFault> {
         let failing = |cause: String| FolderFault {
             state: FolderState::Failing,
-            message: format!("use the shared folder `{}`: {cause}", self.0.kind.name()),
+            message: format!(
+                "cannot use the shared folder `{}`: {cause}",
+                self.0.kind.name()
+            ),
         };
         let running = async {
             let thread = Arc::clone(&self.0.threads).acquire_owned();
             let Ok(Ok(thread)) = with_timeout(&*self.0.clock, QUEUE_MAX, thread).await else {
-                return Err(failing("too many calls are waiting for it".to_owned()));
+                return Err(failing("too many operations are waiting for it".to_owned()));
             };
             let counted = move || {
                 // The thread counts until it returns, also if its caller has given up.

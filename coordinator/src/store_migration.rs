@@ -54,7 +54,7 @@ pub enum MigrationError {
     #[error(transparent)]
     Ledger(#[from] WriteError),
     /// The hosted repositories could not be imported.
-    #[error("import the hosted repositories")]
+    #[error("cannot import the hosted repositories")]
     Repositories(#[from] HostedError),
     /// A thread panicked.
     #[error(transparent)]

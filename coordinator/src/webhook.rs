@@ -152,7 +152,7 @@ impl WebhookState {
         let is_github = matches!(route, WebhookRoute::Repository(HostApi::Github, _));
         let acting = async {
             match &meaning {
-                WebhookMeaning::Echo => Ok(started_nothing("this event starts no runs")),
+                WebhookMeaning::Echo => Ok(started_nothing("this event does not start runs")),
                 WebhookMeaning::Rerun { commit, run } => {
                     self.rerun(&repositories, commit, run.as_deref()).await
                 }

@@ -62,7 +62,7 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let reason = validate_reason(request.reason)?;
         if !request.restore && reason.trim().is_empty() {
-            let why = "give a reason for the revocation";
+            let why = "specify a reason for the revocation";
             return Err(status::invalid_field("reason", why));
         }
         let view = self.farm.read().await?;

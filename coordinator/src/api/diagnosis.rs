@@ -99,12 +99,13 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
     let message = match target.or(fleet.good.as_ref()) {
         None => {
             format!(
-                "fleet `{name}` does not run a version yet: roll out one whose pipeline defines \
+                "fleet `{name}` is not running a version yet: roll out one whose pipeline defines \
                  `app`"
             )
         }
         Some(version) if is_windows(view, version) => format!(
-            "fleet `{name}` runs Windows, which has no guest daemon: use `azure.logs` and Azure's Run Command"
+            "fleet `{name}` runs Windows, which has no guest daemon: use `azure.logs` and Azure \
+             Run Command instead"
         ),
         Some(version) => format!(
             "fleet `{name}` runs {version}, which has no guest daemon: declare `app.services` in its pipeline and roll out the result"

@@ -46,7 +46,7 @@ impl ApiService {
             || request.pipelines.is_some()
             || request.pull_requests.is_some()
         {
-            let why = "a fleet's secret is never passed to steps, so it cannot be limited to \
+            let why = "a fleet secret is never passed to steps, so it cannot be limited to \
                 branches or pipelines";
             return Err(status::invalid_field("fleet", why));
         }
@@ -132,7 +132,7 @@ fn named_fleet(team: &str, fleet: &str) -> Result<FleetName, Status> {
         "" => parse_required_field("fleet", fleet),
         _ => Err(status::invalid_field(
             "team",
-            "leave this field empty for a fleet's secret",
+            "leave this field empty for a fleet secret",
         )),
     }
 }

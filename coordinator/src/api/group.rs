@@ -28,7 +28,7 @@ pub(super) fn check_addresses(addresses: &[String]) -> Result<(), Status> {
     }
     for address in addresses {
         if !is_address(address) {
-            let message = format!("`{address}` is not a host:port address");
+            let message = format!("`{address}` is not a valid host:port address");
             return Err(status::invalid_field("addresses", message));
         }
     }
@@ -120,7 +120,7 @@ impl ApiService {
             Ok(Ok(status)) => Ok(status.leader.unwrap_or(0)),
             _ => {
                 let message = format!(
-                    "member {} did not take over in time; this member is still the leader: try \
+                    "member {} did not take over in time, so this member is still the leader; try \
                      again",
                     heir.members.first().copied().unwrap_or(0)
                 );

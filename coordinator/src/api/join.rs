@@ -27,7 +27,7 @@ impl WorkerTokens for ApiService {
         let caller = request_caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let Some(identity) = &self.identity else {
-            let message = "this farm runs without TLS, on one machine: its workers share a token \
+            let message = "this farm runs on one machine without TLS, so its workers share a token \
                  and need no certificates; to set up a farm with TLS, run `oast operator pki init`";
             return Err(status::with_reason(
                 Code::FailedPrecondition,

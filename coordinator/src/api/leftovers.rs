@@ -55,7 +55,8 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
         );
         left.extend(fleet.good.iter().map(|good| {
             format!(
-                "They need {good}, which may now expire or be deleted: keep it with `oast image promote {good} CHANNEL --pin`."
+                "They need {good}, which may now expire or be deleted: to keep it, run `oast \
+                 image promote {good} CHANNEL --pin`."
             )
         }));
         return left;

@@ -41,7 +41,7 @@ const POSITIONS_MAX: usize = 10_000;
 /// The step of lines that belong to the task itself.
 const NO_STEP: u16 = u16::MAX;
 /// The line that takes the place of a lost segment.
-const LOST: &str = "the log of this task is missing from the farm's store";
+const LOST: &str = "this task's log is missing from the farm's store";
 
 type CursorKey = (TaskId, u64);
 
@@ -89,7 +89,7 @@ impl ApiService {
         follow: bool,
     ) -> Result<ResponseStream<v1::LogLines>, Status> {
         if positions.len() > POSITIONS_MAX {
-            return Err(status::invalid_field("after", "too many positions"));
+            return Err(status::invalid_field("after", "too many log positions"));
         }
         let mut after = BTreeMap::new();
         for position in positions {

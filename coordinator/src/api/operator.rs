@@ -85,7 +85,7 @@ impl Operator for ApiService {
         };
         let name = params.name;
         if name.is_empty() || name.len() > NAME_MAX || name.chars().any(char::is_control) {
-            let message = format!("a token's name can have at most {NAME_MAX} characters");
+            let message = format!("a token name can have at most {NAME_MAX} characters");
             return Err(status::invalid_field("name", message));
         }
         let team = match self.optional_team(&caller, &params.team)? {
@@ -700,7 +700,7 @@ fn token_user(user: String, groups: Vec<String>) -> Result<Option<UserIdentity>,
         |name: &String| (1..=NAME_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     if !fits(&user) || groups.len() > GROUPS_MAX || !groups.iter().all(fits) {
         let message = format!(
-            "a user's name can have at most {NAME_MAX} characters, and a user can belong to at \
+            "a user name can have at most {NAME_MAX} characters, and a user can belong to at \
              most {GROUPS_MAX} groups"
         );
         return Err(status::invalid_field("user", message));

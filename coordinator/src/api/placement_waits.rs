@@ -65,7 +65,7 @@ pub(super) fn placement_note(view: &Ledger, team: &TeamSpec) -> Option<String> {
     (!is_met).then(|| {
         format!(
             "The placement of team {} requires {rule}, but none of the team's workers matches \
-             yet. Its tasks, including rollbacks and repairs, wait until one does.",
+             yet. Its tasks, including rollbacks and repairs, will wait until one does.",
             team.name
         )
     })

@@ -137,7 +137,8 @@ pub(super) fn settings_notes(
     let mut notes: Vec<String> = unset
         .map(|secret| {
             format!(
-                "Fleet {name} has no secret {secret} yet. Before its next rollout: oast secret set {secret} --fleet {name}"
+                "Fleet {name} has no secret {secret} yet. Set it before the next rollout: oast \
+                 secret set {secret} --fleet {name}"
             )
         })
         .collect();

@@ -538,8 +538,8 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let lenient = lenient.map(|fleet| {
         format!(
             "Requesters can approve their own rollouts to fleet {}, because its last pipeline \
-             allows it. This ends with the pipeline's next run unless you set \
-             `allowRequester: true`.",
+             allows it. This will no longer be allowed after the pipeline's next run unless you \
+             set `allowRequester: true`.",
             fleet.spec.name
         )
     });
@@ -562,8 +562,8 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let missing = after.filter(|_| view.preceding_fleet(desired_resource).is_none());
     let missing = missing.map(|after| {
         format!(
-            "Fleet {} accepts no new version until fleet {}, which is listed in `after`, exists \
-             in the same team.",
+            "Fleet {} will not accept new versions until fleet {}, which is listed in `after`, \
+             exists in the same team.",
             desired_resource.name, after.fleet
         )
     });
@@ -642,7 +642,7 @@ pub(super) fn follower_warnings(view: &Ledger, caller: &ApiCaller, name: &str) -
     };
     let warnings = view.following_fleets(&key).into_iter().map(|fleet| {
         format!(
-            "fleet `{}` accepts no new version, because its `after` refers to fleet `{key}`: \
+            "fleet `{}` cannot accept new versions because its `after` refers to fleet `{key}`: \
              change its policy, or create that fleet again",
             fleet.spec.name
         )

@@ -32,7 +32,7 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let reason = validate_reason(request.reason)?;
         if reason.trim().is_empty() {
-            let why = "give a reason for the revocation";
+            let why = "specify a reason for the revocation";
             return Err(status::invalid_field("reason", why));
         }
         let view = self.farm.read().await?;
@@ -106,7 +106,7 @@ fn resolve_layer_digest(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         (1, Some(layer)) => Ok(*layer),
         (0, _) => Err(status::not_found("layer", text)),
         (count, _) => {
-            let message = format!("{count} layers begin with {text}: enter more characters");
+            let message = format!("{count} layers match the prefix {text}: enter more characters");
             Err(status::ambiguous_name(message))
         }
     }

@@ -59,7 +59,7 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let reason = validate_reason(request.reason)?;
         if request.frozen && reason.trim().is_empty() {
-            let why = "give a reason for the freeze";
+            let why = "specify a reason for the freeze";
             return Err(status::invalid_field("reason", why));
         }
         let fleet = match request.fleet.as_str() {

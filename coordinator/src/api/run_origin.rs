@@ -89,7 +89,8 @@ fn of_commit(view: &Ledger, spec: &RepositorySpec, digits: &str) -> Result<RunOr
         return of_branch(view, spec, branch);
     }
     if !FULL_DIGITS.contains(&digits.len()) {
-        let message = format!("no watched branch is at commit {digits}, so specify its full ID");
+        let message =
+            format!("no watched branch is at commit {digits}; specify the full commit ID");
         return Err(status::invalid_field("branch", message));
     }
     let head = RefHead {

@@ -530,7 +530,7 @@ fn wait_reasons(run: &v1::Run) -> String {
 /// The error for a ledger reply that does not match the command, which means that the request id
 /// was reused.
 pub(super) fn request_id_reused() -> Status {
-    let message = "this request ID was already used for a different request: choose another";
+    let message = "this request ID was already used for a different request: use a new ID";
     status::with_reason(Code::FailedPrecondition, "REQUEST_ID_REUSED", message)
 }
 
@@ -560,7 +560,8 @@ where
 pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
     if text.len() > REQUEST_ID_MAX || text.chars().any(char::is_control) {
         let message = format!(
-            "a request ID can have at most {REQUEST_ID_MAX} bytes and no control characters"
+            "a request ID can have at most {REQUEST_ID_MAX} bytes and must not contain control \
+             characters"
         );
         return Err(status::invalid_field("request_id", message));
     }

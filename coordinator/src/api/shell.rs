@@ -151,7 +151,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     };
     let Some(below) = place.checked_sub(1) else {
         return Err(wrong(format!(
-            "a shell cannot open before the base, and run {} has no other step",
+            "a shell cannot be opened before the base, and run {} has no other step",
             run.id
         )));
     };
@@ -164,12 +164,12 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     };
     if below.stage != step.stage {
         return Err(wrong(format!(
-            "step {place} is a base, so a shell cannot open before it; choose a later step"
+            "step {place} is a base, so a shell cannot be opened before it; choose a later step"
         )));
     }
     let StepPhase::Done { layer, .. } = &below.phase else {
         return Err(wrong(format!(
-            "step {} has not finished, so a shell cannot open after it",
+            "step {} has not finished, so a shell cannot be opened after it",
             place - 1
         )));
     };

@@ -147,7 +147,8 @@ fn describe_groups(groups: &[String]) -> Option<String> {
     } else {
         ""
     };
-    (!groups.is_empty()).then(|| format!("nor any of the token's groups: {group_list}{more}"))
+    (!groups.is_empty())
+        .then(|| format!("no team lists any of the token's groups either: {group_list}{more}"))
 }
 
 /// The farm's own identity, for calls made before the user has a token.
@@ -253,7 +254,7 @@ impl ApiService {
             let groups = groupless.or_else(|| describe_groups(&person.groups));
             let reasons: Vec<String> = groups.into_iter().chain(warnings).collect();
             let why = reasons.join("; ");
-            let message = format!("`{who}` signed in, but no team of this farm lists them; {why}");
+            let message = format!("`{who}` signed in, but no team in this farm lists them; {why}");
             let status = status::with_reason(Code::PermissionDenied, "NO_TEAM", message);
             self.note_denied_entry(Some(&who), "signed in to", &status);
             return Err(status);

@@ -144,7 +144,8 @@ impl ApiService {
         recorded: Option<&StoreIdentity>,
     ) -> Result<bool, Status> {
         let (StorePlace::Account(url), Some(recorded)) = (place, recorded) else {
-            let message = "the farm's store is a folder; only a container can be taken over";
+            let message =
+                "the farm's store is a folder; only a storage container can be taken over";
             return Err(status::with_reason(
                 Code::FailedPrecondition,
                 "WRONG_STATE",

@@ -173,7 +173,7 @@ fn store_check_finding(user: &StoreUser, faults: &ObjectFaults) -> StoreCheckFin
         StoreUser::Run(run) => format!("run `oast run cancel {run}`, and start it again"),
         StoreUser::Layer(_) => {
             format!(
-                "{REPAIR}, or delete any version that has it and run `oast operator store collect`"
+                "{REPAIR}, or delete any version that uses it and run `oast operator store collect`"
             )
         }
     };

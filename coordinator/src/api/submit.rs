@@ -473,7 +473,7 @@ impl<'a> SubmissionQueue<'a> {
         let fresh = request.tree.is_empty();
         let id = request_id(&request.request_id)?;
         if id.is_none() {
-            let message = "each submission in a batch needs its own ID";
+            let message = "each submission in a batch must have a unique ID";
             return Err(status::invalid_field("request_id", message));
         }
         let submit = self

@@ -92,7 +92,7 @@ pub(super) fn check_version(view: &Ledger, command: &Command) -> Result<(), Stat
         return Ok(());
     }
     let message = format!(
-        "this needs cluster version {needed}, but the farm is at {actual}: see `oast operator \
+        "this requires cluster version {needed}, but the farm is at {actual}: see `oast operator \
          version show`"
     );
     Err(status::with_reason(

@@ -85,11 +85,11 @@ fn requested_months(
     let last = optional_name::<UsageMonth>("month", &request.month)?.unwrap_or(current);
     let oldest = current.earlier(MONTHS_KEPT - 1);
     if !(oldest..=current).contains(&last) {
-        let why = format!("the farm has usage data from {oldest} to {current}");
+        let why = format!("the farm has usage data only from {oldest} to {current}");
         return Err(status::invalid_field("month", why));
     }
     if request.months > MONTHS_KEPT {
-        let why = format!("the farm keeps usage data for {MONTHS_KEPT} months");
+        let why = format!("the farm keeps usage data for only {MONTHS_KEPT} months");
         return Err(status::invalid_field("months", why));
     }
     Ok((last.earlier(request.months.saturating_sub(1)), last))

@@ -193,7 +193,7 @@ impl OpenFile {
     async fn append_chunk(&mut self, chunk: &[u8]) -> Result<(), Status> {
         let left = self.left.checked_sub(chunk.len() as u64);
         let Some(left) = left else {
-            let message = format!("{} has more bytes than declared", self.path);
+            let message = format!("{} is larger than declared", self.path);
             return Err(status::invalid_field("chunk", message));
         };
         self.left = left;

@@ -36,7 +36,7 @@ impl ApiService {
         caller.may(AccessVerb::Manage, None)?;
         let (id, name) = (request_id(&request.request_id)?, request.name);
         if name.is_empty() || name.len() > NAME_MAX {
-            let message = format!("a user's name must have 1 to {NAME_MAX} bytes");
+            let message = format!("a user name must be 1 to {NAME_MAX} bytes long");
             return Err(status::invalid_field("name", message));
         }
         self.write(caller, id, Command::ReleaseUser { name })

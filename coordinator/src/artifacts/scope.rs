@@ -106,7 +106,7 @@ impl ContentsCache {
             ) => return Err(err),
             // The ledger may still list a layer that has left the store.
             Err(error) => {
-                debug!(?artifact, error = %error_chain(&error), "Cannot list an artifact's objects.");
+                debug!(?artifact, error = %error_chain(&error), "Failed to list an artifact's objects.");
                 return Ok(None);
             }
         };

@@ -174,8 +174,8 @@ impl BackupDirectory {
                 directory.root.display()
             ))),
             None => Err(FarmBackupError::Refused(format!(
-                "{} has no file {LABEL}: specify the directory that was passed to `oast operator \
-                 backup create`",
+                "{} does not contain {LABEL}: specify the directory that was passed to `oast \
+                 operator backup create`",
                 directory.root.display()
             ))),
         }

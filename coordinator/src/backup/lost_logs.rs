@@ -16,9 +16,9 @@ const HISTORY_BYTES: usize = 1 << 20;
 /// The finished runs cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LogSearchError {
-    #[error("read the history")]
+    #[error("cannot read the history")]
     Read(#[from] StateError),
-    #[error("decode the history")]
+    #[error("cannot decode the history")]
     Decode(#[from] DecodeError),
 }
 

@@ -161,7 +161,7 @@ impl StoreRepair<'_> {
         let mut problem = "is not in any backup".to_owned();
         for entry in self.entries(object) {
             if entry.size > OBJECT_BYTES_MAX {
-                "is too large for a repair: restore the backup instead".clone_into(&mut problem);
+                "is too large to repair: restore the backup instead".clone_into(&mut problem);
                 continue;
             }
             let mut file = Vec::new();

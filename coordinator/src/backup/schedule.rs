@@ -70,8 +70,8 @@ async fn refresh_backup_gauges(service: BackupService) {
     until_ready(&service).await;
     loop {
         let read = service.last().await;
-        let failed =
-            read.inspect_err(|status| debug!(%status, "Failed to read the last backup's record."));
+        let failed = read
+            .inspect_err(|status| debug!(%status, "Failed to read the record of the last backup."));
         let pause = failed.map_or(REFRESH_RETRY, |_| REFRESH);
         service.farm.clock().sleep(pause).await;
     }
@@ -107,10 +107,10 @@ async fn turn_on_thread(
     let (config, (give, outcome)) = (config.clone(), oneshot::channel());
     let work = move || drop(give.send(source.turn(&config)));
     let started = service.tasks.thread("backup", TaskPolicy::BACKGROUND, work);
-    started.map_err(|err| format!("start its thread: {err}"))?;
+    started.map_err(|err| format!("cannot start the backup thread: {err}"))?;
     let outcome = outcome
         .await
-        .map_err(|_| "its thread panicked".to_owned())?;
+        .map_err(|_| "the backup thread panicked".to_owned())?;
     outcome.map_err(|err| error_chain(&err).to_string())
 }
 

@@ -78,7 +78,7 @@ impl Validate for NotificationsConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
         let is_destination = |text: &str| text.parse::<ProxyDestination>().is_ok();
         for text in &self.allow {
-            let problem = format!("`{text}` is not a host:port address");
+            let problem = format!("`{text}` is not a valid host:port address");
             problems.require(is_destination(text), "notifications.allow", problem);
         }
         for text in &self.deny {

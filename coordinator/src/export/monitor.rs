@@ -43,7 +43,7 @@ pub(super) async fn run(
                     let count = export.pruned - before.pruned;
                     warn!(
                         destination,
-                        count, "Records were pruned before their export."
+                        count, "Records were pruned before they were exported."
                     );
                 }
                 _ => {}

@@ -75,7 +75,7 @@ pub enum HostedError {
     #[error("this member is stopping; try again")]
     Stopped,
     /// A file in the member's data directory or `git_dir` failed.
-    #[error("use {}", path.display())]
+    #[error("cannot use {}", path.display())]
     File {
         /// The file or its directory.
         path: PathBuf,
@@ -84,7 +84,8 @@ pub enum HostedError {
     },
     /// The member's disk is too full for this repository.
     #[error(
-        "this member's disk has no space for {0} more bytes of Git data: enlarge its `data_dir`"
+        "this member's disk has no space for {0} more bytes of Git data: make more space \
+         available in its `data_dir`"
     )]
     NoRoom(u64),
     /// The store lacks a pack, or it is damaged.
@@ -97,14 +98,15 @@ pub enum HostedError {
     },
     /// The store lacks a part of the LFS object with this SHA-256, or it is damaged.
     #[error(
-        "the store has lost the LFS object {0}: run `git lfs push --all` in a clone that has it, or `oast operator backup repair`"
+        "the store has lost the LFS object {0}: run `git lfs push --all` in a clone that has it, \
+         or run `oast operator backup repair`"
     )]
     LostLfsObject(String),
     /// The ledger keeps names as text.
     #[error("the name of ref {0:?} is not UTF-8: rename it")]
     RefName(String),
     /// One repository could not be imported.
-    #[error("import the hosted repository `{repository}`")]
+    #[error("cannot import the hosted repository `{repository}`")]
     Import {
         /// Its key.
         repository: String,
@@ -112,7 +114,7 @@ pub enum HostedError {
         err: Box<HostedError>,
     },
     /// The cleanup records could not be imported.
-    #[error("import the Azure cleanup records")]
+    #[error("cannot import the Azure cleanup records")]
     Cleanup(#[from] CleanupRecordError),
 }
 

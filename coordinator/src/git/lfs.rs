@@ -99,12 +99,12 @@ pub(super) async fn stream_object<Taken: Future<Output = bool>>(
     let mut file = match File::open(&path).await {
         Ok(file) => file,
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Err(lacks()),
-        Err(err) => return Err(format!("read the object {oid}: {err}")),
+        Err(err) => return Err(format!("cannot read object {oid}: {err}")),
     };
     loop {
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
         let read = file.read_buf(&mut piece).await;
-        let read = read.map_err(|err| format!("read the object {oid}: {err}"))?;
+        let read = read.map_err(|err| format!("cannot read object {oid}: {err}"))?;
         if read == 0 || !take(piece.freeze()).await {
             return Ok(());
         }
@@ -373,7 +373,7 @@ async fn handle_upload(
                 io::ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
-            lfs_response(status, format!("store the object: {error}"))
+            lfs_response(status, format!("cannot store the object: {error}"))
         }
     }
 }

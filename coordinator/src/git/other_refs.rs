@@ -105,8 +105,8 @@ impl OtherRefsScanner<'_> {
                             RefKind::PullRequests => "pull requests",
                         };
                         let is_own = self.kind.is_watched_by(self.repository);
-                        outcome.problem =
-                            is_own.then(|| format!("list the {what}: {}", redact_urls(&why)));
+                        outcome.problem = is_own
+                            .then(|| format!("cannot list the {what}: {}", redact_urls(&why)));
                         break;
                     }
                 };
@@ -142,7 +142,7 @@ impl OtherRefsScanner<'_> {
             };
             report.trace = self.trace;
             if let RefChange::OldTags { tags, .. } = &report.change {
-                info!(repository = %name, count = tags.len(), "Recording tags that start no runs.");
+                info!(repository = %name, count = tags.len(), "Recording tags that do not start runs.");
             }
             let request = CommandRequest {
                 principal: Principal::farm(),

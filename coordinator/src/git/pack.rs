@@ -41,7 +41,7 @@ pub(crate) async fn stream_source_part<Taken: Future<Output = bool>>(
     take: impl Fn(Bytes) -> Taken,
 ) -> Result<(), Status> {
     if oast_model::names::scoped::check_scoped(repository).is_err() {
-        let why = format!("{repository:?} is not a repository");
+        let why = format!("{repository:?} is not a valid repository name");
         return Err(Status::failed_precondition(why));
     }
     let (farm, folder) = (repositories.farm(), repositories.folder());
@@ -109,7 +109,7 @@ async fn stream_commit_pack<Taken: Future<Output = bool>>(
     };
     let is_id = |text: &str| text.len() >= 40 && text.bytes().all(|b| b.is_ascii_hexdigit());
     if !is_id(commit) {
-        let message = format!("{commit:?} is not a commit");
+        let message = format!("{commit:?} is not a valid commit ID");
         return Err(failed("pack-objects", message));
     }
     let in_place = || {

@@ -32,7 +32,7 @@ pub fn git_command(home: &Path) -> Command {
 #[derive(Debug, thiserror::Error)]
 pub enum GitError {
     /// Git could not be started.
-    #[error("start git: is it installed on the members?")]
+    #[error("cannot start git (it must be installed on every member)")]
     Start(#[source] std::io::Error),
     /// Git timed out.
     #[error("git {0} did not finish in time")]

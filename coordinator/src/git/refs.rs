@@ -66,7 +66,7 @@ pub enum ListRefsError {
     #[error(transparent)]
     App(GitHostError),
     /// The credential could not be passed to git.
-    #[error("pass the repository's credential to git")]
+    #[error("cannot pass the repository's credential to git")]
     Give(#[source] std::io::Error),
     /// Git could not reach the remote, or was denied access.
     #[error(transparent)]

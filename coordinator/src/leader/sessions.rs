@@ -201,7 +201,7 @@ impl Workers for WorkerService {
         let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
         let params = request.into_inner();
         let key = params.key.parse();
-        let key = key.map_err(|_| Status::invalid_argument("the key is not a digest"))?;
+        let key = key.map_err(|_| Status::invalid_argument("the key is not a valid digest"))?;
         let step = u16::try_from(params.step);
         let step = step.map_err(|_| Status::invalid_argument("there is no such step"))?;
         let view = self.leader.farm.read().await;
@@ -293,7 +293,7 @@ impl LeaderService {
         self.outboxes().remove(&id);
         self.store_uses().remove(&id);
         self.wake.notify_one();
-        info!(worker_id = %worker, incarnation, "Worker's session ended.");
+        info!(worker_id = %worker, incarnation, "Worker session ended.");
         result
     }
 
@@ -432,7 +432,8 @@ impl LeaderService {
                         self.farm.check_cluster_version(worker_update.since())
                     {
                         let reason = format!(
-                            "its pipeline needs cluster version {needed}, but the farm is at {present}: upgrade every member, or remove the new keys"
+                            "its pipeline requires cluster version {needed}, but the farm is at \
+                             {present}: upgrade every member, or remove the new keys"
                         );
                         let details = Vec::new();
                         worker_update.replace_outcome(AttemptOutcome::Failed {
@@ -493,7 +494,7 @@ impl LeaderService {
             match signed {
                 Ok(address) => image.provenance = Some(address),
                 Err(why) => {
-                    let reason = format!("sign the image's provenance: {why}");
+                    let reason = format!("cannot sign the image's provenance: {why}");
                     warn!(
                         worker_id = %worker, lease_token = %token, reason,
                         "Failed to sign an image."

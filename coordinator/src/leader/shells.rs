@@ -172,7 +172,9 @@ impl LeaderService {
             message: Some(FromMessage::Id(id)),
         }))) = first
         else {
-            return Err(Status::invalid_argument("a shell must begin with its ID"));
+            return Err(Status::invalid_argument(
+                "the first message of a shell session must contain its ID",
+            ));
         };
         let waiting = self.shells.waiting().by_id.remove(&id);
         let (worker, waits) =

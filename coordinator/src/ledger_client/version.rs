@@ -7,7 +7,8 @@ use oast_model::ledger::{Ledger, VERSION};
 /// Why something may not be proposed yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this needs cluster version {needed}, but the farm is at {present}: upgrade every member, then see `oast operator version show`"
+    "this requires cluster version {needed}, but the farm is at {present}: upgrade every member, \
+     then see `oast operator version show`"
 )]
 pub struct TooNew {
     /// The version that introduced the feature.

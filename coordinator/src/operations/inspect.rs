@@ -38,7 +38,7 @@ pub struct BackupContents {
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
     /// The file cannot be read.
-    #[error("open the snapshot {}", path.display())]
+    #[error("cannot open the snapshot {}", path.display())]
     Open {
         /// Path.
         path: PathBuf,
@@ -47,7 +47,7 @@ pub enum InspectError {
         source: std::io::Error,
     },
     /// The stream is damaged.
-    #[error("use the snapshot {}", path.display())]
+    #[error("cannot use the snapshot {}", path.display())]
     Backup {
         /// Path.
         path: PathBuf,
@@ -56,7 +56,7 @@ pub enum InspectError {
         source: BackupError,
     },
     /// The file is complete, but its content does not match its header.
-    #[error("use the snapshot {}: {problem}; take another one", path.display())]
+    #[error("cannot use the snapshot {}: {problem}; take another one", path.display())]
     Content {
         /// Path.
         path: PathBuf,
@@ -65,8 +65,8 @@ pub enum InspectError {
     },
     /// The backup is from a farm with a newer cluster version.
     #[error(
-        "use the snapshot {}: its cluster version is {version}, but this binary supports up to \
-         {VERSION}; use a newer `oast`",
+        "cannot use the snapshot {}: its cluster version is {version}, but this binary supports \
+         up to {VERSION}; use a newer `oast`",
         path.display()
     )]
     NewerVersion {

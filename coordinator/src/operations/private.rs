@@ -26,7 +26,7 @@ pub enum PrivateError {
     Lock(#[from] LockError),
     /// Both the source and the destination contain files.
     #[error(
-        "{} and {} both have files: move the ones that you do not need elsewhere",
+        "{} and {} both contain files: move the ones that you do not need elsewhere",
         from.display(),
         to.display()
     )]

@@ -80,8 +80,8 @@ pub enum RecoverError {
     #[error(transparent)]
     Lock(LockError),
     /// The directory belongs to no member.
-    #[error("recover from {}: it contains no member data; specify the data directory of a stopped \
-        member", directory.display())]
+    #[error("cannot recover from {}: it contains no member data; specify the data directory \
+        of a stopped member", directory.display())]
     NoMember {
         /// The directory's path.
         directory: PathBuf,
@@ -90,22 +90,22 @@ pub enum RecoverError {
     #[error(transparent)]
     Identity(MemberIdentityError),
     /// A Raft log error.
-    #[error("open the log")]
+    #[error("cannot open the log")]
     Log(#[source] RaftLogError),
     /// The state could not be opened.
-    #[error("open the state")]
+    #[error("cannot open the state")]
     Open(#[source] MemberOpenError),
     /// A state store error.
-    #[error("write the state")]
+    #[error("cannot write the state")]
     State(#[source] StateError),
     /// A snapshot file error.
-    #[error("write the snapshot file")]
+    #[error("cannot write the snapshot file")]
     Snapshot(#[source] SnapshotError),
     /// An entry written by a newer binary.
     #[error(transparent)]
     Envelope(EntryDecodeError),
     /// A command written by a newer binary.
-    #[error("replay log entry {index}")]
+    #[error("cannot replay log entry {index}")]
     Command {
         /// Log index.
         index: u64,
@@ -115,8 +115,8 @@ pub enum RecoverError {
     },
     /// The farm was never initialised, so there is nothing to recover.
     #[error(
-        "recover member {member}: its farm was never initialized; restart it with an empty data \
-         directory"
+        "cannot recover member {member}: its farm was never initialized; restart it with an empty \
+         data directory"
     )]
     Empty {
         /// The member's id.

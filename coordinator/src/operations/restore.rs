@@ -82,8 +82,8 @@ pub enum RestoreError {
     File(InspectError),
     /// The directory is in use.
     #[error(
-        "restore into {}: it is not empty; choose a new directory, or move this one elsewhere and \
-         keep it until the farm is healthy",
+        "cannot restore into {}: it is not empty; choose a new directory, or move this one \
+         elsewhere and keep it until the farm is healthy",
         directory.display()
     )]
     NotEmpty {
@@ -91,7 +91,7 @@ pub enum RestoreError {
         directory: PathBuf,
     },
     /// The list of members is invalid.
-    #[error("restore member {member}: {problem}")]
+    #[error("cannot restore member {member}: {problem}")]
     Members {
         /// This member's id.
         member: u64,
@@ -99,7 +99,10 @@ pub enum RestoreError {
         problem: &'static str,
     },
     /// The cluster id belongs to another farm or an older epoch.
-    #[error("restore into cluster {cluster}: {problem}; use the ID that the first restore printed")]
+    #[error(
+        "cannot restore into cluster {cluster}: {problem}; use the ID that the first restore \
+         printed"
+    )]
     Cluster {
         /// The id.
         cluster: String,
@@ -107,16 +110,16 @@ pub enum RestoreError {
         problem: String,
     },
     /// A file system error.
-    #[error("create the data directory")]
+    #[error("cannot create the data directory")]
     Disk(#[source] FileIoError),
     /// A Raft log error.
-    #[error("create the log")]
+    #[error("cannot create the log")]
     Log(#[source] RaftLogError),
     /// A state store error.
-    #[error("create the state")]
+    #[error("cannot create the state")]
     State(#[source] StateError),
     /// A snapshot file error.
-    #[error("create the member's snapshot file")]
+    #[error("cannot create the member's snapshot file")]
     Snapshot(#[source] SnapshotError),
     /// An identity file error.
     #[error(transparent)]

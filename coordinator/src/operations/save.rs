@@ -21,24 +21,24 @@ const HISTORY_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     /// The farm has no name yet.
-    #[error("save a snapshot: the farm is not initialized yet, so there is nothing to save")]
+    #[error("cannot save a snapshot: the farm is not initialized yet, so there is nothing to save")]
     Empty,
     /// The reader disconnected, or the disk is full.
-    #[error("write the snapshot")]
+    #[error("cannot write the snapshot")]
     Write(#[source] io::Error),
     /// The history could not be read.
-    #[error("read the history of finished work")]
+    #[error("cannot read the history of finished work")]
     History(#[source] StateError),
     /// The stored history differs from what was appended.
     #[error(
-        "save a snapshot: the history of this member does not match its state; try another \
+        "cannot save a snapshot: this member's history does not match its state; try another \
          member, and replace this one"
     )]
     Damaged,
     /// This member installed a snapshot and is still fetching the history from its peers.
     #[error(
-        "save a snapshot here: this member is still fetching history from its peers ({reached} of \
-         {wanted}); try again later, or use another member"
+        "cannot save a snapshot: this member is still fetching history from its peers ({reached} \
+         of {wanted}); try again later, or use another member"
     )]
     Incomplete {
         /// The last record that this member has.

@@ -159,10 +159,12 @@ impl SpaceMonitor {
         match space {
             SpaceLevel::Room => part.ready(),
             SpaceLevel::Low => part.not_ready(format!(
-                "{free} bytes are free, and the reserve is {reserve}: read-only until space is freed"
+                "{free} bytes are free, and the reserve is {reserve}: this member is read-only \
+                 until space is freed"
             )),
             SpaceLevel::Full => part.not_ready(format!(
-                "{free} bytes are free, and the reserve is {reserve}: only local reads until space is freed"
+                "{free} bytes are free, and the reserve is {reserve}: this member serves only \
+                 local reads until space is freed"
             )),
         }
         match (before == space, space) {

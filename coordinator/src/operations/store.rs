@@ -200,7 +200,7 @@ impl WatchedFolder {
             error!(folder, problem = %report.problem, "A shared folder cannot be used.");
             self.logged = now;
         } else if is_fault(before) && !is_fault(report.state) {
-            info!(folder, "The shared folder works again.");
+            info!(folder, "The shared folder is available again.");
         }
         self.gate.set_report(report);
     }

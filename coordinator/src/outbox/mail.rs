@@ -141,7 +141,7 @@ impl Mailer {
             let line = line.to_ascii_uppercase();
             line.starts_with("AUTH") && line.split([' ', '=']).any(|word| word == "PLAIN")
         });
-        let what = "the login of `notifications.mail.user`";
+        let what = "the login as `notifications.mail.user`";
         let last = if has_plain {
             format!(
                 "AUTH PLAIN {}",

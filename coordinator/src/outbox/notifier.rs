@@ -134,7 +134,8 @@ fn read_secret(
         ))
     })?;
     let text = std::str::from_utf8(value.expose());
-    let text = text.map_err(|_| misconfigured_failure(format!("secret `{name}` is not text")))?;
+    let text = text
+        .map_err(|_| misconfigured_failure(format!("secret `{name}` is not valid UTF-8 text")))?;
     Ok(Secret::new(text.trim().to_owned()))
 }
 

@@ -52,7 +52,7 @@ pub struct ArtifactCollector {
 /// Why a collection was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CollectError {
-    #[error("evict layers from the cache: {0}")]
+    #[error("cannot evict layers from the cache: {0}")]
     Forget(String),
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -115,7 +115,7 @@ impl SecretStore {
         let key = PrivateKeyFile::read_if_present(&self.folder.key_file())?;
         let mismatch = match (&key, self.signatures(view)) {
             (Some(key), _) if key.is_recorded(view) => None,
-            (_, None) => missing.map(|secret| format!("lacks secret {secret}")),
+            (_, None) => missing.map(|secret| format!("is missing secret {secret}")),
             (None, Some(_)) => {
                 Some("has no signing key, although the farm has signed images".to_owned())
             }
@@ -172,7 +172,9 @@ impl SecretStore {
             return Err(refuse("has a file that is older than"));
         }
         if !file.is_sealed && !folder.accepts_plain_text {
-            return Err(refuse("lacks other secrets, so it is not trusted for"));
+            return Err(refuse(
+                "is missing other secrets, so it cannot be trusted to provide",
+            ));
         }
         self.folder.open(team, name, file)
     }

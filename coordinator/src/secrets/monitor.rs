@@ -94,14 +94,19 @@ impl SecretStore {
         }
         if uses_old_key {
             findings.warnings.push(
-                "the farm still uses a different encryption key from this member's `secrets_key_file`: once all members have that file, run `oast operator keys reencrypt`, and keep the previous key until then".to_owned(),
+                "the farm still uses an encryption key that differs from this member's \
+                 `secrets_key_file`: once all members have that file, run `oast operator keys \
+                 reencrypt`, and keep the previous key until then"
+                    .to_owned(),
             );
         }
         let has_key = view.keyring().private_key.is_some();
         let configured = self.configured_key.as_ref();
         if has_key && configured.is_some_and(|key| !key.is_recorded(view)) {
             findings.warnings.push(
-                "`signing_key_file` differs from the farm's signing key: adopt it with `oast operator keys rotate`".to_owned(),
+                "`signing_key_file` differs from the farm's signing key: to adopt it, run `oast \
+                 operator keys rotate`"
+                    .to_owned(),
             );
         }
         findings

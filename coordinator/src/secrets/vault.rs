@@ -389,7 +389,7 @@ impl VaultSync {
         } else {
             // The older ledger would refuse the deletion or forget the limits, so only the value
             // is removed.
-            debug!(%team, secret = %name, "A withdrawn secret stays listed without a value.");
+            debug!(%team, secret = %name, "A withdrawn secret remains listed without a value.");
         }
         self.secrets.remove_file(of, name.clone()).await
     }

@@ -27,7 +27,7 @@ pub(super) fn claim_container(
     match first {
         None => drop(StoreLabel::owned(id, cluster).write_first(account)?),
         Some(object) if StoreLabel::read(account)?.is_none() => {
-            let cause = format!("holds other data, such as {:?}", object.name);
+            let cause = format!("contains other data, such as {:?}", object.name);
             return Err(occupied_error(account, cause));
         }
         Some(_) => {}

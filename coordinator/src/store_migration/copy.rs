@@ -130,7 +130,7 @@ impl StoreCopier {
                 Ok(Some(_)) if self.is_verified(name)? => return Ok(true),
                 Ok(Some(_)) => {}
                 Err(error @ StoreError::Corrupt { .. }) => {
-                    warn!(%error, "Skipped a damaged object in the migration.");
+                    warn!(%error, "Skipped a damaged object during the migration.");
                     return Ok(false);
                 }
                 Err(err) => return Err(err.into()),

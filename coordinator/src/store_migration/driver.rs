@@ -33,10 +33,7 @@ impl MigrationDriver {
             let working = async {
                 while let Err(error) = self.complete_phase().await {
                     let problem = error_chain(&error).to_string();
-                    warn!(
-                        problem,
-                        "A step of the store's migration failed; will retry."
-                    );
+                    warn!(problem, "A step of the store migration failed; will retry.");
                     self.progress.lock().problem = problem;
                     farm.clock().sleep(RETRY).await;
                 }
@@ -90,7 +87,7 @@ impl MigrationDriver {
         self.progress.lock().problem.clear();
         info!(
             phase = migration.phase.name(),
-            "The store's migration has completed a phase."
+            "The store migration has completed a phase."
         );
         // Only spares the next turn a stale view, whose proposal the ledger would refuse.
         let _ = farm.wait_for_applied(write_result.seq).await;

@@ -109,7 +109,7 @@ impl PageAction {
                 "Starts a new run from the same source. Finished steps are not repeated."
             }
             PageAction::AbortRollout => "Rolls the fleet back to the previous version.",
-            PageAction::Pause => "No new batch starts until the rollout is resumed.",
+            PageAction::Pause => "No new batches will start until the rollout is resumed.",
             PageAction::Resume => "Continues the rollout. Any failed batch or hook is retried.",
             PageAction::SkipHook => "Continues the rollout as if its hook had succeeded.",
             PageAction::Promote => "Skips the remaining soak time and continues.",
@@ -119,7 +119,9 @@ impl PageAction {
             PageAction::Restart => {
                 "Replaces every instance with a new one of the same version, within the budget. Their disks are erased."
             }
-            PageAction::Freeze => "No new batch starts on this fleet. Rollbacks are never stopped.",
+            PageAction::Freeze => {
+                "No new batches will start on this fleet. Rollbacks are never stopped."
+            }
             PageAction::Thaw => "New batches can start again.",
         }
     }
@@ -293,7 +295,10 @@ async fn perform_action(
     body: &str,
 ) -> Result<String, Status> {
     if body.len() > FORM_MAX {
-        return Err(Status::new(Code::InvalidArgument, "this form is too long"));
+        return Err(Status::new(
+            Code::InvalidArgument,
+            "the submitted form is too large",
+        ));
     }
     let sent: ActionForm = session::parse_form(body)?;
     let form = &sent.form;
@@ -392,7 +397,7 @@ async fn perform_action(
         PageAction::PromoteVersion if sent.version.is_empty() => {
             return Err(Status::new(
                 Code::InvalidArgument,
-                "this form has no version",
+                "the form does not specify a version",
             ));
         }
         PageAction::RollBack | PageAction::PromoteVersion => {

@@ -70,7 +70,7 @@ fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVers
     html! {
         h1 { "Cluster" }
         @if own.leader == 0 {
-            p.problem role="alert" { "✖ There is no leader: nothing can change until a majority of the members is back. "
+            p.problem role="alert" { "✖ There is no leader: nothing can change until a majority of the members is available. "
                 "Running work continues." }
         } @else {
             p.quiet { "Member " (own.leader) " is the leader in term " (own.term) ". Voters responding: "

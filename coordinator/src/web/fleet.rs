@@ -150,7 +150,7 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
             }
             @if !fleet.outdated_secrets.is_empty() {
                 dt { "Outdated secrets" }
-                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "A restart rolls out their new versions." } }
+                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "Restart the fleet to roll out their new versions." } }
             }
             @if !fleet.active_rollout.is_empty() {
                 dt { "Rollout" }
@@ -170,7 +170,7 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
             dt { "Team" } dd { (fleet.team) }
         }
         @if let Some(frozen) = &fleet.frozen {
-            p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batch starts." }
+            p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batches will start." }
         }
         @if !fleet.requested.is_empty() { p.quiet { "Next: " (fleet.requested) } }
         @if !fleet.dropped.is_empty() { p.note { "Request dropped: " (words::render_message(&fleet.dropped)) } }

@@ -61,7 +61,7 @@ pub(super) async fn load_page(
         last_lines(api, visitor, &fleet.name, name),
     );
     let log = match reading.await {
-        Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No lines yet." } },
+        Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No log lines yet." } },
         Ok(Ok(lines)) => diagnosis::log_line_block(&lines),
         Ok(Err(status)) => html! { p.empty { (words::render_message(status.message())) } },
         Err(_) => html! { p.empty { "Its daemon is not responding." } },

@@ -59,7 +59,7 @@ pub(super) async fn serve_log(
 ) -> Response {
     let lines = query.lines.is_some();
     let Some(after) = read_positions(&query.after) else {
-        let wrong = Status::new(Code::InvalidArgument, "`after` is not a log position");
+        let wrong = Status::new(Code::InvalidArgument, "`after` is not a valid log position");
         return error_page(&api, &visitor, &wrong);
     };
     let stream = match open_log_stream(&api, &visitor, id, lines, after).await {
@@ -224,7 +224,7 @@ pub(super) fn log_section(id: &str, lines: &LogExcerpt) -> Markup {
         }
         div id="lines" tabindex="0" role="region" aria-label="Log" data-log={ (log_path(id)) "?lines" } {
             @match lines {
-                Ok((lines, _)) if lines.is_empty() => { p.empty { "No lines yet." } }
+                Ok((lines, _)) if lines.is_empty() => { p.empty { "No log lines yet." } }
                 Ok((lines, more)) => {
                     @for line in lines { (render_log_line(line)) }
                     @if *more { p.empty { "The log continues: view it as text." } }

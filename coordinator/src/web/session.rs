@@ -219,7 +219,7 @@ pub(super) async fn sign_in(
     if is_foreign(&uri, &headers) {
         return (
             StatusCode::FORBIDDEN,
-            "this form was sent from another site\n",
+            "request rejected: the form was submitted from another site\n",
         )
             .into_response();
     }
@@ -255,7 +255,11 @@ pub(super) async fn sign_out(
     headers: HeaderMap,
 ) -> Response {
     if is_foreign(&uri, &headers) {
-        return (StatusCode::FORBIDDEN, "another site sent this form\n").into_response();
+        return (
+            StatusCode::FORBIDDEN,
+            "request rejected: the form was submitted from another site\n",
+        )
+            .into_response();
     }
     if let Some(session) = session_from_headers(&api, &headers) {
         provider::revoke_session_token(&api, &session).await;

@@ -34,7 +34,7 @@ pub(super) async fn load_page(
 fn usage_report(response: &v1::ListUsageResponse) -> Markup {
     html! {
         h1 { "Usage" }
-        p.quiet { "By month in UTC. Storage and gallery versions are each month's peak. "
+        p.quiet { "Usage by month (UTC). Storage and gallery versions show each month's peak. "
             code { "oast team usage --csv" } " exports them." }
         table.rows {
             thead { tr {

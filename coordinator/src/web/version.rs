@@ -252,7 +252,7 @@ pub(super) async fn serve_document(
             fetch_document(api, visitor, format!("{name}:{number}"), document).await
         }
         None => {
-            let message = format!("a version has no document `{file}`");
+            let message = format!("this version has no document `{file}`");
             Err(Status::new(Code::NotFound, message))
         }
     };

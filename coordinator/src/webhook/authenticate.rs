@@ -65,7 +65,7 @@ impl WebhookState {
         let slow = |_| {
             webhook_reply(
                 StatusCode::REQUEST_TIMEOUT,
-                "the delivery arrived too slowly",
+                "timed out receiving the delivery",
             )
         };
         let large = || {
@@ -178,7 +178,7 @@ fn check_github_headers(headers: &HeaderMap) -> Result<(), WebhookReply> {
     let text = |name: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.ok_or_else(|| {
-            let why = format!("the header {name} is missing");
+            let why = format!("the {name} header is missing");
             webhook_reply(StatusCode::BAD_REQUEST, why)
         })
     };
@@ -191,7 +191,7 @@ fn check_github_headers(headers: &HeaderMap) -> Result<(), WebhookReply> {
     match text("x-hub-signature-256") {
         Ok(_) => Ok(()),
         Err(_) => Err(unauthenticated_reply(
-            "the header x-hub-signature-256 is missing: set the webhook's secret on the Git host",
+            "the x-hub-signature-256 header is missing: set the webhook's secret on the Git host",
         )),
     }
 }

@@ -83,7 +83,7 @@ pub enum BackendErrorKind {
 
 /// A failed call to a backend.
 #[derive(Debug, thiserror::Error)]
-#[error("{action} {place}")]
+#[error("cannot {action} {place}")]
 pub struct BackendError {
     pub kind: BackendErrorKind,
     /// A verb, such as "read".

@@ -86,7 +86,7 @@ pub struct ReadLogs {
 /// An error from reading or writing a log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogSegmentError {
-    #[error("{part:?} cannot name a log; use only letters, digits, '.', '_' and '-'")]
+    #[error("{part:?} is not a valid log name; use only letters, digits, '.', '_' and '-'")]
     Name { part: String },
     #[error("the log {path} already exists; an attempt can write its log only once")]
     Exists { path: Utf8PathBuf },
@@ -269,7 +269,8 @@ impl LogWriter {
             self.dropped += 1;
             if self.dropped == 1 {
                 let note = format!(
-                    "the log is full at {MAX_SEGMENT_BYTES} bytes; later output was dropped"
+                    "the log has reached its limit of {MAX_SEGMENT_BYTES} bytes; later output was \
+                     dropped"
                 );
                 self.record(time_ms, step, LogStream::Engine, note.as_bytes())?;
             }

@@ -76,7 +76,7 @@ pub enum StoreError {
         #[source]
         err: io::Error,
     },
-    #[error("{action} {path}")]
+    #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
         path: Utf8PathBuf,
@@ -106,7 +106,7 @@ pub enum StoreError {
         #[source]
         err: RemoteStoreError,
     },
-    #[error("{digest} has {len} bytes, more than the {limit} that may be read at once")]
+    #[error("{digest} has {len} bytes, which exceeds the limit of {limit} for a single read")]
     TooLarge {
         digest: Digest,
         len: u64,

@@ -96,9 +96,9 @@ pub enum TreeError {
     Special { path: Utf8PathBuf },
     #[error("tree {tree} cannot be read by this version: {reason}")]
     Record { tree: Digest, reason: String },
-    #[error("tree {tree} has no file {path}")]
+    #[error("tree {tree} does not contain the file {path}")]
     NoFile { tree: String, path: String },
-    #[error("{action} {path}")]
+    #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
         path: Utf8PathBuf,

@@ -30,7 +30,7 @@ pub enum SigningKeyError {
     )]
     NoPem(&'static str),
     /// The PEM block holds a different type of key.
-    #[error("it is not an ed25519 key, the only supported type")]
+    #[error("it is not an ed25519 key; only ed25519 keys are supported")]
     Other,
     /// The system's random number generator failed.
     #[error("the system's random number generator is unavailable")]

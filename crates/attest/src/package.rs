@@ -159,7 +159,7 @@ fn check_colons(ecosystem: Option<Ecosystem>, name: &str) -> Result<(), &'static
     let is_site = ["crates.io", "pypi.org", "node.js"].contains(&group.to_lowercase().as_str());
     if ecosystem.is_none() && (is_site || !group.contains(['.', '*'])) {
         return Err(
-            "the type is unknown: use deb, apk, rpm, npm, pypi, maven, golang, composer or cargo; \
+            "unknown package type: use deb, apk, rpm, npm, pypi, maven, golang, composer or cargo; \
              for a Maven group without a dot, use maven:GROUP:ARTIFACT",
         );
     }

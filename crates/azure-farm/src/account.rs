@@ -46,7 +46,7 @@ impl AccountSettings {
         let settings = Option::<AccountSettings>::deserialize(table);
         let settings = settings.map_err(SettingsError::Store)?.unwrap_or_default();
         if settings.credential.is_some() && settings.sas_file.is_some() {
-            let both = "set either `credential` or `sas_file`";
+            let both = "set either `credential` or `sas_file`, not both";
             return Err(SettingsError::Store(serde_json::Error::custom(both)));
         }
         Ok(settings)

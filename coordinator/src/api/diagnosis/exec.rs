@@ -181,7 +181,8 @@ fn command_line(request: &v1::ExecRequest) -> Result<String, Status> {
         .join(" ");
     if line.len() > COMMAND_BYTES {
         let message = format!(
-            "the command is longer than {COMMAND_BYTES} bytes; pass a script on standard input"
+            "the command is longer than {COMMAND_BYTES} bytes; pass a script on standard input \
+             instead"
         );
         return Err(status::invalid_field("command", message));
     }

@@ -101,7 +101,7 @@ fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
     if request.until_us > 0 && request.follow {
         return Err(status::invalid_field(
             "until_us",
-            "an end time cannot be combined with following the log",
+            "an end time cannot be specified when following the log",
         ));
     }
     if request.until_us > 0 && request.until_us < request.since_us {
@@ -112,8 +112,8 @@ fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
     }
     if !request.release.is_empty() && request.release.parse::<ReleaseRef>().is_err() {
         let message = format!(
-            "`{}` is not a release; use a form such as web:3, or web:3+2 for a specific settings \
-             revision",
+            "`{}` is not a valid release; use a value such as web:3, or web:3+2 for a specific \
+             settings revision",
             request.release
         );
         return Err(status::invalid_field("release", message));

@@ -254,7 +254,7 @@ fn compare_settings(
     let new = view.revision(new_fleet, to.revision);
     for (revision, record) in [(from.revision, old), (to.revision, new)] {
         if !revision.is_none() && *record == RevisionRecord::default() {
-            return Err("the fleet does not have that revision, or no longer keeps it");
+            return Err("that revision does not exist in the fleet, or is no longer kept");
         }
     }
     // Each fleet numbers the versions of its own secrets.

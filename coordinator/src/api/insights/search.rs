@@ -30,7 +30,7 @@ impl ApiService {
         caller.may_somewhere(AccessVerb::View)?;
         let query = query.trim();
         if query.is_empty() || query.len() > QUERY_MAX {
-            let message = format!("enter 1 to {QUERY_MAX} bytes to search for");
+            let message = format!("the search query must be 1 to {QUERY_MAX} bytes long");
             return Err(status::invalid_field("query", message));
         }
         // Listing the pipelines also brings this member up to date.

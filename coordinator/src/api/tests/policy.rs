@@ -145,7 +145,7 @@ async fn a_page_offers_a_promotion_only_if_it_would_start_and_deleting_its_sourc
     let deleted = member.resources(ADMIN).delete_resource(delete).await;
     let warnings = deleted.unwrap().into_inner().warnings.concat();
     assert!(
-        warnings.starts_with("fleet `live` accepts no"),
+        warnings.starts_with("fleet `live` cannot accept"),
         "{warnings}"
     );
 }

@@ -263,7 +263,7 @@ async fn pipe_body_to_git(
         };
         total += piece.len() as u64;
         if total > PUSH_MAX {
-            return Err(format!("the request has more than {PUSH_MAX} bytes"));
+            return Err(format!("the request is larger than {PUSH_MAX} bytes"));
         }
         require_room(piece.len() as u64)?;
         stdin

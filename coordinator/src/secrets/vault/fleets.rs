@@ -96,9 +96,7 @@ impl VaultSync {
     /// The key of the team's fleet that an entry names.
     fn fleet_of(&self, view: &Ledger, entry: &VaultEntry) -> Result<FleetName, String> {
         if !view.has(Feature::Releases) {
-            return Err(
-                "a fleet's secret needs cluster version 4: upgrade every member".to_owned(),
-            );
+            return Err("fleet secrets require cluster version 4: upgrade every member".to_owned());
         }
         let (team, fleet_tag) = (&self.vault.team, entry.tag(FLEET_TAG).unwrap_or_default());
         let (prefix, bare) = scoped::split_team(fleet_tag);

@@ -76,7 +76,7 @@ fn migration_section(status: &v1::StoreMigrationStatus) -> Markup {
                 }
             }
             @if status.damaged_objects > 0 {
-                dt { "Damaged objects" } dd.bad { (status.damaged_objects) ", which were left out" }
+                dt { "Damaged objects" } dd.bad { (status.damaged_objects) ", which were skipped" }
             }
             @for obstacle in &status.waiting { dt { "Waiting for" } dd { (words::render_message(obstacle)) } }
         }

@@ -40,7 +40,7 @@ pub(super) fn stacked_bars(runs: &[v1::TimedRun]) -> Markup {
             }
             figcaption {
                 ul { @for stage in STAGES { li class={ "stage-" (stage) } { (stage) } } }
-                p { "Oldest run first; ✖ marks a failed build. Rollouts and waits for approval are left out." }
+                p { "Oldest run first; ✖ marks a failed build. Rollouts and time spent waiting for approval are excluded." }
             }
         }
     }

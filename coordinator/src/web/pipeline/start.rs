@@ -108,7 +108,7 @@ fn parse_form(body: &str) -> Result<(String, v1::SubmitRunRequest), Status> {
             ("no_cache", _) => request.no_cache = true,
             ("seq", _) => {}
             _ => {
-                let message = format!("this form has no field `{name}`");
+                let message = format!("the form is missing the field `{name}`");
                 return Err(Status::new(Code::InvalidArgument, message));
             }
         }

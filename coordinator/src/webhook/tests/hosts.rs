@@ -311,7 +311,10 @@ async fn every_host_runs_its_pull_requests_and_tags_and_a_refused_listing_stops_
         assert_eq!(newest().await.commit, commit);
         let record = farm.view().await.repositories().get("web").cloned();
         let problem = record.unwrap().poll_error.unwrap();
-        assert!(problem.starts_with("list the pull requests"), "{problem}");
+        assert!(
+            problem.starts_with("cannot list the pull requests"),
+            "{problem}"
+        );
 
         farm.host.allow(HostPermission::PullRequests);
         farm.host.set_pull_requests(Vec::new());

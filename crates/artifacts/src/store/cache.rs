@@ -162,7 +162,7 @@ impl ArtifactStore {
 /// None if the farm does not respond.
 pub(super) fn ask_status(upstream: &dyn RemoteStore, blob: Digest) -> Option<RemoteBlobStatus> {
     let status = upstream.look(blob).inspect_err(|err| {
-        tracing::warn!(%blob, error = %err, "Cannot check whether the farm has a blob; continuing without it.");
+        tracing::warn!(%blob, error = %err, "Failed to check whether the farm has a blob; continuing without it.");
     });
     status.ok()
 }

@@ -175,7 +175,7 @@ impl ArtifactStore {
             && matches!(object, StoreObject::Chunk(_))
             && let Err(err) = placement.renew_epoch()
         {
-            tracing::warn!(%object, error = %err.err, "Cannot tell the other members that a chunk is missing.");
+            tracing::warn!(%object, error = %err.err, "Failed to notify the other members that a chunk is missing.");
         }
         match self.fetch(&[object])?.into_iter().next() {
             Some((_, fetched)) => Ok(fetched.into()),

@@ -49,7 +49,7 @@ impl ArtifactStore {
             let others = ChunkBatch::new(&store);
             if let Some(missing) = others.first_missing(&earlier)? {
                 return Err(damaged(format!(
-                    "its chunk {missing} was not received first"
+                    "its chunk {missing} has not been received yet"
                 )));
             }
             others.finish()?;

@@ -71,7 +71,7 @@ pub(super) fn npm_lock(text: &str) -> Parsed<Vec<FoundPackage>> {
     }
     let lock: Lock = serde_json::from_str(text).map_err(|err| err.to_string())?;
     let packages = lock.packages;
-    let packages = packages.ok_or("it has lockfileVersion 1; convert it with npm 7 or later")?;
+    let packages = packages.ok_or("it uses lockfileVersion 1; convert it with npm 7 or later")?;
     let production = packages.iter().filter(|(_, package)| package.dev != true);
     let found_packages = production.filter_map(|(path, package)| {
         package.found(Ecosystem::Npm, Some(path.rsplit_once(NODE_MODULES)?.1))

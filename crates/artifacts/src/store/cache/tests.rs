@@ -258,7 +258,7 @@ fn the_farm_refuses_what_is_damaged_or_comes_too_early() {
         .receive(&[file(StoreObject::Manifest(blob))])
         .unwrap_err();
     assert!(
-        early.to_string().contains("was not received first"),
+        early.to_string().contains("has not been received yet"),
         "{early}"
     );
     let foreign = (
