@@ -26,7 +26,7 @@ pub enum ClientError {
     #[error("no farm is configured: use a context, --addr or OAST_ADDR")]
     NoAddress,
     /// An address is invalid.
-    #[error("`{0}` is not a member address: use host:port or https://host:port")]
+    #[error("`{0}` is not a valid member address: use host:port or https://host:port")]
     Address(String),
     /// The token would be sent unencrypted.
     #[error("refusing to send a token to {0} without encryption; use https://")]

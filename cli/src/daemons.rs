@@ -67,7 +67,7 @@ pub fn run_coordinator(config: Option<&Path>) -> anyhow::Result<()> {
     telemetry::init(&config.log)?;
     // The allocator requests huge pages, and one live object then keeps 2 MiB resident.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        info!(%error, "Transparent huge pages stay enabled; expect higher memory use.");
+        info!(%error, "Transparent huge pages could not be disabled; expect higher memory use.");
     }
     let clock = SystemClock::shared();
     let vaults = config.key_vaults.iter().map(|vault| {

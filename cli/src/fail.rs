@@ -176,8 +176,8 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
              `oast operator store status`, and see docs/runbooks/shared-store.md"
         }
         (Code::Unavailable, Some("PROVIDER")) => {
-            "the farm is running, but its members cannot reach the provider: try again, or use an \
-             access token"
+            "the farm is running, but its members cannot reach the identity provider: try again, \
+             or use an access token"
         }
         (Code::Unauthenticated, Some("NOT_ADMITTED")) => {
             "ask a farm administrator to check `[sign_in]` and `[[workloads]]` in the members' \
@@ -242,7 +242,8 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "the resource was modified concurrently; run the command again to see the new state"
         }
         (Code::Unknown, Some("OUTCOME_UNKNOWN")) => {
-            "the farm lost its leader during the request: check whether it took effect before you retry"
+            "the farm lost its leader during the request: check whether the request took effect \
+             before you retry"
         }
         (Code::ResourceExhausted, Some("OVERLOADED")) => "try again in a moment",
         (Code::ResourceExhausted, Some("NO_SPACE")) => "free up space in the artifact store",

@@ -295,7 +295,7 @@ async fn run_until_exit(
                     }
                     if let Some(pause) = supervisor.ended(&name, clock.monotonic()) {
                         ui.print_line(format!(
-                            "{name} {how} and restarts in {} s. See {}",
+                            "{name} {how} and will restart in {} s. See {}",
                             pause.as_secs(),
                             log.display()
                         ));

@@ -67,7 +67,7 @@ impl LocalFiles {
         }
         // Links stay unresolved, because the file's own extension selects HCL or JSON.
         let full = std::path::absolute(path).with_context(|| format!("--var-file {path}"))?;
-        ensure!(full.exists(), "--var-file {path}: there is no such file");
+        ensure!(full.exists(), "--var-file {path}: the file does not exist");
         let name = full.to_str().and_then(normalize_path);
         let name = name.with_context(|| format!("--var-file {path}: the path is not valid"))?;
         self.outside.insert(name.clone(), full);

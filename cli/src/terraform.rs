@@ -53,7 +53,7 @@ pub enum TerraformError {
         err: std::io::Error,
     },
     /// Another process holds the state lock.
-    #[error("the state stayed locked by {holder} for {waited:?}; nothing was changed")]
+    #[error("the state remained locked by {holder} for {waited:?}; nothing was changed")]
     Locked {
         /// The lock's holder and start time.
         holder: String,

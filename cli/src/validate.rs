@@ -155,7 +155,7 @@ fn validate_file(path: &Path) -> ValidationReport {
                     ..TextSpan::default()
                 },
                 path: String::new(),
-                message: format!("the file {file} cannot be read: {error}"),
+                message: format!("cannot read {file}: {error}"),
                 hint,
             };
             ValidationReport {
@@ -304,7 +304,10 @@ fn render_reports(reports: &[ValidationReport], theme: GraphicalTheme) -> anyhow
     } else {
         let all = all_problems(reports).count();
         let more = if all > DRAWN_MAX {
-            format!(" ({} not shown: -o compact)", all - DRAWN_MAX)
+            format!(
+                " ({} not shown; use -o compact to see all)",
+                all - DRAWN_MAX
+            )
         } else {
             String::new()
         };

@@ -49,7 +49,7 @@ async fn story(farm: &Farm, account: &TestAccount) -> Result<()> {
     let config = farm.folder().join("config/member-1.toml");
     let doctor = cli.run(&["doctor", "--config", &config.display().to_string()])?;
     let doctor = doctor.said();
-    ensure!(doctor.contains("can be read and written"), "{doctor}");
+    ensure!(doctor.contains("is readable and writable"), "{doctor}");
     let copy = set_up(farm, 3).await?;
 
     // The worker appends through one member, and the lines reach followers on all of them.

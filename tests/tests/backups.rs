@@ -54,7 +54,7 @@ async fn a_farm_with_a_folder_is_backed_up_under_load_and_restored_on_new_hosts(
         fs::remove_file(entry?.path())?;
     }
     let lost = backup(&farm.cli(), "create", &place.path().join("late"), &[])?;
-    lost.failed(1, &["the farm lacks", "version web:1"])?;
+    lost.failed(1, &["the farm is missing", "version web:1"])?;
     farm.finish().await?;
 
     refuse_another_key(&new, &dir)?;

@@ -254,7 +254,7 @@ async fn a_bake_that_cannot_go_on_names_its_step_and_leaves_nothing() -> Result<
     let look =
         "echo \"$((40 + 2)) $COOK $(cat /oven)\"; grep -c oven /run/oast-step; rm /oven; exit 5\n";
     let done = cli.clone().typed(look).run(&["bake", "shell", &run])?;
-    let wanted = ["before step 3", "42 ada warm", "exit code 5"];
+    let wanted = ["before step 3", "42 ada warm", "exited with code 5"];
     farm.explain(done.failed(1, &wanted))?;
     let again = cli
         .clone()

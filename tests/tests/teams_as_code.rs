@@ -172,7 +172,10 @@ fn leaver(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         team.replace("user: dev", "user: new"),
     )?;
     let planned = run(root, "apply -f team.yaml --dry-run --revoke-tokens")?;
-    has(&planned, &["Applying this change revokes these tokens."])?;
+    has(
+        &planned,
+        &["Applying this change will revoke these tokens."],
+    )?;
     ensure!(!planned.contains("To revoke them"), "{planned}");
     run(&other, "whoami")?;
     run(root, "apply -f team.yaml --yes --revoke-tokens")?;
@@ -254,7 +257,7 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         &by_default,
         "apply -f farm --prune --yes",
         64,
-        &["needs exactly one scope"],
+        &["requires exactly one scope"],
     )?;
     fails(
         lead,

@@ -88,7 +88,7 @@ fn prune_scope(args: &Args) -> Result<Option<PruneScope>, CliError> {
         (false, ..) => Ok(None),
         (true, Some(team), false) => Ok(Some(PruneScope::Team(team))),
         (true, None, true) => Ok(Some(PruneScope::AllTeams)),
-        (true, ..) => Err(CliError::usage("--prune needs exactly one scope")
+        (true, ..) => Err(CliError::usage("--prune requires exactly one scope")
             .hint("add either --team TEAM or --all-teams; --dry-run shows what would be deleted")),
     }
 }
@@ -121,7 +121,7 @@ async fn confirm_and_apply(
         for departing in &answer.departing {
             members::show_tokens(&answer.name, &departing.user, &departing.tokens);
             if args.revoke_tokens {
-                print_note("Applying this change revokes these tokens.");
+                print_note("Applying this change will revoke these tokens.");
             } else {
                 members::show_way_to_revoke(&answer.name, &departing.user);
             }
@@ -146,10 +146,7 @@ async fn confirm_and_apply(
         let refusals =
             match trial::predict_refusals(&client, &changed, &undeclared, args.hold).await {
                 Ok(refusals) => refusals,
-                Err(status) => vec![format!(
-                    "the changes cannot be previewed: {}",
-                    status.message()
-                )],
+                Err(status) => vec![format!("cannot preview the changes: {}", status.message())],
             };
         // Without --prune, scripts rely on the exit code of released versions.
         would_fail = args.dry_run && args.prune && !refusals.is_empty();
@@ -253,7 +250,7 @@ async fn check_former_names(
                      same team"
                 );
                 let hint =
-                    format!("remove one declaration, and in the other set `team: {current}`");
+                    format!("remove one declaration, and set `team: {current}` in the other");
                 return Err(CliError::failed(strip_control_sequences(&message))
                     .hint(strip_control_sequences(&hint))
                     .into());

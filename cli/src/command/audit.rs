@@ -236,7 +236,7 @@ fn tampering_error(why: &str) -> anyhow::Error {
         ProcessExit::Failed,
         format!("the audit log was tampered with: {why}"),
     )
-    .hint("after a restore, records that are newer than the snapshot are missing")
+    .hint("if the farm was restored, records newer than the snapshot are expected to be missing")
     .into()
 }
 
@@ -294,7 +294,7 @@ fn list_audit_records(args: &Args) -> anyhow::Result<ProcessExit> {
         args.output.list(
             &changes,
             |change| &change.object,
-            "The audit log is empty. It records changes from cluster version 3 onward.",
+            "The audit log is empty. Changes are recorded only at cluster version 3 or later.",
             |changes| {
                 let rows = changes.iter().map(|change| {
                     let team = match change.team.as_str() {

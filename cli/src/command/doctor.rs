@@ -104,7 +104,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     // Machine-readable output is a single value, even with `-o name`.
     if args.output.is_text() {
         let good = match (&args.azure, &args.config) {
-            (None, None) => "This machine can run a farm: oast quickstart",
+            (None, None) => "This machine can run a farm. To start one: oast quickstart",
             (Some(_), _) => "A worker with this configuration can use Azure.",
             (None, Some(_)) => "This host meets the requirements of its configuration.",
         };
@@ -404,7 +404,7 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
         (*owner != repository.team).then(|| {
             let (name, url) = (&repository.name, &repository.url);
             let repository_resource = format!(
-                "{name} of team {} uses {url}, which belongs to team {owner}",
+                "{name} in team {} uses {url}, which belongs to team {owner}",
                 repository.team
             );
             let fix = format!(

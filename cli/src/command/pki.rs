@@ -142,12 +142,13 @@ fn create_ca(
     MembersArgs::initialize(dir, name, store)?;
     print_certificate(root.certificate(), output)?;
     print_note(format!(
-        "{} holds the farm's key: anyone who has it can assume any identity in the farm. Keep it offline; {} is public.",
+        "{} contains the farm's CA key: anyone who has it can assume any identity in the farm. \
+         Keep it offline; {} is public.",
         authority.display(),
         ca.display()
     ));
     print_note(format!(
-        "Next, for each member: oast operator pki issue member NAME --host HOST --dir {}",
+        "Next, for each member, run: oast operator pki issue member NAME --host HOST --dir {}",
         dir.display()
     ));
     Ok(ProcessExit::Ok)
@@ -185,7 +186,7 @@ fn issue_certificate(
     if replace && members.is_renewal(name, host) {
         members.set_host(dir, name, host)?;
         print_note(format!(
-            "Copy the certificates; the member loads them without a restart: {}",
+            "Copy the certificates to the member (no restart is needed): {}",
             copy_command(out, host, at)
         ));
         return Ok(ProcessExit::Ok);
@@ -197,7 +198,7 @@ fn issue_certificate(
             copy_command(out, host, at)
         ),
         true => format!(
-            "When all members have their certificates, copy this directory: scp -r {} \
+            "After issuing certificates for all members, copy this directory: scp -r {} \
              root@{host}:{}",
             out.display(),
             at.display()

@@ -163,7 +163,7 @@ async fn connect_repository(
         return Ok(ProcessExit::Ok);
     }
     print_note(
-        "The repository and its token are stored. Fix the problems, then run this command again.",
+        "The repository and its token were saved. Fix the problems, then run this command again.",
     );
     Ok(ProcessExit::Failed)
 }
@@ -236,7 +236,7 @@ fn check_is_usable(spec: &RepositorySpec, is_http: bool) -> Result<(), CliError>
         )
     } else if spec.git_host().is_none() {
         (
-            "the Git host cannot be determined from the URL",
+            "cannot determine the Git host from the URL",
             "pass the clone URL that the host shows, and set --kind to github, azure-devops, \
              gitlab, bitbucket or gitea",
         )
@@ -274,8 +274,8 @@ fn delivery_conditions(
     let is_its_address = |url: &str| webhook.starts_with(&format!("{url}/"));
     if webhook.starts_with("https://") && private_ca_url.is_some_and(is_its_address) {
         conditions.push(
-            "The Git host delivers webhooks only if it trusts the farm's CA. Otherwise pass an \
-             address with a public certificate as --farm-url URL.",
+            "The Git host delivers webhooks only if it trusts the farm's CA. If it does not, use \
+             --farm-url URL to specify an address with a publicly trusted certificate.",
         );
     }
     conditions

@@ -205,7 +205,9 @@ fn print_warnings(resource: &json::Resource) {
             &resource.name,
             strip_control_sequences(&resource.poll_error),
         );
-        print_note(format!("warning: last poll of repository {name}: {error}"));
+        print_note(format!(
+            "warning: the last poll of repository {name} failed: {error}"
+        ));
     }
     for warning in resource.warnings.iter().chain(&resource.delivery_problems) {
         let (name, warning) = (&resource.name, strip_control_sequences(warning));

@@ -409,7 +409,7 @@ fn read_valid_pipeline(path: &Path) -> anyhow::Result<Option<Pipeline>> {
         Ok(text) => text,
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
             return Err(
-                CliError::failed(format!("there is no pipeline file {file}"))
+                CliError::failed(format!("the pipeline file {file} does not exist"))
                     .hint("create one with `oast init`, or choose another with --file or --dir")
                     .into(),
             );

@@ -46,7 +46,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         if args.output.is_text() && results.hits.is_empty() && results.packages.is_empty() {
             print_note(
-                "Nothing was found. To find a commit, enter at least 7 characters of its hash; \
+                "No results found. To find a commit, enter at least 7 characters of its hash; \
                  only commits that have a run can be found.",
             );
             print_note("To find a package, enter its full name or a pattern such as 'libssl*'.");

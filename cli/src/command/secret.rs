@@ -339,7 +339,7 @@ pub(super) async fn team_of(
         Err(teams) => {
             let message = match teams.as_slice() {
                 [] => format!("a {object} must belong to a team, but the farm has no teams"),
-                teams => format!("choose the {object}'s team: {}", teams.join(", ")),
+                teams => format!("choose a team for the {object}: {}", teams.join(", ")),
             };
             Err(CliError::usage(message)
                 .hint("pass --team TEAM, or set OAST_TEAM")
@@ -369,7 +369,7 @@ pub(super) fn read_piped_secret(
     let mut value = Vec::new();
     input.take(VALUE_MAX + 1).read_to_end(&mut value)?;
     if value.len() as u64 > VALUE_MAX {
-        return Err(CliError::usage(format!("a secret can have at most {VALUE_MAX} bytes")).into());
+        return Err(CliError::usage(format!("a secret can be at most {VALUE_MAX} bytes")).into());
     }
     Ok(Secret::new(match keep_newline {
         true => value,
@@ -499,7 +499,7 @@ fn describe_vault(sync: &v1::KeyVaultSync) -> Vec<String> {
     let more = sync.skipped_count.saturating_sub(sync.skipped.len() as u64);
     if more > 0 {
         lines.push(format!(
-            "warning: {more} more are not mirrored; see the leader's log"
+            "warning: {more} more secrets are not mirrored; see the leader's log"
         ));
     }
     lines

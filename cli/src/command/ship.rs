@@ -260,8 +260,8 @@ impl ExportWatch<'_> {
                 }
                 Err(status) if status.code() == Code::PermissionDenied => {
                     info!(
-                        "The audit log is not exported: exporting it requires a farm-wide admin \
-                         token."
+                        "The audit log will not be exported because that requires a farm-wide \
+                         admin token."
                     );
                     self.audits = false;
                 }

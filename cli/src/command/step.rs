@@ -28,7 +28,7 @@ pub fn resolve_step_number(run: &v1::Run, step_name: &str) -> Result<usize, CliE
     let mut like = (0..steps.len()).filter(|place| has(&steps[*place]));
     let message = match (like.next(), like.next()) {
         (Some(place), None) => return Ok(place),
-        (Some(_), Some(_)) => format!("more than one step of run {} matches `{step_name}`", run.id),
+        (Some(_), Some(_)) => format!("more than one step in run {} matches `{step_name}`", run.id),
         (None, _) => format!("run {} has no step `{step_name}`", run.id),
     };
     let all = steps.iter().enumerate();

@@ -137,7 +137,8 @@ async fn create_join_token(
     output.one(&response.token, &json, || format!("{}\n", response.token))?;
     if output.is_text() {
         print_note(
-            "The token admits one worker and will not be shown again. Run this as root on the worker's host:",
+            "The token can be used by one worker and will not be shown again. Run this as root on \
+             the worker's host:",
         );
         print_note(format!("  {join}"));
     }

@@ -54,7 +54,9 @@ impl ProjectKind {
                 "the project or a dependency",
             ),
             ProjectKind::Gradle => return "has no suitable version of Gradle or Java".to_owned(),
-            ProjectKind::Dockerfile | ProjectKind::Php => return "lacks the tools".to_owned(),
+            ProjectKind::Dockerfile | ProjectKind::Php => {
+                return "lacks the required tools".to_owned();
+            }
         };
         format!("has {tool}, but {requirement} requires a different version")
     }
@@ -92,7 +94,7 @@ pub(super) fn detect_recipe(
         let option = format!("`--project {}`", format!("{kind:?}").to_lowercase());
         let Some(marker) = files.first(kind.markers()) else {
             if chosen.is_some() {
-                bail!("{option} needs {}", kind.markers().join(" or "));
+                bail!("{option} requires {}", kind.markers().join(" or "));
             }
             continue;
         };

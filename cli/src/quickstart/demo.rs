@@ -464,7 +464,7 @@ impl DemoContext {
                     return Ok((attempt.worker.clone(), attempt.token));
                 }
             } else if run.is_none() {
-                bail!("the run ended before its rollout was seen");
+                bail!("the run ended before its rollout could be observed");
             }
             clock.sleep(LOOK).await;
         }

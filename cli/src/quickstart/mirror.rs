@@ -17,7 +17,7 @@ impl RegistryMirror {
     /// Parses `[HOST=]URL`.
     pub fn parse(text: &str) -> Result<RegistryMirror, String> {
         let (host, url) = text.split_once('=').unwrap_or((DEFAULT_HOST, text));
-        let host = registry_host(host).ok_or("HOST must be a name with an optional port")?;
+        let host = registry_host(host).ok_or("HOST must be a host name with an optional port")?;
         let is_origin = |url: &Url| {
             matches!(url.scheme(), "http" | "https")
                 && url.username().is_empty()

@@ -106,7 +106,7 @@ impl DemoReport {
     fn lines(&self) -> Vec<ReportLine> {
         let mut lines = vec![
             fact_line(
-                "Start of 3 members, 2 workers and the local cloud",
+                "Startup of 3 members, 2 workers and the local cloud",
                 format_seconds(self.started),
             ),
             timing_line(

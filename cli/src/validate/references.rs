@@ -68,9 +68,11 @@ fn unknown_names(
                 file: file.to_owned(),
                 place: node.place,
                 path: format!("{path}[{index}]"),
-                message: format!("the pipeline for image `{image}` has no `{name}` in `app.{key}`"),
+                message: format!(
+                    "the pipeline for image `{image}` does not define `{name}` in `app.{key}`"
+                ),
                 hint: (!known_names.is_empty())
-                    .then(|| format!("it has {}", known_names.join(", "))),
+                    .then(|| format!("the pipeline defines {}", known_names.join(", "))),
             });
         }
     }
@@ -83,7 +85,7 @@ fn unknown_names(
             place: spec.get("listen").unwrap_or(spec).place,
             path: "spec.listen".to_owned(),
             message: format!(
-                "a fleet with `listen` needs the key `serve`, because image `{image}` has no container that exposes a port"
+                "a fleet with `listen` must also set `serve` because image `{image}` has no container that exposes a port"
             ),
             hint: Some("specify the instances' port, such as `serve: { port: 80 }`".to_owned()),
         });
@@ -95,7 +97,9 @@ fn unknown_names(
             file: file.to_owned(),
             place: spec.get("settings").unwrap_or(spec).place,
             path: "spec.settings".to_owned(),
-            message: format!("the pipeline for image `{image}` needs `{name}`, which is not set"),
+            message: format!(
+                "the pipeline for image `{image}` requires `{name}`, which is not set"
+            ),
             hint: Some("add it to `settings.env` or `settings.files`".to_owned()),
         });
     }

@@ -264,8 +264,10 @@ impl ApiService {
         match token.expires_at {
             Some(end) if token.is_expired(self.farm.clock().wall()) => {
                 let another = match token.person {
-                    Some(_) => "sign in again: `oast login`",
-                    None => "ask an administrator for a new one: `oast operator token create`",
+                    Some(_) => "sign in again with `oast login`",
+                    None => {
+                        "ask an administrator to create a new one with `oast operator token create`"
+                    }
                 };
                 let message = format!("this token expired at {end}: {another}");
                 Err(status::unauthenticated(message))

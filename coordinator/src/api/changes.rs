@@ -77,8 +77,10 @@ impl Changes for ApiService {
         }
         let slots = self.watches.clone();
         let slot = slots.try_acquire_owned().map_err(|_| {
-            let message =
-                format!("{WATCHES_MAX} watches are open on this member: close some and try again");
+            let message = format!(
+                "this member has reached its limit of {WATCHES_MAX} open watches: close some and \
+                 try again"
+            );
             status::with_reason(Code::ResourceExhausted, "OVERLOADED", message)
         })?;
         // Linearizable, so that a position from any member is known here.

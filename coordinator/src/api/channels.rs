@@ -133,7 +133,7 @@ impl ApiService {
             self.fleets_running(&view, std::slice::from_ref(&version), caller, false);
         if let Some(fleet) = running.iter().find(|fleet| !fleet.instances.is_empty()) {
             let message = format!(
-                "{version} cannot be deleted: fleet `{}` runs it",
+                "{version} cannot be deleted: fleet `{}` is running it",
                 fleet.fleet
             );
             return Err(status::with_reason(
@@ -156,7 +156,7 @@ impl ApiService {
             && let Some(fleet) = view.fleets().keys().find(refers)
         {
             let message = format!(
-                "{version} cannot be deleted: a scale set of fleet `{fleet}` needs its gallery \
+                "{version} cannot be deleted: a scale set in fleet `{fleet}` needs its gallery \
                  copy; roll out another version there, or pass --keep-copies"
             );
             return Err(status::with_reason(

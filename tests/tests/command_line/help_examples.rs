@@ -71,7 +71,7 @@ const EXPECTED_FAILURES: &[(&str, &str)] = &[
     ("run permit", "WRONG_STATE"),
     ("bake revoke", "NOT_FOUND"),
     ("resource release", "NOT_FOUND"),
-    ("repository connect", "token are stored"),
+    ("repository connect", "token were saved"),
     ("notify test", "no notification rules"),
     ("login", "NO_SIGN_IN"),
     ("logout", "FORBIDDEN"),

@@ -78,7 +78,9 @@ pub(super) fn read_resources(
         if !listing.skipped.is_empty() {
             let number = format_count(listing.skipped.len(), "file");
             let path_list = name_some(&listing.skipped);
-            print_note(format!("Skipped {number} without resources: {path_list}"));
+            print_note(format!(
+                "Skipped {number} containing no resources: {path_list}"
+            ));
         }
         check_unread(&listing.unread, is_pruning)?;
         if is_valid && all.len() == before {
@@ -130,7 +132,8 @@ fn check_unread(paths: &[PathBuf], is_pruning: bool) -> Result<(), CliError> {
     let hint = "resource files must end in .yaml, .yml or .json and must not be hidden; rename \
         these files, or move them out of the directory";
     if is_pruning {
-        let message = format!("--prune could delete resources, because it skipped {path_list}");
+        let message =
+            format!("--prune could delete resources declared in skipped files: {path_list}");
         return Err(CliError::failed(message).hint(hint));
     }
     print_note(format!("warning: skipped {path_list}: {hint}"));

@@ -43,7 +43,8 @@ pub(super) async fn plan_deletions(
         select_undeclared(&stored, scope, desired_resources, previews)?;
     for one in &moved {
         print_note(strip_control_sequences(&format!(
-            "warning: {} {} is not declared, but is never pruned because it came from another team. Declare it, or delete it: oast resource delete {} {}/{}",
+            "warning: {} {} is not declared, but will not be pruned because it was moved from \
+             another team. Declare it, or delete it with: oast resource delete {} {}/{}",
             one.kind,
             one.name,
             one.kind.to_lowercase(),
@@ -116,7 +117,8 @@ fn select_undeclared(
             same.find(|old| old.kind == kind && scoped::strip_team(&old.name) == name)
         {
             let message = format!(
-                "the files declare {kind} `{name}` for team `{team}`, but it belongs to team `{}`: pruning would delete it and create another",
+                "the files declare {kind} `{name}` for team `{team}`, but it belongs to team \
+                 `{}`: pruning would delete it and create a new one",
                 old.team
             );
             let hint = "correct its `team`, move it with `oast resource move`, or delete it with `oast resource delete`";

@@ -93,7 +93,7 @@ pub fn open_shell(
                 Some(Output::Exit(0)) => return Ok(ProcessExit::Ok),
                 Some(Output::Exit(code)) => {
                     drop(raw);
-                    print_note(format!("the shell ended with exit code {code}"));
+                    print_note(format!("the shell exited with code {code}"));
                     return Ok(ProcessExit::Failed);
                 }
                 None => {
@@ -107,7 +107,7 @@ pub fn open_shell(
 
 fn render_banner(opened: &v1::ShellOpened) -> String {
     let text = format!(
-        "{} before step {} ({}); type exit or Ctrl-D to leave; changes are discarded",
+        "{} before step {} ({}); type exit or press Ctrl-D to leave; changes are discarded",
         strip_control_sequences(&opened.worker),
         opened.step,
         strip_control_sequences(&opened.title)

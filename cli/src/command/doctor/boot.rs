@@ -10,7 +10,7 @@ use crate::client::FarmClient;
 
 const NAME: &str = "machine steps";
 const STAND_INS: &str =
-    "they use stand-ins, which do not support services or most systemd commands";
+    "these steps use stand-ins, which do not support services or most systemd commands";
 
 /// Checks a worker's configuration. `host` has the findings of the preflight.
 pub(super) fn of_worker(config: &WorkerConfig, host: &[PreflightFinding]) -> PreflightFinding {
@@ -25,7 +25,7 @@ pub(super) fn of_worker(config: &WorkerConfig, host: &[PreflightFinding]) -> Pre
             "run the worker as root, or as a service with `Delegate=yes`",
         )
     } else {
-        let detail = "they run in a booted system".to_owned();
+        let detail = "these steps run in a booted system".to_owned();
         return new_finding(NAME, PreflightOutcome::Passed, detail, None);
     };
     let detail = format!("{cause}, so {STAND_INS}; the farm prefers workers that can boot images");

@@ -143,10 +143,10 @@ fn check_backup_config(config: &BackupConfig, has_folder: bool) -> Vec<Preflight
     let mut findings = vec![match dir.parent().filter(|parent| !parent.exists()) {
         Some(parent) => failed(
             format!(
-                "{dir_display} cannot be created, because {} is missing",
+                "cannot create {dir_display} because {} does not exist",
                 parent.display()
             ),
-            "mount the volume for backups, or correct `backup.dir`",
+            "mount the backup volume, or correct `backup.dir`",
         ),
         None => check_directory(name, dir, 0),
     }];
@@ -231,7 +231,8 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
             None,
         );
     }
-    let detail = format!("no member of this version on another host writes to {path_display}");
+    let detail =
+        format!("no member running this version on another host has written to {path_display}");
     new_finding(
         name,
         PreflightOutcome::Failed,
@@ -273,7 +274,7 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
         ));
     }
     let detail = format!(
-        "user {user} lacks {IDS_NEEDED} IDs in {}",
+        "user {user} does not have {IDS_NEEDED} IDs in {}",
         lacking.join(" and ")
     );
     let fix =
@@ -296,7 +297,7 @@ fn check_readable(name: &str, path: &Path) -> PreflightFinding {
             None,
         ),
         Err(err) => {
-            let fix = "copy the directory that `oast operator pki issue member` wrote to this host";
+            let fix = "copy the directory created by `oast operator pki issue member` to this host";
             new_finding(
                 name,
                 PreflightOutcome::Failed,
@@ -313,7 +314,8 @@ fn check_certificate(dir: &Path) -> PreflightFinding {
     let bundle = match PemBundle::read(&path) {
         Ok(bundle) => bundle,
         Err(err) => {
-            let fix = "members: copy the directory that `oast operator pki issue member` wrote; workers: oast worker join";
+            let fix = "on a member, copy the directory created by `oast operator pki issue \
+                member`; on a worker, run `oast worker join`";
             return new_finding(name, PreflightOutcome::Failed, err.to_string(), Some(fix));
         }
     };
@@ -331,7 +333,7 @@ fn check_certificate(dir: &Path) -> PreflightFinding {
         Some(own) if now < own.not_before() => {
             let detail = format!("{} is not valid yet", path.display());
             let fix = format!(
-                "{}. If the clock is right, start a member, which renews the certificate; on a worker, delete the file and join again",
+                "{}. If the clock is correct, start the member to renew its certificate; on a worker, delete the file and join again",
                 connectivity::CLOCK_FIX
             );
             new_finding(name, PreflightOutcome::Failed, detail, Some(&fix))
@@ -370,6 +372,6 @@ mod tests {
         assert_eq!(failures(&new, false, true), "");
         assert_eq!(failures(&new, true, false), "");
         assert!(failures(&new, true, true).contains("`backup.state_only`"));
-        assert!(failures(&new.join("backup"), false, true).contains("absent is missing"));
+        assert!(failures(&new.join("backup"), false, true).contains("absent does not exist"));
     }
 }

@@ -90,7 +90,7 @@ pub(super) fn check_storage_account(config: &CoordinatorConfig) -> Option<Prefli
         let cluster = member.map_or_else(|| config.farm.clone(), |member| member.cluster);
         let checked = check_account(&*backend, &evidence, &cluster, "doctor");
         checked.map_err(|fault| fault.message)?;
-        Ok(format!("{} can be read and written", backend.location()))
+        Ok(format!("{} is readable and writable", backend.location()))
     };
     Some(match check() {
         Ok(found) => new_finding("store", PreflightOutcome::Passed, found, None),

@@ -81,7 +81,7 @@ pub async fn adopt_scale_set(args: &AdoptArgs, output: OutputArgs) -> anyhow::Re
     let [(name, fleet, set)] = &chosen[..] else {
         let names: Vec<String> = all.map(|(name, ..)| name).collect();
         return Err(
-            CliError::usage(format!("--set must name one scale set in {file}"))
+            CliError::usage(format!("--set must specify one scale set in {file}"))
                 .hint(format!("the file declares {}", names.join(", ")))
                 .into(),
         );

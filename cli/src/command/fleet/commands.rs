@@ -267,7 +267,7 @@ fn format_command_overview(response: &json::ListCommandsResponse) -> String {
     let mut text = String::new();
     for job in &response.jobs {
         let next = match (job.waiting.as_str(), job.next_at_ms) {
-            ("", 0) => "never runs".to_owned(),
+            ("", 0) => "has no upcoming runs".to_owned(),
             ("", at) => format!("runs next at {}", Timestamp::from_millis(at)),
             (waiting, _) => format!("is due, but {waiting}"),
         };

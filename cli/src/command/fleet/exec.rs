@@ -129,7 +129,7 @@ pub async fn exec_on_instance(
             Some(Output::Exit(code)) => {
                 if code == 137 && !has_tty {
                     print_note(
-                        "Exit code 137 means SIGKILL. The instance may have run out of memory.",
+                        "Exit code 137 indicates SIGKILL. The instance may have run out of memory.",
                     );
                 }
                 return Ok(ProcessExit::Remote(u8::try_from(code).unwrap_or(u8::MAX)));

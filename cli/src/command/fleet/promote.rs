@@ -42,7 +42,7 @@ pub async fn promote_fleet(
     if to.good == version && is_idle {
         let (name, text) = (
             to.name.clone(),
-            format!("Fleet {} already runs {version}.\n", to.name),
+            format!("Fleet {} is already running {version}.\n", to.name),
         );
         output.one(&name, &json::Fleet::from(to), || text)?;
         return Ok(ProcessExit::Ok);

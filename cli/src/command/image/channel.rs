@@ -141,7 +141,7 @@ pub async fn promote_version(args: &PromoteImageArgs) -> anyhow::Result<ProcessE
 /// Points a channel to its previous version.
 pub async fn revert_channel(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
     let Some((image, channel)) = args.channel.split_once('@') else {
-        let message = format!("`{}` is not a channel", args.channel);
+        let message = format!("`{}` is not a valid channel reference", args.channel);
         return Err(CliError::usage(message)
             .hint("use IMAGE@CHANNEL, such as web@stable")
             .into());
@@ -231,7 +231,10 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
             })
             .await;
         match begin_result {
-            Ok(_) => print_note(format!("{} rolls back to {}", fleet.fleet, fleet.back_to)),
+            Ok(_) => print_note(format!(
+                "{} is rolling back to {}",
+                fleet.fleet, fleet.back_to
+            )),
             Err(status) => print_note(format!(
                 "The rollback of {} was not accepted: {}",
                 fleet.fleet,
@@ -343,7 +346,7 @@ pub async fn delete_version_or_channel(args: &DeleteImageArgs) -> anyhow::Result
         "none" => {}
         "deleting" => {
             if await_removal(&client, image, Some(&id)).await? {
-                print_note("Its gallery copies are deleted.");
+                print_note("Its gallery copies were deleted.");
             }
         }
         _ if args.keep_copies => {

@@ -93,7 +93,7 @@ impl ChecksumArgs {
             }
             None => {
                 let message = format!(
-                    "the farm signs only the files that it sends, but {} is generated on this \
+                    "the farm signs only the files that it serves, but {} is generated on this \
                      machine",
                     format.word()
                 );
@@ -173,7 +173,11 @@ fn read_key(path: &Path) -> anyhow::Result<SigningKey> {
     let text =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     SigningKey::read(Secret::new(text).expose()).map_err(|why| {
-        CliError::usage(format!("{} is not a private key: {why}", path.display())).into()
+        CliError::usage(format!(
+            "{} is not a valid private key: {why}",
+            path.display()
+        ))
+        .into()
     })
 }
 

@@ -72,7 +72,7 @@ fn format_expiry(expiry: &v1::Expiry, preview: Option<u32>) -> String {
             ),
             (None, keep) => writeln!(
                 text,
-                "{image} has `publish.keep: {keep}`, from {}.",
+                "{image} has `publish.keep: {keep}`, set by {}.",
                 strip_control_sequences(&expiry.set_by)
             ),
         };
@@ -180,7 +180,7 @@ mod tests {
             }],
         };
         let text = format_expiry(&expiry, None);
-        assert!(text.starts_with("web has `publish.keep: 1`, from an upload."));
+        assert!(text.starts_with("web has `publish.keep: 1`, set by an upload."));
         for words in [
             ["web:3", "kept", "it is the newest"],
             ["web:2", "ago", "expires"],

@@ -74,7 +74,8 @@ fn format_mistake(path: &Path) -> Option<String> {
         OutputFormat::from_str(name, true).is_ok() || ExportFormat::from_str(name, true).is_ok();
     is_format.then(|| {
         format!(
-            "`{name}` is a format, but here -o names the file to write: use --format for the disk's format, or --file ./{name} for a file of that name"
+            "`{name}` is a format, but in this command -o specifies the output file: use --format \
+             to set the disk format, or --file ./{name} to write a file with that name"
         )
     })
 }
@@ -210,9 +211,7 @@ async fn download_and_convert(
             let disk = DiskReader::open(raw)?;
             let root = disk.root.as_ref();
             let root = root.map_err(|why| {
-                CliError::failed(format!(
-                    "the image's root file system cannot be read: {why}"
-                ))
+                CliError::failed(format!("cannot read the image's root file system: {why}"))
             })?;
             write_tar(root, io::BufWriter::new(&draft.file)).map_err(|err| match err {
                 TarExportError::Write(err) => failed(err),
@@ -407,7 +406,7 @@ impl Drop for PartialFile {
 fn write_failure(file: &Path, err: io::Error) -> anyhow::Error {
     if err.kind() == io::ErrorKind::StorageFull || err.kind() == io::ErrorKind::QuotaExceeded {
         let message = format!(
-            "no space is left to write {}; the partial file was discarded",
+            "not enough space to write {}; the partial file was discarded",
             file.display()
         );
         return CliError::failed(message)
@@ -501,7 +500,7 @@ mod tests {
     #[test]
     fn a_full_disk_gets_a_readable_error_message() {
         let err = write_failure(Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
-        assert!(err.to_string().contains("no space is left"), "{err}");
+        assert!(err.to_string().contains("not enough space"), "{err}");
     }
 
     #[test]

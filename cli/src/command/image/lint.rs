@@ -14,7 +14,7 @@ use crate::output::{OutputArgs, format_count, format_facts, strip_control_sequen
 
 /// Arguments of `oast image lint`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exits with 1 if there are errors, and with 0 if there are only warnings.")]
+#[command(after_help = "Exits with code 1 if there are errors, or 0 if there are only warnings.")]
 pub struct LintArgs {
     /// web (the newest), web:3, web@channel, or a raw or VHD file (a path with a dot or slash)
     #[arg(value_name = "IMAGE|FILE")]

@@ -62,7 +62,7 @@ pub async fn find_instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit>
         Err(status) => request.version.is_empty() && status.code() == tonic::Code::InvalidArgument,
     };
     if is_outdated {
-        let error = CliError::failed("this farm cannot search for packages");
+        let error = CliError::failed("this farm does not support package search");
         return Err(error.hint("upgrade its members").into());
     }
     let response = json::FindInstancesResponse::from(response?);

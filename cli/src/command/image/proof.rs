@@ -150,7 +150,8 @@ fn render_verdict(verdict: &VerifyOutput) -> String {
         text += &prefixed_line("verified: ", line);
     }
     if verdict.key_of_the_farm {
-        text += "The key came from this farm, so this only proves that nothing has changed.\nPass --key FILE to verify the signer.\n";
+        text += "The key came from this farm, so this only proves that nothing was \
+            modified.\nPass --key FILE to verify the signer.\n";
     }
     text.push('\n');
     let build = &verdict.statement.predicate.build_definition;
@@ -311,7 +312,7 @@ async fn document_of(
     let header = header.context("the farm sent the document without a header")?;
     anyhow::ensure!(
         header.size == bytes.len() as u64 && header.digest == blake3::hash(&bytes).to_string(),
-        "the document was damaged in transit; try again"
+        "the document was corrupted in transit; try again"
     );
     Ok(bytes)
 }
@@ -410,7 +411,11 @@ fn expected_signer(envelope: &[u8], keys: &[VerifyingKey]) -> VerifyingKey {
 fn read_keys(path: &Path) -> anyhow::Result<Vec<VerifyingKey>> {
     let text = String::from_utf8_lossy(&read_document_file(path)?).into_owned();
     VerifyingKey::read_all(&text).map_err(|err| {
-        CliError::usage(format!("{} is not a public key: {err}", path.display())).into()
+        CliError::usage(format!(
+            "{} is not a valid public key: {err}",
+            path.display()
+        ))
+        .into()
     })
 }
 

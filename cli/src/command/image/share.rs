@@ -92,7 +92,7 @@ pub async fn unshare_image(args: &UnshareImageArgs) -> anyhow::Result<ProcessExi
     };
     let image = change_sharing(&args.connect, args.output, request).await?;
     print_note(format!(
-        "Versions already built on this image stay in use. To list their fleets, run `oast image \
+        "Versions already built on this image remain in use. To list their fleets, run `oast image \
          usage {}`.",
         strip_control_sequences(&image)
     ));

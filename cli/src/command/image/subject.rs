@@ -65,7 +65,7 @@ impl ImageArgument {
         let version = version.await;
         if version.is_err() && may_be_path(text) {
             print_note(format!(
-                "There is no file {text}, so the argument was interpreted as TEAM/NAME."
+                "The file {text} does not exist, so the argument was interpreted as TEAM/NAME."
             ));
         }
         Ok(ImageArgument::Version(Box::new(version?)))

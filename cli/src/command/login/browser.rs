@@ -80,7 +80,7 @@ impl BrowserLogin {
             let error = CliError::new(ProcessExit::Denied, "the sign-in was not completed in time");
             return Err(error.hint(hint).into());
         };
-        let (answer, browser) = arrived.context("cannot wait for the browser")?;
+        let (answer, browser) = arrived.context("cannot receive the browser's response")?;
         let outcome = self.redeem(client, answer).await;
         let text = match &outcome {
             Ok(signed_in) => format!("Signed in as {}. You can close this tab.", signed_in.name),

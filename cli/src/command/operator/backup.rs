@@ -174,7 +174,11 @@ async fn save_backup(
         }
     };
     let lacking = [backup.gaps, backup.newly_lost_logs].concat();
-    report::fail_on(&lacking, "the backup was saved, but the farm lacks", hint)
+    report::fail_on(
+        &lacking,
+        "the backup was saved, but the farm is missing",
+        hint,
+    )
 }
 
 async fn verify_backup(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
@@ -239,7 +243,7 @@ async fn verify_backup(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::R
              still has"
         }
     };
-    report::fail_on(&gaps, "the backup lacks", hint)
+    report::fail_on(&gaps, "the backup is missing", hint)
 }
 
 fn read_key(file: &Path) -> anyhow::Result<SealingKeys> {

@@ -137,7 +137,8 @@ pub async fn run(
         format!("Farm {farm} is initialized, and you are its administrator.\n")
     })?;
     print_note(format!(
-        "Switched to its context, `{name}`. Next, for each worker: oast operator worker-token create --name NAME"
+        "Switched to its context, `{name}`. Next, for each worker, run: oast operator \
+         worker-token create --name NAME"
     ));
     Ok(ProcessExit::Ok)
 }

@@ -94,7 +94,7 @@ pub async fn run(
         ));
     }
     let Some(current) = keys.signing_keys.first() else {
-        anyhow::bail!("the farm has no usable signing key: see `oast doctor`");
+        anyhow::bail!("the farm has no usable signing key; run `oast doctor` for details");
     };
     if matches!(command, KeysCommand::List { pem: true }) {
         let mut out = std::io::stdout().lock();

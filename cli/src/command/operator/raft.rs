@@ -176,7 +176,7 @@ async fn show_raft_status(
     let raft_status = json::RaftStatus::from(raft_status);
     output.one(&raft_status.role, &raft_status, || {
         let clock = match raft_status.skew_ms {
-            None => "not measured: too few members respond".to_owned(),
+            None => "not measured: too few members responded".to_owned(),
             Some(ms) if raft_status.barred => {
                 format!("{ms:+}ms: too far from the other clocks, so this member cannot lead")
             }

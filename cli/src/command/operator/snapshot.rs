@@ -247,7 +247,7 @@ fn print_snapshot(
             ("live records", tables.join(", ")),
             (
                 "finished",
-                format!("{} records of history", contents.history.last),
+                format!("{} history records", contents.history.last),
             ),
             ("size", format!("{} bytes", contents.length)),
             (

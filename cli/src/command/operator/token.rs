@@ -169,7 +169,8 @@ async fn create_token(
     output.one(&response.token, &json, || format!("{}\n", response.token))?;
     if output.is_text() {
         print_note(
-            "It will not be shown again. Set it as OAST_TOKEN, or save it: oast context set NAME --addr HOST:PORT",
+            "The token will not be shown again. Set it as OAST_TOKEN, or save it with: oast \
+             context set NAME --addr HOST:PORT",
         );
     }
     Ok(ProcessExit::Ok)

@@ -156,7 +156,7 @@ async fn drain_worker(
             "Worker {name} is draining. Run `oast worker list` to see its remaining tasks. To \
              resume: oast operator worker undrain {name}"
         ),
-        None => format!("Worker {name} accepts tasks again."),
+        None => format!("Worker {name} is accepting tasks again."),
     });
     Ok(ProcessExit::Ok)
 }

@@ -68,7 +68,7 @@ fn an_app_replaces_the_token_and_shares_its_secrets_among_repositories() {
 fn mistakes_are_explained_before_anything_is_stored() {
     let ssh = "git@git.example:acme/web.git";
     for (url, options, has_login, expected) in [
-        (URL, ConnectOptions::default(), true, "Git host cannot"),
+        (URL, ConnectOptions::default(), true, "determine the"),
         (URL, gitea(), false, "no token"),
         (ssh, gitea(), true, "used to fetch"),
         ("farm:web", gitea(), true, "farm itself"),

@@ -69,7 +69,7 @@ fn parse_stored_resource(stored: &json::Resource) -> Result<Resource, CliError> 
     let problems = checked.problems.iter();
     let problems: Vec<&str> = problems.map(|problem| problem.message.as_str()).collect();
     let message = format!(
-        "`oast apply` would not accept {} `{}` as the farm stores it: {}",
+        "`oast apply` would not accept {} `{}` as it is stored on the farm: {}",
         stored.kind,
         stored.name,
         problems.join("; ")

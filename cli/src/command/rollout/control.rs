@@ -197,7 +197,7 @@ pub async fn show_rollout_plan(
                     None => "",
                 }
             )),
-            problem => print_note(format!("\nIt cannot start now: {problem}")),
+            problem => print_note(format!("\nThe rollout cannot start now: {problem}")),
         }
     }
     Ok(exit)
@@ -419,7 +419,7 @@ async fn set_frozen(
         fleet => format!("fleet {fleet}"),
     };
     let state = match (reason.is_some(), answer.changed) {
-        (true, true) => "is frozen: running batches finish, but no new ones start",
+        (true, true) => "is frozen: running batches will finish, but no new ones will start",
         (true, false) => "is already frozen",
         (false, true) => "is no longer frozen",
         (false, false) => "was not frozen",

@@ -123,7 +123,7 @@ pub async fn follow_rollout(
     };
     if follow_end != FollowEnd::Itself {
         print_note(format!(
-            "\nrollout {id} continues. To follow it: oast rollout watch {fleet}"
+            "\nrollout {id} is still in progress. To follow it: oast rollout watch {fleet}"
         ));
         return Ok(None);
     }

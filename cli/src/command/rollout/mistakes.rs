@@ -21,7 +21,7 @@ pub async fn explain_missing_fleet(
     }
     let run = run::fetch_run(client, name).await;
     let rollouts = run.map(|run| run.rollouts).unwrap_or_default();
-    let message = format!("`{name}` is a run ID, but this command needs a fleet or a rollout");
+    let message = format!("`{name}` is a run ID, but this command requires a fleet or a rollout");
     let error = CliError::new(ProcessExit::NotFound, message);
     error
         .hint(strip_control_sequences(&rollouts_hint(&rollouts)))
@@ -31,7 +31,7 @@ pub async fn explain_missing_fleet(
 fn rollouts_hint(rollouts: &[String]) -> String {
     match rollouts {
         [] => "run `oast rollout list` to see the rollouts".to_owned(),
-        [only] => format!("use {only}, the rollout of that run"),
+        [only] => format!("use {only}, which is that run's rollout"),
         several => format!("use one of that run's rollouts: {}", several.join(", ")),
     }
 }
@@ -42,7 +42,7 @@ pub async fn check_version(client: &FarmClient, fleet: &str, version: &str) -> a
         return Ok(());
     }
     let target = fleet::fetch_fleet(client, fleet).await?.target;
-    let error = CliError::usage(format!("the version `{version}` has no image name"));
+    let error = CliError::usage(format!("the version `{version}` is missing the image name"));
     Err(error
         .hint(strip_control_sequences(&version_hint(&target, version)))
         .into())

@@ -66,7 +66,8 @@ pub async fn roll_back(
     let is_running = version == fleet.good && version == fleet.target && !is_default;
     if is_running && fleet.active_rollout.is_empty() {
         print_note(format!(
-            "Fleet {name} already runs {version}. To roll it out again: oast rollout start {name} {version}"
+            "Fleet {name} is already running {version}. To roll it out again: oast rollout start \
+             {name} {version}"
         ));
         return Ok(ProcessExit::Ok);
     }

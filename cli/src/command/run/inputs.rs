@@ -46,7 +46,7 @@ pub(super) fn check_pipeline_inputs(
     }
     for module in &tree.submodules {
         print_note(format!(
-            "Submodule {module} is skipped, because no step reads it."
+            "Submodule {module} was skipped because no step reads it."
         ));
     }
     for path in &tree.pointers {
@@ -58,13 +58,14 @@ pub(super) fn check_pipeline_inputs(
                 format!("{reader} needs {path}, which is stored in Git LFS and was not fetched");
             return Err(CliError::failed(message)
                 .hint(
-                    "run `git lfs pull`; if its pointer is \
+                    "run `git lfs pull`; if the file's pointer is \
                 damaged or needs an LFS extension, commit the file again",
                 )
                 .into());
         }
         print_note(format!(
-            "{path} is uploaded as a pointer: it is stored in Git LFS and was not fetched."
+            "{path} will be uploaded as a pointer because it is stored in Git LFS and was not \
+             fetched."
         ));
     }
     for input in inputs.iter().filter(|input| input.is_required) {

@@ -83,7 +83,10 @@ pub(super) async fn permit_fork_run(
         let hint = "run `oast run list` to see which runs are awaiting permission";
         return Err(CliError::failed(message).hint(hint).into());
     }
-    let text = format!("run {id} may build commit {}\n", short_commit(&run.commit));
+    let text = format!(
+        "run {id} is now permitted to build commit {}\n",
+        short_commit(&run.commit)
+    );
     output.one(id, &json::Run::from(run), || text)?;
     if output.is_text() {
         print_note(format!("To follow it: oast watch {id}"));

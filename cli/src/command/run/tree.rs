@@ -490,9 +490,11 @@ impl LocalGit {
             .root
             .join(self.line(&["rev-parse", "--git-path", "objects"])?);
         let own = scratch.join("objects");
-        fs::create_dir_all(own.join("info")).context("cannot create a directory for objects")?;
+        fs::create_dir_all(own.join("info"))
+            .context("cannot create a directory for Git objects")?;
         let alternates = [objects.as_os_str().as_bytes(), b"\n"].concat();
-        fs::write(own.join("info/alternates"), alternates).context("cannot link to the objects")?;
+        fs::write(own.join("info/alternates"), alternates)
+            .context("cannot link to the repository's Git objects")?;
         self.env = vec![("GIT_INDEX_FILE", copy), ("GIT_OBJECT_DIRECTORY", own)];
 
         let (mut here, mut deleted_paths) = (String::new(), String::new());

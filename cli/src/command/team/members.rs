@@ -245,7 +245,7 @@ async fn remove_member(
 pub fn show_tokens(team: &str, user: &str, tokens: &[v1::AccessToken]) {
     let number = format_count(tokens.len(), "token");
     print_note(strip_control_sequences(&format!(
-        "{user} holds or created {number} of team {team}:"
+        "{user} holds or created {number} in team {team}:"
     )));
     let rows = tokens.iter().map(|token| {
         [

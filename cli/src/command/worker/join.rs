@@ -48,10 +48,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     // Run all local checks before the token is consumed.
     let missing = missing_programs();
     if !missing.is_empty() {
-        let message = format!(
-            "programs that a worker needs are missing: {}",
-            missing.join(", ")
-        );
+        let message = format!("required programs are missing: {}", missing.join(", "));
         return Err(CliError::failed(message)
             .hint(format!("sudo apt install {}", missing.join(" ")))
             .into());
@@ -150,7 +147,10 @@ fn check_config(args: &Args, name: &str) -> anyhow::Result<()> {
         return Ok(());
     };
     let path = args.config.display();
-    let message = format!("{path} exists, and its `{key}` differs from the value for this command");
+    let message = format!(
+        "{path} already exists, and its `{key}` differs from the value that this command would \
+         write"
+    );
     let hint = "edit or remove the file, or specify another one with --config";
     Err(CliError::usage(message).hint(hint).into())
 }

@@ -97,7 +97,8 @@ pub(super) fn php_recipe(
         let example = files.text(".env.example");
         if pin::lines_without_comments(&example).any(|line| line.ends_with("=database")) {
             let note = "Laravel keeps sessions, its cache or its queue in the database, so pages \
-                fail until the fleet sets DB_CONNECTION and DB_URL, and runs `migrate` in `hooks`";
+                will fail until the fleet sets DB_CONNECTION and DB_URL and runs `migrate` in \
+                `hooks`";
             recipe.notes.push(note.to_owned());
         }
     } else if files.has("bin/console") {

@@ -39,7 +39,7 @@ pub(super) fn python_recipe(
 ) -> Result<AppRecipe, String> {
     let procfile = ProcfileEntries::read(files);
     let start = detect_start_command(files, &procfile).ok_or(
-        "no Django, Flask or FastAPI application and no app.py, main.py or server.py was found; \
+        "found no Django, Flask or FastAPI application and no app.py, main.py or server.py; \
          define a `web:` command in a Procfile",
     )?;
     let project = toml::from_str::<toml::Table>(&files.text("pyproject.toml"));
@@ -170,7 +170,7 @@ fn other_version(
     minor.map(Some).ok_or_else(|| {
         let version_requirements = version_requirements.join(" and ");
         format!(
-            "no known Python satisfies {}, so the pipeline uses Debian's",
+            "no known Python version satisfies {}, so the pipeline uses Debian's version",
             version_requirements.escape_debug()
         )
     })

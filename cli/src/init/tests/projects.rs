@@ -260,7 +260,11 @@ fn a_pinned_version_is_read_in_each_of_its_forms() {
         check(&files, &["\"python:3.14\"", note], &[]);
     }
     let old = [("setup.py", ""), ("app.py", ""), ("runtime.txt", "2.7")];
-    check(&old, &["no known Python satisfies 2.7"], &["registry"]);
+    check(
+        &old,
+        &["no known Python version satisfies 2.7"],
+        &["registry"],
+    );
     for text in ["# Node 18 is too old\nv20.11.0 # LTS\n", "lts/Iron\n"] {
         let files = [("package.json", "{}"), ("index.js", ""), (".nvmrc", text)];
         check(&files, &["uses node:20-slim"], &[]);

@@ -83,7 +83,7 @@ pub(super) fn print_backup(
         let place = summary
             .relies_on
             .as_ref()
-            .map_or("", |_| ", in the account");
+            .map_or("", |_| ", in the storage account");
         format!(
             "{}, {}{place}",
             format_count(number, "file"),
@@ -116,7 +116,9 @@ pub(super) fn print_backup(
     output.one(&summary.id, &value, || format_facts(&lines))?;
     if output.is_text() {
         print_note(
-            "Not in the backup: the encryption key (`secrets_key_file`, or else `peer_token_file`), certificates and configuration. Keep them elsewhere.",
+            "The backup does not include the encryption key (`secrets_key_file`, or \
+             `peer_token_file` if that is not set), certificates or configuration. Back them up \
+             separately.",
         );
     }
     if output.is_text() && summary.relies_on.is_some() {

@@ -75,7 +75,7 @@ pub(super) async fn run(args: &Args, output: OutputArgs) -> anyhow::Result<Proce
         Err(err) => match err.downcast_ref::<FarmBackupError>() {
             Some(FarmBackupError::Incomplete(gaps)) => fail_on(
                 gaps,
-                "the member was not restored, because the backup lacks",
+                "the member was not restored because the backup is missing",
                 "choose another backup with --id, or pass --allow-missing",
             ),
             _ => Err(err),
@@ -144,8 +144,13 @@ async fn restore_backup(args: &Args, output: OutputArgs) -> anyhow::Result<Proce
         note_gaps(&gaps);
         let waiting: Vec<String> = waiting.iter().map(u64::to_string).collect();
         print_note(match waiting.is_empty() {
-            true => "All members are restored: start them. Never start a member of the old cluster again.".to_owned(),
-            false => format!("Run the same command on each of these members: {}.", waiting.join(", ")),
+            true => "All members have been restored; you can start them now. Never start a member \
+                of the old cluster again."
+                .to_owned(),
+            false => format!(
+                "Run the same command on each of these members: {}.",
+                waiting.join(", ")
+            ),
         });
     }
     Ok(ProcessExit::Ok)

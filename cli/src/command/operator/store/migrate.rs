@@ -164,7 +164,7 @@ fn progress_line(status: &StoreMigrationStatus) -> String {
         "copying" if status.objects == 0 => "Counting the objects in the directory.".to_owned(),
         "copying" => format!("Copied and verified {}.", format_progress(status)),
         "switching" => "Switching to the storage account.".to_owned(),
-        _ => "Switched. Members are releasing the directory.".to_owned(),
+        _ => "Switch complete. Members are releasing the directory.".to_owned(),
     }
 }
 
