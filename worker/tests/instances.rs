@@ -641,7 +641,7 @@ async fn an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init(
     let refused = farm.provider.prefetch(&version("daemon")).await;
     let refused = refused.err().context("units cannot run the daemon")?;
     ensure!(
-        refused.reason.contains("`app` needs its own systemd"),
+        refused.reason.contains("`app` requires its own systemd"),
         "{refused}"
     );
     farm.end().await

@@ -159,7 +159,10 @@ impl ExpansionRequest<'_> {
         path: &str,
     ) -> Result<(ParsedDockerfile, usize, BTreeMap<String, String>), Vec<DockerfileError>> {
         let Some(text) = context::read_text(self.files, path).map_err(|error| vec![error])? else {
-            let message = format!("the repository has no file {}", shorten_for_message(path));
+            let message = format!(
+                "the file {} does not exist in the repository",
+                shorten_for_message(path)
+            );
             return Err(vec![self.key_error(message, self.missing_file_hint(path))]);
         };
         let file = ParsedDockerfile::parse(path, &text)?;

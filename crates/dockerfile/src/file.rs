@@ -66,7 +66,10 @@ impl ParsedDockerfile {
             }
         }
         if errors.is_empty() && file.stages.is_empty() {
-            let error = InstructionError::new("the file has no FROM", "start with `FROM IMAGE`");
+            let error = InstructionError::new(
+                "the file has no FROM instruction",
+                "start with `FROM IMAGE`",
+            );
             errors.push(error.at(path, 1));
         }
         if errors.is_empty() {
@@ -82,7 +85,7 @@ impl ParsedDockerfile {
                 && self.stage_named(name).is_some()
             {
                 return instruction_error(
-                    format!("two stages have the name `{name}`"),
+                    format!("two stages are named `{name}`"),
                     "rename one of them",
                 );
             }

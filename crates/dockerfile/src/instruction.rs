@@ -126,7 +126,7 @@ impl Instruction {
             keywords.find(|(one, _)| one.eq_ignore_ascii_case(keyword_text))
         else {
             let message = format!(
-                "`{}` is not an instruction",
+                "`{}` is not a valid instruction",
                 shorten_for_message(keyword_text)
             );
             return instruction_error(message, unknown_keyword_hint(keyword_text, escape));
@@ -176,7 +176,7 @@ impl Instruction {
                 let trigger = first_word(rest).0.to_ascii_uppercase();
                 if matches!(trigger.as_str(), "ONBUILD" | "FROM" | "MAINTAINER") {
                     return instruction_error(
-                        format!("ONBUILD cannot run {trigger}"),
+                        format!("ONBUILD cannot be used with {trigger}"),
                         "remove the line",
                     );
                 }
@@ -273,7 +273,7 @@ fn parse_copy(
     let is_path = |word: &String| heredocs.is_empty() || HeredocMarker::parse(word).is_none();
     let destination = paths.pop().filter(is_path);
     let Some(destination) = destination.filter(|_| !paths.is_empty()) else {
-        let message = format!("{keyword} needs a source and a destination");
+        let message = format!("{keyword} requires a source and a destination");
         return instruction_error(message, format!("write `{keyword} SOURCE DESTINATION`"));
     };
     paths.retain(is_path);

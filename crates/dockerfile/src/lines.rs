@@ -184,7 +184,7 @@ fn apply_directive(
 ) -> InstructionResult<()> {
     if seen_directives.contains(&name) {
         return instruction_error(
-            format!("the directive `{name}` is repeated"),
+            format!("the directive `{name}` is specified more than once"),
             "specify it only once",
         );
     }

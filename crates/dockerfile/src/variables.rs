@@ -183,7 +183,7 @@ impl<'a> WordExpander<'a> {
                 }
                 let separator = if note.is_empty() { "" } else { ": " };
                 let message = format!(
-                    "needs a value for {name}{separator}{}",
+                    "requires a value for {name}{separator}{}",
                     shorten_for_message(&note)
                 );
                 instruction_error(
@@ -323,7 +323,7 @@ mod tests {
             ("${A", "is missing a closing `}`"),
             ("${}", "without a name"),
             ("${A:1:2}", "does not support"),
-            ("${U:?set it}", "needs a value for U: set it"),
+            ("${U:?set it}", "requires a value for U: set it"),
             (nested.as_str(), "nests more than"),
         ] {
             let error = expand(text).unwrap_err();

@@ -76,7 +76,7 @@ fn json_payload<'b>(headers: &HeaderMap, body: &'b [u8]) -> Result<Cow<'b, [u8]>
     }
     let mut fields = form_urlencoded::parse(body);
     let field = fields.find(|(name, _)| name == FORM_FIELD);
-    let (_, json) = field.ok_or("the form has no field `payload`")?;
+    let (_, json) = field.ok_or("the form has no `payload` field")?;
     Ok(Cow::Owned(json.into_owned().into_bytes()))
 }
 

@@ -68,7 +68,8 @@ impl<'a> GuestContainer<'a> {
         let user = user.unwrap_or(&self.description.user);
         UserAccount::of_container(&users, &groups, user).map_err(|missing| {
             io::Error::other(format!(
-                "the container `{}` has no {missing}; add it in the stage, or use a numeric USER",
+                "the container `{}` has no {missing}; add it in the container's build stage, or \
+                 use a numeric USER",
                 self.name
             ))
         })

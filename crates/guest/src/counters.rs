@@ -64,7 +64,7 @@ impl<'a> LabelledName<'a> {
         let parse = |text| match Self::parse(text) {
             Some((selector, rest)) if rest.trim().is_empty() => Ok(selector),
             _ => Err(io::Error::other(format!(
-                "`{text}` is not a selector such as `name{{code=~\"5..\"}}`"
+                "`{text}` is not a valid selector; use a form such as `name{{code=~\"5..\"}}`"
             ))),
         };
         text.map(parse).transpose()
@@ -305,7 +305,7 @@ jobs_failed_total 4
         let errors = Some(r#"shop_http_requests_total{code!~"2\\d\d", path!="/c"}"#);
         assert_eq!(sums(TEXT, requests, errors), Some((10, 10)));
         let error = LabelledName::selector(Some("rate(x[5m])")).unwrap_err();
-        assert!(error.to_string().contains("not a selector"));
+        assert!(error.to_string().contains("not a valid selector"));
     }
 
     #[test]

@@ -44,7 +44,7 @@ fn response_body(mut response: impl BufRead + 'static) -> io::Result<Box<dyn Buf
     match status.and_then(|code| code.parse::<u16>().ok()) {
         Some(200) => {}
         Some(code) => return Err(io::Error::other(format!("status {code}"))),
-        None => return Err(io::Error::other("the response is not HTTP")),
+        None => return Err(io::Error::other("the response is not valid HTTP")),
     }
     let (mut length, mut is_chunked) = (None, false);
     loop {
@@ -146,7 +146,7 @@ mod tests {
                 "incomplete",
             ),
             ("HTTP/1.1 404 Not Found\r\n\r\n", "status 404"),
-            ("SSH-2.0\r\n", "not HTTP"),
+            ("SSH-2.0\r\n", "not valid HTTP"),
         ] {
             assert!(
                 read(response).unwrap_err().to_string().contains(error),

@@ -243,7 +243,7 @@ impl GuestInstance {
         let id = &self.installed()?.id;
         if *id != release.id {
             let message = format!(
-                "the instance already has {} with settings revision {} of fleet {}",
+                "the instance already has {} with settings revision {} from fleet {}",
                 id.version, id.revision, id.fleet
             );
             return Err(new_refusal(GuestRefusalKind::OtherRelease, message));

@@ -112,7 +112,7 @@ impl OperationTable {
         let (argv, place) = resolve_command(instance, &run.command)?;
         if started.values().filter(|it| it.outcome.is_none()).count() >= MAX_RUNNING {
             return Err(unavailable_refusal(format!(
-                "{MAX_RUNNING} commands are already running"
+                "the limit of {MAX_RUNNING} running commands has been reached"
             )));
         }
         let output = create_output_file(directory).map_err(unavailable_refusal)?;
@@ -177,7 +177,9 @@ fn resolve_command(
             });
             command_spec.ok_or_else(|| {
                 let command_names = settings::quoted_list(commands.keys());
-                let message = format!("the image has no command `{name}`; it has {command_names}");
+                let message = format!(
+                    "the image has no command `{name}`; available commands: {command_names}"
+                );
                 new_refusal(GuestRefusalKind::Invalid, message)
             })
         }

@@ -39,7 +39,7 @@ impl CommandPlace {
         let service = services.get(name).ok_or_else(|| {
             let service_names = settings::quoted_list(services.keys());
             io::Error::other(format!(
-                "the image has no service `{name}`; it has {service_names}"
+                "the image has no service `{name}`; available services: {service_names}"
             ))
         })?;
         Ok(Self::of(service.container.as_ref(), None))

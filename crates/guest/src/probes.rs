@@ -84,7 +84,7 @@ fn on_loopback<T>(port: u16, attempt: impl Fn(SocketAddr) -> io::Result<T>) -> i
 fn check_port(port: u16) -> Result<(), String> {
     let connect = |address| TcpStream::connect_timeout(&address, Duration::from_secs(2));
     let connected = on_loopback(port, connect).map(drop);
-    connected.map_err(|error| format!("port {port} does not accept connections: {}", error.kind()))
+    connected.map_err(|error| format!("port {port} is not accepting connections: {}", error.kind()))
 }
 
 /// Returns the result, and the pauses after a success and after a failure.

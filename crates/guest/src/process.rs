@@ -89,7 +89,7 @@ pub(crate) fn missing_program_hint(program: &str) -> &'static str {
     } else if program.contains('/') {
         "check the path and the interpreter on the script's first line"
     } else {
-        "give its full path, or use `sh -c '...'` for a shell built-in"
+        "specify its full path, or use `sh -c '...'` for a shell built-in"
     }
 }
 

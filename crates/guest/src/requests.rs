@@ -28,7 +28,7 @@ impl<'a> LimitSlot<'a> {
         let (previous_count, slot) = (count.fetch_add(1, Ordering::Relaxed), Self(count));
         if previous_count >= limit {
             return Err(unavailable_refusal(format!(
-                "the instance already has {limit} {what}"
+                "the instance has reached its limit of {limit} {what}"
             )));
         }
         Ok(slot)

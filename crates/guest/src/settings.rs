@@ -33,7 +33,7 @@ pub(crate) fn validate_release(app: &ImageApp, release: &GuestRelease) -> Result
     if let Some(name) = services.find(|name| !app.services.contains_key(*name)) {
         let service_names = quoted_list(app.services.keys());
         return Err(format!(
-            "the image has no service `{name}`; it has {service_names}"
+            "the image has no service `{name}`; available services: {service_names}"
         ));
     }
     for variable in &release.variables {

@@ -32,7 +32,8 @@ impl CidrBlock {
 /// An invalid CIDR block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is not an address block: use CIDR notation, such as 10.0.0.0/8, or a single address"
+    "{text:?} is not a valid address block: use CIDR notation, such as 10.0.0.0/8, or a single \
+     address"
 )]
 pub struct BadBlock {
     text: String,

@@ -46,7 +46,7 @@ pub enum HttpDialError {
     ProxyCredentials { proxy: String },
     #[error("the proxy {proxy} responded with {response}")]
     ProxyRefusal { proxy: String, response: String },
-    #[error("it is {0}, which the operator's rules for outbound connections block")]
+    #[error("it is {0}, which is blocked by the operator's outbound connection rules")]
     Blocked(EgressRefusal),
 }
 

@@ -169,7 +169,7 @@ impl fmt::Display for ProxyDestination {
 
 /// An invalid destination.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a destination: use the form host:port")]
+#[error("{text:?} is not a valid destination: use the form host:port")]
 pub struct BadDestination {
     text: String,
 }

@@ -122,13 +122,13 @@ impl VerifiedClaims {
         };
         let claim = claim.unwrap_or("email");
         let missing =
-            || IdentityError::Refused(format!("the provider's token has no claim `{claim}`"));
+            || IdentityError::Refused(format!("the provider's token has no `{claim}` claim"));
         validate_name(name.ok_or_else(missing)?)
     }
 
     /// The provider's ID for the subject.
     pub(crate) fn subject(&self) -> Result<String, IdentityError> {
-        let missing = || IdentityError::Refused("the token has no claim `sub`".to_owned());
+        let missing = || IdentityError::Refused("the token has no `sub` claim".to_owned());
         validate_name(self.text("sub").ok_or_else(missing)?)
     }
 
@@ -141,7 +141,7 @@ impl VerifiedClaims {
         groups.truncate(GROUPS_MAX);
         let is_absent = groups.is_empty() && self.group_overage(claims).is_none();
         let claims = claims.join("` or `");
-        let why = is_absent.then(|| format!("the provider's token has no claim `{claims}`"));
+        let why = is_absent.then(|| format!("the provider's token has no `{claims}` claim"));
         (groups, why)
     }
 
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(name(&ann, None), Ok("ann@example.com".into()));
         assert_eq!(name(&ann, Some("upn")), Ok("a@corp".into()));
         let missing = name(&ann, Some("oid")).expect_err("it is not there");
-        assert!(missing.contains("no claim `oid`"), "{missing}");
+        assert!(missing.contains("no `oid` claim"), "{missing}");
         let claimed =
             claims(json!({ "sub": "9", "email": "ann@example.com", "email_verified": false }));
         assert_eq!(name(&claimed, None), Ok("9".into()), "anybody can say so");

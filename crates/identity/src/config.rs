@@ -139,13 +139,14 @@ pub fn validate_identity_config(
         problems.require(
             !workload.claims.is_empty(),
             &field("claims"),
-            "must name at least one claim, such as `repository_id`: a public CI system issues tokens to anyone",
+            "must specify at least one claim, such as `repository_id`: a public CI system issues \
+             tokens to anyone",
         );
         let somewhere = workload.team.is_some() || workload.role != TeamRole::Admin;
         problems.require(
             somewhere,
             &field("team"),
-            "is required for the role admin: a job cannot administer the whole farm",
+            "is required for the admin role: a job cannot administer the whole farm",
         );
         validate_lifetime(&field("life"), workload.life, problems);
     }

@@ -113,11 +113,11 @@ fn complete_claims(
     // Another claim would bind the account to the wrong name for good.
     if let Some(claim) = claims.missing_name(user_claim) {
         return Err(IdentityError::Refused(format!(
-            "the ID token has no claim `{claim}`, and UserInfo failed: {why}"
+            "the ID token has no `{claim}` claim, and the UserInfo request failed: {why}"
         )));
     }
     let (groups, _) = claims.groups(&people.group_claims);
-    let warning = format!("the ID token has no groups, and UserInfo failed: {why}");
+    let warning = format!("the ID token has no groups, and the UserInfo request failed: {why}");
     Ok((claims, groups.is_empty().then_some(warning)))
 }
 

@@ -71,11 +71,11 @@ fn issuer_mismatch(place: &str, issuer: &str) -> String {
     const TENANT: &str = "{tenantid}";
     match issuer.contains(TENANT) {
         true => format!(
-            "{place} serves multiple tenants, but a farm accepts only one: set `issuer` to `{}` \
-             with the ID of your directory",
+            "{place} serves multiple tenants, but a farm accepts only one: set `issuer` to `{}`, \
+             using your directory's ID",
             issuer.replace(TENANT, "TENANT-ID")
         ),
-        false => format!("{place} belongs to `{issuer}`: set `issuer` to that value"),
+        false => format!("{place} reports the issuer `{issuer}`: set `issuer` to that value"),
     }
 }
 
@@ -164,7 +164,7 @@ impl OidcProvider {
                     "this token was issued for another service: its audience must be `{audience}`"
                 )
             }
-            ErrorKind::MissingRequiredClaim(claim) => format!("this token has no claim `{claim}`"),
+            ErrorKind::MissingRequiredClaim(claim) => format!("this token has no `{claim}` claim"),
             _ => format!("{} did not sign this token", self.issuer),
         }))
     }

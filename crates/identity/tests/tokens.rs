@@ -510,9 +510,9 @@ fn a_failed_user_info_call_rejects_only_a_token_without_the_users_name() {
         let ann = enter(json!({ "email": email, "groups": ["web"] }), failure).unwrap();
         assert_eq!((&*ann.person.name, ann.warnings.len()), (email, 0));
         let ann = enter(json!({ "email": email }), failure).unwrap();
-        assert!(ann.warnings[0].contains("no groups, and UserInfo failed"));
+        assert!(ann.warnings[0].contains("no groups, and the UserInfo request failed"));
         let why = refusal(enter(json!({ "preferred_username": "ann" }), failure));
-        assert!(why.contains("no claim `email`"), "{why}");
+        assert!(why.contains("no `email` claim"), "{why}");
     }
     let whole = json!({ "email": email, "email_verified": true, "groups": [], "roles": [] });
     enter(whole, (0, "")).unwrap();

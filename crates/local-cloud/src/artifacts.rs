@@ -88,7 +88,7 @@ impl FarmArtifacts {
         self.store.replace_backend(backend, &self.local)?;
         tracing::warn!(
             url,
-            "The store has moved; set `store` before the folder is removed."
+            "The store has moved; set `store` before the old directory is removed."
         );
         Ok(())
     }

@@ -218,7 +218,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, BalancerBindError>
 
 /// The balancer's address could not be used.
 #[derive(Debug, thiserror::Error)]
-#[error("listen on {address}: {}", bind_error_hint(err))]
+#[error("cannot listen on {address}: {}", bind_error_hint(err))]
 pub struct BalancerBindError {
     /// The requested address.
     pub address: SocketAddr,

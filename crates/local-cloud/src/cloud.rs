@@ -53,7 +53,7 @@ pub enum CloudError {
     #[error("{0} does not exist")]
     NotFound(String),
     /// It existed, and was deleted after this operation was accepted.
-    #[error("{0} was deleted after this operation")]
+    #[error("{0} was deleted after this operation was accepted")]
     Gone(String),
     /// Another operation already created the resource.
     #[error("{0} already exists")]

@@ -40,7 +40,9 @@ pub fn of_connection(
     let own_ports = [DAEMON_PORT, HEALTH_PORT, spec.service_port];
     if own_ports.contains(&port) || spec.health.port == Some(port) {
         return Some(SetObstacle {
-            problem: format!("`local.connect` uses port {port}, on which the instance listens"),
+            problem: format!(
+                "`local.connect` uses port {port}, which the instance already listens on"
+            ),
             fix: "choose another port in `local.connect`".to_owned(),
         });
     }

@@ -135,7 +135,7 @@ impl SandboxRuntime {
         if groups.is_ok() {
             // Only a killed cloud leaves groups behind, and their processes died with it.
             cgroup::remove_farm_groups(&farm)
-                .map_err(|f| BootError::system("sweep control groups", f))?;
+                .map_err(|f| BootError::system("clean up control groups", f))?;
         } else {
             tracing::info!(
                 "This host provides no control groups for instances; running their enabled units instead."
@@ -143,7 +143,7 @@ impl SandboxRuntime {
         }
         remove_tree(&folder).map_err(|err| BootError::system(format!("empty {folder}"), err))?;
         let create_result = std::fs::create_dir_all(&folder);
-        create_result.map_err(|err| BootError::system(format!("make {folder}"), err))?;
+        create_result.map_err(|err| BootError::system(format!("create {folder}"), err))?;
         let init_problem = match (boot, &groups) {
             (BootPolicy::Units, _) => Some(
                 "the local cloud is configured with `boot = \"units\"`; set `boot = \"auto\"`"
@@ -250,7 +250,7 @@ impl RuntimeHost {
     fn require_init_for_daemon(&self, tree: &ImageTree) -> Result<bool, BootError> {
         match (guest::is_installed(tree), &self.init_problem) {
             (true, Some(cause)) => Err(BootError::Refused(format!(
-                "an image with `app` needs its own systemd, which cannot run here: {cause}"
+                "an image with `app` requires its own systemd, which cannot run here: {cause}"
             ))),
             (has_daemon, _) => Ok(has_daemon),
         }
@@ -314,7 +314,7 @@ impl ReadySandbox {
         if has_limit && (!has_init || host.init_problem.is_some()) {
             let cause = host.init_problem.as_deref();
             let cause = cause.unwrap_or("the image has no /sbin/init");
-            let reason = format!("`local.memory` needs the image's own init: {cause}");
+            let reason = format!("`local.memory` requires the image's own init: {cause}");
             return Err(BootError::Refused(reason));
         }
         let stop_timeout = guest::stop_timeout(&tree);

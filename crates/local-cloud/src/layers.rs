@@ -34,7 +34,7 @@ pub enum LayerError {
     #[error("{0:?} is not a layer manifest digest")]
     Digest(String),
     /// The manifest cannot be read.
-    #[error("read layer manifest {digest}")]
+    #[error("cannot read layer manifest {digest}")]
     Manifest {
         /// The manifest.
         digest: String,
@@ -43,7 +43,7 @@ pub enum LayerError {
         err: Box<LayerManifestError>,
     },
     /// The contents could not be unpacked.
-    #[error("unpack layer {digest}")]
+    #[error("cannot unpack layer {digest}")]
     Unpack {
         /// The manifest.
         digest: String,
@@ -127,7 +127,7 @@ impl StoreLayers {
         }
         if let Some(Err(err)) = self.farm.as_ref().map(FarmArtifacts::follow) {
             tracing::warn!(error = %oast_daemon::telemetry::error_chain(&err), "The store has \
-                moved; still reading from the old folder.");
+                moved; still reading from the old directory.");
         }
         let record =
             manifest::read_record(&self.store, address).map_err(|err| LayerError::Manifest {
@@ -135,7 +135,8 @@ impl StoreLayers {
                 err: Box::new(err),
             })?;
         if let Err(err) = self.copy_index(digest, record.index) {
-            tracing::warn!(digest, %err, "After a restart, this layer will need the store again.");
+            tracing::warn!(digest, %err, "After a restart, this layer must be fetched from the \
+                store again.");
         }
         if root.exists() {
             let left = layer::read_index(&self.store, record.index)

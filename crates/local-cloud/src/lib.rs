@@ -176,10 +176,10 @@ impl LocalCloudConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be locked.
-    #[error("lock the data directory")]
+    #[error("cannot lock the data directory")]
     Lock(#[from] LockError),
     /// The token cannot be read.
-    #[error("read the token from {path}")]
+    #[error("cannot read the token from {path}")]
     Token {
         /// The file.
         path: Utf8PathBuf,
@@ -188,31 +188,31 @@ pub enum StartError {
         err: std::io::Error,
     },
     /// The token is too short.
-    #[error("the token in {path} has fewer than {TOKEN_MIN} characters")]
+    #[error("the token in {path} must have at least {TOKEN_MIN} characters")]
     ShortToken {
         /// The file.
         path: Utf8PathBuf,
     },
     /// The port cannot be bound.
-    #[error("listen for the control API")]
+    #[error("cannot listen on the control API's address")]
     Bind(#[from] BindError),
     /// The durable state cannot be used.
-    #[error("open the durable state")]
+    #[error("cannot open the saved state")]
     Store(#[from] CloudStoreError),
     /// The stored state cannot be loaded.
-    #[error("restore the durable state")]
+    #[error("cannot restore the saved state")]
     Cloud(#[from] CloudError),
     /// Instances cannot get their own ID range.
-    #[error("find IDs for instances")]
+    #[error("cannot find a user ID range for instances")]
     Ids(#[from] IdMapError),
     /// The artifact store cannot be used.
-    #[error("open the artifact store")]
+    #[error("cannot open the artifact store")]
     Artifacts(#[from] artifacts::FarmArtifactsError),
     /// Instances cannot be run here.
-    #[error("prepare to run instances")]
+    #[error("cannot prepare to run instances")]
     Runtime(#[from] BootError),
     /// An operating system error.
-    #[error("{doing}")]
+    #[error("cannot {doing}")]
     System {
         /// The operation that failed.
         doing: String,

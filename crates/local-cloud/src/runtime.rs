@@ -58,7 +58,7 @@ pub struct BootOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// A layer of the image is unavailable.
-    #[error("unpack the layers of image {image}: {reason}")]
+    #[error("cannot unpack the layers of image {image}: {reason}")]
     Layers {
         /// Name and version.
         image: String,
@@ -69,7 +69,7 @@ pub enum BootError {
     #[error("{0}")]
     Refused(String),
     /// An operating system error.
-    #[error("{doing}: {reason}")]
+    #[error("cannot {doing}: {reason}")]
     System {
         /// The operation that failed.
         doing: String,

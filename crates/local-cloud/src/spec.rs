@@ -65,7 +65,7 @@ impl InstanceImage {
         {
             return Err(InvalidSpec::new(
                 "image.layers",
-                format!("{bad:?} is not a digest"),
+                format!("{bad:?} is not a valid digest"),
             ));
         }
         if self.base_layers > self.layers.len() {

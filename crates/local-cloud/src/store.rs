@@ -31,7 +31,7 @@ pub const SPENT_MAX: usize = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum CloudStoreError {
     /// An operating system error.
-    #[error("{verb} {path}")]
+    #[error("cannot {verb} {path}")]
     Io {
         /// The operation that failed.
         verb: &'static str,
@@ -43,8 +43,8 @@ pub enum CloudStoreError {
     },
     /// The content is not what this version writes.
     #[error(
-        "read {path}: this version cannot parse the record; move the file elsewhere to continue \
-         without it"
+        "cannot read {path}: this version cannot parse the record; move the file elsewhere to \
+         continue without it"
     )]
     Parse {
         /// The file.

@@ -96,14 +96,14 @@ pub fn plan_startup(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
             why: why.to_owned(),
         };
         if crate::agents::is_agent(name) {
-            plan.left_out.push(format!("{name}: it needs Azure"));
+            plan.left_out.push(format!("{name}: it requires Azure"));
             continue;
         }
         match name.rsplit_once('.').map(|(_, kind)| kind) {
             Some("service") => {}
             Some("socket") => {
                 return Err(refuse(
-                    "its kind",
+                    "its unit type",
                     "is not supported without the image's own init",
                 ));
             }

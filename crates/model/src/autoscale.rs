@@ -112,7 +112,7 @@ impl DemandMemory {
             _ if desired_size > allowed => Some(format!(
                 "limited to {allowed} by the team's `quota.instances`"
             )),
-            _ if demand.size > most => Some(format!("limited by `maxCount` to {most}")),
+            _ if demand.size > most => Some(format!("limited to {most} by `maxCount`")),
             (None, Some(hold)) if desired_size <= size => Some(format!("holding the size: {hold}")),
             _ if desired_size < size => self.next_scale_in(size, policy),
             _ => None,

@@ -100,8 +100,8 @@ pub struct OsDiskOptions {
 #[keys(
     what = "`azure`",
     schema = "AzureBakeOptions",
-    hint("publisher offer sku id", "it belongs in `from.azure`"),
-    hint("replicaCount", "it belongs in `publish.azure`")
+    hint("publisher offer sku id", "move it to `from.azure`"),
+    hint("replicaCount", "move it to `publish.azure`")
 )]
 pub struct AzureBakeOptions {
     /// Options of its VMs.
@@ -134,7 +134,7 @@ pub struct PurchasePlan {
 #[keys(
     what = "`azure`",
     schema = "GalleryOptions",
-    hint("tags", "it belongs in `bake.azure`")
+    hint("tags", "move it to `bake.azure`")
 )]
 pub struct GalleryOptions {
     /// Replicas in each region. Default: 1.
@@ -244,7 +244,7 @@ impl AzureFleetOptions {
 #[keys(
     what = "`logs`",
     schema = "AzureLogOptions",
-    hint("identity", "it belongs in `azure`"),
+    hint("identity", "move it to `azure`"),
     if_text(
         DiagnosticCode::WrongType,
         "`logs` must be a map with the key `rule`",

@@ -920,7 +920,7 @@ rollout:
     assert!(
         escapes
             .iter()
-            .any(|e| e.starts_with("at bake.packages[0]: `../../etc` is not a package name"))
+            .any(|e| e.starts_with("at bake.packages[0]: `../../etc` is not a valid package name"))
     );
     // A value is a value: it is not read for inputs again.
     let literal = pipeline::resolve_inputs(&pipeline, &given("n", "3")).expect("a number");

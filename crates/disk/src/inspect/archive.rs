@@ -26,7 +26,7 @@ pub enum TarExportError {
         err: Ext4ReadError,
     },
     /// The archive cannot be written.
-    #[error("write the archive")]
+    #[error("cannot write the archive")]
     Write(#[from] io::Error),
 }
 

@@ -124,7 +124,7 @@ pub enum DiffError {
         why: String,
     },
     /// An image is corrupt.
-    #[error("{path}: its root file system")]
+    #[error("{path}: its root file system cannot be read")]
     Read {
         /// The image.
         path: String,

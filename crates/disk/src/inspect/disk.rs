@@ -46,7 +46,8 @@ pub enum DiskOpenError {
     },
     /// The image format is unsupported.
     #[error(
-        "{path} is a {form}, which cannot be inspected; convert it to a raw disk: qemu-img convert -O raw {path} disk.raw"
+        "{path} is a {form}, which cannot be inspected; to convert it to a raw disk, run \
+         `qemu-img convert -O raw {path} disk.raw`"
     )]
     Form {
         /// The file.
@@ -468,7 +469,9 @@ fn file_systems(
             },
             Err(err) => {
                 why = match detect_format(file, partition.start) {
-                    Some(name) => format!("its root is {name}, but only ext4 is supported"),
+                    Some(name) => {
+                        format!("its root file system is {name}, but only ext4 is supported")
+                    }
                     None => err.to_string(),
                 }
             }
@@ -582,7 +585,8 @@ impl EspReader {
                         .read_to_end(&mut content)?;
                     let len = content.len() as u64;
                     if len != entry.len() {
-                        let why = format!("{path} ends after {len} of {} bytes", entry.len());
+                        let why =
+                            format!("{path} is truncated after {len} of {} bytes", entry.len());
                         return Err(io::Error::other(why));
                     }
                     files.insert(path, (len, blake3::hash(&content)));

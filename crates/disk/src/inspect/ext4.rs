@@ -46,7 +46,7 @@ const INLINE_FLAG: u32 = 0x1000_0000;
 #[derive(Debug, thiserror::Error)]
 pub enum Ext4ReadError {
     /// An I/O error on the host.
-    #[error("read the disk")]
+    #[error("cannot read the disk")]
     Io(#[from] io::Error),
     /// The file system is of another type.
     #[error("it is not an ext4 file system")]
@@ -206,7 +206,7 @@ impl Ext4Reader {
         }
         let shift = u32_at(&sb, 24);
         if shift > 6 {
-            return Err(Ext4ReadError::Damaged("its blocks have an invalid size"));
+            return Err(Ext4ReadError::Damaged("its block size is invalid"));
         }
         let block = 1024 << shift;
         let wide = incompat & INCOMPAT_64BIT != 0;
@@ -292,14 +292,14 @@ impl Ext4Reader {
     fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), Ext4ReadError> {
         let end = at.checked_add(into.len() as u64);
         if end.is_none_or(|end| end > self.len) {
-            return Err(Ext4ReadError::Damaged("a block reference is past its end"));
+            return Err(Ext4ReadError::Damaged("a block reference is out of bounds"));
         }
         Ok(self.file.fill(into, self.start + at)?)
     }
 
     fn block_at(&self, number: u64) -> Result<Vec<u8>, Ext4ReadError> {
         if number >= self.blocks {
-            return Err(Ext4ReadError::Damaged("it points past its end"));
+            return Err(Ext4ReadError::Damaged("a block number is out of bounds"));
         }
         let mut block = vec![0; usize::try_from(self.block).unwrap_or(0)];
         self.read_at(number * self.block, &mut block)?;
@@ -340,7 +340,7 @@ impl Ext4Reader {
         let at = table
             .checked_mul(self.block)
             .and_then(|table| table.checked_add(u64::from(place) * self.inode_bytes))
-            .ok_or(Ext4ReadError::Damaged("it points past its end"))?;
+            .ok_or(Ext4ReadError::Damaged("a block number is out of bounds"))?;
         let mut raw = vec![0; usize::try_from(self.inode_bytes).unwrap_or(0)];
         self.read_at(at, &mut raw)?;
         let kind = match u16_at(&raw, 0) & 0xf000 {

@@ -36,19 +36,19 @@ pub enum LayerDiffError {
     #[error("an image that was baked on an Azure VM has no file list")]
     Snapshot,
     /// The indexes exceed the limit.
-    #[error("the images have too many files")]
+    #[error("the images have too many files to compare")]
     TooLarge,
     /// A layer's record is unavailable.
-    #[error("read the record of a layer")]
+    #[error("cannot read a layer's manifest")]
     Manifest(#[from] LayerManifestError),
     /// A layer's index is unavailable.
-    #[error("read the index of a layer")]
+    #[error("cannot read a layer's index")]
     Index(#[from] LayerIndexError),
     /// A layer's blob is unavailable.
-    #[error("open a layer")]
+    #[error("cannot open a layer")]
     Store(#[from] StoreError),
     /// A layer's contents are damaged.
-    #[error("read a file of a layer")]
+    #[error("cannot read a file in a layer")]
     Content(#[from] io::Error),
 }
 

@@ -253,7 +253,7 @@ fn os_states(agent: bool) -> Vec<FeatureFit> {
         },
         FeatureFit::yes(
             "Specialized",
-            "VMs get no user, key or host name from Azure; they keep those in the image",
+            "VMs get no user, key or host name from Azure; they keep the ones from the image",
         ),
     ]
 }

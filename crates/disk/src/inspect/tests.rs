@@ -611,7 +611,7 @@ fn the_loaders_signature_determines_the_supported_security_types() {
             "with or without Secure Boot",
             false,
         ),
-        ("CN=my own key", true, "signed by an authority", false),
+        ("CN=my own key", true, "signed by a CA", false),
     ] {
         let f = Fixture::new();
         f.base();

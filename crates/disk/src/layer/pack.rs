@@ -44,7 +44,7 @@ pub struct PackOptions {
 /// Why a directory could not be packed.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
-    #[error("{action} {path}")]
+    #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
         path: Utf8PathBuf,
@@ -58,7 +58,7 @@ pub enum PackError {
     )]
     LineBreak { path: String },
     #[error(
-        "{path} belongs to {id}, which is outside the image's ID range ({base} and above); files \
+        "{path} is owned by {id}, which is outside the image's ID range ({base} and above); files \
          were put there by something other than the step"
     )]
     ForeignOwner {

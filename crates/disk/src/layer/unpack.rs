@@ -41,11 +41,11 @@ pub enum LayerUnpackError {
     Index(#[from] LayerIndexError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("unpack a complete layer")]
+    #[error("the unpacked layer is incomplete")]
     Damaged(#[from] LayerDamage),
     #[error("the layer is no longer needed")]
     Stopped,
-    #[error("{action} {path}")]
+    #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
         path: Utf8PathBuf,

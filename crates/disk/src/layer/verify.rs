@@ -114,7 +114,7 @@ fn describe_difference(entry: &LayerEntry, metadata: &Metadata, host_base: u32) 
     }
     let owner = [entry.uid, entry.gid].map(|id| host_id(host_base, id));
     let belongs = [metadata.uid(), metadata.gid()];
-    (belongs != owner).then(|| format!("belongs to {belongs:?} instead of {owner:?}"))
+    (belongs != owner).then(|| format!("is owned by {belongs:?} instead of {owner:?}"))
 }
 
 /// Whether an entry may be missing: a device that this host did not permit us to create, or a hard

@@ -40,7 +40,7 @@ impl StageExpander<'_> {
             let directory = clean(directory);
             if !directory.is_empty() && !request.files.may_have(&directory) {
                 let message = format!(
-                    "the repository has no directory {}",
+                    "the directory {} does not exist in the repository",
                     shorten_for_message(&directory)
                 );
                 let hint = "use a path relative to the repository root";
@@ -231,7 +231,7 @@ impl StageExpander<'_> {
         for (map, key) in secrets.chain(contexts).chain(bases) {
             if !self.used.contains(&(map, key.clone())) {
                 let message = format!(
-                    "no built stage of {} uses `{}` from `{map}`",
+                    "none of the stages built from {} uses `{}` from `{map}`",
                     file.path,
                     shorten_for_message(key)
                 );

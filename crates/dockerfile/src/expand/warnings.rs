@@ -33,7 +33,8 @@ impl StageExpander<'_> {
         };
         for path in crlf_scripts(copy, &context, &self.script_words, self.request.files) {
             let path = shorten_for_message(&path);
-            let message = format!("the script {path} has CRLF line endings, so it cannot start");
+            let message =
+                format!("the script {path} has CRLF line endings, so it cannot be executed");
             let hint = format!(
                 "convert it to LF, and enforce that with `{path} text eol=lf` in .gitattributes"
             );

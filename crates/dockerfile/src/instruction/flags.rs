@@ -33,12 +33,15 @@ impl InstructionFlags {
             let word = unquote_word(word, escape);
             let name = word.split('=').next().unwrap_or_default();
             if !known_flags.contains(&name) {
-                let message = format!("{keyword} has no flag `--{}`", shorten_for_message(name));
+                let message = format!(
+                    "{keyword} does not support the flag `--{}`",
+                    shorten_for_message(name)
+                );
                 return instruction_error(message, suggestion_hint(name, &known_flags));
             }
             if !REPEATABLE.contains(&name) && flags.get(name).is_some() {
                 return instruction_error(
-                    format!("`--{name}` is repeated"),
+                    format!("`--{name}` is specified more than once"),
                     "specify it only once",
                 );
             }
@@ -47,7 +50,7 @@ impl InstructionFlags {
                 None if SWITCHES.contains(&name) => "true",
                 None => {
                     let hint = format!("write `--{name}=VALUE`");
-                    return instruction_error(format!("`--{name}` has no value"), hint);
+                    return instruction_error(format!("`--{name}` requires a value"), hint);
                 }
             };
             if SWITCHES.contains(&name) {

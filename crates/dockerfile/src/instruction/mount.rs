@@ -59,7 +59,7 @@ impl MountOptions {
             let is_switch = matches!(name, "ro" | "rw" | "required");
             let Some(value) = value.or_else(|| is_switch.then_some("true")) else {
                 let message = format!(
-                    "the mount option `{}` has no value",
+                    "the mount option `{}` requires a value",
                     shorten_for_message(spelling)
                 );
                 return instruction_error(
@@ -89,7 +89,7 @@ impl MountOptions {
             .find(|name| !known_options.contains(&name.as_str()))
         {
             let message = format!(
-                "a {spelling} mount has no option `{}`",
+                "a {spelling} mount does not support the option `{}`",
                 shorten_for_message(name)
             );
             return instruction_error(message, suggestion_hint(name, &known_options));
@@ -114,13 +114,13 @@ impl MountOptions {
         match id.or_else(file_name) {
             Some(id) if id.contains('$') => instruction_error(
                 format!(
-                    "the secret's id `{}` contains a variable",
+                    "the secret id `{}` cannot contain a variable",
                     shorten_for_message(id)
                 ),
                 "use a fixed id, and choose the secret in `dockerfile.secrets`",
             ),
             Some(id) if !id.is_empty() => Ok(id),
-            _ => instruction_error("the secret mount has no id", "add `id=NAME`"),
+            _ => instruction_error("the secret mount requires an id", "add `id=NAME`"),
         }
     }
 

@@ -157,12 +157,12 @@ fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
     }
     if copy.flags.get("checksum").is_none() {
         let hint = "add `--checksum=sha256:DIGEST`, or download it with `RUN curl`";
-        return instruction_error(format!("ADD of {short_source} needs a checksum"), hint);
+        return instruction_error(format!("ADD of {short_source} requires a checksum"), hint);
     }
     if copy.paths.len() + copy.heredocs.len() > 1 {
         return instruction_error(
             "`--checksum` can only be used with one source",
-            "give each URL its own ADD",
+            "use a separate ADD for each URL",
         );
     }
     Ok(())

@@ -186,7 +186,7 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
                 return unsupported("an ssh mount", hint);
             }
             MountKind::Cache if has_seed => {
-                let hint = "bind-mount those files too, and copy them into the cache";
+                let hint = "use a bind mount for those files, and copy them into the cache";
                 return unsupported("a cache mount with `from` or `source`", hint);
             }
             _ => {}

@@ -164,7 +164,7 @@ fn expand_pairs(
         let name = scope.word(written)?;
         if name.is_empty() {
             let message = format!(
-                "the name `{}` expands to nothing",
+                "the name `{}` expands to an empty string",
                 shorten_for_message(written)
             );
             return instruction_error(message, "declare its variable with ARG");

@@ -90,7 +90,9 @@ impl GitHostClient {
 
     pub(crate) async fn send_as_app(&self, call: &HostCall) -> Result<HostReply, GitHostError> {
         let HostLogin::App { id, key } = &self.login else {
-            return Err(GitHostError::permission("the repository has no `host.app`"));
+            return Err(GitHostError::permission(
+                "`host.app` is not set for the repository",
+            ));
         };
         let jwt = sign_jwt(*id, key.expose(), self.connector.clock.wall().0 / 1000)?;
         let reply = self.exchange(call, Some(&bearer_header(&jwt))).await?;
@@ -139,7 +141,8 @@ impl GitHostClient {
         }
         let issued = reply.into_json()?;
         let value = issued["token"].as_str();
-        let value = value.ok_or_else(|| GitHostError::retry("GitHub's response has no token"))?;
+        let value = value
+            .ok_or_else(|| GitHostError::retry("GitHub's response does not contain a token"))?;
         let token = AppToken {
             value: Secret::new(value.to_owned()),
             reuse_until: now + TOKEN_REUSE,

@@ -66,7 +66,7 @@ pub(super) fn refused_address(error: &HttpError) -> Option<GitHostError> {
         EgressRefusal::Loopback => "use `localhost` or `127.0.0.1` in `host.api`",
         _ => "correct `url` or `host.api`",
     };
-    let message = format!("the Git host's API at {host} has {refusal}: {fix}");
+    let message = format!("the Git host's API at {host} resolves to {refusal}: {fix}");
     Some(GitHostError::permission(message))
 }
 

@@ -180,7 +180,7 @@ pub(crate) async fn register_app_webhook(
         return Ok(());
     }
     Err(GitHostError::permission(format!(
-        "the GitHub App does not receive the events `{}`: subscribe to them on its settings page",
+        "the GitHub App is not subscribed to the events `{}`: select them on its settings page",
         missing.join("`, `")
     )))
 }

@@ -115,7 +115,7 @@ fn an_invalid_release_is_refused_and_leaves_no_trace() {
                 services: Some(vec!["wbe".to_owned()]),
                 ..release()
             },
-            "it has `old`, `queue`, `web`",
+            "available services: `old`, `queue`, `web`",
         ),
         (with_variable("A=B", ""), "letters, digits and underscores"),
         (with_variable("A", "a\0b"), "`settings.files`"),

@@ -36,7 +36,10 @@ pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec,
     let listen = listen.transpose().map_err(|_| {
         InvalidSpec::new(
             "listen",
-            format!("{:?} is not an address like 127.0.0.1:8080", spec.listen),
+            format!(
+                "{:?} is not a valid address; use a form such as 127.0.0.1:8080",
+                spec.listen
+            ),
         )
     })?;
     let service_port = port_from_wire("service_port", spec.service_port)?;

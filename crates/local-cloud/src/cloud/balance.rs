@@ -85,7 +85,8 @@ impl LoadBalancers {
         if let Some(balancer) = self.by_address.get_mut(&address) {
             if balancer.fleet != spec.fleet {
                 return Err(CloudError::Conflict(format!(
-                    "{address} is the address of another fleet; give set {} another `listen` address",
+                    "{address} is already used by another fleet; give set {} another `listen` \
+                     address",
                     spec.name
                 )));
             }

@@ -138,7 +138,7 @@ fn parse_escape(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
         Some('u') => code(chars, 4, 16),
         Some(c @ ('\\' | '"' | '\'' | ' ' | ';')) => Ok(c),
         Some(c) => Err(format!("the escape \\{c} is not supported")),
-        None => Err("a trailing backslash".to_owned()),
+        None => Err("the value ends with a backslash".to_owned()),
     }
 }
 
@@ -147,7 +147,7 @@ pub(super) fn parse_seconds(text: &str) -> Result<Option<f64>, String> {
     if text == "infinity" {
         return Ok(None);
     }
-    let bad = || format!("{text:?} is not a time span");
+    let bad = || format!("{text:?} is not a valid time span");
     let mut total = 0.0;
     let mut rest = text.trim();
     while !rest.is_empty() {

@@ -217,7 +217,7 @@ impl ServiceUnit {
             Some("forking") => ServiceKind::Forking,
             Some("oneshot") => ServiceKind::Oneshot,
             Some(other) => {
-                let why = "needs the image's own init; use simple, exec, forking or oneshot";
+                let why = "requires the image's own init; use simple, exec, forking or oneshot";
                 return Err(refuse(&format!("Type={other}"), why));
             }
         };
@@ -244,7 +244,7 @@ impl ServiceUnit {
             (_, n) => {
                 return Err(refuse(
                     "ExecStart",
-                    &format!("is set {n} times instead of once"),
+                    &format!("must be set exactly once, but is set {n} times"),
                 ));
             }
         }
@@ -438,7 +438,10 @@ fn unit_environment(
             if optional {
                 continue;
             }
-            return Err(("EnvironmentFile", format!("{path} is not in the image")));
+            return Err((
+                "EnvironmentFile",
+                format!("{path} does not exist in the image"),
+            ));
         };
         for line in text.lines().map(str::trim) {
             if line.is_empty() || line.starts_with(['#', ';']) {

@@ -50,7 +50,7 @@ pub fn tag_problem(name: &str, value: &str) -> Option<&'static str> {
 pub fn definition_name(image: &str, region: &str) -> Option<RuleViolation> {
     let name = format!("{}.{region}", crate::names::scoped::external_name(image));
     (name.len() > DEFINITION_NAME_MAX).then(|| {
-        let problem = format!("`{name}` has more than {DEFINITION_NAME_MAX} characters");
+        let problem = format!("`{name}` is longer than {DEFINITION_NAME_MAX} characters");
         (problem, "shorten `publish.image`")
     })
 }

@@ -232,7 +232,7 @@ fn a_long_definition_name_is_refused_in_every_pipeline_that_uses_azure() {
         &format!("{base}, engine: disk"),
         "from: debian-12, azure: { tags: { a: b } }",
     ] {
-        assert_reported(parse(bake), "more than 80 characters");
+        assert_reported(parse(bake), "longer than 80 characters");
     }
     parse("from: debian-12").into_result().expect("valid");
 }

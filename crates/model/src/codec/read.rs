@@ -28,7 +28,7 @@ pub enum ValueReadError {
     #[error("the data ends inside a value")]
     Cut,
     /// Lists and maps are nested too deeply.
-    #[error("values are nested more than {DEEPEST} deep")]
+    #[error("values are nested more than {DEEPEST} levels deep")]
     Deep,
     /// A marker that does not start a supported value.
     #[error("unexpected MessagePack marker {0:?}")]

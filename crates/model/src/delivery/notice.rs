@@ -61,7 +61,7 @@ impl NoticeText {
     /// The message of `oast notify test`.
     pub fn sample(team: &TeamName, rule: &str, user: &str) -> NoticeText {
         NoticeText {
-            title: format!("Test of notification rule {rule} of team {team}"),
+            title: format!("Test message for notification rule {rule} in team {team}"),
             lines: vec![truncate_to_line(&format!("By: {user}"))],
             path: "/".to_owned(),
         }
@@ -101,7 +101,9 @@ fn notice_title(notice: &TeamNotice) -> String {
         }
         (NotificationEvent::Broken, _) => format!("Broken: branch {branch} of {repository}"),
         (NotificationEvent::Fixed, _) => format!("Fixed: branch {branch} of {repository}"),
-        (NotificationEvent::Revoked, _) => format!("Revoked: {version}, which fleet {fleet} runs"),
+        (NotificationEvent::Revoked, _) => {
+            format!("Revoked: {version}, which is running on fleet {fleet}")
+        }
         (NotificationEvent::Unreachable, _) => format!("Unreachable: repository {repository}"),
     }
 }

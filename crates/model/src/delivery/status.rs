@@ -91,7 +91,7 @@ pub fn describe_rollout(rollout: &ReportedRollout) -> String {
         RolloutStanding::AwaitingApproval => format!("{version} is waiting for approval"),
         RolloutStanding::Paused => format!("The rollout of {version} is paused"),
         RolloutStanding::RollingBack => format!("Rolling back {version}"),
-        RolloutStanding::Succeeded => format!("The fleet runs {version}"),
+        RolloutStanding::Succeeded => format!("The fleet is running {version}"),
         RolloutStanding::RolledBack => format!("{version} was rolled back"),
         RolloutStanding::Failed => format!("The rollout of {version} failed"),
     }

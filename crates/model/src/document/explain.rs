@@ -28,7 +28,8 @@ impl DiagnosticCode {
                 "The file is missing, unreadable, or not UTF-8 or UTF-16 text. To create a starter pipeline, run `oast init`."
             }
             Self::UnknownKey => {
-                "There is no such key here. It is misspelled or in the wrong block. `oast schema` and editor completion show the valid keys."
+                "This key is not valid here. It may be misspelled or in the wrong block. `oast \
+                 schema` and editor completion show the valid keys."
             }
             Self::MissingKey => "A required key is missing. Add it.",
             Self::WrongType => {
@@ -44,7 +45,7 @@ impl DiagnosticCode {
                 "The value is not one of the allowed choices. The message lists them or suggests the closest one."
             }
             Self::OutOfRange => {
-                "The number or duration is outside the limits that the message gives."
+                "The number or duration is outside the limits shown in the message."
             }
             Self::Name => {
                 "Names must contain only a-z, 0-9 and `-`, begin with a letter and be at most 63 characters long, because they become host names, labels and names of cloud resources."
@@ -62,7 +63,8 @@ impl DiagnosticCode {
                 "A path cannot be used here. Paths in the repository must be relative and stay inside it. Paths in the image must be absolute."
             }
             Self::Glob => {
-                "A pattern is invalid. `*` matches anything except `/`, `**` any directories, `?` one character, and `{a,b}` either alternative."
+                "A pattern is invalid. `*` matches anything except `/`, `**` matches any number \
+                 of directories, `?` matches one character, and `{a,b}` matches either alternative."
             }
             Self::Cron => {
                 "A schedule must have five fields: minute, hour, day of the month, month, day of the week, as in `0 3 * * 1`. Shorthands such as `@daily` are also accepted."
@@ -74,7 +76,9 @@ impl DiagnosticCode {
                 "An address is invalid or incomplete. The message gives the expected form."
             }
             Self::Secret => {
-                "Refer to a secret by name, and never write its value in a file. `oast secret set NAME --team TEAM` reads the value from standard input, and each step declares how it receives the secret."
+                "Refer to a secret by name, and never write its value in a file. `oast secret set \
+                 NAME --team TEAM` reads the value from standard input. Each step declares how it \
+                 receives the secret."
             }
             Self::Text => {
                 "The text has characters that are not allowed here, or is too long. The message gives the details."

@@ -66,7 +66,10 @@ impl FromStr for ImageReference {
         if !repository.split('/').all(is_path_component) {
             return Err(match repository.contains(char::is_uppercase) {
                 true => "has uppercase letters in its repository name: use lowercase",
-                false => "is not an image, such as node:22 or registry.example.com/shop/web:1.4",
+                false => {
+                    "is not a valid image reference: use a form such as node:22 or \
+                    registry.example.com/shop/web:1.4"
+                }
             }
             .to_owned());
         }
@@ -177,7 +180,7 @@ mod tests {
     #[test]
     fn each_mistake_is_named() {
         for (text, expected) in [
-            ("", "is not an image"),
+            ("", "is not a valid image"),
             ("https://hub.test/web", "without the scheme"),
             ("Node:22", "uppercase"),
             ("node:", "invalid tag"),
@@ -186,10 +189,10 @@ mod tests {
             ("node@sha256:abc", "invalid digest"),
             ("hub.test:99999/web", "invalid host"),
             ("hub..test/web", "invalid host"),
-            ("hub.test/a/../b", "is not an image"),
-            ("hub.test/a//b", "is not an image"),
-            ("hub.test/a?b", "is not an image"),
-            ("a___b", "is not an image"),
+            ("hub.test/a/../b", "is not a valid image"),
+            ("hub.test/a//b", "is not a valid image"),
+            ("hub.test/a?b", "is not a valid image"),
+            ("a___b", "is not a valid image"),
         ] {
             let error = text.parse::<ImageReference>().expect_err(text);
             assert!(error.contains(expected), "{text}: {error}");

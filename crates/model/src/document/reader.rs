@@ -529,7 +529,7 @@ impl DocumentReader {
         let message = format!("`{}` is not {what}", shorten_for_message(text));
         let hint = match suggest::nearest_match(text, words.iter().copied()) {
             Some(word) => format!("did you mean `{word}`?"),
-            None => format!("one of: {}", words.join(", ")),
+            None => format!("use one of: {}", words.join(", ")),
         };
         self.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         None

@@ -99,7 +99,8 @@ impl TextRule {
             Self::Unit => check_unit_name(text),
             Self::Command if text.trim().is_empty() => Err("is empty".to_owned()),
             Self::Command if text.len() > COMMAND_BYTES_MAX => Err(format!(
-                "is {} bytes long, but the limit is {COMMAND_BYTES_MAX}: copy a script instead",
+                "is {} bytes long, but the limit is {COMMAND_BYTES_MAX}: move it into a script, \
+                 and copy that into the image",
                 text.len()
             )),
             Self::Keys => crate::keystrokes::parse_keystrokes(text).map(drop),
@@ -134,7 +135,8 @@ fn check_exclusion(text: &str) -> RuleVerdict {
     check_path_length(text)?;
     if text.starts_with('!') {
         return Err(
-            "begins with `!`, which is not supported: add what you want to keep to a second `copy`"
+            "begins with `!`, which is not supported: use a second `copy` for the files that you \
+             want to keep"
                 .to_owned(),
         );
     }
@@ -173,7 +175,10 @@ fn check_package(text: &str) -> RuleVerdict {
     if first && rest && version && arch && name.len() > 1 {
         return Ok(());
     }
-    Err("is not a package name, such as nginx-light or nginx-light=1.22.1-9".to_owned())
+    Err(
+        "is not a valid package name: use a form such as nginx-light or nginx-light=1.22.1-9"
+            .to_owned(),
+    )
 }
 
 fn source_line(text: &str) -> RuleVerdict {
@@ -191,7 +196,7 @@ fn check_url(text: &str, schemes: &[&str]) -> RuleVerdict {
         return Err("contains a space".to_owned());
     }
     let Some(rest) = schemes.iter().find_map(|scheme| text.strip_prefix(scheme)) else {
-        return Err(format!("does not start with {}", schemes.join(" or ")));
+        return Err(format!("must start with {}", schemes.join(" or ")));
     };
     let host = rest.split('/').next().unwrap_or_default();
     if host.contains('@') {
@@ -206,7 +211,7 @@ fn check_url(text: &str, schemes: &[&str]) -> RuleVerdict {
 fn check_request_path(text: &str) -> RuleVerdict {
     check_path_length(text)?;
     if !text.starts_with('/') {
-        return Err("does not start with `/`".to_owned());
+        return Err("must start with `/`".to_owned());
     }
     if text
         .chars()
@@ -236,7 +241,7 @@ fn request_host(text: &str) -> RuleVerdict {
     };
     match is_valid {
         true => Ok(()),
-        false => Err("is not a host name, such as shop.example.com".to_owned()),
+        false => Err("is not a valid host name: use a name such as shop.example.com".to_owned()),
     }
 }
 
@@ -246,10 +251,10 @@ fn check_unit_name(text: &str) -> RuleVerdict {
     ];
     let good = |b: u8| b.is_ascii_alphanumeric() || b":-_.\\@".contains(&b);
     if text.is_empty() || !text.bytes().all(good) {
-        return Err("is not a unit name, such as nginx.service".to_owned());
+        return Err("is not a valid unit name: use a name such as nginx.service".to_owned());
     }
     if text.contains('.') && !KINDS.iter().any(|kind| text.ends_with(kind)) {
-        return Err(format!("does not end with one of {}", KINDS.join(" ")));
+        return Err(format!("must end with one of {}", KINDS.join(" ")));
     }
     Ok(())
 }
@@ -522,7 +527,7 @@ pub fn check_variable_name(text: &str) -> RuleVerdict {
         return Ok(());
     }
     Err(
-        "is not a variable name: use letters, digits and `_`, and do not start with a digit"
+        "is not a valid variable name: use letters, digits and `_`, and do not start with a digit"
             .to_owned(),
     )
 }

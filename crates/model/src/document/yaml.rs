@@ -196,7 +196,7 @@ impl<'t> TreeBuilder<'t> {
                     documents += 1;
                     if documents == 2 && self.dialect.is_python() {
                         let message = format!(
-                            "a second document begins here, and {} reads only one",
+                            "a second document begins here, and {} accepts only one document",
                             self.dialect.program()
                         );
                         let hint = "remove the `---` line".to_owned();
@@ -369,7 +369,7 @@ impl<'t> TreeBuilder<'t> {
     fn begin(&mut self, anchor: usize, place: TextSpan, value: YamlValue) -> Result<(), ParseStop> {
         self.count(1, place)?;
         if self.open.len() == DEPTH_MAX {
-            let message = format!("values are nested more than {DEPTH_MAX} deep");
+            let message = format!("values are nested more than {DEPTH_MAX} levels deep");
             self.error(DiagnosticCode::TooLarge, place, message, None);
             return Err(ParseStop);
         }

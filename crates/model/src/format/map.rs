@@ -216,7 +216,7 @@ impl<'r> MapReader<'r> {
             return self.enter(key);
         };
         if self.has(key) {
-            let message = format!("`{alias}` is another name for `{key}`");
+            let message = format!("`{alias}` is an alias for `{key}`, which is also set");
             let (code, hint) = (DiagnosticCode::Contradiction, format!("remove `{alias}`"));
             self.reader.error_hint(code, value.place, message, hint);
         }

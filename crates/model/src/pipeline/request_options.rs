@@ -150,8 +150,8 @@ mod tests {
     #[test]
     fn a_request_that_cannot_be_sent_is_rejected_with_its_fix() {
         for (keys, wanted) in [
-            ("host: 'https://shop.test/'", "is not a host name"),
-            ("host: 'shop.test:http'", "is not a host name"),
+            ("host: 'https://shop.test/'", "is not a valid host name"),
+            ("host: 'shop.test:http'", "is not a valid host name"),
             ("headers: { 'A B': c }", "is not a valid header name"),
             ("headers: { Host: shop.test }", "its own key"),
             ("headers: { Connection: upgrade }", "is set by the probe"),

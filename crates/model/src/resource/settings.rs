@@ -317,7 +317,7 @@ mod tests {
         let many: Vec<String> = (0..=VARIABLES_MAX).map(|n| format!("V{n}: a")).collect();
         let five: Vec<String> = (0..5).map(|n| format!("f{n}: {large}")).collect();
         for (settings, expected) in [
-            ("env: { 1A: x }".to_owned(), "is not a variable name"),
+            ("env: { 1A: x }".to_owned(), "is not a valid variable name"),
             ("env: { OAST_FLEET: x }".to_owned(), "are set by Oast"),
             ("env: { A: null }".to_owned(), "found nothing"),
             ("env: { A: [1] }".to_owned(), "found a list"),

@@ -420,7 +420,7 @@ async fn two_sets_of_a_fleet_share_one_address_and_two_fleets_do_not() {
     let err = farm.provider.ensure_set("x", &other).await.unwrap_err();
     assert_eq!(err.kind, ErrorKind::Permanent);
     assert!(
-        err.reason.contains("is the address of another fleet"),
+        err.reason.contains("is already used by another fleet"),
         "{err}"
     );
     farm.end().await;

@@ -31,7 +31,7 @@ impl Ext4Reader {
                 || total > self.blocks
             {
                 return Err(Ext4ReadError::Damaged(
-                    "a file's blocks overlap or are past its end",
+                    "a file's blocks overlap or are out of bounds",
                 ));
             }
             before = run.logical + run.count;

@@ -194,7 +194,10 @@ fn check_drivers(
                 findings.push(LintFinding::warning(
                     "hyperv-drivers",
                     &place,
-                    format!("cannot determine whether it supports {what} ({name}) before the root is mounted: {why}"),
+                    format!(
+                        "cannot determine whether it supports {what} ({name}) before the root \
+                        file system is mounted: {why}"
+                    ),
                     "check manually: lsinitramfs /boot/initrd.img-* | grep hv_",
                 ));
                 continue;
@@ -203,13 +206,13 @@ fn check_drivers(
                 "available only as a module on the root file system, which cannot be mounted \
                  without it"
             }
-            DriverLocation::Missing => "neither built in nor among its modules",
+            DriverLocation::Missing => "neither built in nor available as a module",
         };
         boot.scsi = false;
         findings.push(LintFinding::error(
             "hyperv-drivers",
             &place,
-            format!("{name}, which drives {what}, is {wrong}"),
+            format!("{name}, the driver for {what}, is {wrong}"),
             format!("add {name} to /etc/initramfs-tools/modules and run update-initramfs -u, or install linux-image-cloud-amd64"),
         ));
     }
@@ -218,8 +221,8 @@ fn check_drivers(
             "hyperv-drivers",
             &place,
             format!(
-                "{NETWORK}, the driver for Azure networking, is neither built in nor among its \
-                 modules"
+                "{NETWORK}, the driver for Azure networking, is neither built in nor available as \
+                 a module"
             ),
             "install a kernel with Hyper-V support, such as linux-image-cloud-amd64",
         ));
@@ -231,7 +234,7 @@ fn check_drivers(
         .collect();
     if !missing.is_empty() {
         boot.nvme = Err(format!(
-            "{} must be built in or in the RAM disk",
+            "{} must be built in or included in the initramfs",
             missing.join(" and ")
         ));
     }
@@ -296,10 +299,10 @@ impl DetectedBoot {
             .is_some_and(|name| BELIEVED.contains(&name));
         let unsigned = match self.signed.as_deref() {
             Some("") => "its loader is not signed",
-            _ => "its loader is signed by an authority that Azure's firmware does not trust",
+            _ => "its loader is signed by a CA that Azure's firmware does not trust",
         };
         let trusted = match (&self.uefi, believed) {
-            (Err(_), _) => FeatureFit::no("TrustedLaunch", "it needs generation 2"),
+            (Err(_), _) => FeatureFit::no("TrustedLaunch", "it requires a generation 2 image"),
             (Ok(()), true) => FeatureFit::yes("TrustedLaunch", "with or without Secure Boot"),
             (Ok(()), false) => FeatureFit::yes(
                 "TrustedLaunch",
@@ -307,7 +310,7 @@ impl DetectedBoot {
             ),
         };
         let confidential = match (&self.uefi, believed, self.guest) {
-            (Err(_), ..) => FeatureFit::no("ConfidentialVM", "it needs generation 2"),
+            (Err(_), ..) => FeatureFit::no("ConfidentialVM", "it requires a generation 2 image"),
             (Ok(()), false, _) => FeatureFit::no("ConfidentialVM", unsigned),
             (Ok(()), true, false) => FeatureFit::no(
                 "ConfidentialVM",
@@ -332,14 +335,15 @@ impl DetectedBoot {
                 true => FeatureFit::yes("SCSI", ""),
                 false => FeatureFit::no(
                     "SCSI",
-                    "hv_vmbus and hv_storvsc must be loaded before the root is mounted",
+                    "hv_vmbus and hv_storvsc must be loaded before the root file system is mounted",
                 ),
             },
             match &self.nvme {
                 Ok(()) if self.scsi => FeatureFit::yes("NVMe", ""),
-                Ok(()) => {
-                    FeatureFit::no("NVMe", "hv_vmbus must be loaded before the root is mounted")
-                }
+                Ok(()) => FeatureFit::no(
+                    "NVMe",
+                    "hv_vmbus must be loaded before the root file system is mounted",
+                ),
                 Err(why) => FeatureFit::no("NVMe", why),
             },
         ]

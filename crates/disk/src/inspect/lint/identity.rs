@@ -69,7 +69,7 @@ pub fn check_identities(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadE
         findings.push(LintFinding::error(
             "machine-id",
             format!("/{dbus}"),
-            "it is a separate ID that every VM from this image would share",
+            "it contains a separate machine ID that every VM from this image would share",
             "ln -sf /etc/machine-id /var/lib/dbus/machine-id",
         ));
     }

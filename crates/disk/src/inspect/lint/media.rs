@@ -38,7 +38,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
                 disk.len
             ),
             format!(
-                "enlarge it before converting it to a VHD: truncate -s {} FILE",
+                "enlarge it with `truncate -s {} FILE` before converting it to a VHD",
                 disk.len.next_multiple_of(ALIGNMENT)
             ),
         ));
@@ -97,7 +97,8 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
 
 fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
     let place = "VHD footer";
-    let fix = "export it again: oast image export NAME --format vhd, or qemu-img convert -O vpc -o subformat=fixed,force_size";
+    let fix = "export it again with `oast image export NAME --format vhd` or `qemu-img convert -O \
+        vpc -o subformat=fixed,force_size`";
     let mut findings = Vec::new();
     if !footer.sound {
         findings.push(LintFinding::error(

@@ -112,7 +112,7 @@ pub fn check_storage(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadErro
         found.push(LintFinding::warning(
             "root-grows",
             "root file system",
-            "nothing grows it to the size of the VM's disk at first boot",
+            "it is not expanded to the size of the VM's disk at first boot",
             "install cloud-init and cloud-guest-utils, or systemd-repart with a repart.d file and x-systemd.growfs in /etc/fstab",
         ));
     }

@@ -145,7 +145,7 @@ impl<'d> InstalledUnits<'d> {
             return obstacle_verdict(unit, format!("{unit} is not enabled"), enable);
         }
         if let Some(condition) = self.unmet_condition(&text)? {
-            let reason = format!("{condition} keeps {unit} from starting");
+            let reason = format!("{condition} prevents {unit} from starting");
             return obstacle_verdict(unit, reason, "meet or remove the condition");
         }
         let required =
@@ -217,7 +217,7 @@ impl<'d> InstalledUnits<'d> {
             .collect();
         let is_idle = |path: &&str| matches!(path.rsplit('/').next(), Some("true" | "false"));
         if text.lines().any(|line| line.starts_with("ExecStart=")) && programs.iter().all(is_idle) {
-            let reason = format!("the ExecStart= of {unit} runs nothing");
+            let reason = format!("the ExecStart= of {unit} does not run a command");
             return obstacle_verdict(unit, reason, "remove the drop-in that replaces it");
         }
         for program in programs.iter().filter(|path| path.starts_with('/')) {

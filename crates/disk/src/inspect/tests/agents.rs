@@ -142,7 +142,7 @@ fn an_agent_that_will_not_run_counts_as_missing() {
         ),
         (
             &[(DROP_IN, "ExecStart=\nExecStart=/bin/true\n")],
-            "runs nothing",
+            "does not run a command",
         ),
         (
             &[

@@ -186,7 +186,7 @@ fn the_highest_demand_wins_within_the_bounds() {
     farm.world.now = Timestamp::from_millis(3_600_000);
     assert_eq!(farm.minutes(1, Some(0)), [6]);
     farm.world.seen.load.query = value("1e30");
-    assert!(farm.step().contains("limited by `maxCount` to 8"));
+    assert!(farm.step().contains("limited to 8 by `maxCount`"));
     farm.world.seen.load.query = value("0");
     assert_eq!(farm.minutes(5, Some(0)).last(), Some(&6));
     assert_eq!(farm.minutes(60, Some(0)).last(), Some(&2));
@@ -302,7 +302,7 @@ fn impossible_scaling_is_an_error() {
         ("count: 3, maxCount: 2", cpu, "below the `count` of 3"),
         ("count: 3", cpu, "needs a maximum size"),
         ("count: 0, maxCount: 2", cpu, "would never grow"),
-        ("count: 1, maxCount: 2, most: 3", cpu, "another name"),
+        ("count: 1, maxCount: 2, most: 3", cpu, "is an alias for"),
         ("count: 1, maxCount: 8", schedule, "sets allow only 8"),
         ("count: 1, maxCount: 8", query, "must be above 0"),
         ("count: 1, maxCount: 8", "scale: {}", "needs `cpu`"),

@@ -157,7 +157,10 @@ fn a_revocation_reaches_the_rules_of_the_fleet_or_its_repository() {
     });
     assert_eq!(rules.collect::<Vec<_>>(), ["fleet", "source"]);
     let notice = courier.notices().remove(0);
-    assert_eq!(notice.title, "Revoked: web:1, which fleet web-prod runs");
+    assert_eq!(
+        notice.title,
+        "Revoked: web:1, which is running on fleet web-prod"
+    );
     assert_eq!(notice.path, "/fleets/web-prod");
     assert!(notice.lines.contains(&"Reason: a leaked key".to_owned()));
 }
