@@ -95,7 +95,7 @@ fn leaver(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         lead,
         "team add-member shop a<b --role viewer",
         64,
-        &["not a user name"],
+        &["not a valid user name"],
     )?;
     let unknown = lead.run(&["team", "remove-member", "shop", "dev"])?;
     has(&unknown.said(), &["no team member", "oast team members"])?;

@@ -41,7 +41,12 @@ pub fn check_labels<'l>(labels: impl Iterator<Item = &'l str>) -> Result<(), Str
             return Err(format!("a worker can have at most {LABELS_MAX} labels"));
         }
         let checked = crate::names::check(label);
-        checked.map_err(|why| format!("`{}` is not a label: {why}", shorten_for_message(label)))?;
+        checked.map_err(|why| {
+            format!(
+                "`{}` is not a valid label: {why}",
+                shorten_for_message(label)
+            )
+        })?;
     }
     Ok(())
 }

@@ -224,7 +224,7 @@ fn a_quota_is_enforced_by_the_scheduler_and_by_the_ledger() {
     assert_eq!(granted.len(), 2, "its own slot and a borrowed one");
     assert_eq!(
         why(&farm, runs[3]).to_string(),
-        "team `a` holds 2 slots; its quota is 1, and it may borrow 1"
+        "team `a` is using 2 slots; its quota is 1, and it may borrow 1"
     );
     // A leader that does not know better is refused.
     let mut third = granted[0].1.clone();
@@ -425,7 +425,8 @@ fn a_task_that_waits_says_how_many_come_first() {
     farm.turn();
     assert_eq!(
         why(&farm, last).to_string(),
-        "the only eligible worker is busy; after 1 task from its team at priority normal, where fair sharing puts 1 other team first"
+        "the only eligible worker is busy; queued behind 1 task from its team at normal priority, \
+         where fair sharing puts 1 other team first"
     );
 }
 

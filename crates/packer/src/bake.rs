@@ -86,7 +86,7 @@ pub fn expand_template(
     };
     if recipe.arch == Arch::Arm64 && bake.arch != Arch::Arm64 {
         let message = format!("{} starts from an arm64 system", recipe.name);
-        let hint = "write `arch: arm64` in `bake:`".to_owned();
+        let hint = "set `arch: arm64` in `bake:`".to_owned();
         return Err(vec![template_error(packer, message, Some(hint))]);
     }
     let mut notes: Vec<String> = read.problems.iter().map(ToString::to_string).collect();
@@ -176,7 +176,7 @@ fn multiple_builds_error(packer: &PackerTemplate, read: &LoadedTemplate) -> Diag
     let (message, hint) = match names.first() {
         None => (
             "no build in the template is selected".to_owned(),
-            "change `only` and `except`".to_owned(),
+            "change `only` or `except` to select a build".to_owned(),
         ),
         Some(first) => (
             format!(

@@ -103,7 +103,12 @@ pub fn expand_template_string(text: &str, context: ActionContext<'_>) -> Result<
             }
             value => match value.to_text() {
                 Some(text) => output.push_str(&text),
-                None => return Err(format!("`{{{{{action}}}}}` is {}", value.kind())),
+                None => {
+                    return Err(format!(
+                        "`{{{{{action}}}}}` is {}, which cannot be converted to a string",
+                        value.kind()
+                    ));
+                }
             },
         }
         if output.len() > functions::TEXT_MAX {
@@ -273,7 +278,7 @@ fn call_function(
                     _ => Ok(value),
                 }
             }
-            None => Err("`user` works only in JSON templates; write `${var.NAME}`".to_owned()),
+            None => Err("`user` is supported only in JSON templates; use `${var.NAME}`".to_owned()),
         },
         "env" => match context.environment {
             Some(environment) => Ok(HclValue::Text(environment(&text(0)?))),

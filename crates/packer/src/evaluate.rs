@@ -149,7 +149,7 @@ impl<'a> HclEvaluator<'a> {
                 self.fuel.set(0);
                 eval_error(
                     span,
-                    "the template's expressions take too much time or memory",
+                    "the template's expressions take too much time or memory to evaluate",
                 )
             }
         }
@@ -495,7 +495,10 @@ impl<'a> HclEvaluator<'a> {
                     }
                 }
                 let why = last.map_or(String::new(), |problem| format!(": {}", problem.message));
-                return eval_error(span, format!("no argument of `try` can be evaluated{why}"));
+                return eval_error(
+                    span,
+                    format!("none of the arguments to `try` can be evaluated{why}"),
+                );
             }
             "can" => {
                 let [only] = arguments else {

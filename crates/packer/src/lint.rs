@@ -83,10 +83,7 @@ fn lint_secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
             // A login used only for the build VM is not a real secret.
             let own = attribute.name.starts_with("ssh_") || attribute.name.starts_with("winrm_");
             if looks_secret(&attribute.name) && !own && !text.is_empty() && !text.contains("{{") {
-                let message = format!(
-                    "`{}` is written in the template in plain text",
-                    attribute.name
-                );
+                let message = format!("`{}` appears in the template in plain text", attribute.name);
                 let hint = "make it a variable with `sensitive = true`";
                 push_secret_warning(
                     TemplateProblem::refused(attribute.span, message).hint(hint),

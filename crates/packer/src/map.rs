@@ -449,9 +449,10 @@ fn select_builds<'a>(
 
 fn too_large(template: &ParsedTemplate, builds: usize, first: &str) -> TemplateProblem {
     let message = format!(
-        "{builds} builds with all their provisioners and post-processors exceed {PARTS_MAX} parts or {STEPS_MAX} steps"
+        "{builds} builds with all their provisioners and post-processors exceed the limit of \
+         {PARTS_MAX} parts or {STEPS_MAX} steps"
     );
-    let hint = format!("a pipeline builds one image: select one build, such as `only: [{first}]`");
+    let hint = format!("select a single build, for example with `only: [{first}]`");
     TemplateProblem::new(DiagnosticCode::TooLarge, template.start(), message).hint(hint)
 }
 

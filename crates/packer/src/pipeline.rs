@@ -35,7 +35,7 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
         let others: Vec<&str> = others.filter(|name| *name != recipe.name).collect();
         let _ = writeln!(
             text,
-            "    # One pipeline builds one image. The others: {}",
+            "    # A pipeline builds one image. Other builds: {}",
             others.join(", ")
         );
         let _ = writeln!(text, "    only: [{}]", json!(recipe.name));

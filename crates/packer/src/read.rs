@@ -144,7 +144,7 @@ pub fn read_template(
     let resolved_path =
         normalize_path(path).and_then(|path| files.kind(&path).map(|kind| (path, kind)));
     let Some((path, kind)) = resolved_path else {
-        let message = format!("there is no template {path}");
+        let message = format!("the template {path} does not exist");
         let hint = "specify a file such as images/web.pkr.hcl, or a directory of such files";
         problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
         return ParsedTemplate::default();
@@ -163,13 +163,14 @@ pub fn read_template(
         names.retain(|name| ends(name, [".pkr.hcl", ".pkr.json"]));
         let path_display = if path.is_empty() { "." } else { path.as_str() };
         if names.is_empty() {
-            let message = format!("the directory `{path_display}` has no template");
+            let message = format!("the directory `{path_display}` contains no templates");
             let hint = "template file names must end with .pkr.hcl";
             problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
         }
         if names.len() > FILES_MAX {
-            let message =
-                format!("the directory `{path_display}` has more than {FILES_MAX} templates");
+            let message = format!(
+                "the directory `{path_display}` exceeds the limit of {FILES_MAX} templates"
+            );
             problems.push(TemplateProblem::refused(start(sources), message));
             names.truncate(FILES_MAX);
         }

@@ -224,7 +224,7 @@ impl ValueResolver<'_> {
             };
             if !undeclared.contains(name) && !names().any(|known| known == name) {
                 let message =
-                    format!("a value is given for `{name}`, but no such variable is declared");
+                    format!("a value was given for `{name}`, but no such variable is declared");
                 let span = self.template.start();
                 let mut problem = TemplateProblem::reference(span, message);
                 if let Some(near) = nearest_match(name, names()) {
@@ -519,7 +519,7 @@ impl ValueResolver<'_> {
                     // The error could contain the value.
                     Err(_) if variable.is_sensitive => {
                         let message = format!(
-                            "the condition of variable `{}` cannot be evaluated",
+                            "the validation condition for variable `{}` cannot be evaluated",
                             variable.name
                         );
                         self.problems

@@ -155,7 +155,7 @@ impl ManifestDocument {
         let platforms = platforms.filter(|platform| platform.os != "unknown");
         let names: Vec<String> = platforms.map(ImagePlatform::name).collect();
         Err(match names.is_empty() {
-            true => RegistryError::invalid("its manifest lists no image"),
+            true => RegistryError::invalid("its manifest lists no images"),
             false => RegistryError::Platform {
                 found: printable_line(&names.join(", ")),
                 wanted: architecture.to_owned(),

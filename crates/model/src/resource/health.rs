@@ -123,7 +123,7 @@ fn check_single_probe(
         _ => return,
     };
     let message = "`health` can have only one of `http`, `tcp` and `command`";
-    let hint = "keep one; a command can test several things";
+    let hint = "keep only one; to test several things, use `command`";
     let place = node.place_of(second);
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
 }

@@ -64,7 +64,7 @@ pub(super) fn read_local(
 fn check_port(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if parse_port(&key.text).is_none() {
         let message = format!("`{}` is not a valid port", shorten_for_message(&key.text));
-        let hint = "write the port inside the instance first: `5432: \"10.0.0.5:5432\"`";
+        let hint = "use the instance's port as the key: `5432: \"10.0.0.5:5432\"`";
         reader.error_hint(DiagnosticCode::Address, key.place, message, hint);
     }
 }
@@ -100,7 +100,8 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 fn read_memory(reader: &mut DocumentReader, node: &YamlNode) -> Option<ByteSize> {
     let size = reader.size(node, "a memory limit")?;
     if size < MEMORY_MIN {
-        let message = format!("an instance needs at least {MEMORY_MIN} of memory, found {size}");
+        let message =
+            format!("an instance must have at least {MEMORY_MIN} of memory, found {size}");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
         return None;
     }
@@ -168,7 +169,7 @@ mod tests {
             ),
             (
                 "memory: 1MiB",
-                "an instance needs at least 32MiB of memory, found 1MiB",
+                "an instance must have at least 32MiB of memory, found 1MiB",
             ),
         ] {
             assert_eq!(read(text), Err(expected.to_owned()), "{text}");

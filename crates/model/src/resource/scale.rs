@@ -20,7 +20,7 @@ const SCALE_IN_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
     check = check_has_demand(cpu, prometheus, schedule),
     hint(
         "min max most count minCount maxCount",
-        "the bounds belong in an item of `sets`: `count: 2, maxCount: 10`"
+        "set the limits in an item of `sets`: `count: 2, maxCount: 10`"
     ),
     hint("cooldown idle", "the key is `scaleInAfter`"),
 )]
@@ -100,7 +100,7 @@ fn check_has_demand(
     what = "`scale.prometheus`",
     hint(
         "target max min",
-        "the key is `perInstance`: the part of the value that one instance handles"
+        "the key is `perInstance`: the share of the value that one instance handles"
     )
 )]
 pub struct ScaleQuery {
@@ -128,7 +128,10 @@ fn is_declared_beside<T>(_: &T) -> bool {
 fn read_per_instance(reader: &mut DocumentReader, node: &YamlNode) -> Option<Decimal> {
     let number = read_decimal(reader, node)?;
     if number.value() <= 0.0 {
-        let message = format!("`perInstance` must be above 0, found {}", number.as_str());
+        let message = format!(
+            "`perInstance` must be greater than 0, found {}",
+            number.as_str()
+        );
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
     }
     Some(number)
@@ -180,7 +183,7 @@ pub(super) fn check_scaling(
         let place = fleet.place_of(key);
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     };
-    let add_maximum = "write `maxCount: 20` beside the `count` of a set";
+    let add_maximum = "write `maxCount: 20` next to the `count` of a scale set";
     let has_maximum = sets.iter().any(|set| set.reach.is_some());
     match (scale, workers.is_some(), has_maximum) {
         (Some(_), true, _) => reject(
@@ -294,7 +297,10 @@ fn read_selector(reader: &mut DocumentReader, node: &YamlNode) -> Option<String>
     if is_name && (labels.is_empty() || labels.ends_with('}')) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` does not name a counter", shorten_for_message(text));
+    let message = format!(
+        "`{}` is not a valid counter name",
+        shorten_for_message(text)
+    );
     let hint =
         "write a name with optional labels and no functions: `requests_total{code=~\"5..\"}`";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);

@@ -200,7 +200,7 @@ fn check_file_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if matches!(name, "" | "." | "..") || name.len() > NAME_MAX || !name.bytes().all(is_allowed) {
         let message = format!(
-            "`{}` is not a file name: use up to {NAME_MAX} letters, digits, `.`, `_` and `-`",
+            "`{}` is not a valid file name: use up to {NAME_MAX} letters, digits, `.`, `_` and `-`",
             shorten_for_message(name)
         );
         let hint = "all files are in /run/oast/files; link to them from the image if they are needed elsewhere";
@@ -324,8 +324,14 @@ mod tests {
             ("env: { A: { secret: a, b: c } }".to_owned(), "found a map"),
             ("env: { A: { secret: A_B } }".to_owned(), "a secret name"),
             ("env: { A: \"a\\0\" }".to_owned(), "NUL"),
-            ("files: { /etc/a: x }".to_owned(), "is not a file name"),
-            ("files: { \"..\": x }".to_owned(), "is not a file name"),
+            (
+                "files: { /etc/a: x }".to_owned(),
+                "is not a valid file name",
+            ),
+            (
+                "files: { \"..\": x }".to_owned(),
+                "is not a valid file name",
+            ),
             (format!("env: {{ A: {large}x }}"), "at most 64 KiB"),
             (format!("env: {{ {} }}", many.join(", ")), "200 entries"),
             (format!("files: {{ {} }}", five.join(", ")), "256 KiB"),

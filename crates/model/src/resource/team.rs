@@ -246,7 +246,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
             DiagnosticCode::Text,
             node.place,
             format!(
-                "`{}` is not a user name or email address",
+                "`{}` is not a valid user name or email address",
                 shorten_for_message(text)
             ),
         );
@@ -268,7 +268,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         reader.error(
             DiagnosticCode::Text,
             node.place,
-            "this is not a group name or ID".to_owned(),
+            "this is not a valid group name or ID".to_owned(),
         );
         return None;
     }

@@ -40,7 +40,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, observation: &ObservedFlee
     for (place, batch) in (1..).zip(&plan.batches) {
         let mut say = |what: String| wrong.push(format!("batch {place}: {what}"));
         if batch.instances.is_empty() {
-            say("it has no instance".to_owned());
+            say("it has no instances".to_owned());
         }
         let before = serving.len();
         for name in &batch.instances {
@@ -55,7 +55,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, observation: &ObservedFlee
         // Instances that were already out of service do not count against the plan.
         if serving.len() < before && serving.len() < least {
             say(format!(
-                "{} instances are in service, but at least {least} must be",
+                "{} instances are in service, but at least {least} are required",
                 serving.len()
             ));
         }
@@ -63,7 +63,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, observation: &ObservedFlee
             if matches!(batch.act, PlannedAction::Deploy | PlannedAction::Admit) {
                 serving.insert(name);
                 if names.contains(name) && !replaced_instances.insert(name) {
-                    say(format!("{name} is replaced again"));
+                    say(format!("{name} is replaced more than once"));
                 }
             }
         }
@@ -75,7 +75,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, observation: &ObservedFlee
     for name in &names {
         let there = replaced_instances.contains(name) || runs(name) || protected.contains(name);
         if !there {
-            wrong.push(format!("{name} does not get {}", plan.to));
+            wrong.push(format!("{name} is not updated to {}", plan.to));
         }
     }
     if plan.extra.len() > spares_max(&fleet.strategy, total) as usize {

@@ -57,7 +57,8 @@ impl<'a> SideTotals<'a> {
     fn describe_silence(&self, all: usize, version: &str) -> String {
         let (silent, first) = (self.silent.len(), self.silent.first().unwrap_or(&""));
         format!(
-            "{silent} of {all} instances on the {version} version lack heartbeats, such as {first}"
+            "{silent} of {all} instances on the {version} version are missing heartbeats, \
+             including {first}"
         )
     }
 }

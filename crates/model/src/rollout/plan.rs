@@ -723,7 +723,9 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
     let release = fleet.releases.good.of(good);
     let message = format!("{} does not run {release}", names.join(", "));
     if situation.revoked {
-        return wait_decision(format!("{message}, which is revoked: roll out another one"));
+        return wait_decision(format!(
+            "{message}, which is revoked: roll out another version"
+        ));
     }
     if fleet.spec.drift == DriftPolicy::Report {
         return wait_decision(message);

@@ -28,7 +28,7 @@ pub fn describe_shortage(
         _ if strategy.blue_green => "or remove `blueGreen`".to_owned(),
         (0, true) => "or set `maxUnavailable: 1` and remove `maxSurge`".to_owned(),
         (0, false) => "or remove `maxSurge`".to_owned(),
-        (some, _) => format!("or write `maxSurge: {some}`"),
+        (some, _) => format!("or set `maxSurge: {some}`"),
     };
     Some(format!(
         "{extra_instances} extra instances are needed in {}, but the quota allows {}: {}; request a higher limit, {way_out}",

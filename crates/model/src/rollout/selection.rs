@@ -282,7 +282,7 @@ impl<'a> BatchSelector<'a> {
         }
         if members.is_empty() {
             return NextBatch::Blocked(format!(
-                "{} of {} instances are out of service, which is the limit",
+                "{} of {} instances are out of service, which is the maximum allowed",
                 self.out, self.total
             ));
         }

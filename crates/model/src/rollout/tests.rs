@@ -374,7 +374,7 @@ fn extra_instances_need_room_in_their_region() {
     seen.room[1].instances = 1;
     let said = short(&seen).expect("one is too many");
     assert!(said.starts_with("2 extra instances are needed in eastus2, but the quota allows 1"));
-    assert!(said.ends_with("or write `maxSurge: 1`"), "{said}");
+    assert!(said.ends_with("or set `maxSurge: 1`"), "{said}");
 }
 
 #[test]

@@ -105,7 +105,10 @@ impl HealthSituation<'_> {
             return wait(why, None);
         };
         if self.revoked {
-            return wait("the fleet's version is revoked: roll out another one", None);
+            return wait(
+                "the fleet's version is revoked: roll out another version",
+                None,
+            );
         }
         if !self.input.has_worker {
             return wait("no connected worker supports `instance-replacement`", None);
@@ -116,7 +119,7 @@ impl HealthSituation<'_> {
             let retry = failed.retry_at(after);
             if self.now < retry {
                 let why =
-                    format!("a replacement did not help, so the next one waits until {retry}");
+                    format!("a replacement did not help, so the next one is delayed until {retry}");
                 return wait(&why, Some(retry));
             }
             candidates.sort_by_key(|(_, view)| !failed.instances.contains(&view.name));

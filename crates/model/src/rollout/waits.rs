@@ -196,7 +196,7 @@ impl RolloutWait {
                 format!("{self}: use `{way}` to retry, or `abort` to roll back")
             }
             RolloutWait::Held(_) => format!("{self}; run `{way}` to continue"),
-            RolloutWait::Approval { .. } => format!("{self}: `{way}`"),
+            RolloutWait::Approval { .. } => format!("{self}; to approve, run `{way}`"),
             RolloutWait::Frozen(_)
             | RolloutWait::Window(_)
             | RolloutWait::Soak(_)

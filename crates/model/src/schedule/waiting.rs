@@ -95,21 +95,25 @@ impl fmt::Display for QueueAhead {
         let tasks = if self.own == 1 { "task" } else { "tasks" };
         let teams = if self.teams == 1 { "team" } else { "teams" };
         match (self.teams, self.own) {
-            (0, 0) => write!(f, "next at priority {}", self.band),
+            (0, 0) => write!(
+                f,
+                "this task is next in the queue at {} priority",
+                self.band
+            ),
             (0, own) => write!(
                 f,
-                "after {own} {more}{tasks} from its team at priority {}",
+                "queued behind {own} {more}{tasks} from its team at {} priority",
                 self.band
             ),
             (count, 0) => write!(
                 f,
-                "at priority {}, fair sharing puts {count} other {teams} first",
+                "at {} priority, fair sharing puts {count} other {teams} first",
                 self.band
             ),
             (count, own) => write!(
                 f,
-                "after {own} {more}{tasks} from its team at priority {}, where fair sharing \
-                 puts {count} other {teams} first",
+                "queued behind {own} {more}{tasks} from its team at {} priority, where fair \
+                 sharing puts {count} other {teams} first",
                 self.band
             ),
         }
@@ -132,11 +136,11 @@ impl fmt::Display for WaitReason {
                 image: Some(image),
             } => write!(
                 f,
-                "waiting for run {run}, which builds image `{image}` for it"
+                "waiting for run {run}, which builds the required image `{image}`"
             ),
             WaitReason::Maker { run, image: None } => write!(
                 f,
-                "waiting for run {run}, which may build an image for it: \
+                "waiting for run {run}, which may build a required image: \
                  that run's pipeline has not been read yet"
             ),
             WaitReason::Quota {
@@ -146,7 +150,8 @@ impl fmt::Display for WaitReason {
                 borrow,
             } => write!(
                 f,
-                "team `{team}` holds {held} slots; its quota is {slots}, and it may borrow {borrow}"
+                "team `{team}` is using {held} slots; its quota is {slots}, and it may borrow \
+                 {borrow}"
             ),
             WaitReason::NoWorker => f.write_str("no worker is connected"),
             WaitReason::NoCapable(what) => write!(f, "no connected worker can {what}"),

@@ -10,7 +10,8 @@ use crate::value::{HclType, HclValue, ObjectMember};
 /// The type that an expression names.
 pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
     let wrong = |expr: &HclExpr, message: &str| {
-        let hint = "one of string, number, bool, any, list(...), set(...), map(...), tuple([...]), object({...})";
+        let hint = "use one of string, number, bool, any, list(...), set(...), map(...), \
+            tuple([...]), object({...})";
         Err(Box::new(
             TemplateProblem::expression(expr.span, message).hint(hint),
         ))
@@ -29,14 +30,14 @@ pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
             "list" => Ok(HclType::List(Box::new(HclType::Any))),
             "set" => Ok(HclType::Set(Box::new(HclType::Any))),
             "map" => Ok(HclType::Map(Box::new(HclType::Any))),
-            _ => wrong(expr, &format!("there is no type `{word}`")),
+            _ => wrong(expr, &format!("unknown type `{word}`")),
         };
     }
     let ExprKind::Call {
         name, arguments, ..
     } = &expr.kind
     else {
-        return wrong(expr, "this is not a type");
+        return wrong(expr, "this is not a valid type");
     };
     match (name.as_str(), arguments.as_slice()) {
         ("list", [of]) => Ok(HclType::List(Box::new(kind(of)?))),
@@ -62,7 +63,7 @@ pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
             }
             _ => wrong(of, "`object` takes attributes with their types"),
         },
-        _ => wrong(expr, &format!("there is no type `{name}(...)`")),
+        _ => wrong(expr, &format!("unknown type `{name}(...)`")),
     }
 }
 

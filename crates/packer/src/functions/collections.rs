@@ -196,7 +196,7 @@ pub(super) fn setproduct(args: &CallArguments<'_>) -> Result {
             .saturating_mul(at + 1)
             > ITEMS_MAX
         {
-            return Err(format!("the result has more than {ITEMS_MAX} items"));
+            return Err(format!("the result exceeds the limit of {ITEMS_MAX} items"));
         }
         let longer = |row: &Vec<HclValue>| {
             let row = row.clone();

@@ -71,7 +71,7 @@ pub(super) fn uuidv5(args: &CallArguments<'_>) -> Result {
     let number = (digits.len() == 32)
         .then(|| u128::from_str_radix(&digits, 16).ok())
         .flatten();
-    let number = number.ok_or_else(|| format!("{space:?} is not a UUID namespace"))?;
+    let number = number.ok_or_else(|| format!("{space:?} is not a valid UUID namespace"))?;
     let mut bytes = number.to_be_bytes().to_vec();
     bytes.extend_from_slice(args.text(1)?.as_bytes());
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &bytes);

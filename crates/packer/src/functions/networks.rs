@@ -16,7 +16,8 @@ struct IpNetwork {
 
 impl IpNetwork {
     fn parse(text: &str) -> Result<IpNetwork> {
-        let wrong = || format!("{text:?} is not a network such as 10.0.0.0/8");
+        let wrong =
+            || format!("{text:?} is not a valid network; use CIDR notation, such as 10.0.0.0/8");
         let (address, length) = text.split_once('/').ok_or_else(wrong)?;
         let length: u32 = length.parse().map_err(|_| wrong())?;
         let (number, bits) = match address.parse().map_err(|_| wrong())? {
@@ -90,8 +91,8 @@ pub(super) fn cidrsubnet(args: &CallArguments<'_>) -> Result {
     let longer = u32::try_from(args.integer(1)?)
         .ok()
         .filter(|longer| *longer <= network.bits - network.length);
-    let longer =
-        longer.ok_or_else(|| format!("{} has no room for that prefix", network.cidr_notation()))?;
+    let longer = longer
+        .ok_or_else(|| format!("{} is too small for that prefix", network.cidr_notation()))?;
     let number = u128::try_from(args.integer(2)?)
         .map_err(|_| "the network number must not be negative".to_owned())?;
     let length = network.length + longer;
@@ -115,7 +116,7 @@ pub(super) fn cidrsubnet(args: &CallArguments<'_>) -> Result {
 /// Consecutive subnets of the given lengths.
 pub(super) fn cidrsubnets(args: &CallArguments<'_>) -> Result {
     let network = IpNetwork::parse(&args.text(0)?)?;
-    let full = || format!("{} has no room for these subnets", network.cidr_notation());
+    let full = || format!("{} is too small for these subnets", network.cidr_notation());
     let end = network
         .size(network.length)
         .and_then(|size| network.first.checked_add(size));

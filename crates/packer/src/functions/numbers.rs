@@ -96,7 +96,9 @@ pub(super) fn range(args: &CallArguments<'_>) -> Result {
     let mut next = start;
     while (step > 0.0 && next < end) || (step < 0.0 && next > end) {
         if items.len() >= RANGE_MAX {
-            return Err(format!("the range has more than {RANGE_MAX} numbers"));
+            return Err(format!(
+                "the range exceeds the limit of {RANGE_MAX} numbers"
+            ));
         }
         items.push(finite_number(next)?);
         next += step;

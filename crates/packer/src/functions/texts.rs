@@ -385,7 +385,7 @@ fn apply_format(pattern: &str, arguments: &[HclValue]) -> Result<String> {
     }
     if used < arguments.len() {
         return Err(format!(
-            "{} arguments are given, but the format string uses {used}",
+            "{} arguments were given, but the format string uses {used}",
             arguments.len()
         ));
     }

@@ -54,7 +54,8 @@ pub(super) fn timestamp(args: &CallArguments<'_>) -> Result {
 
 /// Parses a time and keeps its zone offset.
 fn parse_time(text: &str) -> Result<Zoned> {
-    let wrong = || format!("{text:?} is not a timestamp such as 2026-01-02T03:04:05Z");
+    let wrong =
+        || format!("{text:?} is not a valid timestamp; use a value such as 2026-01-02T03:04:05Z");
     let time: Timestamp = text.parse().map_err(|_| wrong())?;
     let zone = match text.get(text.len().saturating_sub(6)..) {
         Some(zone) if zone.starts_with(['+', '-']) => {
@@ -76,7 +77,7 @@ pub(super) fn timeadd(args: &CallArguments<'_>) -> Result {
     let time = parse_time(&args.text(0)?)?;
     let length = args.text(1)?;
     let length = parse_go_duration(&length)
-        .ok_or_else(|| format!("{length:?} is not a duration such as 1h30m"))?;
+        .ok_or_else(|| format!("{length:?} is not a valid duration; use a value such as 1h30m"))?;
     let sum = time
         .checked_add(length)
         .map_err(|_| "the result is not a valid timestamp".to_owned())?;

@@ -286,7 +286,7 @@ impl InstallerAnswers {
     pub(super) fn flag(&mut self, name: &str, node: &YamlNode) -> bool {
         let flag = yaml_bool(node);
         if flag.is_none() && !node.is_null() {
-            let message = format!("`{name}` is not a boolean, so it counts as false");
+            let message = format!("`{name}` is not a boolean, so it is treated as false");
             self.warn_with_hint(node, message, "write `true` or `false`");
         }
         flag == Some(true)
@@ -296,8 +296,8 @@ impl InstallerAnswers {
     pub(super) fn read_locale(&mut self, node: &YamlNode) {
         self.locale = node.scalar().and_then(complete_locale);
         if self.locale.is_none() && !node.is_null() && yaml_bool(node) != Some(false) {
-            let message = "`locale` is ignored, because it is not a locale name";
-            self.warn_with_hint(node, message, "write it as `de_DE.UTF-8`");
+            let message = "`locale` is ignored, because it is not a valid locale name";
+            self.warn_with_hint(node, message, "use a value such as `de_DE.UTF-8`");
         }
     }
 
@@ -306,7 +306,7 @@ impl InstallerAnswers {
         self.zone = node.scalar().map(str::to_owned);
         if self.zone.is_none() && !node.is_null() {
             let message = format!("`timezone` is ignored, because it is {}", node.kind());
-            self.warn_with_hint(node, message, "write it as `Europe/Berlin`");
+            self.warn_with_hint(node, message, "use a value such as `Europe/Berlin`");
         }
     }
 
@@ -360,10 +360,10 @@ impl InstallerAnswers {
         let hint = match &node.value {
             YamlValue::Map(entries) => match entries.first() {
                 Some((key, _)) => format!(
-                    "a string that contains `: ` needs quotes: '{}: ...'",
+                    "put a string that contains `: ` in quotes: '{}: ...'",
                     oast_model::document::reader::shorten_for_message(&key.text)
                 ),
-                None => "write the command".to_owned(),
+                None => "specify a command".to_owned(),
             },
             _ => "write it in quotes".to_owned(),
         };
@@ -396,7 +396,8 @@ impl InstallerAnswers {
                      from the image accepts it",
                     person.name
                 );
-                let hint = "write its hash (`openssl passwd -6`), or lock the account in the last provisioner";
+                let hint = "use a password hash (`openssl passwd -6`), or lock the account in the \
+                    last provisioner";
                 let problem = TemplateProblem::refused(span, message).hint(hint).warning();
                 mapper.problems.push(problem);
             }

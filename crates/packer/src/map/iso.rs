@@ -241,7 +241,7 @@ fn small_text(mapper: &mut BuildMapper<'_>, path: &str, span: HclSpan) -> MapRes
     let text = String::from_utf8(bytes).ok();
     text.filter(|text| text.len() <= TEXT_MAX).ok_or_else(|| {
         let message = format!(
-            "{path} is not a text file of at most {} KiB",
+            "{path} must be a text file of at most {} KiB",
             TEXT_MAX >> 10
         );
         let hint = "the CD can hold only text files; serve larger files with `http_directory`";
@@ -375,8 +375,8 @@ fn read_duration(
     let span = settings
         .get(name)
         .map_or(settings.span, |setting| setting.span);
-    let message = format!("`{name}` is {text:?}, which is not a duration");
-    Err(mapper.refuse(span, message, "write it as `10s` or `1h`"))
+    let message = format!("`{name}` is {text:?}, which is not a valid duration");
+    Err(mapper.refuse(span, message, "use a value such as `10s` or `1h`"))
 }
 
 #[cfg(test)]

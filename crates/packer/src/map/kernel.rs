@@ -59,8 +59,9 @@ pub(super) fn warn_about_kernel_use(
     for (program, kind) in kernel_operations(script) {
         let message = match kind {
             KernelOperationKind::Firewall => format!(
-                "`{program}` in {owner} needs a firewall of its own, so the step will fail \
-                 unless the worker can boot the image and its kernel has the modules"
+                "`{program}` in {owner} needs its own firewall, so the step will fail \
+                 unless the worker can boot the image and the image's kernel has the required \
+                 modules"
             ),
             KernelOperationKind::Mounts => format!(
                 "`{program}` in {owner} needs a kernel of its own, so the step will fail unless \

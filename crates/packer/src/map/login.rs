@@ -86,7 +86,7 @@ fn ssh_username(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Option<
     let may_get_value = mapper.is_open && name.contains("${");
     if mapper.has_logins && !may_get_value {
         let message = "`ssh_username` does not resolve to a user name, so provisioners run as root";
-        let hint = "set it to a non-secret value, or set `user` beside `template`";
+        let hint = "set it to a non-secret value, or set `user` next to `template`";
         let problem = TemplateProblem::reference(span, message).hint(hint);
         mapper.problems.push(problem.warning());
     }
@@ -115,7 +115,7 @@ pub(super) fn warn_about_root(
         let message = format!(
             "this provisioner uses `{mark}` and runs as root, because the source has no `ssh_username`"
         );
-        let hint = "set `ssh_username` in the source, or set `user` beside `template`; on Azure, \
+        let hint = "set `ssh_username` in the source, or set `user` next to `template`; on Azure, \
              Packer logs in as `packer`";
         let problem = TemplateProblem::refused(part.span, message).hint(hint);
         mapper.problems.push(problem.warning());

@@ -10,7 +10,7 @@ pub fn skip_reason(line: &str, on_azure: bool) -> Option<&'static str> {
     if is_reboot(line) {
         return Some(match on_azure {
             true => "the machine restarts after every step",
-            false => "a reboot would end the commands that follow it",
+            false => "a reboot would prevent the remaining commands from running",
         });
     }
     let parts: Vec<&str> = split_commands(line).collect();

@@ -266,7 +266,8 @@ impl BuildMapper<'_> {
                 let message = format!(
                     "`{reference}` is available only while Packer's own machine is running"
                 );
-                let hint = "Packer's machine does not run during a bake; remove it, or make the value a variable";
+                let hint = "Packer's machine does not run during a bake; remove the reference, or \
+                    make the value a variable";
                 Err(self.refuse(span, message, hint))
             }
             DeferredReference::Outside(_) if self.is_open => Ok(()),
@@ -411,7 +412,8 @@ impl BuildMapper<'_> {
                 .ok_or_else(|| "is not in the repository".to_owned())
         });
         resolved_path.map_err(|why| {
-            let hint = "files that a step needs must be committed, with paths relative to the template or the repository root";
+            let hint = "commit the files that the step needs, and use paths relative to the \
+                template or the repository root";
             let problem = TemplateProblem::reference(span, format!("`{raw_path}` {why}"));
             self.problems.push(problem.hint(hint))
         })

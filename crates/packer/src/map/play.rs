@@ -55,32 +55,32 @@ const IGNORED: [&str; 30] = [
 const REFUSED: [(&str, &str); 12] = [
     (
         "collection_paths",
-        "put the collections in `collections/` beside the playbook",
+        "put the collections in `collections/` next to the playbook",
     ),
     (
         "group_vars",
-        "put the files in `group_vars/` beside the playbook",
+        "put the files in `group_vars/` next to the playbook",
     ),
     (
         "host_vars",
-        "put the files in `host_vars/` beside the playbook",
+        "put the files in `host_vars/` next to the playbook",
     ),
     (
         "roles_path",
-        "put the roles in `roles/` beside the playbook",
+        "put the roles in `roles/` next to the playbook",
     ),
     (
         "collections_path",
-        "put the collections in `collections/` beside the playbook",
+        "put the collections in `collections/` next to the playbook",
     ),
     (
         "role_paths",
-        "put the roles in `roles/` beside the playbook",
+        "put the roles in `roles/` next to the playbook",
     ),
     ("playbook_files", "write a provisioner for each playbook"),
     (
         "playbook_paths",
-        "put the files that the playbook needs beside it",
+        "put the files that the playbook needs next to it",
     ),
     ("groups", "pass the group variables with `--extra-vars`"),
     (
@@ -215,7 +215,7 @@ pub(super) fn map_ansible(
         let is_quiet = QUIET.iter().any(|quiet| item.starts_with(quiet));
         if !is_quiet && !is_beside(mapper, settings, config, "ansible.cfg") {
             let message = format!("the Ansible variable `{item}` is not supported");
-            let hint = "set it in `ansible.cfg` beside the playbook";
+            let hint = "set it in `ansible.cfg` next to the playbook";
             wrong = Some(mapper.refuse(settings.span, message, hint));
         }
     }
@@ -249,8 +249,8 @@ pub(super) fn map_ansible(
         let (file, _) = mapper.path(&file, span)?;
         let inside = file.strip_prefix(play.folder());
         if play.folder() != "." && !inside.is_some_and(|rest| rest.starts_with('/')) {
-            let message = format!("`{file}` is not in the directory of the playbook");
-            let hint = "put it beside the playbook, or set `playbook_dir` to a directory that \
+            let message = format!("`{file}` is not in the playbook's directory");
+            let hint = "put it next to the playbook, or set `playbook_dir` to a directory that \
                 contains both";
             wrong = Some(mapper.refuse(span, message, hint));
         }
@@ -276,7 +276,7 @@ fn note_replaced_settings(settings: &BlockSettings, notes: &mut Vec<String>) {
         ("galaxy_command", "the farm starts `ansible-galaxy` itself"),
         (
             "inventory_directory",
-            "variables are read from `group_vars` and `host_vars` beside the playbook",
+            "variables are read from `group_vars` and `host_vars` next to the playbook",
         ),
         ("max_retries", "a play runs once"),
         (
@@ -416,7 +416,7 @@ fn load_json_or_yaml(
     let text = mapper.utf8(path, span)?;
     if text.starts_with("$ANSIBLE_VAULT") {
         let message =
-            format!("{path} is encrypted by ansible-vault, and its password is not available");
+            format!("{path} is encrypted with ansible-vault, and its password is not available");
         let hint = "store its secret values as team secrets: `oast secret set NAME`";
         return Err(mapper.refuse(span, message, hint));
     }
@@ -454,7 +454,7 @@ fn check_hosts(
         let document = load_json_or_yaml(mapper, &path, span)?;
         let Some(YamlValue::List(plays)) = document.map(|document| document.value) else {
             let message = format!("{path} is not a playbook: it has no list of plays");
-            let hint = "a play begins with `- hosts: all`";
+            let hint = "begin each play with `- hosts: all`";
             return Err(mapper.refuse(span, message, hint));
         };
         for play in &plays {

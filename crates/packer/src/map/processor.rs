@@ -51,9 +51,10 @@ pub(super) fn refuse_provisioner(
     let label = settings.label.as_str();
     match label {
         "shell-local" => {
-            let message = "`shell-local` runs on the machine where Packer runs, and steps never run on a worker itself";
-            let hint =
-                "do it before the run (`oast run` uploads your files), or in a `shell` provisioner";
+            let message = "`shell-local` runs on the machine where Packer runs, but steps cannot \
+                run directly on a worker";
+            let hint = "run these commands before you start the run (`oast run` uploads your \
+                files), or in a `shell` provisioner";
             mapper.refuse(settings.span, message, hint)
         }
         "powershell" | "windows-shell" | "windows-restart" | "windows-update" => {

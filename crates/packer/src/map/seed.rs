@@ -193,8 +193,8 @@ pub(super) fn map_cloud_init(
         .iter()
         .any(|word| words.contains(word))
     {
-        let message =
-            "the ISO image in `qemuargs` is not read: its first-boot settings are not in the image";
+        let message = "the ISO image in `qemuargs` is not read, so its first-boot settings are \
+            not applied to the image";
         push_seed_warning(mapper, span, message);
     }
     if let Some(typed) = settings.get("boot_command").cloned()
@@ -237,10 +237,11 @@ pub(super) fn map_cloud_init(
         return Ok(None);
     };
     if cloud::user_data_kind(&seed.text) == cloud::UserDataKind::Unmarked {
-        let message = "this does not begin with `#cloud-config`, so cloud-init would ignore it; Oast reads it anyway";
+        let message = "this file does not begin with `#cloud-config`, so cloud-init would ignore \
+            it; Oast reads it anyway";
         let span = mapper.span_in(&seed.name, &seed.text, begins);
         let problem =
-            TemplateProblem::refused(span, message).hint("write `#cloud-config` as its first line");
+            TemplateProblem::refused(span, message).hint("add `#cloud-config` as the first line");
         mapper.problems.push(problem.warning());
     }
     let mut answers = InstallerAnswers::default();

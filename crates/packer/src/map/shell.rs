@@ -199,7 +199,8 @@ pub(super) fn map_shell_provisioner(
         let is_verbatim = is_binary && is_converted;
         if is_verbatim && (text.len() > COMMAND_BYTES_MAX || text.as_bytes() != bytes) {
             let message = format!(
-                "`binary = true` keeps the Windows line endings of {path} only for UTF-8 text of at most {COMMAND_BYTES_MAX} bytes"
+                "`binary = true` can preserve the Windows line endings of {path} only if it is \
+                 UTF-8 text of at most {COMMAND_BYTES_MAX} bytes"
             );
             let hint = "upload it with a `file` provisioner and run it with `inline`";
             return Err(mapper.refuse(script.span, message, hint));
@@ -247,7 +248,7 @@ fn warn_about_http_server(mapper: &mut BuildMapper<'_>, span: HclSpan, script: &
         .filter(|line| !line.trim_start().starts_with('#'));
     if commands.any(|line| line.contains("PACKER_HTTP_")) {
         let message =
-            "the variables `PACKER_HTTP_*` are unset, because Packer's HTTP server does not run";
+            "the `PACKER_HTTP_*` variables are not set, because Packer's HTTP server does not run";
         let hint = "upload the files with a `file` provisioner";
         let problem = TemplateProblem::refused(span, message).hint(hint);
         mapper.problems.push(problem.warning());
@@ -284,7 +285,7 @@ pub(super) fn refuse_endless_wait(
     who: &str,
 ) -> crate::problem::ErrorReported {
     let message = format!("{who} for cloud-init, which does not run during a bake");
-    let hint = "remove the wait, or put it in an `inline` line of its own, which is skipped";
+    let hint = "remove the wait, or put it on its own `inline` line so that it is skipped";
     mapper.refuse(settings.span, message, hint)
 }
 
@@ -312,7 +313,7 @@ fn shell_settings(
         Err(_) if can_launch => ExecuteCommand::default(),
         Err(why) => {
             let message = format!("`execute_command` is not supported: {why}");
-            let hint = "write it as `{{.Vars}} sudo -E bash '{{.Path}}'`";
+            let hint = "use a command such as `{{.Vars}} sudo -E bash '{{.Path}}'`";
             return Err(mapper.refuse(raw_command.span, message, hint));
         }
     };
@@ -500,7 +501,7 @@ fn parse_execution(text: &str, is_open: bool) -> Result<ExecuteCommand, String> 
     };
     let execution = command::parse_command(&text)?;
     match &execution.user {
-        Some(user) if !is_name(user) => Err(format!("`{user}` is not a user name")),
+        Some(user) if !is_name(user) => Err(format!("`{user}` is not a valid user name")),
         _ => Ok(execution),
     }
 }

@@ -159,7 +159,7 @@ fn warn_about_first_boot(mapper: &mut BuildMapper<'_>, source: &BlockSettings) {
             continue;
         }
         let message = format!(
-            "`{name}` is ignored with `from`: its user data and installer answers are not \
+            "`{name}` is ignored when `from` is set: its user data and installer answers are not \
              applied to the image"
         );
         let hint = "use a `shell` provisioner instead, or remove `from`";
@@ -182,9 +182,11 @@ fn refuse_source(
     kind: &str,
 ) -> crate::problem::ErrorReported {
     let message = match kind {
-        "null" => "a `null` source creates no machine: its steps run on an existing one".to_owned(),
+        "null" => {
+            "a `null` source does not create a machine: its steps run on an existing one".to_owned()
+        }
         "file" => "a `file` source creates a file, not an image".to_owned(),
-        other => format!("images from the source `{other}` are not available here"),
+        other => format!("images from the `{other}` source are not available here"),
     };
     let hint = match nearest_match(kind, ["azure-arm", "azure-chroot", "qemu"]) {
         Some(near) if kind != "azure-dtl" => format!("did you mean `{near}`?"),
@@ -625,7 +627,7 @@ fn disk_spec(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> DiskSpec
     let size = size.and_then(|(number, unit)| number.checked_mul(unit));
     if size.is_none() {
         let message = format!("the disk size {size_text:?} is not valid");
-        mapper.refuse(settings.span, message, "write it as `20G`");
+        mapper.refuse(settings.span, message, "use a value such as `20G`");
     }
     DiskSpec {
         size: size.map(ByteSize::from_bytes),

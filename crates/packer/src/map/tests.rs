@@ -194,7 +194,7 @@ fn a_play_is_judged_by_what_ansible_reads() {
         said(&wrong)
     );
     let vault = variables("$ANSIBLE_VAULT;1.1;AES256\n6162\n");
-    assert!(said(&vault)[0].contains("encrypted by ansible-vault"));
+    assert!(said(&vault)[0].contains("encrypted with ansible-vault"));
 
     for (files, part) in [
         (

@@ -34,7 +34,7 @@ const LASTING: [(&str, &str, &str); 7] = [
     ),
     (
         "chroot_mounts copy_files post_mount_commands pre_mount_commands pre_unmount_commands",
-        "nothing runs on the worker or is copied from it",
+        "a bake does not run commands on the worker or copy files from it",
         BY_PROVISIONER,
     ),
     (
@@ -154,7 +154,7 @@ pub(super) fn warn_about_filters(
         for name in items.iter().filter_map(HclValue::to_text) {
             let ending = format!(".{name}");
             if !builds.iter().any(|it| *it == name || it.ends_with(&ending)) {
-                let message = format!("`{key}` refers to `{name}`, but no build has that source");
+                let message = format!("`{key}` refers to `{name}`, but no build uses that source");
                 let mut problem = TemplateProblem::reference(setting.span, message);
                 if let Some(near) = nearest_match(&name, builds.iter().map(String::as_str)) {
                     problem = problem.hint(format!("did you mean `{near}`?"));

@@ -42,7 +42,8 @@ pub(super) fn map_file_provisioner(
     let is_on_d = to.to_lowercase().starts_with("d:") && is_temporary(&to);
     if mapper.on_azure && mapper.os == OsFamily::Windows && is_on_d {
         let note = format!(
-            "a VM's D: drive is empty at boot: scripts that refer to D: find this file there, and a copy stays in {KEPT}"
+            "a VM's D: drive is empty at boot: this file is restored there for scripts that refer \
+             to D:, and a copy is kept in {KEPT}"
         );
         notes.push(note);
         mapper.laid_out.push(to.to_lowercase().replace('\\', "/"));

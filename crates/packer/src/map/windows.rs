@@ -120,7 +120,7 @@ pub(super) fn map_script_provisioner(
         let text = String::from_utf8_lossy(&text);
         if names_temporary(mapper, &text) {
             let message =
-                format!("{path} looks for a file on D:, which is empty when its VM starts");
+                format!("{path} looks for a file on D:, which is empty when the step's VM starts");
             let hint =
                 "upload the file to a directory on C:, or put the script's lines in `inline`";
             return Err(mapper.refuse(file.span, message, hint));

@@ -113,7 +113,7 @@ pub(super) fn read_declarations(
                 let expected_labels = match known {
                     "variable" | "local" => "its name in quotes",
                     "data" | "source" => "its type and its name in quotes",
-                    _ => "no name",
+                    _ => "no labels",
                 };
                 let message = format!(
                     "`{known}` must be followed by {expected_labels}, found {count} labels"
@@ -125,7 +125,7 @@ pub(super) fn read_declarations(
                     TemplateProblem::syntax(block.span, format!("unknown block `{other}`"));
                 problem = match (nearest_match(other, BLOCKS), other) {
                     (_, "provisioner" | "post-processor") => {
-                        problem.hint("it belongs in `build { ... }`")
+                        problem.hint("move it into `build { ... }`")
                     }
                     (Some(near), _) => problem.hint(format!("did you mean `{near}`?")),
                     _ => problem,
@@ -291,7 +291,7 @@ fn check_keys(block: &HclBlock, known_keys: &[&str], problems: &mut TemplateProb
 
 fn warn_about_registry(span: HclSpan, problems: &mut TemplateProblems) {
     let message = "`hcp_packer_registry` is ignored: nothing is sent to HCP Packer";
-    let hint = "the farm records every version, and `publish` names its channel";
+    let hint = "the farm records every version, and `publish` sets its channel";
     problems.push(TemplateProblem::refused(span, message).hint(hint).warning());
 }
 

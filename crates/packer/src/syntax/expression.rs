@@ -20,7 +20,7 @@ impl HclParser<'_> {
             let then = parser.expression()?;
             parser.skip_whitespace();
             if !parser.take(":") {
-                return Err(parser.unexpected("`:` and the other value of `?`"));
+                return Err(parser.unexpected("`:` and the false result of the conditional"));
             }
             parser.skip_whitespace();
             let otherwise = parser.expression()?;
@@ -353,7 +353,7 @@ impl HclParser<'_> {
             let key = self.key()?;
             self.skip_whitespace();
             if !self.take("=") && !self.take(":") {
-                return Err(self.unexpected("`=` and the value of this key"));
+                return Err(self.unexpected("`=` and a value for this key"));
             }
             self.skip_whitespace();
             let value = self.expression()?;
@@ -384,7 +384,7 @@ impl HclParser<'_> {
         let (key_name, value_name, items) = self.for_head()?;
         self.skip_whitespace();
         if !self.take(":") {
-            return Err(self.unexpected("`:` and the result of `for`"));
+            return Err(self.unexpected("`:` and the result of the `for` expression"));
         }
         self.skip_whitespace();
         let mut value = self.expression()?;
@@ -392,7 +392,7 @@ impl HclParser<'_> {
         self.skip_whitespace();
         if object {
             if !self.take("=>") {
-                return Err(self.unexpected("`=>` and the value of this key"));
+                return Err(self.unexpected("`=>` and a value for this key"));
             }
             self.skip_whitespace();
             key = Some(std::mem::replace(&mut value, self.expression()?));

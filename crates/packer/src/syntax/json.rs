@@ -129,7 +129,7 @@ impl JsonReader<'_> {
             Some(b'"') => JsonKind::Text(self.string()?),
             Some(b'[' | b'{') => {
                 if self.depth >= NESTING_MAX {
-                    return self.syntax_error("this is nested too deeply");
+                    return self.syntax_error("this value is nested too deeply");
                 }
                 self.depth += 1;
                 self.at += 1;
@@ -264,7 +264,7 @@ impl JsonReader<'_> {
         let digits = self.text.get(self.at..self.at + 4);
         let unit = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
         let Some(unit) = unit else {
-            return self.syntax_error("`\\u` needs four hexadecimal digits");
+            return self.syntax_error("`\\u` must be followed by four hexadecimal digits");
         };
         self.at += 4;
         Ok(unit)

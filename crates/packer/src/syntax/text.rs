@@ -261,7 +261,7 @@ fn parse_escape(parser: &mut HclParser<'_>, text: &mut String) -> Result<(), Err
             let Some(code) = code else {
                 return Err(parser.syntax_error(
                     start,
-                    format!("`\\{length}` needs {digits} hexadecimal digits"),
+                    format!("`\\{length}` must be followed by {digits} hexadecimal digits"),
                 ));
             };
             parser.at += digits;
@@ -370,10 +370,10 @@ fn nest_directives(
     match stack.pop() {
         None => Ok(parts),
         Some((OpenDirective::If(_, _, at), _)) => {
-            Err(parser.syntax_error(at, "this `if` has no `endif`"))
+            Err(parser.syntax_error(at, "this `if` has no matching `endif`"))
         }
         Some((OpenDirective::For(.., at), _)) => {
-            Err(parser.syntax_error(at, "this `for` has no `endfor`"))
+            Err(parser.syntax_error(at, "this `for` has no matching `endfor`"))
         }
     }
 }

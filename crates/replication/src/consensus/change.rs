@@ -447,7 +447,7 @@ fn plan_leader_transfer(
     to: Option<u64>,
     change_context: &ChangeContext<'_>,
 ) -> Result<ChangePlan, ChangeError> {
-    const WHAT: &str = "hand leadership to";
+    const WHAT: &str = "transfer leadership to";
     let Some(member) = to else {
         return change_context
             .successor()

@@ -88,13 +88,13 @@ pub trait CoreHost {
 #[derive(Debug, thiserror::Error)]
 pub enum CoreError {
     /// raft-rs refused to start.
-    #[error("start raft")]
+    #[error("cannot start Raft")]
     Start(#[source] raft::Error),
     /// The log failed.
-    #[error("maintain the log")]
+    #[error("cannot maintain the log")]
     Log(#[source] RaftLogError),
     /// A membership change that this binary does not understand.
-    #[error("apply the membership change in log entry {index}: {problem}")]
+    #[error("cannot apply the membership change in log entry {index}: {problem}")]
     Group {
         /// Log index.
         index: u64,
@@ -103,7 +103,9 @@ pub enum CoreError {
     },
     /// The leader relies on entries that our log no longer has.
     #[error(
-        "continue as member {member}: the leader expects entry {wanted}, but this log ends at {last}. This data directory lost acknowledged entries; remove this member and add it again under a new id"
+        "cannot continue as member {member}: the leader expects entry {wanted}, but this log ends \
+         at {last}. This data directory lost acknowledged entries; remove this member and add it \
+         again under a new id"
     )]
     LostLog {
         /// Our id.

@@ -17,7 +17,7 @@ pub const ENVELOPE_VERSION: u32 = NOTE;
 #[derive(Debug, thiserror::Error)]
 pub enum EntryDecodeError {
     /// Not an envelope at all.
-    #[error("read log entry {index}: it is damaged")]
+    #[error("cannot read log entry {index}: it is damaged")]
     Damaged {
         /// Log index.
         index: u64,
@@ -27,7 +27,8 @@ pub enum EntryDecodeError {
     },
     /// Written by a newer binary.
     #[error(
-        "read log entry {index}: its envelope has version {version}, but this binary reads {ENVELOPE_VERSION}; upgrade it"
+        "cannot read log entry {index}: its envelope has version {version}, but this binary \
+         supports version {ENVELOPE_VERSION}; upgrade it"
     )]
     Newer {
         /// Log index.

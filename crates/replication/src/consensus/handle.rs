@@ -143,7 +143,7 @@ pub enum ReceiveError {
     #[error(transparent)]
     Stranger(PeerRejection),
     /// The driver has stopped; the sender must reconnect to its successor.
-    #[error("accept a batch: this member is stopping")]
+    #[error("cannot accept a batch: this member is stopping")]
     Stopped,
 }
 
@@ -154,13 +154,13 @@ pub enum ServeError {
     #[error(transparent)]
     Stranger(PeerRejection),
     /// The data is no longer available on this member.
-    #[error("serve a snapshot: it is no longer here")]
+    #[error("cannot serve a snapshot: it is no longer available")]
     Gone,
     /// The file cannot be read.
-    #[error("serve a snapshot")]
+    #[error("cannot serve a snapshot")]
     Snapshot(#[source] SnapshotError),
     /// The history cannot be read.
-    #[error("serve history")]
+    #[error("cannot serve history")]
     State(#[source] StateError),
 }
 

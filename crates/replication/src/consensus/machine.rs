@@ -34,7 +34,8 @@ pub struct EncodedCommand {
 /// members' states diverge permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "understand a command of kind {kind}: {problem}; this binary is older than the leader's; upgrade it"
+    "cannot decode a command of kind {kind}: {problem}; this binary is older than the leader's; \
+     upgrade it"
 )]
 pub struct UndecodableCommand {
     /// Kind in the log.
@@ -45,7 +46,7 @@ pub struct UndecodableCommand {
 
 /// The records do not form a valid state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("load the state: {problem}")]
+#[error("cannot load the state: {problem}")]
 pub struct StateLoadError {
     /// What is invalid.
     pub problem: String,

@@ -91,7 +91,7 @@ pub enum MemberOpenError {
     #[error(transparent)]
     Options(OptionsError),
     /// The member ids are invalid.
-    #[error("start member {member}: {problem}")]
+    #[error("cannot start member {member}: {problem}")]
     Membership {
         /// Our id.
         member: u64,
@@ -100,21 +100,24 @@ pub enum MemberOpenError {
     },
     /// This member was removed from the group.
     #[error(
-        "start member {member}: it was removed from the group and its id cannot be reused. Erase the data directory; to rejoin, add the address with `oast operator raft add-learner` and start with `join`"
+        "cannot start member {member}: it was removed from the group and its id cannot be reused. \
+         Erase the data directory; to rejoin, add the address with `oast operator raft \
+         add-learner` and start with `join`"
     )]
     Removed {
         /// Our id.
         member: u64,
     },
     /// Directory.
-    #[error("prepare the data directory")]
+    #[error("cannot prepare the data directory")]
     Disk(#[source] FileIoError),
     /// Identity.
     #[error(transparent)]
     Identity(MemberIdentityError),
     /// The directory has an identity, but its log is missing.
     #[error(
-        "start from {place}: its raft log is gone, and with it the member's vote. Restore the directory, or remove this member and add it again under a new id"
+        "cannot start from {place}: its raft log is gone, along with the member's vote. Restore \
+         the directory, or remove this member and add it again under a new id"
     )]
     LogLost {
         /// Directory.
@@ -122,7 +125,9 @@ pub enum MemberOpenError {
     },
     /// The state includes entries that the log no longer has.
     #[error(
-        "start from {place}: the raft log ends at entry {last}, but entry {applied} was applied here. The log was truncated and lost acknowledged entries; remove this member and add it again under a new id"
+        "cannot start from {place}: the raft log ends at entry {last}, but entry {applied} was \
+         applied here. The log was truncated and lost acknowledged entries; remove this member \
+         and add it again under a new id"
     )]
     LogCut {
         /// The log's location.
@@ -133,17 +138,18 @@ pub enum MemberOpenError {
         applied: u64,
     },
     /// Log.
-    #[error("open the log")]
+    #[error("cannot open the log")]
     Log(#[source] RaftLogError),
     /// Snapshot files.
-    #[error("open the snapshot files")]
+    #[error("cannot open the snapshot files")]
     Snapshot(#[source] SnapshotError),
     /// State.
-    #[error("create the state")]
+    #[error("cannot create the state")]
     State(#[source] StateError),
     /// The disk is full. The existing state is valid, and rebuilding it would need even more space.
     #[error(
-        "start with the state in {place}: the disk is full. Nothing is lost; free some space and start again"
+        "cannot start with the state in {place}: the disk is full. Nothing is lost; free some \
+         space and start again"
     )]
     NoRoom {
         /// Name of the state's directory.
@@ -153,7 +159,9 @@ pub enum MemberOpenError {
         source: StateError,
     },
     /// The state is lost and cannot be rebuilt from the log.
-    #[error("start from {place}: {problem}. Remove this member and add it again under a new id")]
+    #[error(
+        "cannot start from {place}: {problem}. Remove this member and add it again under a new id"
+    )]
     StateLost {
         /// The log's location.
         place: String,
@@ -639,9 +647,9 @@ pub fn restore_state_store<R: StateRoot>(
 #[derive(Debug, thiserror::Error)]
 pub enum StateRestoreError {
     /// Reading the file failed.
-    #[error("read the snapshot")]
+    #[error("cannot read the snapshot")]
     Read(#[source] SnapshotError),
     /// Writing the state failed.
-    #[error("write the state")]
+    #[error("cannot write the state")]
     Write(#[source] StateError),
 }

@@ -113,7 +113,7 @@ impl Default for RaftOptions {
 
 /// The options are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("use the consensus options: {0}")]
+#[error("invalid consensus options: {0}")]
 pub struct OptionsError(&'static str);
 
 impl RaftOptions {

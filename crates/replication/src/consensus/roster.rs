@@ -48,7 +48,8 @@ pub struct PeerHeader {
 pub enum PeerRejection {
     /// The sender belongs to another farm.
     #[error(
-        "accept member {from}: it belongs to farm {found}, but this is farm {ours}; check the members' addresses"
+        "cannot accept member {from}: it belongs to farm {found}, but this is farm {ours}; check \
+         the members' addresses"
     )]
     Cluster {
         /// Sender.
@@ -60,7 +61,8 @@ pub enum PeerRejection {
     },
     /// Sent to another member.
     #[error(
-        "accept a batch from member {from}: it is for member {to}, but this is member {ours}; check the members' addresses"
+        "cannot accept a batch from member {from}: it is for member {to}, but this is member \
+         {ours}; check the members' addresses"
     )]
     Address {
         /// Sender.
@@ -72,21 +74,23 @@ pub enum PeerRejection {
     },
     /// The sender lost its disk.
     #[error(
-        "accept member {from}: its data directory is not the one that this farm has recorded. It must not rejoin under its old id; remove it and add it again under a new one"
+        "cannot accept member {from}: its data directory is not the one that this farm has \
+         recorded. It must not rejoin under its old id; remove it and add it again under a new one"
     )]
     Remade {
         /// Sender.
         from: u64,
     },
     /// The sender is no longer a member.
-    #[error("accept member {from}: it was removed from the group")]
+    #[error("cannot accept member {from}: it was removed from the group")]
     Removed {
         /// Sender.
         from: u64,
     },
     /// The sender knows us under another stamp: we lost our disk.
     #[error(
-        "continue as member {ours}: this data directory was re-created, but the farm has recorded an older one. Restore it, or remove this member and add it again under a new id"
+        "cannot continue as member {ours}: this data directory was re-created, but the farm has \
+         recorded an older one. Restore it, or remove this member and add it again under a new id"
     )]
     WeAreRemade {
         /// Our id.

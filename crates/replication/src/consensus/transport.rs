@@ -21,7 +21,7 @@ pub mod memory;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotFetchError {
     /// The peer is unreachable or the connection broke. The data received so far is valid.
-    #[error("fetch from member {member}: {problem}")]
+    #[error("cannot fetch from member {member}: {problem}")]
     Interrupted {
         /// Peer.
         member: u64,
@@ -29,7 +29,7 @@ pub enum SnapshotFetchError {
         problem: String,
     },
     /// The peer no longer has the data.
-    #[error("fetch from member {member}: it no longer has this data")]
+    #[error("cannot fetch from member {member}: it no longer has this data")]
     Gone {
         /// Peer.
         member: u64,

@@ -66,7 +66,9 @@ pub enum BackupError {
     #[error("it is not a snapshot from `oast operator snapshot save`")]
     NoBackup,
     /// A newer binary wrote it.
-    #[error("it has format {format}, but this binary reads up to {FORMAT}: use a newer `oast`")]
+    #[error(
+        "it has format {format}, but this binary reads up to format {FORMAT}; use a newer `oast`"
+    )]
     Newer {
         /// Format found.
         format: u32,

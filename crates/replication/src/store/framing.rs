@@ -114,7 +114,7 @@ pub(super) fn read_bytes(
     limit: u32,
 ) -> Result<Vec<u8>, String> {
     if length > limit {
-        return Err(format!("a field claims {length} bytes"));
+        return Err(format!("a field claims to be {length} bytes long"));
     }
     let mut bytes = Vec::new();
     match reader.take(u64::from(length)).read_to_end(&mut bytes) {

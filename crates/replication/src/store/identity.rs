@@ -42,7 +42,7 @@ pub struct ClusterId {
 
 /// An invalid id for a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a cluster id; expected a value such as demo.28123456.9f3a11c2")]
+#[error("`{0}` is not a valid cluster id; expected a value such as demo.28123456.9f3a11c2")]
 pub struct ParseClusterIdError(String);
 
 impl std::fmt::Display for ClusterId {
@@ -80,11 +80,12 @@ pub fn farm_of(cluster: &str) -> &str {
 #[derive(Debug, thiserror::Error)]
 pub enum MemberIdentityError {
     /// The file cannot be read or written.
-    #[error("use the member's identity file")]
+    #[error("cannot use the member's identity file")]
     Disk(#[source] FileIoError),
     /// The file is not ours or was edited.
     #[error(
-        "read {place}: {problem}; restore the file, or remove this member and add it again under a new id"
+        "cannot read {place}: {problem}; restore the file, or remove this member and add it again \
+         under a new id"
     )]
     Damaged {
         /// Path.
@@ -94,7 +95,8 @@ pub enum MemberIdentityError {
     },
     /// The directory belongs to another member or farm.
     #[error(
-        "use {place} for member {wanted_member} of farm {wanted_cluster}: it belongs to member {found_member} of farm {found_cluster}; give each member its own data directory"
+        "cannot use {place} for member {wanted_member} of farm {wanted_cluster}: it belongs to \
+         member {found_member} of farm {found_cluster}; give each member its own data directory"
     )]
     Foreign {
         /// Path.

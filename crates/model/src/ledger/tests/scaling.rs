@@ -304,7 +304,7 @@ fn impossible_scaling_is_an_error() {
         ("count: 0, maxCount: 2", cpu, "would never grow"),
         ("count: 1, maxCount: 2, most: 3", cpu, "is an alias for"),
         ("count: 1, maxCount: 8", schedule, "sets allow only 8"),
-        ("count: 1, maxCount: 8", query, "must be above 0"),
+        ("count: 1, maxCount: 8", query, "must be greater than 0"),
         ("count: 1, maxCount: 8", "scale: {}", "needs `cpu`"),
         ("count: 1, maxCount: 8", "scale: { cpu: 0.6 }", "1% to 99%"),
         ("count: 1, maxCount: 8", "scale: { cpu: 100% }", "1% to 99%"),
@@ -316,7 +316,7 @@ fn impossible_scaling_is_an_error() {
         (
             "count: 1",
             "metrics: { port: 1, errors: \"sum(x)\" }",
-            "name a counter",
+            "valid counter name",
         ),
     ] {
         let found = parse(&format!("sets: [{{ name: a, {set} }}], {keys}"));

@@ -36,7 +36,9 @@ pub(in crate::map) fn read_autoinstall(document: Option<&YamlNode>) -> Installer
                 let message = format!("`autoinstall` must be a map, found {}", autoinstall.kind());
                 answers.error_at(autoinstall, message, "indent its contents");
             }
-            None => answers.refuse("it has no `autoinstall`, so the installer prompts for input"),
+            None => {
+                answers.refuse("it has no `autoinstall`, so the installer would prompt for input")
+            }
         }
         return answers;
     };
@@ -146,7 +148,7 @@ fn read_identity(node: &YamlNode, answers: &mut InstallerAnswers) {
         text.map(str::to_owned)
     };
     if field_text("username").is_none() {
-        let message = "`identity` has no `username`, so the installer stops";
+        let message = "`identity` has no `username`, so the installer would stop";
         return answers.error_at(node, message, "write `username: web`");
     }
     if node.get("hostname").is_some() {

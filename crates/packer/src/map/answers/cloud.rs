@@ -98,7 +98,7 @@ pub(in crate::map) fn read_cloud_config(config: &YamlNode, answers: &mut Install
             "cloud-init expects keys and values here, found {}",
             config.kind()
         );
-        answers.error_at(config, message, "write it as `packages: [nginx]`");
+        answers.error_at(config, message, "write entries such as `packages: [nginx]`");
         return;
     };
     let mut ignored = Vec::new();
@@ -128,7 +128,7 @@ pub(in crate::map) fn read_cloud_config(config: &YamlNode, answers: &mut Install
             // These would change the image, unlike the logins that Packer needs.
             "user" | "ssh_pwauth" | "disable_root" if is_lasting(name, node) => {
                 let message =
-                    format!("`{name}` is ignored, so the image does not have this setting");
+                    format!("`{name}` is ignored, so this setting is not applied to the image");
                 let hint = match name {
                     "user" => "list the account in `users`",
                     _ => ELSEWHERE,
@@ -352,7 +352,7 @@ fn read_file_mode(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<Str
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let mode = u32::from_str_radix(digits, 8).ok();
     if mode.is_none_or(|mode| mode > 0o7777) {
-        let message = format!("`{text}` is not a file mode");
+        let message = format!("`{text}` is not a valid file mode");
         answers.error_at(node, message, "write octal digits in quotes: '0644'");
         return None;
     }

@@ -140,7 +140,7 @@ pub(in crate::map) fn read_preseed(text: &str, typed: &[String]) -> InstallerAns
         let is_installers = matches!(owner, "d-i" | "tasksel" | "popularity-contest");
         if !(TYPES.contains(&kind) || is_installers && is_ignored_question(question)) {
             answers.malformed(
-                format!("line {number} is not an answer: its third word must be a type"),
+                format!("line {number} is not a valid answer: its third word must be a type"),
                 FORMAT,
             );
         } else if is_installers && kind == "seen" {
@@ -248,7 +248,7 @@ fn apply_answer(
         }
         "debian-installer/add-kernel-opts" if !value.is_empty() => {
             let message =
-                format!("`{question}` is ignored, so the kernel does not get these arguments");
+                format!("`{question}` is ignored, so these arguments are not passed to the kernel");
             answers.warn(message, "list them in `bake.disk.kernelArgs`");
         }
         _ if is_ignored_question(question) => {}

@@ -205,7 +205,10 @@ fn spaces_after_the_opening_marker_of_a_heredoc_are_ignored() {
 
 #[test]
 fn the_top_folder_has_a_name_in_messages() {
-    assert_rejected(&load(".", &[]), &["the directory `.` has no template"]);
+    assert_rejected(
+        &load(".", &[]),
+        &["the directory `.` contains no templates"],
+    );
 }
 
 fn user_data(text: &str) -> LoadedTemplate {
@@ -275,7 +278,7 @@ fn another_base_warns_that_the_user_data_of_the_source_is_lost() {
         let template = crate::read(&files, Timestamp(0), &request);
         let problems = said(&template);
         let is_warning =
-            |line: &String| line.contains("t.pkr.hcl:2:") && line.contains("ignored with `from`");
+            |line: &String| line.contains("t.pkr.hcl:2:") && line.contains("ignored when `from`");
         assert!(
             !template.failed() && problems.iter().any(is_warning),
             "{problems:?}"

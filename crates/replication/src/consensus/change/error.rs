@@ -4,14 +4,17 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The request must go to the leader.
-    #[error("change the group: this member is not the leader; send the request to the leader")]
+    #[error(
+        "cannot change the group: this member is not the leader; send the request to the leader"
+    )]
     NotLeader {
         /// The known leader, if any.
         leader: Option<u64>,
     },
     /// The leader must transfer leadership first.
     #[error(
-        "change the group: the leader is being removed, so member {to} must take over first; try again"
+        "cannot change the group: the leader is being removed, so member {to} must take over \
+         first; try again"
     )]
     HandingOver {
         /// The intended leader.
@@ -19,15 +22,16 @@ pub enum ChangeError {
     },
     /// Another change is in progress.
     #[error(
-        "change the group: an earlier change is not finished; wait until `oast operator raft status` shows none in progress"
+        "cannot change the group: an earlier change is not finished; wait until `oast operator \
+         raft status` shows none in progress"
     )]
     Pending,
     /// Too many entries are waiting for a quorum.
-    #[error("change the group: too many commands are waiting for a quorum; try again later")]
+    #[error("cannot change the group: too many commands are waiting for a quorum; try again later")]
     Overloaded,
     /// No such member.
     #[error(
-        "change member {member}: the group has no such member; its members are {}",
+        "cannot change member {member}: the group has no such member; its members are {}",
         format_member_list(members)
     )]
     NoSuchMember {
@@ -38,7 +42,8 @@ pub enum ChangeError {
     },
     /// The id was used before.
     #[error(
-        "change member {member}: it was removed, and ids cannot be reused; add its address with `oast operator raft add-learner` and start it with an empty data directory"
+        "cannot change member {member}: it was removed, and ids cannot be reused; add its address \
+         with `oast operator raft add-learner` and start it with an empty data directory"
     )]
     Retired {
         /// The member in the request.
@@ -46,7 +51,8 @@ pub enum ChangeError {
     },
     /// The address is invalid.
     #[error(
-        "add a member at `{address}`: specify the host:port at which the other members can reach it"
+        "cannot add a member at `{address}`: specify the host:port at which the other members can \
+         reach it"
     )]
     Address {
         /// As given.
@@ -54,8 +60,8 @@ pub enum ChangeError {
     },
     /// A member already has this address.
     #[error(
-        "add a member at {address}: member {member} already has this address; remove that member \
-         first if it is dead"
+        "cannot add a member at {address}: member {member} already has this address; remove that \
+         member first if it is dead"
     )]
     AddressTaken {
         /// As given.
@@ -65,7 +71,8 @@ pub enum ChangeError {
     },
     /// The new voters would have no quorum.
     #[error(
-        "change the group: the voters would be {}, of which only {} responded recently, and {needed} are needed for a quorum; start the others first, or remove the dead ones",
+        "cannot change the group: the voters would be {}, of which only {} responded recently, \
+         and {needed} are needed for a quorum; start the others first, or remove the dead ones",
         format_member_list(voters),
         format_member_list(answered)
     )]
@@ -79,7 +86,8 @@ pub enum ChangeError {
     },
     /// No voter would remain.
     #[error(
-        "remove member {member}: it is the last voter; a group needs at least one. Promote another member first"
+        "cannot remove member {member}: it is the last voter; a group needs at least one, so \
+         promote another member first"
     )]
     LastVoter {
         /// The member in the request.
@@ -87,7 +95,10 @@ pub enum ChangeError {
     },
     /// The member may hold the only copy of part of the history.
     #[error(
-        "remove member {member}: the leader does not have the full history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` on the leader shows no missing history, or transfer leadership to a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
+        "cannot remove member {member}: the leader does not have the full history of finished \
+         work yet, and member {member} may be the only one that has the rest; wait until `oast \
+         operator raft status` on the leader shows no missing history, or transfer leadership to \
+         a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
     )]
     History {
         /// The member in the request.
@@ -95,7 +106,8 @@ pub enum ChangeError {
     },
     /// The learner lags too far and would slow down the group as a voter.
     #[error(
-        "promote member {member}: it is {lag} entries behind the leader, and the limit is {allowed}; wait until `oast operator raft list-peers` shows that it has caught up"
+        "cannot promote member {member}: it is {lag} entries behind the leader, and the limit is \
+         {allowed}; wait until `oast operator raft list-peers` shows that it has caught up"
     )]
     Lags {
         /// The member in the request.
@@ -107,7 +119,8 @@ pub enum ChangeError {
     },
     /// The member is unresponsive.
     #[error(
-        "{what} member {member}: it has not responded recently; start it, and check that the other members can reach it at {address}"
+        "cannot {what} member {member}: it has not responded recently; start it, and check that \
+         the other members can reach it at {address}"
     )]
     Silent {
         /// The requested operation, as a verb.
@@ -119,7 +132,8 @@ pub enum ChangeError {
     },
     /// Only voters can lead or be replaced.
     #[error(
-        "{what} member {member}: it is a learner and has no vote; promote it first with `oast operator raft promote {member}`"
+        "cannot {what} member {member}: it is a learner and has no vote; promote it first with \
+         `oast operator raft promote {member}`"
     )]
     Learner {
         /// The requested operation, as a verb.
@@ -129,12 +143,14 @@ pub enum ChangeError {
     },
     /// No member can take over.
     #[error(
-        "transfer leadership: no other voter has responded recently; start another voter first"
+        "cannot transfer leadership: no other voter has responded recently; start another voter \
+         first"
     )]
     NoHeir,
     /// The intended leader's clock is skewed.
     #[error(
-        "hand leadership to member {member}: its clock differs from the others' by {offset_ms} ms; correct it first"
+        "cannot transfer leadership to member {member}: its clock differs from the others' by \
+         {offset_ms} ms; correct it first"
     )]
     SkewedHeir {
         /// The member in the request.
@@ -144,7 +160,8 @@ pub enum ChangeError {
     },
     /// This address was not added.
     #[error(
-        "join the group at {address}: no member was added there; run `oast operator raft add-learner {address}` first"
+        "cannot join the group at {address}: no member has been added at that address; run `oast \
+         operator raft add-learner {address}` first"
     )]
     NotInvited {
         /// The joining member's address.
@@ -152,9 +169,10 @@ pub enum ChangeError {
     },
     /// The address belongs to another data directory.
     #[error(
-        "join the group at {address}: member {member} joined from there with a different data \
-         directory, which must not be replaced by an empty one. Restore it, or run `oast operator \
-         raft remove-peer {member}` and then `oast operator raft add-learner {address}`"
+        "cannot join the group at {address}: member {member} joined from that address with a \
+         different data directory, which must not be replaced by an empty one. Restore it, or run \
+         `oast operator raft remove-peer {member}` and then `oast operator raft add-learner \
+         {address}`"
     )]
     AnotherDirectory {
         /// The joining member's address.
@@ -164,7 +182,8 @@ pub enum ChangeError {
     },
     /// The change became invalid between proposal and commit.
     #[error(
-        "change the group: the change was no longer valid when it was applied ({problem}); check `oast operator raft list-peers`"
+        "cannot change the group: the change was no longer valid when it was applied ({problem}); \
+         check `oast operator raft list-peers`"
     )]
     PassedOver {
         /// Why it is invalid.
@@ -172,11 +191,12 @@ pub enum ChangeError {
     },
     /// The change may or may not take effect.
     #[error(
-        "change the group: no quorum confirmed it in time, but it may still take effect; check `oast operator raft status`, or retry with the same request id"
+        "cannot change the group: no quorum confirmed the change in time, but it may still take \
+         effect; check `oast operator raft status`, or retry with the same request id"
     )]
     Unknown,
     /// This member is shutting down.
-    #[error("change the group: this member is stopping")]
+    #[error("cannot change the group: this member is stopping")]
     Stopped,
 }
 

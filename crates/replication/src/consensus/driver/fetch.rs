@@ -139,9 +139,7 @@ impl<R: StateRoot> SnapshotFetcher<R> {
                         return Err(std::io::Error::other("this member is stopping"));
                     }
                     if length + piece.len() as u64 > offer.length {
-                        return Err(std::io::Error::other(
-                            "more data arrived than was announced",
-                        ));
+                        return Err(std::io::Error::other("received more data than expected"));
                     }
                     file.write_all(piece)?;
                     length += piece.len() as u64;

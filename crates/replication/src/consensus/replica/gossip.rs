@@ -308,7 +308,8 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                 add_to_counter(&self.counters.digests_undecided, 1);
                 tracing::error!(
                     log_index = *index,
-                    "No majority of voters agrees on the state; cannot determine which is correct."
+                    "No majority of voters agrees on the state; cannot determine which state is \
+                     correct."
                 );
             }
         }

@@ -50,7 +50,7 @@ pub enum ProposeError {
         limit: usize,
     },
     /// Not applied; the leader is low on disk space.
-    #[error("the leader's disk is almost full; it rejects writes until space is freed")]
+    #[error("the leader's disk is almost full; writes are rejected until space is freed")]
     NoSpace,
     /// This member is shutting down. Unless the command was rejected immediately, the outcome is
     /// unknown.
@@ -87,14 +87,15 @@ pub enum ReplicaError {
     Core(#[from] CoreError),
     /// The materialised state.
     #[error(
-        "write the state; nothing is lost, because it is rebuilt from the log. Check the disk and free some space, then start the member again"
+        "cannot write the state; nothing is lost, because it is rebuilt from the log. Check the \
+         disk and free some space, then start the member again"
     )]
     State(#[source] StateError),
     /// An entry cannot be decoded.
     #[error(transparent)]
     Envelope(EntryDecodeError),
     /// A command cannot be decoded.
-    #[error("apply log entry {index}")]
+    #[error("cannot apply log entry {index}")]
     Command {
         /// Log index.
         index: u64,
@@ -103,11 +104,13 @@ pub enum ReplicaError {
         source: UndecodableCommand,
     },
     /// A received snapshot cannot be loaded.
-    #[error("load a received snapshot")]
+    #[error("cannot load a received snapshot")]
     Load(#[source] StateLoadError),
     /// This member was removed from the cluster.
     #[error(
-        "continue as member {member}: it was removed from the group. Its data directory is no longer usable: erase it; to rejoin, add the address again with `oast operator raft add-learner` and start with `join`"
+        "cannot continue as member {member}: it was removed from the group. Its data directory is \
+         no longer usable: erase it; to rejoin, add the address again with `oast operator raft \
+         add-learner` and start with `join`"
     )]
     Removed {
         /// Our id.
@@ -115,7 +118,9 @@ pub enum ReplicaError {
     },
     /// The local state differs from the quorum's.
     #[error(
-        "continue as member {member}: its state after entry {index} differs from that of the majority (digest {ours}, theirs {theirs}). Keep a copy of the data directory for diagnosis; then remove this member and add it again under a new id"
+        "cannot continue as member {member}: its state after entry {index} differs from that of \
+         the majority (digest {ours}, theirs {theirs}). Keep a copy of the data directory for \
+         diagnosis; then remove this member and add it again under a new id"
     )]
     Diverged {
         /// Our id.
@@ -128,7 +133,7 @@ pub enum ReplicaError {
         theirs: String,
     },
     /// raft-rs produced a snapshot that was not prepared.
-    #[error("install the snapshot at {index}: it was never fetched")]
+    #[error("cannot install the snapshot at {index}: it was never fetched")]
     NotPrepared {
         /// Log index.
         index: u64,

@@ -10,7 +10,7 @@ use super::links::LinkOptions;
 
 /// An address is not a valid endpoint.
 #[derive(Debug, thiserror::Error)]
-#[error("reach a member at {address}: expected host:port")]
+#[error("cannot reach a member at {address}: expected host:port")]
 pub struct AddressError {
     /// As configured.
     address: String,

@@ -361,7 +361,7 @@ impl PeerTransport for PeerLinks {
             },
         };
         self.runtime.block_on(async {
-            let late = || Status::deadline_exceeded("no chunk arrived in time");
+            let late = || Status::deadline_exceeded("timed out waiting for a chunk");
             let wait = self.options.fetch_timeout;
             let mut client = peer_client(&peer.channel);
             let call = with_timeout(wait, client.fetch_snapshot(request)).await;
@@ -410,7 +410,11 @@ impl PeerTransport for PeerLinks {
                 self.options.fetch_timeout,
                 client.fetch_history(request),
             ))
-            .unwrap_or_else(|| Err(Status::deadline_exceeded("no response in time")));
+            .unwrap_or_else(|| {
+                Err(Status::deadline_exceeded(
+                    "timed out waiting for a response",
+                ))
+            });
         match answer {
             Ok(response) => Ok(response
                 .into_inner()

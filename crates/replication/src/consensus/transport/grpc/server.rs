@@ -82,8 +82,8 @@ impl<M: ReplyCodec> peer_server::Peer for PeerServer<M> {
                 .iter()
                 .map(|bytes| message_from_wire(bytes))
                 .collect();
-            let messages = messages
-                .ok_or_else(|| Status::invalid_argument("a raft message cannot be read"))?;
+            let messages =
+                messages.ok_or_else(|| Status::invalid_argument("cannot decode a Raft message"))?;
             self.handle
                 .receive(&letter, messages)
                 .map_err(|error| match &error {
@@ -245,12 +245,13 @@ impl<M: ReplyCodec> PeerServer<M> {
         let farm = farm_of(self.handle.cluster());
         if cluster_id != farm {
             let problem = format!(
-                "join farm {cluster_id}: this is farm {farm}; check `farm` and `join` in the configuration"
+                "cannot join farm {cluster_id}: this is farm {farm}; check `farm` and `join` in \
+                 the configuration"
             );
             return Outcome::Refused(refused(problem, false));
         }
         if !is_address(&address) || stamp == 0 {
-            let problem = format!("join at `{address}`: expected host:port");
+            let problem = format!("cannot join at `{address}`: expected host:port");
             return Outcome::Refused(refused(problem, false));
         }
         match self
