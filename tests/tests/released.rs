@@ -13,6 +13,7 @@ use oast_coordinator::operations::inspect::inspect_backup;
 use oast_coordinator::state_machine::LedgerMachine;
 use oast_model::digest::Digest;
 use oast_model::ledger::VERSION;
+use oast_model::wording::reword_stored_text;
 use oast_proto::v1::{Run, SteerRolloutRequest};
 use oast_replication::consensus::entry;
 use oast_replication::consensus::machine::{CommandPosition, StateMachine as _};
@@ -376,6 +377,7 @@ fn lost(old: &Value, new: &Value, place: &str) -> Vec<String> {
             .map(|line| format!("{place} had the line {line:?}"))
             .collect(),
         _ if old == new => Vec::new(),
+        (Value::String(old), Value::String(new)) if reword_stored_text(old) == *new => Vec::new(),
         _ => vec![format!("{place} was {old}, and is {new}")],
     }
 }

@@ -290,12 +290,12 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         1,
         &refused,
     )?;
-    let kept = ["Repository web is deleted", "Team ads stays"];
+    let kept = ["Repository web was deleted", "Team ads was not deleted"];
     fails(root, "apply -f farm --prune --all-teams --yes", 1, &kept)?;
     run(root, "resource release repository web --yes")?;
     has(
         &run(root, "apply -f farm --prune --all-teams --yes")?,
-        &["Team ads is deleted"],
+        &["Team ads was deleted"],
     )
 }
 
@@ -321,7 +321,7 @@ fn reorganized(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         &[
             "warning: Repository given",
             "oast resource delete repository store/given",
-            "Repository old is deleted",
+            "Repository old was deleted",
         ],
     )?;
     ensure!(output(root, "resource list repository -o name")? == "given\nweb\n");
