@@ -548,7 +548,7 @@ token_file = "/etc/oast/w1.token"
         for (members, part) in [
             ("[\"localhost\"]", "has no port"),
             ("[\"::1\"]", "has no port"),
-            ("localhost:7444", "write \"localhost:7444\""),
+            ("localhost:7444", "use \"localhost:7444\""),
         ] {
             let error = of(members).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
@@ -564,10 +564,10 @@ token_file = "/etc/oast/w1.token"
     #[test]
     fn a_value_without_its_unit_or_quotes_is_told_what_to_write() {
         for (line, part) in [
-            ("[bake]\nallow_host_network = no\n", "write false"),
-            ("[bake]\nallow_host_network = True\n", "write true"),
+            ("[bake]\nallow_host_network = no\n", "use false"),
+            ("[bake]\nallow_host_network = True\n", "use true"),
             ("[source]\ntimeout = 600\n", "did you mean 600s?"),
-            ("[source]\ntimeout = 10m\n", "write \"10m\""),
+            ("[source]\ntimeout = 10m\n", "use \"10m\""),
             ("[source]\ntree_max = 2147483648\n", "did you mean 2GiB?"),
         ] {
             let error = parse(&format!("{GOOD}{line}")).unwrap_err().to_string();

@@ -627,7 +627,7 @@ mod tests {
         for (text, part) in [
             ("H 3 * * *", "use a value such as 17"),
             ("H/15 * * * *", "use a value such as 17"),
-            ("0 H(0-7) * * *", "the hour: write a value, such as 3"),
+            ("0 H(0-7) * * *", "the hour: use a value such as 3"),
             ("0 0 3 * * *", "remove the leading seconds"),
             ("0 0 3 ? * MON 2027", "it has 7 fields"),
             ("0 22-4 * * *", "write 22-23,0-4"),
