@@ -17,7 +17,7 @@ use crate::output::{OutputArgs, format_bytes, strip_control_sequences};
 /// Arguments of `oast image diff`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Timestamps are not compared. Files in the boot partition are shown by their short names."
+    after_help = "Timestamps are not compared. Files in the boot partition are shown by their short names.\nIf an image is a local file, only dpkg packages are compared."
 )]
 pub struct DiffArgs {
     /// web (the newest), web:3, web@channel, or a raw or VHD file (a path with a dot or slash)
@@ -97,11 +97,13 @@ pub async fn run(args: &DiffArgs) -> anyhow::Result<ProcessExit> {
             }
             _ => diff::diff_images(&old.disk, &to.open(client.as_ref()).await?.disk)?,
         };
+        let disks_differ = diff.has_changes();
+        let packages = package_changes(&from, &to, diff.packages);
         DiffOutput {
-            changes: diff.has_changes(),
+            changes: disks_differ || !packages.is_empty(),
             from: diff_side(&from, diff.from),
             to: diff_side(&to, diff.to),
-            packages: diff.packages,
+            packages,
             files: Some(diff.files),
             boot: Some(diff.boot),
         }
@@ -130,6 +132,23 @@ fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<D
         .hint("omit --packages to compare the contents")
         .into());
     };
+    let packages = compare_recorded_packages(old, new);
+    let sizes = |version: &v1::ImageVersion| ImageSizes {
+        disk: version.disk_size,
+        ..ImageSizes::default()
+    };
+    Ok(DiffOutput {
+        changes: old.digest != new.digest,
+        from: diff_side(from, sizes(old)),
+        to: diff_side(to, sizes(new)),
+        packages,
+        files: None,
+        boot: None,
+    })
+}
+
+/// Compares the packages of all ecosystems, as `oast compare` does.
+fn compare_recorded_packages(old: &v1::ImageVersion, new: &v1::ImageVersion) -> Vec<PackageChange> {
     let list = |version: &v1::ImageVersion| -> Vec<(String, String, String)> {
         let packages = version.packages.iter();
         packages
@@ -143,19 +162,21 @@ fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<D
             })
             .collect()
     };
-    let packages = compare_packages(&list(old), &list(new));
-    let sizes = |version: &v1::ImageVersion| ImageSizes {
-        disk: version.disk_size,
-        ..ImageSizes::default()
-    };
-    Ok(DiffOutput {
-        changes: old.digest != new.digest,
-        from: diff_side(from, sizes(old)),
-        to: diff_side(to, sizes(new)),
-        packages,
-        files: None,
-        boot: None,
-    })
+    compare_packages(&list(old), &list(new))
+}
+
+/// The farm's lists also cover application packages. From disks, only dpkg's database is read.
+fn package_changes(
+    from: &ImageArgument,
+    to: &ImageArgument,
+    on_disks: Vec<PackageChange>,
+) -> Vec<PackageChange> {
+    match (from, to) {
+        (ImageArgument::Version(old), ImageArgument::Version(new)) => {
+            compare_recorded_packages(old, new)
+        }
+        _ => on_disks,
+    }
 }
 
 fn render_diff(compared: &DiffOutput) -> String {
@@ -312,5 +333,31 @@ mod tests {
              disk: 2.0 GiB\n\
              all files: 1000 B -> 1002 B (+2 B)\n"
         );
+    }
+
+    #[test]
+    fn a_downgraded_application_package_is_listed_although_dpkg_has_no_change() {
+        let with_lodash = |version: &str| {
+            let package = v1::Package {
+                name: "lodash".into(),
+                version: version.into(),
+                ecosystem: "npm".into(),
+                locations: vec!["/app/node_modules/lodash".into()],
+                ..v1::Package::default()
+            };
+            ImageArgument::Version(Box::new(v1::ImageVersion {
+                packages: vec![package],
+                ..v1::ImageVersion::default()
+            }))
+        };
+        let (from, to) = (with_lodash("4.18.1"), with_lodash("4.17.21"));
+        let expected = PackageChange {
+            name: "npm:lodash".into(),
+            arch: String::new(),
+            change: ChangeKind::Downgraded,
+            from: "4.18.1".into(),
+            to: "4.17.21".into(),
+        };
+        assert_eq!(package_changes(&from, &to, Vec::new()), [expected]);
     }
 }
