@@ -33,7 +33,7 @@ use crate::output::{
     state_or_phase, strip_control_sequences,
 };
 pub use listing::{list_runs, run_note};
-pub use lookup::{find_run, is_commit_id};
+pub use lookup::{find_run, is_commit_id, resolve_revision};
 
 mod inputs;
 mod listing;

@@ -92,7 +92,8 @@ pub fn run_watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
             let limit = args.timeout.map(TimeSpan::duration);
             return changes::follow_changes(&client, filter, args.after, args.output, limit).await;
         }
-        let id = match args.id.as_deref() {
+        let argument = args.id.as_deref().map(run::resolve_revision);
+        let id = match argument.as_deref() {
             Some(id) if !run::is_commit_id(id) => id.to_owned(),
             commit => run::find_run(&client, &args.connect, commit).await?,
         };

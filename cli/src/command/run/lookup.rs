@@ -5,8 +5,9 @@ use std::ops::RangeInclusive;
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
+use super::reference::full_id;
 use crate::client::FarmClient;
-use crate::command::watch::run_id;
+use crate::command::watch::{WatchId, run_id};
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{print_note, short_commit, strip_control_sequences};
@@ -19,13 +20,28 @@ pub fn is_commit_id(text: &str) -> bool {
     COMMIT_DIGITS.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// Replaces a revision of the local repository, such as `HEAD~1`, with its commit ID. Any other text
+/// is returned unchanged.
+pub fn resolve_revision(text: &str) -> String {
+    resolve_revision_with(text, full_id)
+}
+
+fn resolve_revision_with(text: &str, read_commit: fn(&str) -> Option<String>) -> String {
+    if is_commit_id(text) || WatchId::read(text).is_ok() {
+        return text.to_owned();
+    }
+    let commit = read_commit(text).filter(|id| is_commit_id(id));
+    commit.unwrap_or_else(|| text.to_owned())
+}
+
 /// Returns the ID of the named run. A commit means its newest run, and no argument the newest of all.
 pub async fn find_run(
     client: &FarmClient,
     connect: &ConnectArgs,
     argument: Option<&str>,
 ) -> anyhow::Result<String> {
-    let commit = match argument {
+    let argument = argument.map(resolve_revision);
+    let commit = match argument.as_deref() {
         None => "",
         Some(text) if is_commit_id(text) => text,
         Some(text) => return run_id(text),
@@ -81,5 +97,17 @@ mod tests {
         for text in ["", "42", "096526", "r-1234567", "--output=a", "main..abc"] {
             assert!(!is_commit_id(text), "{text}");
         }
+    }
+
+    #[test]
+    fn a_git_revision_becomes_its_commit_but_never_hides_an_id() {
+        let resolve = |text: &str| resolve_revision_with(text, |_| Some("0965269b1c".to_owned()));
+        for text in ["HEAD", "HEAD~1", "main"] {
+            assert_eq!(resolve(text), "0965269b1c");
+        }
+        for text in ["42", "r-42", "ro-42", "abcdef0"] {
+            assert_eq!(resolve(text), text);
+        }
+        assert_eq!(resolve_revision_with("mian", |_| None), "mian");
     }
 }

@@ -42,7 +42,7 @@ impl RefArgs {
 }
 
 /// The id of a commit that the clone in the current directory has.
-fn full_id(commit: &str) -> Option<String> {
+pub(super) fn full_id(commit: &str) -> Option<String> {
     let mut git = Command::new("git");
     git.args(["rev-parse", "--verify", "--quiet", "--end-of-options"]);
     let output = git.arg(format!("{commit}^{{commit}}")).output().ok()?;
