@@ -77,7 +77,11 @@ impl v1::BakeKeys {
         };
         let id = &earlier.run;
         let Some(other) = self.counterpart(place, earlier) else {
-            return without_parts(&format!("{id} has no such step"));
+            let title = &self.steps[place].title;
+            return without_parts(&match earlier.steps.iter().any(|one| one.title == *title) {
+                true => format!("{id} did not finish this step"),
+                false => format!("{id} has no such step"),
+            });
         };
         let (step, other) = (&self.steps[place], &earlier.steps[other]);
         if other.key == step.key {

@@ -38,7 +38,7 @@ enum BakeCommand {
         /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
         id: String,
-        /// Run to compare with [default: the pipeline's previous run that reached its bake steps]
+        /// Run to compare with [default: the pipeline's previous run that baked and was not canceled]
         #[arg(long, value_name = "RUN")]
         against: Option<String>,
         #[command(flatten)]
@@ -141,7 +141,7 @@ async fn fetch_bake_keys(client: &FarmClient, run: &str) -> Result<v1::BakeKeys,
         .await
 }
 
-/// The newest run of the same pipeline before `id` that reached its steps.
+/// The newest run of the same pipeline before `id` that reached its steps and was not canceled.
 async fn previous_run_keys(client: &FarmClient, id: &str) -> anyhow::Result<Option<v1::BakeKeys>> {
     let run = client
         .call(|member| {
@@ -162,13 +162,18 @@ async fn previous_run_keys(client: &FarmClient, id: &str) -> anyhow::Result<Opti
             async move { member.runs().list_runs(request).await }
         })
         .await?;
-    for other in page.runs.iter().filter(|other| other.id != run.id) {
+    for other in page.runs.iter().filter(|other| is_comparable(other, &run)) {
         let keys = fetch_bake_keys(client, &other.id).await?;
         if keys.steps.iter().any(|step| !step.key.is_empty()) {
             return Ok(Some(keys));
         }
     }
     Ok(None)
+}
+
+/// Like `oast pipeline history`, leaves out the runs that were stopped before they could finish.
+fn is_comparable(other: &v1::Run, run: &v1::Run) -> bool {
+    other.id != run.id && !matches!(other.phase.as_str(), "cancelled" | "skipped")
 }
 
 /// What `-o json` prints.
@@ -467,5 +472,30 @@ mod tests {
             explained.steps[0].why.contains("was unavailable"),
             "{explained:?}"
         );
+    }
+
+    #[test]
+    fn a_canceled_run_is_not_compared_with() {
+        let run = |id: &str, phase: &str| v1::Run {
+            id: id.to_owned(),
+            phase: phase.to_owned(),
+            ..v1::Run::default()
+        };
+        let newest = run("r-58", "succeeded");
+        let others = [
+            newest.clone(),
+            run("r-49", "cancelled"),
+            run("r-40", "failed"),
+        ];
+        let comparable = others.map(|other| is_comparable(&other, &newest));
+        assert_eq!(comparable, [false, false, true]);
+    }
+
+    #[test]
+    fn a_step_that_the_earlier_run_did_not_finish_is_not_called_missing() {
+        let before = keys("r-1", vec![step("build", "", false, &[])]);
+        let now = keys("r-2", vec![step("build", "k1", false, &[])]);
+        let explained = explain_cache_use(&now, Some(&before));
+        assert_eq!(explained.steps[0].why, "r-1 did not finish this step");
     }
 }
