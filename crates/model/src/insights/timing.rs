@@ -65,7 +65,7 @@ impl RunTiming {
     }
 
     fn add_bake(&mut self, task: &Task, work: Duration) {
-        let mut executed = Duration::ZERO;
+        let mut executions = Vec::new();
         let mut below = None;
         for step in &task.steps {
             match &step.phase {
@@ -81,16 +81,17 @@ impl RunTiming {
                         continue;
                     }
                     let duration = (!cached).then_some(Duration::from_millis(*took_ms));
-                    executed += duration.unwrap_or_default();
+                    executions.extend(duration.map(|duration| (step.started_at, duration)));
                     let title = step.title.clone();
                     self.finished_steps.push(StepTiming { title, duration });
                 }
-                StepPhase::Stopped { took_ms, .. } => executed += Duration::from_millis(*took_ms),
+                StepPhase::Stopped { took_ms, .. } => {
+                    executions.push((step.started_at, Duration::from_millis(*took_ms)));
+                }
                 StepPhase::Pending | StepPhase::Running { .. } => {}
             }
         }
-        // The steps of different build stages overlap.
-        let executed = executed.min(work);
+        let executed = time_executing(executions).min(work);
         self.steps += executed;
         self.disk += work - executed;
     }
@@ -101,6 +102,20 @@ impl RunTiming {
         let steps = steps.filter(|step| step.title == title);
         steps.filter_map(|step| step.duration).reduce(|a, b| a + b)
     }
+}
+
+/// The time during which at least one step was executing. Only the steps of a bake with stages can
+/// overlap, and only they have a start time.
+fn time_executing(mut executions: Vec<(Option<Timestamp>, Duration)>) -> Duration {
+    executions.sort_unstable();
+    let (mut total, mut counted_until) = (Duration::ZERO, Duration::ZERO);
+    for (started_at, duration) in executions {
+        let start = started_at.map_or(counted_until, |at| Duration::from_millis(at.as_millis()));
+        let end = start + duration;
+        total += end.saturating_sub(start.max(counted_until));
+        counted_until = counted_until.max(end);
+    }
+    total
 }
 
 fn time_on_workers(task: &Task, ended_at: Timestamp) -> Duration {
@@ -236,6 +251,28 @@ pub(super) mod tests {
                 latest: Some(Duration::from_secs(4)),
                 median: Some(Duration::from_secs(4)),
             }]
+        );
+    }
+
+    #[test]
+    fn parallel_steps_count_once_and_leave_the_rest_to_the_disk() {
+        let mut bake = finished_task(TaskKind::Bake, [1000, 1000, 11_000]);
+        for (start, took_ms) in [(5000, 2000), (1000, 5000), (1000, 4000), (7500, 500)] {
+            bake.steps.push(StepRecord {
+                title: "compile".into(),
+                phase: StepPhase::Stopped {
+                    token: Seq::ZERO,
+                    took_ms,
+                },
+                reads: None,
+                stage: None,
+                started_at: Some(Timestamp(start)),
+            });
+        }
+        let timing = RunTiming::of(&[bake]);
+        assert_eq!(
+            [timing.steps.as_millis(), timing.disk.as_millis()],
+            [6500, 3500]
         );
     }
 }
