@@ -131,7 +131,7 @@ shapes! {
     FleetDeployment { fleet: String, version: String, state: String }
     FleetDelivery {
         fleet: String, team: String, deployments: u32, changes: u32, failed_changes: u32,
-        lead_time_ms: Option<u64>, time_to_restore_ms: Option<u64>,
+        lead_time_ms: Option<u64>, time_to_restore_ms: Option<u64>, age_days: u32,
     }
     RunFleet { fleet: String, turn: u32, result: String, rollout: String, reason: String }
     Task {

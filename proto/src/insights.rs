@@ -42,11 +42,18 @@ impl v1::ComparedRelease {
 }
 
 impl v1::FleetDelivery {
-    /// Deployments per day, or per week if there is less than one a day.
+    /// Deployments per day, or per week if there is less than one a day. A fleet that is younger than
+    /// the period is measured over its own age, and has no rate in its first week.
     pub fn frequency(&self, days: u32) -> String {
+        let days = match self.age_days {
+            0 => days,
+            age => age.min(days),
+        };
         let per_day = f64::from(self.deployments) / f64::from(days.max(1));
         match self.deployments {
             0 => "none".to_owned(),
+            count if self.age_days == 1 => format!("{count} in 1 day"),
+            count if (2..7).contains(&self.age_days) => format!("{count} in {days} days"),
             _ if per_day >= 1.0 => format!("{per_day:.1} per day"),
             _ if per_day * 7.0 >= 0.05 => format!("{:.1} per week", per_day * 7.0),
             count => format!("{count} in {days} days"),
@@ -78,5 +85,17 @@ mod tests {
         assert_eq!(fleet(1, 0).frequency(365), "1 in 365 days");
         assert_eq!(fleet(1, 2).failure_rate().unwrap(), "67% (2 of 3)");
         assert_eq!(fleet(0, 0).failure_rate(), None);
+    }
+
+    #[test]
+    fn a_young_fleet_is_measured_over_its_own_age() {
+        for (age_days, expected) in [(1, "3 in 1 day"), (6, "3 in 6 days"), (14, "1.5 per week")] {
+            let fleet = v1::FleetDelivery {
+                deployments: 3,
+                age_days,
+                ..v1::FleetDelivery::default()
+            };
+            assert_eq!(fleet.frequency(30), expected);
+        }
     }
 }

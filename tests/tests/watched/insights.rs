@@ -51,6 +51,7 @@ pub fn describe_the_demo(farm: &Quickstart) -> Result<()> {
     ensure!(
         fleet["deployments"].as_u64() >= Some(2)
             && fleet["failedChanges"].as_u64() >= Some(1)
+            && fleet["ageDays"] == 1
             && fleet["leadTimeMs"].is_u64()
             && fleet["timeToRestoreMs"].is_u64(),
         "{metrics}"

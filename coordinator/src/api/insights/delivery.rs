@@ -28,8 +28,16 @@ const DAYS: u32 = 30;
 const DAYS_MAX: u32 = 365;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The rollouts of each fleet, oldest first.
-type RolloutsByFleet = BTreeMap<FleetName, Vec<FinishedRollout>>;
+/// A fleet's rollouts in the period.
+#[derive(Debug, Default)]
+struct PeriodRollouts {
+    /// Oldest first.
+    finished: Vec<FinishedRollout>,
+    /// The start of the oldest one, if the fleet has no rollout before the period.
+    first_began: Option<Timestamp>,
+}
+
+type RolloutsByFleet = BTreeMap<FleetName, PeriodRollouts>;
 
 impl ApiService {
     pub(super) async fn delivery_metrics(
@@ -84,7 +92,9 @@ impl ApiService {
         });
         let (mut rollouts, truncated) = reading.await??;
         let fleets = fleets.into_iter().map(|(fleet, team)| {
-            let figures = DeliveryFigures::of(&rollouts.remove(&fleet).unwrap_or_default());
+            let period = rollouts.remove(&fleet).unwrap_or_default();
+            let figures = DeliveryFigures::of(&period.finished);
+            let age = period.first_began.map(|at| Timestamp(now).since(at));
             v1::FleetDelivery {
                 fleet: fleet.to_string(),
                 team: team.to_string(),
@@ -93,6 +103,9 @@ impl ApiService {
                 failed_changes: figures.failed_changes,
                 lead_time_ms: figures.lead_time.map(to_millis),
                 time_to_restore_ms: figures.time_to_restore.map(to_millis),
+                age_days: age.map_or(0, |age| {
+                    u32::try_from(age.as_secs() / DAY.as_secs() + 1).unwrap_or(days)
+                }),
             }
         });
         Ok(v1::DeliveryMetrics {
@@ -113,22 +126,24 @@ impl ApiService {
         let summaries = RefCell::new(Vec::new());
         let collect = |id: Seq, rollout: &RolloutSummary| {
             if caller.can_view_record(view, &rollout.team, id) {
-                summaries.borrow_mut().push(rollout.clone());
+                summaries.borrow_mut().push((id, rollout.clone()));
             }
             false
         };
         let page = self
             .archive
             .list_by_id(query, caller.listed_teams(None), collect)?;
-        let summaries: Vec<RolloutSummary> = summaries.into_inner();
-        let runs = summaries.iter().filter_map(|one| building_run(view, one));
+        let summaries: Vec<(Seq, RolloutSummary)> = summaries.into_inner();
+        let runs = summaries
+            .iter()
+            .filter_map(|(_, one)| building_run(view, one));
         let finished_runs = self.archive.summaries::<RunSummary>(runs.map(|id| id.0))?;
         let start_of = |id: RunId| match view.runs().get(&id) {
             Some(open) => Some(open.started_at),
             None => finished_runs.get(&id.0).map(|run| run.began),
         };
         let mut by_fleet = RolloutsByFleet::new();
-        for summary in summaries.into_iter().rev() {
+        for (id, summary) in summaries.into_iter().rev() {
             let Some(outcome) = summary.outcome else {
                 continue;
             };
@@ -138,9 +153,36 @@ impl ApiService {
                 ended: summary.ended,
                 run_started: building_run(view, &summary).and_then(start_of),
             };
-            by_fleet.entry(summary.fleet).or_default().push(rollout);
+            let period = by_fleet.entry(summary.fleet.clone()).or_default();
+            if period.finished.is_empty()
+                && !self.has_rollout_before(view, caller, &summary.fleet, id)?
+            {
+                period.first_began = Some(rollout.began);
+            }
+            period.finished.push(rollout);
         }
         Ok((by_fleet, page.stopped.is_some()))
+    }
+
+    /// Whether the history has an earlier rollout of a fleet. Blocks.
+    fn has_rollout_before(
+        &self,
+        view: &FarmView,
+        caller: &ApiCaller,
+        fleet: &FleetName,
+        before: Seq,
+    ) -> Result<bool, ArchiveError> {
+        let query = ArchiveQuery {
+            by: IndexSelector::Fleet(fleet.to_string()),
+            before: Some(before),
+            since: None,
+            until: None,
+            limit: 1,
+        };
+        let is_visible =
+            |id: Seq, rollout: &RolloutSummary| caller.can_view_record(view, &rollout.team, id);
+        let page = self.archive.list_by_id(&query, None, is_visible)?;
+        Ok(!page.ids.is_empty())
     }
 }
 
