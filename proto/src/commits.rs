@@ -23,6 +23,23 @@ impl v1::CommitRange {
         format!("{bound}{count} commit{plural}")
     }
 
+    /// Whether the ID of a listed new commit starts with these digits.
+    pub fn adds_commit(&self, digits: &str) -> bool {
+        self.added.iter().any(|one| one.id.starts_with(digits))
+    }
+
+    /// The counts for a heading that already says "Commits": `2 added`, or `1 added, 3 removed`.
+    pub fn heading_counts(&self) -> String {
+        let bound = if self.complete { "" } else { "at least " };
+        match (self.added_count, self.removed_count) {
+            (0, 0) if self.complete => "no changes".to_owned(),
+            (0, 0) => "unknown".to_owned(),
+            (added, 0) => format!("{bound}{added} added"),
+            (0, removed) => format!("{bound}{removed} removed"),
+            (added, removed) => format!("{bound}{added} added, {removed} removed"),
+        }
+    }
+
     /// `2 commits`, `1 commit removed`, or `1 commit added, 3 removed`.
     pub fn summary(&self) -> String {
         match (self.added_count, self.removed_count) {
@@ -57,5 +74,22 @@ mod tests {
             };
             assert_eq!(range.summary(), expected);
         }
+    }
+
+    #[test]
+    fn a_range_counts_both_sides_but_adds_only_its_new_commits() {
+        let commit = |id: &str| v1::Commit {
+            id: id.to_owned(),
+            ..v1::Commit::default()
+        };
+        let range = v1::CommitRange {
+            added: vec![commit("41b7f2a5e8"), commit("00164f45e5")],
+            removed: vec![commit("588f9d5ff3")],
+            added_count: 2,
+            removed_count: 1,
+            complete: true,
+        };
+        assert!(range.adds_commit("00164f4") && !range.adds_commit("588f9d5"));
+        assert_eq!(range.heading_counts(), "2 added, 1 removed");
     }
 }

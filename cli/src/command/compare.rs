@@ -87,7 +87,7 @@ fn render_comparison(comparison: &v1::ReleaseComparison) -> String {
     );
     match &comparison.commits {
         Some(range) => {
-            let _ = writeln!(text, "\nCommits: {}", range.summary());
+            let _ = writeln!(text, "\nCommits: {}", range.heading_counts());
             for (sign, commits) in [('+', &range.added), ('-', &range.removed)] {
                 for commit in commits {
                     let _ = writeln!(
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(
             render_comparison(&comparison),
             "web:1 -> web:2\n\n\
-             Commits: 1 commit\n  + 0123456789 Fix it\n\n\
+             Commits: 1 added\n  + 0123456789 Fix it\n\n\
              Settings were not compared.\n\n\
              Packages: no changes\n\n\
              Files: 3 changes\n  changed     /srv/a  content, 4 B -> 6 B\n  and 2 more\n"

@@ -46,8 +46,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         if args.output.is_text() && results.hits.is_empty() && results.packages.is_empty() {
             print_note(
-                "No results found. To find a commit, enter at least 7 characters of its hash; \
-                 only commits that have a run can be found.",
+                "No results found. To find a commit, enter at least 7 characters of its hash. \
+                 For a commit without a run, try `oast status COMMIT` in a clone.",
             );
             print_note("To find a package, enter its full name or a pattern such as 'libssl*'.");
         }

@@ -129,7 +129,7 @@ fn render_report(report: &StatusReport) -> String {
     if let Some(commit) = &report.commit {
         sections.push(render_commit(commit));
         sections.push(match report.runs.as_slice() {
-            [] => "This commit has no run. Push it, or start one with `oast run`.\n".to_owned(),
+            [] => explain_missing_run(&deployments::versions_with_commit(&report.deployments)),
             runs => render_runs(runs),
         });
     }
@@ -152,6 +152,19 @@ fn render_report(report: &StatusReport) -> String {
     }
     sections.push(waiting);
     sections.join("\n")
+}
+
+/// `versions` are the deployed versions that contain the commit.
+fn explain_missing_run(versions: &[&str]) -> String {
+    match versions {
+        [] => "This commit has no run. Only the last commit of a push gets one.\n\
+            If you have not pushed it, push it or use `oast run`.\n"
+            .to_owned(),
+        _ => format!(
+            "This commit has no run of its own, but it is part of {}.\n",
+            strip_control_sequences(&versions.join(", "))
+        ),
+    }
 }
 
 fn render_commit(commit: &LocalCommit) -> String {
@@ -214,7 +227,8 @@ Commit  0965269b1c Fix the cart
 Branch  main
 Local   uncommitted changes
 
-This commit has no run. Push it, or start one with `oast run`.
+This commit has no run. Only the last commit of a push gets one.
+If you have not pushed it, push it or use `oast run`.
 
 No fleet runs a commit of this repository.
 
@@ -223,5 +237,13 @@ Waiting for you:
     oast rollout approve web-prod
 ";
         assert_eq!(render_report(&report), expected);
+    }
+
+    #[test]
+    fn a_deployed_commit_without_a_run_names_its_version() {
+        assert_eq!(
+            explain_missing_run(&["shop:3"]),
+            "This commit has no run of its own, but it is part of shop:3.\n"
+        );
     }
 }

@@ -86,7 +86,7 @@ impl BuildFacts {
         }
     }
 
-    fn hosted_repository(&self) -> Option<&str> {
+    pub(super) fn hosted_repository(&self) -> Option<&str> {
         hosted_repository_name(&self.remote.as_ref()?.0)
     }
 }

@@ -103,7 +103,7 @@ fn release_cards(comparison: &v1::ReleaseComparison) -> Markup {
 
 fn commit_section(comparison: &v1::ReleaseComparison) -> Markup {
     html! {
-        h2 { "Commits" @if let Some(range) = &comparison.commits { " " span.count { (range.summary()) } } }
+        h2 { "Commits" @if let Some(range) = &comparison.commits { " " span.count { (range.heading_counts()) } } }
         @match &comparison.commits {
             Some(range) => { (commits::commit_range_list(range)) }
             None => { p.quiet { (comparison.commits_note) } }

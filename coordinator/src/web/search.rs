@@ -52,9 +52,9 @@ fn result_tables(results: &v1::SearchResults) -> Markup {
     html! {
         @for warning in &results.warnings { p.note { "Warning: " (words::render_message(warning)) "." } }
         @if results.hits.is_empty() && results.packages.is_empty() {
-            p.empty { "Nothing was found. To find a commit, enter at least 7 characters of its ID; \
-                only commits that have a run can be found. To find a package, enter its full name \
-                or a pattern  such as "
+            p.empty { "Nothing was found. To find a commit, enter at least 7 characters of its ID. \
+                A commit without a run is found only in recent versions from hosted repositories. \
+                To find a package, enter its full name or a pattern such as "
                 code { "libssl*" } "." }
         }
         @if !results.deployments.is_empty() { table.rows {

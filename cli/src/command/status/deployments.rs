@@ -136,6 +136,15 @@ pub fn related_to(
     related
 }
 
+/// The deployed versions that contain the user's commit, each once.
+pub fn versions_with_commit(deployments: &[FleetDeployment]) -> Vec<&str> {
+    let containing = deployments
+        .iter()
+        .filter(|it| it.distance.is_some_and(|distance| distance.behind == 0));
+    let versions: BTreeSet<&str> = containing.map(|it| it.version.as_str()).collect();
+    versions.into_iter().collect()
+}
+
 /// Answers whether the user's commit is part of a deployment.
 fn describe_relation(deployment: &FleetDeployment) -> String {
     let commits = |number: u32| format_count(number as usize, "commit");
@@ -248,5 +257,6 @@ new      -       -        ?/3        no
 edge     -       web:3    ?/3        yes, 1 commit ahead
 ";
         assert_eq!(render_deployments(&deployments, true), expected);
+        assert_eq!(versions_with_commit(&deployments), ["web:2", "web:3"]);
     }
 }

@@ -236,7 +236,7 @@ fn resolve_release<'v>(
     })
 }
 
-fn ends_with_version_number(name: &str) -> bool {
+pub(super) fn ends_with_version_number(name: &str) -> bool {
     let number = name.rsplit_once(':').map(|(_, number)| number);
     number.is_some_and(|number| number.parse::<u32>().is_ok())
 }

@@ -1,5 +1,9 @@
 //! Finds what a text names. Runs, rollouts and packages are read through the API as the caller.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::ledger::{FleetRecord, ImageVersion, Ledger, RolloutPhase, VersionSource};
 use oast_model::names::scoped;
@@ -10,8 +14,10 @@ use oast_proto::v1::runs_server::Runs;
 use oast_proto::{fault, v1};
 use tonic::{Code, Request, Status};
 
+use super::compare::ends_with_version_number;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, sharing};
+use crate::api::{ApiService, commits, sharing};
+use crate::ledger_client::FarmView;
 use crate::status;
 
 /// Maximum length of a query in bytes.
@@ -20,6 +26,8 @@ const QUERY_MAX: usize = 255;
 const HITS_MAX: usize = 20;
 /// Minimum number of digits that name a commit.
 const COMMIT_MIN: usize = 7;
+/// The number of newest versions that are searched for a commit without a version of its own.
+const RECENT_VERSIONS_MAX: usize = 50;
 
 impl ApiService {
     pub(super) async fn search_farm(
@@ -52,7 +60,7 @@ impl ApiService {
                 .extend(if_found(response.await)?.map(rollout_hit));
         } else if query.contains([':', '@']) {
             // Packages are written with the same characters.
-            match sharing::find_readable(&view, query, caller) {
+            match sharing::find_readable(&view, without_revision(query), caller) {
                 Ok(version) => versions.push(version),
                 Err(status) if fault::stable_reason(&status).as_deref() == Some("AMBIGUOUS") => {
                     return Err(status);
@@ -65,12 +73,21 @@ impl ApiService {
                 page_size: super::to_count(HITS_MAX + 1),
                 ..v1::ListRunsRequest::default()
             };
-            let runs = self.list_runs(request_as(caller, request)).await?;
-            add_hits(
-                &mut results,
-                runs.into_inner().runs.into_iter().map(run_hit),
-            );
+            let page = self.list_runs(request_as(caller, request)).await?;
+            let mut runs = page.into_inner().runs;
             versions = versions_of_commit(&view, caller, &lowercase);
+            if versions.is_empty() {
+                let warnings = &mut results.warnings;
+                versions = self
+                    .versions_adding_commit(&view, caller, &lowercase, warnings)
+                    .await;
+                let ids: Vec<String> = versions.iter().map(|one| one.run.to_string()).collect();
+                for run in ids {
+                    let response = self.get_run(request_as(caller, v1::GetRunRequest { run }));
+                    runs.extend(if_found(response.await)?);
+                }
+            }
+            add_hits(&mut results, runs.into_iter().map(run_hit));
         }
         let version_hits = versions.iter().map(|one| version_hit(caller, one));
         add_hits(&mut results, version_hits);
@@ -85,6 +102,37 @@ impl ApiService {
         Ok(results)
     }
 
+    /// The recent versions that first contained a commit which was not the last of its push. Only
+    /// hosted repositories can tell.
+    async fn versions_adding_commit<'v>(
+        &self,
+        view: &'v FarmView,
+        caller: &ApiCaller,
+        digits: &str,
+        warnings: &mut Vec<String>,
+    ) -> Vec<&'v ImageVersion> {
+        let deadline = self.farm.clock().monotonic() + commits::PATIENCE;
+        let mut found = Vec::new();
+        for (previous, version) in recent_successions(view, caller) {
+            let facts = self.build_facts(view, caller, version);
+            if facts.is_none_or(|facts| facts.hosted_repository().is_none()) {
+                continue;
+            }
+            let patience = deadline.saturating_sub(self.farm.clock().monotonic());
+            let range = self.commits_between(view, caller, previous, version, patience);
+            let range = range.await;
+            if range.is_some_and(|range| range.adds_commit(digits)) {
+                found.push(version);
+            }
+            // Loaded ranges are cached, so the next search gets further.
+            if self.farm.clock().monotonic() >= deadline {
+                warnings.push("some commits are still loading, so search again".to_owned());
+                break;
+            }
+        }
+        found
+    }
+
     async fn add_package_hits(
         &self,
         results: &mut v1::SearchResults,
@@ -97,6 +145,13 @@ impl ApiService {
         };
         let response = match self.find_instances(request_as(caller, request)).await {
             Ok(response) => response.into_inner(),
+            // The query names a version that does not exist, and is not meant as a package.
+            Err(status)
+                if status.code() == Code::InvalidArgument
+                    && ends_with_version_number(without_revision(query)) =>
+            {
+                return;
+            }
             Err(status) => {
                 let warning = format!("packages were not searched: {}", status.message());
                 results.warnings.push(warning);
@@ -117,6 +172,18 @@ impl ApiService {
             ));
         }
         results.packages = response.packages;
+    }
+}
+
+/// The version of a release such as `web:3+1`. Any other text is returned unchanged.
+fn without_revision(query: &str) -> &str {
+    match query.rsplit_once('+') {
+        Some((name, revision))
+            if ends_with_version_number(name) && revision.parse::<u64>().is_ok() =>
+        {
+            name
+        }
+        _ => query,
     }
 }
 
@@ -238,6 +305,35 @@ fn versions_of_commit<'v>(
         commit.starts_with(digits) && caller.can_view(&version.team)
     });
     versions.collect()
+}
+
+/// The newest versions of the images that the caller's fleets run, each after its predecessor on the
+/// same branch.
+fn recent_successions<'v>(
+    view: &'v Ledger,
+    caller: &ApiCaller,
+) -> Vec<(&'v ImageVersion, &'v ImageVersion)> {
+    let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
+    let fleets = fleets.filter(|fleet| caller.can_view(&fleet.spec.team));
+    let targets = fleets.filter_map(|fleet| fleet.target.as_ref());
+    let images: BTreeSet<_> = targets.map(|target| &target.version.image).collect();
+    let versions = view.versions().iter().map(|(_, version)| version);
+    let mut versions: Vec<&ImageVersion> = versions
+        .filter(|one| images.contains(&one.version.image) && caller.can_view(&one.team))
+        .collect();
+    versions.sort_by_key(|one| Reverse(one.run));
+    let mut successions = Vec::new();
+    for version in versions.into_iter().take(RECENT_VERSIONS_MAX) {
+        let first = VersionRef {
+            image: version.version.image.clone(),
+            number: 0,
+        };
+        let earlier = view.versions().iter_from(first).map(|(_, one)| one);
+        let earlier = earlier.take_while(|one| one.version != version.version);
+        let previous = earlier.filter(|one| has_same_branch(one, version)).last();
+        successions.extend(previous.map(|previous| (previous, version)));
+    }
+    successions
 }
 
 /// The caller's fleets that run or receive an image of these versions.

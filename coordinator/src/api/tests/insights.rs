@@ -132,6 +132,13 @@ async fn a_search_follows_a_commit_to_its_fleets_and_finds_nothing_of_other_team
         names(&search_as(&member, ADMIN, "web").await),
         ["fleet web-prod", "pipeline web", "image web"]
     );
+    let release = search_as(&member, ADMIN, "web:1+1").await;
+    assert_eq!(names(&release), ["version web:1"]);
+    let missing = search_as(&member, ADMIN, "web:9+1").await;
+    assert!(
+        missing.hits.is_empty() && missing.warnings.is_empty(),
+        "{missing:?}"
+    );
     let other = member.token("other", "admin", "ads").await;
     for query in ["aaaaaaa", run.as_str(), "web:1", "web", "payments/web"] {
         assert!(!search_as(&member, ADMIN, query).await.hits.is_empty());
