@@ -117,7 +117,10 @@ shapes! {
     ComparedRelease {
         version: String, fleet: String, revision: u64, disk_size: u64, commit: Option<Commit>,
     }
-    Commit { id: String, subject: String, author: String, at_ms: u64, run: String, dirty: bool }
+    Commit {
+        id: String, subject: String, author: String, at_ms: u64, run: String, dirty: bool,
+        branch: String,
+    }
     CommitRange {
         added: Vec<Commit>, removed: Vec<Commit>, added_count: u32, removed_count: u32, complete: bool,
     }

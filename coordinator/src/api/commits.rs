@@ -75,6 +75,7 @@ impl BuildFacts {
                 at_ms: run.started_at.as_millis(),
                 run: run.id.to_string(),
                 dirty: matches!(run.origin, RunOrigin::Upload { dirty: true, .. }),
+                branch: String::new(),
             },
             repository: run.repository.clone(),
             remote: match &run.origin {
@@ -86,9 +87,22 @@ impl BuildFacts {
         }
     }
 
+    /// Its branch or tag, unless that is the repository's default branch.
+    fn notable_branch(&self, view: &FarmView) -> Option<&str> {
+        let branch = self.remote.as_ref()?.1.as_str();
+        let repository = self.repository.as_ref();
+        let default = repository.and_then(|name| view.default_branch(name));
+        is_notable_branch(branch, default).then_some(branch)
+    }
+
     pub(super) fn hosted_repository(&self) -> Option<&str> {
         hosted_repository_name(&self.remote.as_ref()?.0)
     }
+}
+
+/// The label of a run that was started for a commit would only repeat the commit.
+fn is_notable_branch(branch: &str, default: Option<&str>) -> bool {
+    default != Some(branch) && !branch.starts_with("commit:")
 }
 
 /// The two runs of a range, and the hosted repository that the caller may read for it.
@@ -168,7 +182,10 @@ impl ApiService {
         version: &ImageVersion,
     ) -> v1::Commit {
         match self.build_facts(view, caller, version) {
-            Some(facts) => facts.commit.clone(),
+            Some(facts) => v1::Commit {
+                branch: facts.notable_branch(view).unwrap_or_default().to_owned(),
+                ..facts.commit.clone()
+            },
             None => v1::Commit {
                 id: version.commit.clone().unwrap_or_default(),
                 ..v1::Commit::default()
@@ -353,5 +370,23 @@ fn range_of(
         added_count,
         removed_count,
         complete,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_branch_but_the_default_one_is_named() {
+        for (branch, default, is_named) in [
+            ("main", Some("main"), false),
+            ("main", Some("prod"), true),
+            ("feature/cart", None, true),
+            ("tag:v1", Some("main"), true),
+            ("commit:0123456789ab", Some("main"), false),
+        ] {
+            assert_eq!(is_notable_branch(branch, default), is_named, "{branch}");
+        }
     }
 }

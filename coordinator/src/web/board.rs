@@ -157,7 +157,10 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet) -> Markup {
             @if !fleet.active_rollout.is_empty() {
                 a.incoming href={ "/rollouts/" (fleet.active_rollout) } {
                     @match &cell.incoming_commit {
-                        Some(commit) => { "Deploying: " (commits::commit_title(commit)) }
+                        Some(commit) => {
+                            "Deploying: " (commits::commit_title(commit))
+                            @if !commit.branch.is_empty() { " (" (commit.branch) ")" }
+                        }
                         None => { "Rollout " (fleet.active_rollout) }
                     }
                 }

@@ -14,10 +14,10 @@ pub(super) fn commit_title(commit: &v1::Commit) -> String {
     }
 }
 
-/// The short ID and the author.
+/// The branch unless it is the default one, the short ID and the author.
 pub(super) fn commit_byline(commit: &v1::Commit) -> Markup {
     html! {
-        (words::source_label(&commit.id, "", commit.dirty))
+        (words::source_label(&commit.id, &commit.branch, commit.dirty))
         @if !commit.author.is_empty() { " by " span title=(commit.author) { (commit.author_name()) } }
     }
 }
@@ -81,5 +81,15 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
+    }
+
+    #[test]
+    fn a_byline_names_the_branch_as_text() {
+        let commit = v1::Commit {
+            branch: "feature/<cart>".into(),
+            ..v1::Commit::default()
+        };
+        let text = commit_byline(&commit).into_string();
+        assert!(text.contains(">feature/&lt;cart&gt;<"), "{text}");
     }
 }
