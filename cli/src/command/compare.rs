@@ -86,18 +86,7 @@ fn render_comparison(comparison: &v1::ReleaseComparison) -> String {
         strip_control_sequences(&to)
     );
     match &comparison.commits {
-        Some(range) => {
-            let _ = writeln!(text, "\nCommits: {}", range.heading_counts());
-            for (sign, commits) in [('+', &range.added), ('-', &range.removed)] {
-                for commit in commits {
-                    let _ = writeln!(
-                        text,
-                        "  {sign} {}",
-                        strip_control_sequences(&commit_line(commit))
-                    );
-                }
-            }
-        }
+        Some(range) => text.push_str(&format_commit_range(range)),
         None => add_part(&mut text, "Commits", &[], 0, &comparison.commits_note),
     }
     let settings = &comparison.settings;
@@ -142,7 +131,19 @@ fn add_part(text: &mut String, title: &str, lines: &[String], total: usize, note
     }
 }
 
-fn commit_line(commit: &v1::Commit) -> String {
+/// A section with the added and the removed commits, after an empty line.
+pub(super) fn format_commit_range(range: &v1::CommitRange) -> String {
+    let mut text = format!("\nCommits: {}\n", range.heading_counts());
+    for (sign, commits) in [('+', &range.added), ('-', &range.removed)] {
+        for commit in commits {
+            let line = strip_control_sequences(&commit_line(commit));
+            let _ = writeln!(text, "  {sign} {line}");
+        }
+    }
+    text
+}
+
+pub(super) fn commit_line(commit: &v1::Commit) -> String {
     let line = format!("{} {}", short_commit(&commit.id), commit.subject);
     match commit.author_name() {
         "" => line,

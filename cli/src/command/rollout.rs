@@ -3,6 +3,7 @@
 pub(super) mod control;
 mod grid;
 mod mistakes;
+mod review;
 mod rollback;
 mod terraform;
 
@@ -66,7 +67,7 @@ enum RolloutCommand {
         #[arg(long, conflicts_with_all = ["fleet", "phases", "since", "limit"])]
         web: bool,
     },
-    /// Show a rollout's batches and gate results
+    /// Show a rollout's commits, batches and gate results
     #[command(alias = "show")]
     Status {
         /// A fleet (its newest rollout) or a rollout such as ro-42
@@ -358,8 +359,12 @@ pub async fn show_rollout(
         true => evidence::of_rollouts(&client, std::slice::from_ref(&id)).await,
         false => Vec::new(),
     };
-    let text = evidence::evidence_excerpt(&evidence_items) + &format_rollout_details(&rollout);
-    let json_output = WithEvidence::new(json::Rollout::from(rollout), evidence_items);
+    let overview = review::fetch_overview(&client, &rollout).await?;
+    let text = evidence::evidence_excerpt(&evidence_items)
+        + &format_rollout_details(&rollout)
+        + &review::format_review(&rollout, &overview);
+    let reviewed = review::ReviewedRollout::new(rollout, overview);
+    let json_output = WithEvidence::new(reviewed, evidence_items);
     output.one(&id, &json_output, || text)?;
     Ok(ProcessExit::Ok)
 }
@@ -500,10 +505,10 @@ fn format_approvals(rollout: &v1::Rollout) -> String {
     }
 }
 
-/// Numbers the gates as in their readings: `1 http, 2 webhook`.
+/// Numbers the gates as in their readings: `http (gate 1), webhook (gate 2)`.
 fn format_gate_list(keys: &[String]) -> String {
     let numbered = keys.iter().zip(1..);
-    let numbered = numbered.map(|(key, number)| format!("{number} {key}"));
+    let numbered = numbered.map(|(key, number)| format!("{key} (gate {number})"));
     numbered.collect::<Vec<_>>().join(", ")
 }
 
@@ -634,7 +639,7 @@ mod tests {
         for line in [
             "Waiting    waiting for approval (0 of 1) (`oast rollout approve web`)\n",
             "Approvals  0 of 1\n",
-            "Gates      1 http, 2 webhook\n",
+            "Gates      http (gate 1), webhook (gate 2)\n",
             "  gate 2 (webhook) unknown: status 202\n",
             "  gate 2 (webhook) unknown on web-0: status 202\n",
         ] {
