@@ -188,10 +188,7 @@ impl ProgressPrinter {
         let cause = wait_cause(&waiting.kind, &waits);
         let before = self.waits.insert(id.clone(), cause.to_owned());
         if !waits.is_empty() && before.as_deref() != Some(cause) {
-            let way = match waiting.way.as_str() {
-                "" => String::new(),
-                way => format!(": {way}"),
-            };
+            let way = way_forward(&waiting);
             print_note(format!("  {} {waits}{way}", rollout.fleet));
         }
         if self.changed(id, &rollout.phase) {
@@ -360,6 +357,15 @@ fn run_headline(run: &v1::Run) -> String {
     strip_control_sequences(&text)
 }
 
+/// What follows a wait's text: the command that ends the wait, or why the user cannot run it.
+fn way_forward(waiting: &v1::Waiting) -> String {
+    match (waiting.refusal.as_str(), waiting.way.as_str()) {
+        ("", "") => String::new(),
+        ("", way) => format!(": {way}"),
+        (refusal, _) => format!("; {}", strip_control_sequences(refusal)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -380,5 +386,20 @@ mod tests {
     fn the_wait_cause_of_a_gate_ignores_its_changing_measurements() {
         assert_eq!(wait_cause("gate", "measuring; 6 lines"), "measuring");
         assert_eq!(wait_cause("provider", "down; retry"), "down; retry");
+    }
+
+    #[test]
+    fn a_command_that_would_be_refused_is_not_suggested() {
+        for (refusal, expected) in [
+            ("", ": oast rollout approve web"),
+            ("you are the author", "; you are the author"),
+        ] {
+            let waiting = v1::Waiting {
+                way: "oast rollout approve web".into(),
+                refusal: refusal.into(),
+                ..v1::Waiting::default()
+            };
+            assert_eq!(way_forward(&waiting), expected);
+        }
     }
 }

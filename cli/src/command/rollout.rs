@@ -629,7 +629,7 @@ mod tests {
             }],
             waiting: Some(v1::Waiting {
                 kind: "approval".into(),
-                text: "waiting for approval (0 of 1)".into(),
+                text: "awaiting approval (0 of 1)".into(),
                 way: "oast rollout approve web".into(),
                 ..v1::Waiting::default()
             }),
@@ -637,7 +637,7 @@ mod tests {
         };
         let text = format_rollout_details(&rollout);
         for line in [
-            "Waiting    waiting for approval (0 of 1) (`oast rollout approve web`)\n",
+            "Waiting    awaiting approval (0 of 1) (`oast rollout approve web`)\n",
             "Approvals  0 of 1\n",
             "Gates      http (gate 1), webhook (gate 2)\n",
             "  gate 2 (webhook) unknown: status 202\n",

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use self::deployments::FleetDeployment;
 use self::git::LocalCommit;
-use self::waiting::PendingAction;
+use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
 use super::run::run_note;
 use crate::browser::show_page;
@@ -25,7 +25,7 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    ColumnRules, OutputArgs, format_facts, format_time_ago, or_dash, short_commit,
+    ColumnRules, OutputArgs, format_facts, format_time_ago, or_dash, prefixed_line, short_commit,
     strip_control_sequences, table_with,
 };
 
@@ -56,6 +56,7 @@ struct StatusReport {
     runs: Vec<json::Run>,
     deployments: Vec<FleetDeployment>,
     waiting: Vec<PendingAction>,
+    waiting_for_others: Vec<OutstandingApproval>,
 }
 
 /// Runs `oast status`.
@@ -90,6 +91,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             .await?
             .fleets;
         let versions = deployments::fetch_versions(&client, &fleets).await?;
+        let (waiting, waiting_for_others) =
+            waiting::find_pending_actions(&client, &team, &fleets).await?;
         let report = StatusReport {
             deployments: match &commit {
                 Some(commit) => deployments::related_to(&fleets, &versions, &runs, |other| {
@@ -97,7 +100,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 }),
                 None => deployments::of_all_fleets(&fleets, &versions),
             },
-            waiting: waiting::find_pending_actions(&client, &team, &fleets).await?,
+            waiting,
+            waiting_for_others,
             runs: runs.into_iter().map(json::Run::from).collect(),
             commit: commit.clone(),
         };
@@ -148,9 +152,16 @@ fn render_report(report: &StatusReport) -> String {
             strip_control_sequences(&action.command),
         );
         // Writing to a String cannot fail.
-        let _ = writeln!(waiting, "  {reason}\n    {command}");
+        let _ = writeln!(waiting, "  {reason}");
+        if !action.review.is_empty() {
+            let _ = writeln!(waiting, "    {}", strip_control_sequences(&action.review));
+        }
+        let _ = writeln!(waiting, "    {command}");
     }
     sections.push(waiting);
+    if !report.waiting_for_others.is_empty() {
+        sections.push(render_outstanding_approvals(&report.waiting_for_others));
+    }
     sections.join("\n")
 }
 
@@ -165,6 +176,17 @@ fn explain_missing_run(versions: &[&str]) -> String {
             strip_control_sequences(&versions.join(", "))
         ),
     }
+}
+
+fn render_outstanding_approvals(approvals: &[OutstandingApproval]) -> String {
+    let mut text = "Another user must approve:\n".to_owned();
+    for approval in approvals {
+        for (indent, line) in [("  ", &approval.reason), ("    ", &approval.refusal)] {
+            text.push_str(prefixed_line(indent, &strip_control_sequences(line)).trim_end());
+            text.push('\n');
+        }
+    }
+    text
 }
 
 fn render_commit(commit: &LocalCommit) -> String {
@@ -218,8 +240,14 @@ mod tests {
             deployments: Vec::new(),
             waiting: vec![PendingAction {
                 id: "ro-7".into(),
-                reason: "web:2 on web-prod: waiting for approval".into(),
+                reason: "web:2 on web-prod: awaiting approval".into(),
+                review: "oast rollout show web-prod".into(),
                 command: "oast rollout approve web-prod".into(),
+            }],
+            waiting_for_others: vec![OutstandingApproval {
+                id: "ro-8".into(),
+                reason: "api:3 on api-prod: awaiting approval".into(),
+                refusal: "you have already approved it".into(),
             }],
         };
         let expected = "\
@@ -233,8 +261,13 @@ If you have not pushed it, push it or use `oast run`.
 No fleet runs a commit of this repository.
 
 Waiting for you:
-  web:2 on web-prod: waiting for approval
+  web:2 on web-prod: awaiting approval
+    oast rollout show web-prod
     oast rollout approve web-prod
+
+Another user must approve:
+  api:3 on api-prod: awaiting approval
+    you have already approved it
 ";
         assert_eq!(render_report(&report), expected);
     }

@@ -3,6 +3,7 @@
 use oast_model::ledger::{
     Command, CommandRejection, CommandReply, Ledger, Rollout, RolloutControl,
 };
+use oast_model::wording::reword_stored_text;
 use oast_proto::v1;
 
 use super::ApiService;
@@ -67,7 +68,7 @@ impl ApiService {
             Err(CommandRejection::Denied(_)) => {
                 "your role does not allow you to continue it".to_owned()
             }
-            Err(rejection) => rejection.to_string(),
+            Err(rejection) => reword_stored_text(&rejection.to_string()),
         };
     }
 }

@@ -398,7 +398,7 @@ mod tests {
             }),
             waiting: Some(v1::Waiting {
                 kind: "approval".into(),
-                text: "waiting for approval (0 of 1)".into(),
+                text: "awaiting approval (0 of 1)".into(),
                 way: "oast rollout approve web".into(),
                 ..v1::Waiting::default()
             }),

@@ -323,7 +323,7 @@ mod tests {
         run.phase = "rolling_out".into();
         run.rollouts = vec!["ro-2".into()];
         assert_eq!(current_activity(&run), "rolling out to 1 fleet");
-        run.waiting = "web: waiting for approval (0 of 1)".into();
+        run.waiting = "web: awaiting approval (0 of 1)".into();
         assert_eq!(current_activity(&run), run.waiting);
     }
 

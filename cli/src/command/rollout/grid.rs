@@ -261,13 +261,13 @@ mod tests {
             phase: "rolling".into(),
             waiting: Some(v1::Waiting {
                 kind: "approval".into(),
-                text: "waiting for approval (0 of 1)".into(),
+                text: "awaiting approval (0 of 1)".into(),
                 ..v1::Waiting::default()
             }),
             ..Default::default()
         };
         let text = draw_grid(&rollout, "", Some(&fleet));
-        assert!(text.ends_with("waiting for approval (0 of 1)\n"), "{text}");
+        assert!(text.ends_with("awaiting approval (0 of 1)\n"), "{text}");
         assert!(text.contains("1 of 3 instances run web:2"), "{text}");
         for cell in ["+ web-0", "~ web-1", "- web-2"] {
             assert!(text.contains(cell), "{cell} in {text}");

@@ -16,20 +16,34 @@ pub struct PendingAction {
     /// The ID of the rollout or run.
     pub id: String,
     pub reason: String,
+    /// The command that shows what would be approved; empty for other actions.
+    pub review: String,
     pub command: String,
 }
 
-/// Finds the actions on `fleets` and on the runs of `team`, or of all teams if it is empty.
+/// An approval that only another user can give.
+#[derive(Debug, Serialize)]
+pub struct OutstandingApproval {
+    /// The ID of the rollout.
+    pub id: String,
+    pub reason: String,
+    /// Why the user cannot give it.
+    pub refusal: String,
+}
+
+/// Finds the actions on `fleets` and on the runs of `team`, or of all teams if it is empty,
+/// and the approvals that are left to other users.
 pub async fn find_pending_actions(
     client: &FarmClient,
     team: &str,
     fleets: &[v1::Fleet],
-) -> Result<Vec<PendingAction>, Status> {
-    let mut actions = Vec::new();
+) -> Result<(Vec<PendingAction>, Vec<OutstandingApproval>), Status> {
+    let (mut actions, mut approvals) = (Vec::new(), Vec::new());
     for fleet in fleets.iter().filter(|fleet| needs_user(fleet)) {
         // Only this call tells whether the user is allowed to act.
         let rollout = rollout::fetch_rollout(client, &fleet.active_rollout).await?;
         actions.extend(rollout_action(&rollout));
+        approvals.extend(outstanding_approval(&rollout));
     }
     let active = client.call(|member| {
         let request = v1::ListRunsRequest {
@@ -45,7 +59,7 @@ pub async fn find_pending_actions(
         client.call(|member| async move { member.operator().who_am_i(v1::WhoAmIRequest {}).await });
     let grants = identity.await?.grants;
     actions.extend(runs.iter().filter_map(|run| fork_action(run, &grants)));
-    Ok(actions)
+    Ok((actions, approvals))
 }
 
 /// A soak or a freeze can also be ended with a command, but neither is a request to do so.
@@ -59,14 +73,28 @@ fn rollout_action(rollout: &v1::Rollout) -> Option<PendingAction> {
     let can_act = !waiting.way.is_empty() && waiting.refusal.is_empty();
     can_act.then(|| PendingAction {
         id: rollout.id.clone(),
-        reason: format!(
-            "{} on {}: {}",
-            rollout.new_release(),
-            rollout.fleet,
-            waiting.text
-        ),
+        reason: describe_wait(rollout, waiting),
+        review: match waiting.kind.as_str() {
+            "approval" => format!("oast rollout show {}", rollout.fleet),
+            _ => String::new(),
+        },
         command: waiting.way.clone(),
     })
+}
+
+fn outstanding_approval(rollout: &v1::Rollout) -> Option<OutstandingApproval> {
+    let waiting = rollout.waiting.as_ref()?;
+    let is_refused = waiting.kind == "approval" && !waiting.refusal.is_empty();
+    is_refused.then(|| OutstandingApproval {
+        id: rollout.id.clone(),
+        reason: describe_wait(rollout, waiting),
+        refusal: waiting.refusal.clone(),
+    })
+}
+
+fn describe_wait(rollout: &v1::Rollout, waiting: &v1::Waiting) -> String {
+    let release = rollout.new_release();
+    format!("{release} on {}: {}", rollout.fleet, waiting.text)
 }
 
 fn fork_action(run: &v1::Run, grants: &[v1::Grant]) -> Option<PendingAction> {
@@ -83,6 +111,7 @@ fn fork_action(run: &v1::Run, grants: &[v1::Grant]) -> Option<PendingAction> {
             "pull request #{} from a fork needs permission to run",
             pull.number
         ),
+        review: String::new(),
         command: format!("oast run permit {}", run.id),
     })
 }
@@ -151,5 +180,19 @@ mod tests {
                 "{role} {team}"
             );
         }
+    }
+
+    #[test]
+    fn an_approval_is_offered_with_a_review_or_left_to_another_user() {
+        let rollout = |refusal: &str| v1::Rollout {
+            fleet: "web".into(),
+            waiting: Some(wait_for("approval", "oast rollout approve web", refusal)),
+            ..v1::Rollout::default()
+        };
+        let action = rollout_action(&rollout("")).expect("the user may approve");
+        assert_eq!(action.review, "oast rollout show web");
+        assert!(outstanding_approval(&rollout("")).is_none());
+        let left = outstanding_approval(&rollout("you are the author")).expect("it is refused");
+        assert_eq!(left.refusal, "you are the author");
     }
 }

@@ -216,7 +216,7 @@ impl fmt::Display for RolloutWait {
             RolloutWait::Held(held) => write!(f, "paused {held}"),
             RolloutWait::Frozen(frozen) => write!(f, "frozen {frozen}"),
             RolloutWait::Approval { have, need } => {
-                write!(f, "waiting for approval ({have} of {need})")
+                write!(f, "awaiting approval ({have} of {need})")
             }
             RolloutWait::Window(next) => write!(f, "waiting for its window: {next}"),
             RolloutWait::Soak(end) => write!(f, "soaking until {end}"),

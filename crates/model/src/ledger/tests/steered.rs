@@ -275,12 +275,12 @@ fn an_open_rollout_reports_what_it_waits_for() {
     assert_eq!(told(&world), "frozen by ann: a holiday");
     freeze(&mut world, Some("web-prod"), None);
     rest(&mut world);
-    assert_eq!(told(&world), "waiting for approval (0 of 2)");
+    assert_eq!(told(&world), "awaiting approval (0 of 2)");
     assert_eq!(
         say(&mut world, "ann", RolloutControl::Approve),
         Ok(CommandReply::Done)
     );
-    assert_eq!(told(&world), "waiting for approval (1 of 2)");
+    assert_eq!(told(&world), "awaiting approval (1 of 2)");
     assert_eq!(
         say(&mut world, "bob", RolloutControl::Pause),
         Ok(CommandReply::Done)
