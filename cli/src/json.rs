@@ -426,6 +426,22 @@ impl From<&v1::LogLine> for LogLine {
     }
 }
 
+/// The JSON of `oast run show`. Lists and streams of runs have no inputs.
+#[derive(Debug, Serialize)]
+pub struct RunWithInputs {
+    #[serde(flatten)]
+    run: Run,
+    inputs: BTreeMap<String, String>,
+}
+
+impl From<v1::Run> for RunWithInputs {
+    fn from(mut message: v1::Run) -> RunWithInputs {
+        let inputs = std::mem::take(&mut message.inputs).into_iter().collect();
+        let run = Run::from(message);
+        RunWithInputs { run, inputs }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

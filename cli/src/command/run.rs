@@ -479,7 +479,7 @@ pub async fn show_run(
         _ => evidence::of_rollouts(&client, &run.rollouts).await,
     };
     let text = evidence::evidence_excerpt(&evidence_items) + &format_run_details(&run);
-    let json_output = WithEvidence::new(json::Run::from(run), evidence_items);
+    let json_output = WithEvidence::new(json::RunWithInputs::from(run), evidence_items);
     output.one(&id, &json_output, || text)?;
     Ok(ProcessExit::Ok)
 }
@@ -564,6 +564,16 @@ fn fleet_results(run: &v1::Run) -> String {
     format!("\n{table}")
 }
 
+/// The inputs that a run was started with, by name.
+fn format_inputs(run: &v1::Run) -> String {
+    let inputs = run.inputs.iter();
+    let mut inputs: Vec<String> = inputs
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    inputs.sort_unstable();
+    inputs.join(", ")
+}
+
 /// Renders all details of a run as text.
 fn format_run_details(run: &v1::Run) -> String {
     let commit = listing::marked_commit(&run.commit, run.dirty, " with changes");
@@ -588,6 +598,7 @@ fn format_run_details(run: &v1::Run) -> String {
         ("Subject", run.subject.clone()),
         ("Author", run.author.clone()),
         ("Cause", run.cause.clone()),
+        ("Inputs", format_inputs(run)),
         ("Priority", run.priority.clone()),
         (
             "Started",

@@ -100,6 +100,8 @@ pub(super) fn run_with<'a>(
         status: Some(status_to_proto(status::of_run(run, &[]))),
         pending_stages: pending_stages(run),
         fleets: run.fleets().iter().map(run_fleet).collect(),
+        // Inputs can be too large for lists and streams.
+        ..v1::Run::default()
     }
 }
 

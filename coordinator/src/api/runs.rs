@@ -70,13 +70,14 @@ impl Runs for ApiService {
         let id = parse_required_field("run", &request.get_ref().run)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller)?;
-        if caller.patience != ReadConsistency::Linearizable {
+        let mut run = if caller.patience == ReadConsistency::Linearizable {
+            self.with_leader_wait_reasons(&look.view, &record, &caller)
+                .await?
+        } else {
             // Omit the tasks' wait reasons, which would need a request to the leader.
-            return Ok(Response::new(self.run_to_proto(&look.view, &record)));
-        }
-        let run = self
-            .with_leader_wait_reasons(&look.view, &record, &caller)
-            .await?;
+            self.run_to_proto(&look.view, &record)
+        };
+        run.inputs = record.run.inputs.clone().into_iter().collect();
         Ok(Response::new(run))
     }
 

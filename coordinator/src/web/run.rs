@@ -91,6 +91,7 @@ fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
             }
         }
         @if let Some(pull) = &run.pull_request { (pull_request(pull)) }
+        (input_list(run))
         @if !run.ended { p.doing id="doing" role="status" { (words::render_message(&current_activity(run))) } }
         @if !run.reason.is_empty() {
             p.(if run.phase == "succeeded" { "quiet" } else { "problem" }) { (words::render_message(&run.reason)) }
@@ -99,6 +100,17 @@ fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
             pre.details.log tabindex="0" { @for line in &run.details { (ansi::render_coloured_line(line.as_bytes())) "\n" } }
         }
     }
+}
+
+fn input_list(run: &v1::Run) -> Markup {
+    let mut inputs: Vec<(&String, &String)> = run.inputs.iter().collect();
+    inputs.sort_unstable();
+    html! { @if !inputs.is_empty() {
+        p.facts {
+            span.quiet { "Inputs" }
+            @for (name, value) in &inputs { code { (name) "=" (value) } }
+        }
+    } }
 }
 
 fn pull_request(pull: &v1::RunPullRequest) -> Markup {
@@ -201,12 +213,8 @@ fn rollout_node(rollout: &v1::Rollout) -> Markup {
 
 fn task_node(task: &v1::Task) -> Markup {
     let (_, class) = words::phase_symbol_and_class(&task.phase);
-    // Only the pipeline's own steps: the image and each stage begin with their base.
-    let own = task
-        .steps
-        .windows(2)
-        .filter(|pair| pair[0].stage == pair[1].stage);
-    let own: Vec<&v1::Step> = own.map(|pair| &pair[1]).collect();
+    // As the timeline numbers them: the first base is step 0.
+    let own = task.steps.get(1..).unwrap_or_default();
     let done_count = own.iter().filter(|step| step.phase == "done").count();
     let started_at_ms = task.attempts.first().map_or(0, |first| first.granted_at_ms);
     html! {
@@ -337,5 +345,26 @@ mod tests {
             "{text}"
         );
         assert!(!text.contains('\u{1b}'));
+    }
+
+    #[test]
+    fn the_header_lists_the_inputs_as_text() {
+        let mut run = run(Vec::new());
+        run.inputs.insert("banner".into(), "<Big> sale".into());
+        let text = run_header(&run, &html! {}).into_string();
+        assert!(text.contains("banner=&lt;Big&gt; sale"), "{text}");
+    }
+
+    #[test]
+    fn a_task_counts_its_steps_as_the_timeline_numbers_them() {
+        let mut bake = task("bake", "succeeded");
+        let steps = ["build", "build", "", ""].map(|stage| v1::Step {
+            stage: stage.into(),
+            phase: "done".into(),
+            ..v1::Step::default()
+        });
+        bake.steps.extend(steps);
+        let text = task_node(&bake).into_string();
+        assert!(text.contains("3 of 3 steps"), "{text}");
     }
 }

@@ -141,3 +141,14 @@ fn the_result_of_a_run_names_every_fleet() {
         assert!(text.contains("live   skipped  -"), "{text}");
     }
 }
+
+#[test]
+fn a_shown_run_has_its_inputs() {
+    let mut run = v1::Run::default();
+    run.inputs.insert("size".into(), "2".into());
+    run.inputs.insert("banner".into(), "Big sale".into());
+    let text = format_run_details(&run);
+    assert!(text.contains("banner=Big sale, size=2\n"), "{text}");
+    let value = serde_json::to_value(json::RunWithInputs::from(run)).expect("json");
+    assert_eq!(value["inputs"]["banner"], "Big sale");
+}

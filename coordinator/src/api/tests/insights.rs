@@ -79,6 +79,9 @@ async fn the_run_button_starts_one_run_with_its_inputs_and_needs_an_operator() {
     let runs = view.runs().iter();
     let flavors: Vec<&str> = runs.map(|(_, run)| &*run.inputs["flavor"]).collect();
     assert_eq!(flavors, ["mint"]);
+    let path = format!("/runs/{}", view.runs().keys().next().unwrap());
+    let (_, page) = http(&member, "GET", &path, &[], "").await;
+    assert!(page.contains("flavor=mint"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
