@@ -167,6 +167,9 @@ pub(super) fn promotion_button(
         p { "Rolls out " (words::version_link(&to)) ", which fleet " (from) " runs, to "
             (words::format_count(fleet.total as usize, "instance")) ". " (act.meaning()) }
         (changes)
+        @if target.is_some_and(|target| view.has_rejected(target, version)) {
+            p.note { "Warning: " (to) " was rejected or rolled back on " (fleet.name) " before." }
+        }
         @for warning in view.rejection_warnings(version, target) { p.note { "Warning: " (warning) } }
         input type="hidden" name="version" value=(to);
     };
@@ -189,7 +192,11 @@ pub(super) fn reject_button(visitor: &PageVisitor, rollout: &v1::Rollout, effect
     if !offers::is_offered(visitor, act, id, "") {
         return html! {};
     }
-    let fields = html! { p { (effect) } (reason_field()) };
+    let fields = html! {
+        p { (effect) }
+        (reason_field())
+        input type="hidden" name="decision" value="reject";
+    };
     let submit = format!("Reject {}", rollout.new_release());
     let form = action_form(visitor, act, (id, rollout.seq), &fields, &submit);
     dialog_button(&format!("act-reject-{id}"), "Reject", form)
@@ -263,6 +270,9 @@ struct ActionForm {
     /// The version that a fleet is rolled back or promoted to.
     #[serde(default)]
     version: String,
+    /// `reject` if a rollout is aborted instead of being approved.
+    #[serde(default)]
+    decision: String,
 }
 
 pub(super) async fn handle_action(
@@ -306,9 +316,11 @@ async fn perform_action(
     let (on, seq, version) = (&sent.on, sent.seq, &sent.version);
     let press = format!("{form} {} {on} {seq} {version}", act.name());
     let request_id = format!("page-{}", Digest::of(press.as_bytes()).short());
-    let reason = match sent.reason.trim() {
-        "" => "from the page".to_owned(),
-        reason => reason.to_owned(),
+    let reason = match (sent.decision.as_str(), sent.reason.trim()) {
+        ("reject", "") => "release rejected".to_owned(),
+        ("reject", reason) => format!("release rejected: {reason}"),
+        (_, "") => "from the page".to_owned(),
+        (_, reason) => reason.to_owned(),
     };
     Ok(match act {
         PageAction::CancelRun => {

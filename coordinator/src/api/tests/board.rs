@@ -146,3 +146,48 @@ async fn the_rollback_dialog_offers_five_good_releases_and_leaves_a_banner() {
     let banner = "Rolled back to web:5 by admin: slow checkout";
     assert!(text.contains(banner), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_release_says_so_in_its_reason() {
+    let member = two_fleets().await;
+    publish(&member, 'a', b"first").await;
+    conclude(&member).await;
+    let gated = format!("{PIPELINE}    gates: [{{ approval: {{ when: before }} }}]\n");
+    publish_pipeline(&member, 'b', b"second", &gated).await;
+    let id = active_rollout(&member).await;
+    let (cookie, path) = (sign_in(&member, ADMIN).await, format!("/rollouts/{id}"));
+    let text = page(&member, &cookie, &path).await;
+    assert!(
+        text.contains("name=\"decision\" value=\"reject\""),
+        "{text}"
+    );
+    let fields = format!("on={id}&decision=reject&reason=typo");
+    submit(&member, &cookie, "abort-rollout", &fields).await;
+    let text = page(&member, &cookie, &path).await;
+    assert!(text.contains("release rejected: typo"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_promote_dialog_warns_of_a_version_that_the_fleet_rolled_back() {
+    let member = two_fleets().await;
+    let cookie = sign_in(&member, ADMIN).await;
+    for (commit, version) in [('a', "web:1"), ('b', "web:2")] {
+        publish(&member, commit, version.as_bytes()).await;
+        conclude(&member).await;
+        assert!(!page(&member, &cookie, "/").await.contains("was rejected"));
+        let fields = format!("on=live&version={version}");
+        submit(&member, &cookie, "promote-version", &fields).await;
+        conclude(&member).await;
+    }
+    submit(
+        &member,
+        &cookie,
+        "roll-back",
+        "on=live&version=web:1&reason=slow",
+    )
+    .await;
+    conclude(&member).await;
+    let text = page(&member, &cookie, "/").await;
+    let warning = "web:2 was rejected or rolled back on live before.";
+    assert!(text.contains(warning), "{text}");
+}
