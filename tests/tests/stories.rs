@@ -35,7 +35,8 @@ async fn every_story_takes_few_clicks_and_every_page_is_accessible() -> Result<(
     };
     let everything = ["source", "bake", "test", "publish", "batch"];
     let plan = Plan::new(&oast).members(1).worker(&everything);
-    let farm = plan.cloud().shared_base().start().await?;
+    // Not the shared base: that restores a farm, whose long IDs would be in the manual's pictures.
+    let farm = plan.cloud().package_cache(need::cache()).start().await?;
     farm.explain(prepare(&farm).await)?;
     farm.explain(walk_stories(&farm, &browser.modules).await)?;
     farm.finish().await
