@@ -270,7 +270,7 @@ async fn delete_secret(
     let owner = SecretOwner::find(connect, &client, fleet).await?;
     let risk = fleet.map_or(
         "",
-        |_| " Earlier releases that use it can no longer be restored afterwards.",
+        |_| " You will no longer be able to restore earlier releases that use it.",
     );
     if !confirm_action(&format!("Delete secret {name} of {owner}?{risk}"), yes)? {
         return Ok(DECLINED);

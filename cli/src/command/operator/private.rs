@@ -39,7 +39,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
             .collect()
     })?;
     print_note(format!(
-        "Set this in the configuration of every member, then start them: private_dir = \"{}\"",
+        "Set `private_dir = \"{}\"` in each member's configuration, then start the members.",
         args.to.display()
     ));
     Ok(ProcessExit::Ok)

@@ -1,4 +1,4 @@
-//! What a rollout deploys, for whoever decides on it: its commits and the effect of an approval.
+//! What a rollout deploys, for the approver: its commits and the effect of an approval.
 
 use std::fmt::Write as _;
 
