@@ -43,8 +43,8 @@ pub enum OutputFormat {
 /// The flag of commands that print a result.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct OutputArgs {
-    /// Output format
-    #[arg(short = 'o', long = "output", global = true, value_enum, value_name = "FORMAT", default_value_t = OutputFormat::Text)]
+    /// Output format: text, wide, json, yaml, jsonl or name
+    #[arg(short = 'o', long = "output", global = true, value_enum, hide_possible_values = true, value_name = "FORMAT", default_value_t = OutputFormat::Text)]
     pub format: OutputFormat,
 }
 

@@ -37,7 +37,7 @@ pub const TABLE: [(ProcessExit, &str); 10] = [
     (ProcessExit::Ok, "success"),
     (
         ProcessExit::Failed,
-        "failure, such as a failed run, an aborted or rolled-back rollout, or an invalid file",
+        "failure, such as a failed run, a rolled-back rollout or an invalid file",
     ),
     (
         ProcessExit::Changes,
@@ -52,8 +52,7 @@ pub const TABLE: [(ProcessExit, &str); 10] = [
     (ProcessExit::Usage, "invalid command-line usage"),
     (
         ProcessExit::Halted,
-        "a daemon needs operator attention: its configuration or data is unusable; do not restart \
-         it",
+        "a daemon's configuration or data is unusable; fix it before restarting",
     ),
     (
         ProcessExit::TimedOut,
