@@ -140,9 +140,10 @@ fn validate_file(path: &Path) -> ValidationReport {
                     "found {}: pass its name, or rename it",
                     other.display()
                 )),
-                std::io::ErrorKind::NotFound => {
+                std::io::ErrorKind::NotFound if path.ends_with("oast.yaml") => {
                     Some("create a pipeline with `oast init`".to_owned())
                 }
+                std::io::ErrorKind::NotFound => Some("check the file's path".to_owned()),
                 _ => None,
             };
             let problem = Diagnostic {

@@ -10,6 +10,7 @@ use oast_proto::v1;
 
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
 use super::progress::{sanitized_log_text, task_label};
+use super::watch::reject_fleet_name;
 use super::{block_on, run};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
@@ -54,7 +55,9 @@ pub async fn print_log(args: &Args) -> anyhow::Result<ProcessExit> {
             .into());
     }
     let client = args.connect.client()?;
-    let id = run::find_run(&client, &args.connect, args.id.as_deref()).await?;
+    let argument = args.id.as_deref().map(run::resolve_revision);
+    reject_fleet_name(argument.as_deref(), "oast fleet logs")?;
+    let id = run::find_run(&client, &args.connect, argument.as_deref()).await?;
     let run = run::fetch_run(&client, &id).await?;
     let step = args.step.as_deref();
     let step = step

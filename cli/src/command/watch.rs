@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use oast_daemon::exit::ProcessExit;
+use oast_model::names::FleetName;
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
 
@@ -93,6 +94,7 @@ pub fn run_watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
             return changes::follow_changes(&client, filter, args.after, args.output, limit).await;
         }
         let argument = args.id.as_deref().map(run::resolve_revision);
+        reject_fleet_name(argument.as_deref(), "oast rollout watch")?;
         let id = match argument.as_deref() {
             Some(id) if !run::is_commit_id(id) => id.to_owned(),
             commit => run::find_run(&client, &args.connect, commit).await?,
@@ -166,10 +168,24 @@ pub fn run_id(text: &str) -> anyhow::Result<String> {
     };
     match id.parse::<oast_model::ids::RunId>() {
         Ok(id) => Ok(id.to_string()),
-        Err(err) => Err(CliError::usage(err.to_string())
-            .hint("run `oast run list` to see the runs")
-            .into()),
+        Err(_) => Err(
+            CliError::usage(format!("`{text}` is not a valid run ID, such as r-42"))
+                .hint("run `oast run list` to see the runs")
+                .into(),
+        ),
     }
+}
+
+/// Rejects an argument that can only be a fleet's name, and suggests `fleet_command` for it.
+pub fn reject_fleet_name(argument: Option<&str>, fleet_command: &str) -> anyhow::Result<()> {
+    let name = argument.unwrap_or_default();
+    if name.parse::<FleetName>().is_err() || run::is_commit_id(name) || WatchId::read(name).is_ok()
+    {
+        return Ok(());
+    }
+    let error = CliError::usage(format!("`{name}` is not an ID, such as r-42, or a commit"));
+    let hint = format!("for a fleet, use `{fleet_command} {name}`");
+    Err(error.hint(hint).into())
 }
 
 /// Like [`follow_run`], for an existing run. For a finished run it prints the outcome, not the log.
@@ -360,5 +376,14 @@ mod tests {
             WatchId::Run("r-4".into())
         );
         assert!(WatchId::read("web").is_err());
+    }
+
+    #[test]
+    fn only_a_name_that_is_neither_an_id_nor_a_commit_is_taken_for_a_fleet() {
+        let is_rejected = |argument| reject_fleet_name(argument, "oast fleet logs").is_err();
+        assert!(is_rejected(Some("web-prod")));
+        for argument in [None, Some("r-4"), Some("ro-4"), Some("abcdef1")] {
+            assert!(!is_rejected(argument), "{argument:?}");
+        }
     }
 }

@@ -52,7 +52,19 @@ pub fn explain_unknown_command(root: &Command, words: &[String]) -> Option<CliEr
         "unknown command `{}`",
         strip_control_sequences(&typed)
     ));
-    Some(error.hint(format!("did you mean {}?", quoted.join(" or "))))
+    let alternatives = match quoted.split_last()? {
+        (only, []) => only.clone(),
+        (last, others) => format!("{} or {last}", others.join(", ")),
+    };
+    Some(error.hint(format!("did you mean {alternatives}?")))
+}
+
+/// The command that starts with `noun`, as after `oast describe fleet`, or else all commands.
+fn narrow_by_noun(commands: &[&str], noun: Option<&str>) -> Vec<String> {
+    match commands.iter().find(|it| it.split(' ').nth(1) == noun) {
+        Some(command) => vec![(*command).to_owned()],
+        None => commands.iter().map(|it| (*it).to_owned()).collect(),
+    }
 }
 
 /// The command line up to its unknown word, and the commands that it may mean.
@@ -76,7 +88,7 @@ fn find_suggestions(root: &Command, words: &[String]) -> Option<(String, Vec<Str
         .find(|(synonyms, _)| synonyms.contains(&word));
     let sibling = synonym.and_then(|(_, name)| parent.find_subcommand(name));
     let suggestions: Vec<String> = match (guess, sibling) {
-        (Some((_, commands)), _) => commands.iter().map(|it| (*it).to_owned()).collect(),
+        (Some((_, commands)), _) => narrow_by_noun(commands, words.next()),
         (None, Some(sibling)) => vec![format!("{path} {}", sibling.get_name())],
         (None, None) => {
             let all = visible_commands(root, "oast").into_iter();
@@ -110,8 +122,9 @@ mod tests {
             ("build", "oast run"),
             ("run view r-1", "oast run show"),
             ("rollout view", "oast rollout status"),
+            ("describe fleet web-prod", "oast fleet show"),
             (
-                "describe fleet",
+                "describe web-prod",
                 "oast run show, oast fleet show, oast image show",
             ),
             ("token create", "oast operator token"),
