@@ -19,7 +19,8 @@ use serde::Serialize;
 use crate::fail::CliError;
 pub use crate::sanitize::strip_control_sequences;
 pub use layout::{
-    ColumnRules, adapt_to_terminal, format_facts, format_table, prefixed_line, table_with,
+    ColumnRules, adapt_to_terminal, format_facts, format_table, is_narrower_than, prefixed_line,
+    table_with,
 };
 
 /// Output format.
@@ -187,10 +188,24 @@ pub fn format_duration_ms(ms: u64) -> String {
 pub fn format_time_ago(at_ms: u64) -> String {
     match at_ms {
         0 => String::new(),
-        at => match display_time_ms().saturating_sub(at) {
-            recent @ 0..60_000 => format!("{}s ago", recent / 1000),
-            longer => format!("{} ago", format_duration_ms(longer)),
-        },
+        at => format!("{} ago", format_age(display_time_ms().saturating_sub(at))),
+    }
+}
+
+/// Formats an age, less precisely than a duration: `4s`, `3m`, `2h`, `2h10m`, `5d`.
+fn format_age(ms: u64) -> String {
+    match ms {
+        0..60_000 => format!("{}s", ms / 1000),
+        60_000..3_600_000 => format!("{}m", ms / 60_000),
+        _ => format_duration_ms(ms).replace("h00m", "h"),
+    }
+}
+
+/// Formats how long something took; empty until it has ended.
+pub fn format_took(from_ms: u64, to_ms: u64) -> String {
+    match to_ms {
+        0 => String::new(),
+        _ => format_elapsed(from_ms, to_ms),
     }
 }
 
@@ -334,6 +349,8 @@ mod tests {
         for (ms, text) in spans {
             assert_eq!(format_duration_ms(ms), text);
         }
+        let ages = [4_250, 185_000, 3_610_000, 7_800_000].map(format_age);
+        assert_eq!(ages, ["4s", "3m", "1h", "2h10m"]);
         for (n, text) in [
             (0, "0 B"),
             (1536, "1.5 KiB"),

@@ -20,11 +20,14 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    OutputArgs, format_table, format_time_ago, print_note, strip_control_sequences,
+    OutputArgs, format_facts, format_table, format_time_ago, is_narrower_than, print_note,
+    strip_control_sequences,
 };
 
 /// Records per page.
 const PAGE: u32 = 500;
+/// In a narrower terminal, the table's three columns of text would be hard to read.
+const TABLE_WIDTH_MIN: usize = 120;
 
 /// Show who changed what, and which requests were denied
 #[derive(Debug, clap::Args)]
@@ -309,11 +312,25 @@ fn list_audit_records(args: &Args) -> anyhow::Result<ProcessExit> {
                         strip_control_sequences(&describe_reason(&change.reason, &change.refused)),
                     ]
                 });
+                if is_narrower_than(TABLE_WIDTH_MIN) {
+                    return format_stacked_records(&rows.collect::<Vec<_>>());
+                }
                 format_table(["TIME", "USER", "ACTION", "TEAM", "REASON"], rows)
             },
         )?;
         Ok(ProcessExit::Ok)
     })
+}
+
+/// Renders each row of the table as a few lines beside its time.
+fn format_stacked_records(rows: &[[String; 5]]) -> String {
+    let mut lines = Vec::new();
+    for [time, user, action, team, reason] in rows {
+        lines.push((time.as_str(), format!("{user} in {team}")));
+        lines.push(("", action.clone()));
+        lines.push(("", reason.clone()));
+    }
+    format_facts(&lines)
 }
 
 /// Only the table is reworded. Other formats keep the stored text, which the hash chain covers.
@@ -342,6 +359,15 @@ fn describe_change(change: &json::AuditRecord) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stacked_record_has_no_line_for_an_empty_reason() {
+        let row = ["3m ago", "ann", "applied web", "demo", ""].map(str::to_owned);
+        assert_eq!(
+            format_stacked_records(&[row]),
+            "3m ago  ann in demo\n        applied web\n"
+        );
+    }
 
     #[test]
     fn the_table_rewords_a_refusal_or_else_the_reason() {

@@ -349,25 +349,26 @@ fn format_fleet_details(fleet: &json::Fleet) -> String {
             false => dash_if_empty(&release),
         }
     };
+    let reason = fleet.status.as_ref().map(|status| status.reason.clone());
+    let reason = reason.unwrap_or_default();
+    let wait = fleet.waiting.as_ref().map_or("", |it| it.text.as_str());
+    // The reason, the rollout and the note can all describe the same wait.
+    let is_wait_shown = reason.contains(wait);
+    let note = match fleet.note.strip_prefix(&format!("{wait}; ")) {
+        Some(advice) => advice,
+        None if fleet.note == wait => "",
+        None => fleet.note.as_str(),
+    };
     let rollout = match (fleet.active_rollout.as_str(), fleet.last_rollout.as_str()) {
         ("", "") => String::new(),
         ("", last) => format!("{last} ({})", fleet.last_phase.replace('_', " ")),
-        (active, _) => match &fleet.waiting {
-            Some(waiting) => format!("{active} {}", waiting.text),
-            None => rollout_state(fleet),
-        },
+        _ if is_wait_shown => rollout_state(fleet),
+        (active, _) => format!("{active} {wait}"),
     };
     let mut text = format_facts(&[
         ("Fleet", fleet.name.clone()),
         ("Status", json::state(fleet.status.as_ref(), "")),
-        (
-            "Reason",
-            fleet
-                .status
-                .as_ref()
-                .map(|status| status.reason.clone())
-                .unwrap_or_default(),
-        ),
+        ("Reason", reason),
         ("Team", fleet.team.clone()),
         ("Provider", fleet.provider.clone()),
         ("Address", fleet.listen.clone()),
@@ -408,7 +409,7 @@ fn format_fleet_details(fleet: &json::Fleet) -> String {
                 )
             }),
         ),
-        ("Note", fleet.note.clone()),
+        ("Note", note.to_owned()),
     ]);
     text.push('\n');
     text.push_str(&scaling::size_change_table(fleet));

@@ -171,9 +171,9 @@ impl ProgressPrinter {
                     format!(": {}", strip_control_sequences(&batch.reason))
                 };
                 print_note(format!(
-                    "  {}  {} of {}: {}{reason}",
+                    "  {}  {}: {} to {}{reason}",
                     format_phase(&batch.phase),
-                    strip_control_sequences(&batch.kind),
+                    batch_label(place, batch),
                     format_count(batch.instances.len(), "instance"),
                     rollout.batch_release(batch)
                 ));
@@ -293,6 +293,14 @@ pub fn describe_hook(hook: &v1::RolloutHook) -> String {
         _ => &hook.reason,
     };
     strip_control_sequences(&format!("{text}) {end}"))
+}
+
+/// A batch by its number, with its kind unless it is an ordinary one: `batch 1 (canary)`.
+pub fn batch_label(index: usize, batch: &v1::Batch) -> String {
+    match batch.kind.as_str() {
+        "rolling" => format!("batch {}", index + 1),
+        kind => format!("batch {} ({})", index + 1, strip_control_sequences(kind)),
+    }
 }
 
 /// A gate by its number and key: `gate 2 (webhook)`.

@@ -20,7 +20,7 @@ use super::block_on;
 use super::evidence::{self, WithEvidence};
 use super::fleet::fetch_fleet as get_fleet;
 use super::image::diff::{self, DiffArgs};
-use super::progress::{ProgressPrinter, describe_hook, gate_label};
+use super::progress::{ProgressPrinter, batch_label, describe_hook, gate_label};
 use super::run::parse_time_ms;
 use super::watch::follow_rollout;
 use crate::browser::{id_in_url, show_page};
@@ -30,7 +30,7 @@ use crate::fail::CliError;
 use crate::json;
 use crate::output::{
     ColumnRules, DECLINED, OutputArgs, confirm_action, format_elapsed, format_facts, format_phase,
-    format_time_ago, print_note, state_or_phase, strip_control_sequences, table_with,
+    format_time_ago, format_took, print_note, state_or_phase, strip_control_sequences, table_with,
 };
 
 /// Rollouts per page.
@@ -214,6 +214,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::Status { of, timeout, .. } | RolloutCommand::Watch { of, timeout } => {
                 let client = connect.client()?;
                 let id = resolve_rollout_id(&client, of, false).await?;
+                if output.is_text() && matches!(args.command, RolloutCommand::Watch { .. }) {
+                    grid::print_track(&client, &id).await;
+                }
                 follow_rollout(&client, &id, output, timeout.map(TimeSpan::duration)).await
             }
             RolloutCommand::Diff { of, packages } => {
@@ -521,9 +524,27 @@ pub fn gate_result_label(word: &str) -> &str {
     }
 }
 
+/// A user's action on a rollout, as a label and its value.
+fn describe_action(action: &v1::Said) -> (&'static str, String) {
+    let stamp = action
+        .signed
+        .as_ref()
+        .map(format_signed)
+        .unwrap_or_default();
+    match action.what.as_str() {
+        "pause" => ("Paused", stamp),
+        "resume" => ("Resumed", stamp),
+        "approve" => ("Approved", stamp),
+        "promote" => ("Skipped", format!("a soak, {stamp}")),
+        "promote_all" => ("Skipped", format!("all soaks, {stamp}")),
+        "skip_hook" => ("Skipped", format!("a hook, {stamp}")),
+        other => ("Action", format!("{other}, {stamp}")),
+    }
+}
+
 /// Renders all details of a rollout as text.
 pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
-    let mut text = format_facts(&[
+    let mut facts = vec![
         ("Rollout", rollout.id.clone()),
         ("Fleet", rollout.fleet.clone()),
         (
@@ -541,11 +562,7 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
         ("Started", format_time_ago(rollout.began_at_ms)),
         (
             "Took",
-            format_elapsed(rollout.began_at_ms, rollout.ended_at_ms),
-        ),
-        (
-            "Paused",
-            rollout.held.as_ref().map(format_signed).unwrap_or_default(),
+            format_took(rollout.began_at_ms, rollout.ended_at_ms),
         ),
         (
             "Override",
@@ -559,15 +576,9 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
         ("Gates", format_gate_list(&rollout.gates)),
         ("Skipped", rollout.skipped.join(", ")),
         ("Cleanup", rollout.debt.join("; ")),
-    ]);
-    for said in &rollout.said {
-        let who = said.signed.as_ref().map(format_signed).unwrap_or_default();
-        let _ = writeln!(
-            text,
-            "{} {who}",
-            strip_control_sequences(&said.what.replace('_', " "))
-        );
-    }
+    ];
+    facts.extend(rollout.said.iter().map(describe_action));
+    let mut text = format_facts(&facts);
     for hook in &rollout.hooks {
         let _ = writeln!(text, "{}", describe_hook(hook));
         if !matches!(hook.state.as_str(), "pending" | "succeeded") {
@@ -575,14 +586,17 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
             let _ = writeln!(text, "  log: oast fleet commands {fleet} {execution}");
         }
     }
-    for batch in &rollout.batches {
+    if !rollout.batches.is_empty() {
+        text.push('\n');
+    }
+    for (index, batch) in rollout.batches.iter().enumerate() {
         let _ = writeln!(
             text,
-            "\n{} {} to {}: {}",
+            "{}  {}: {} to {}",
             format_phase(&batch.phase),
-            strip_control_sequences(&batch.kind),
-            rollout.batch_release(batch),
-            strip_control_sequences(&batch.instances.join(", "))
+            batch_label(index, batch),
+            strip_control_sequences(&batch.instances.join(", ")),
+            rollout.batch_release(batch)
         );
         if !batch.route.is_empty() {
             let route = strip_control_sequences(&batch.route).replace('_', " ");

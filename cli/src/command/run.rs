@@ -29,8 +29,8 @@ use crate::fail::CliError;
 use crate::json;
 use crate::output::{
     OutputArgs, format_count, format_duration_ms, format_elapsed, format_facts, format_phase,
-    format_table, format_time_ago, now_ms, or_dash, output_lines, print_note, short_commit,
-    state_or_phase, strip_control_sequences,
+    format_table, format_time_ago, format_took, now_ms, or_dash, output_lines, print_note,
+    short_commit, state_or_phase, strip_control_sequences,
 };
 pub use listing::{list_runs, run_note};
 pub use lookup::{find_run, is_commit_id, resolve_revision};
@@ -582,6 +582,11 @@ fn format_run_details(run: &v1::Run) -> String {
         (repository, "") => repository.to_owned(),
         (repository, branch) => format!("{repository} ({branch})"),
     };
+    // The cause of a manual run only repeats who started it.
+    let cause = match run.cause.strip_prefix("asked by ") {
+        Some(user) if user == run.started_by => "started manually",
+        _ => run.cause.as_str(),
+    };
     let mut text = format_facts(&[
         ("Run", run.id.clone()),
         (
@@ -597,7 +602,7 @@ fn format_run_details(run: &v1::Run) -> String {
         ("Commit", commit),
         ("Subject", run.subject.clone()),
         ("Author", run.author.clone()),
-        ("Cause", run.cause.clone()),
+        ("Cause", cause.to_owned()),
         ("Inputs", format_inputs(run)),
         ("Priority", run.priority.clone()),
         (
@@ -608,7 +613,7 @@ fn format_run_details(run: &v1::Run) -> String {
                 run.started_by
             ),
         ),
-        ("Took", format_elapsed(run.started_at_ms, run.ended_at_ms)),
+        ("Took", format_took(run.started_at_ms, run.ended_at_ms)),
         ("Version", run.version.clone()),
         ("Rollouts", run.rollouts.join(", ")),
     ]);
@@ -619,19 +624,18 @@ fn format_run_details(run: &v1::Run) -> String {
     for task in &run.tasks {
         let _ = write!(
             text,
-            "\n{} {}",
+            "\n{}  {}",
             format_phase(&task.phase),
             progress::task_label(task)
         );
         if let Some(attempt) = task.attempts.last() {
             let _ = write!(text, " on {}", strip_control_sequences(&attempt.worker));
         }
-        let since = if task.phase == "waiting" {
-            String::new()
-        } else {
-            format_elapsed(task.created_at_ms, task.ended_at_ms)
-        };
-        let _ = writeln!(text, " {since}");
+        let elapsed = format_elapsed(task.created_at_ms, task.ended_at_ms);
+        if task.phase != "waiting" && !elapsed.is_empty() {
+            let _ = write!(text, " ({elapsed})");
+        }
+        text.push('\n');
         // A step's failure reason is printed below the step.
         let has_step_reason = task.steps.iter().any(|step| !step.reason.is_empty());
         for (label, why) in [("waiting", &task.waiting), ("reason", &task.reason)] {
@@ -663,7 +667,7 @@ fn format_run_details(run: &v1::Run) -> String {
                 ("pending", _) if task.ended_at_ms > 0 => ("not run", String::new()),
                 ("done", _) if step.is_setting => ("done", String::new()),
                 ("done", true) => ("done", "(cached)".to_owned()),
-                (phase, _) if ended => (phase, format_duration_ms(step.took_ms)),
+                (phase, _) if ended => (phase, format!("({})", format_duration_ms(step.took_ms))),
                 (phase, _) => (phase, String::new()),
             };
             let line = format!(

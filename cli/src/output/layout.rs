@@ -50,6 +50,11 @@ fn current_style() -> OutputStyle {
     STYLE.get().copied().unwrap_or_default()
 }
 
+/// Whether the output is limited to fewer than this many columns.
+pub fn is_narrower_than(columns: usize) -> bool {
+    current_style().width.is_some_and(|width| width < columns)
+}
+
 /// What a table may leave out in a narrow terminal. Columns are named by their headings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ColumnRules {

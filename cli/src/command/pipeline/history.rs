@@ -8,7 +8,7 @@ use oast_proto::v1;
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{
-    self, OutputArgs, format_duration_ms, format_table, or_dash, short_commit,
+    self, OutputArgs, format_duration_ms, format_table, or_dash, prefixed_line, short_commit,
     strip_control_sequences,
 };
 
@@ -94,11 +94,8 @@ fn render_history(history: &v1::PipelineHistory) -> String {
                 strip_control_sequences(&miss.step),
                 strip_control_sequences(&miss.reason),
             );
-            let _ = writeln!(
-                text,
-                "  {}  {step}: {reason}",
-                strip_control_sequences(&run.id)
-            );
+            let prefix = format!("  {}  ", strip_control_sequences(&run.id));
+            text.push_str(&prefixed_line(&prefix, &format!("{step}: {reason}")));
         }
     }
     if !history.slowdowns.is_empty() {

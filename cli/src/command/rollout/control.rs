@@ -176,7 +176,7 @@ pub async fn show_rollout_plan(
     let text = plan.text.clone();
     if args.version.is_empty() && output.is_text() {
         print_note(format!(
-            "Without a version, this plans a rollback. To plan a deployment: oast rollout plan {} VERSION\n",
+            "Without a version, this plans a rollback.\nTo plan a deployment: oast rollout plan {} VERSION\n",
             args.fleet
         ));
     }

@@ -80,6 +80,19 @@ async fn refresh_track(
     screen.redraw()
 }
 
+/// Prints the track once, for output that cannot be redrawn. A failed call only leaves it out.
+pub async fn print_track(client: &FarmClient, id: &str) {
+    let answer = client.call(|member| {
+        let request = v1::GetRolloutOverviewRequest {
+            rollout: id.to_owned(),
+        };
+        async move { member.fleets().get_rollout_overview(request).await }
+    });
+    if let Ok(Ok(overview)) = with_timeout(&SystemClock, TRACK_TIMEOUT, answer).await {
+        print_note(track::format_track(&overview, now_ms()));
+    }
+}
+
 /// Returns only if the terminal fails.
 async fn keep_track_fresh(
     client: &FarmClient,

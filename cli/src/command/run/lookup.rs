@@ -81,8 +81,11 @@ pub async fn find_run(
     };
     let id = strip_control_sequences(&run.id);
     print_note(match commit {
-        "" => format!("The newest run is {id}."),
-        _ => format!("The newest run of commit {} is {id}.", short_commit(commit)),
+        "" => format!("Using {id}, the newest run."),
+        _ => format!(
+            "Using {id}, the newest run of commit {}.",
+            short_commit(commit)
+        ),
     });
     Ok(run.id)
 }

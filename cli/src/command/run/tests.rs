@@ -112,10 +112,10 @@ fn a_run_is_shown_with_its_steps_and_second_attempts() {
     for line in [
         "Reason   step 1 failed",
         "Took     4.5s",
-        "failed bake on w2 4.0s",
+        "failed  bake on w2 (4.0s)",
         "  attempt 9 on w1: lost",
         "done  base (cached)",
-        "failed  run: false 2.1s\n       step 1 (run: false) ended with exit code 1\n       error: it is false",
+        "failed  run: false (2.1s)\n       step 1 (run: false) ended with exit code 1\n       error: it is false",
         " 2 . not run  site",
         "done  EXPOSE 80 [line 4 of Dockerfile]\n",
     ] {
