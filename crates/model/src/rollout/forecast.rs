@@ -251,7 +251,7 @@ impl fmt::Display for RolloutPlan {
             let names = format_instance_names(&batch.instances);
             write!(f, "{place:>4} {kind:<8}{names}")?;
             if batch.soak.as_millis() > 0 {
-                write!(f, ", soaks {}", batch.soak)?;
+                write!(f, "; soak for {}", batch.soak)?;
             }
             writeln!(f)?;
         }
@@ -303,13 +303,18 @@ impl fmt::Display for RolloutPlan {
             .map(|(count, what)| format!("{count} {what}"))
             .collect();
         if !calls.is_empty() {
-            writeln!(f, "calls: {}", calls.join(", "))?;
+            writeln!(f, "provider calls: {}", calls.join(", "))?;
         }
         let span = |time: Duration| {
             let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             TimeSpan::from_millis(millis)
         };
-        writeln!(f, "takes {} to {}", span(self.at_least), span(self.at_most))
+        writeln!(
+            f,
+            "estimated time: {} to {}",
+            span(self.at_least),
+            span(self.at_most)
+        )
     }
 }
 
