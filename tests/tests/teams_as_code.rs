@@ -228,7 +228,7 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
     fs::write(&old, repository("shop", "old"))?;
     let renamed = old.with_extension("yaml.txt");
     fs::rename(old, &renamed)?;
-    let unread = ["skipped farm/shop/repository-old.yaml.txt"];
+    let unread = ["skipped files: farm/shop/repository-old.yaml.txt"];
     fails(lead, "apply -f farm --prune --team shop --yes", 1, &unread)?;
     has(&run(lead, "apply -f farm")?, &["warning: skipped"])?;
     fs::remove_file(renamed)?;

@@ -159,7 +159,10 @@ fn unknown_or_partial_measurements_and_a_new_leader_hold_the_size() {
     farm.minutes(1, Some(230));
     farm.world.seen.load.cpu = None;
     assert_eq!(farm.minutes(30, None), [4; 30]);
-    assert!(farm.step().starts_with("holding the size: CPU is unknown"));
+    assert!(
+        farm.step()
+            .starts_with("holding the size: CPU usage is unknown")
+    );
     farm.world.seen.load.cpu = Some(CpuLoad {
         instances: 3,
         thousandths: 0,
