@@ -185,8 +185,8 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         }
         // HTTP/2 reads a TLS alert as such a frame.
         (Code::Unavailable, None) if failure_cause(status).contains("frame with invalid size") => {
-            "the address may expect TLS: use https://HOST:PORT, and add --ca FILE if the \
-             farm has its own CA"
+            "the address may expect TLS: use https://HOST:PORT, and add --ca FILE if the farm \
+             uses a private CA"
         }
         (Code::Unavailable | Code::DeadlineExceeded, _) => {
             "is the farm running? find its addresses with `oast context show`, then check \
@@ -229,13 +229,13 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
         }
         (Code::FailedPrecondition, _) if message.contains("has published its image") => {
-            "to repeat a failed rollout without a bake, run `oast rollout retry FLEET`; to list \
-             the fleets, run `oast run show RUN`"
+            "to repeat a failed rollout without baking again, run `oast rollout retry FLEET`; to \
+             list the fleets, run `oast run show RUN`"
         }
         _ if message.contains("is permanently revoked")
             || message.contains("is revoked, and that is for") =>
         {
-            "the layer is identified by its address here, but by its key in `oast bake explain`; \
+            "this error shows the layer's address, whereas `oast bake explain` shows its key; \
              run `oast image show VERSION` to see why it was revoked"
         }
         (Code::Aborted, Some("MOVED")) => {
@@ -248,7 +248,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::ResourceExhausted, Some("OVERLOADED")) => "try again in a moment",
         (Code::ResourceExhausted, Some("NO_SPACE")) => "free up space in the artifact store",
         (Code::Unimplemented, _) => {
-            "the members run a different version; compare `oast version` with `oast whoami`"
+            "the members are running a different version; compare `oast version` with `oast whoami`"
         }
         (Code::Internal, _) => "see the member's log for details",
         _ => return None,

@@ -153,8 +153,8 @@ fn verify_audit_log(
             "the export {} has no records, so there is nothing to compare",
             path.display()
         );
-        let hint =
-            "create it with `oast audit export`, or omit --export to verify only the farm's log";
+        let hint = "create a new export with `oast audit export`, or omit --export to verify \
+         only the farm's log";
         return Err(CliError::failed(message).hint(hint).into());
     }
     let export_lines = export_lines.get_or_insert_default().lines();
@@ -256,7 +256,8 @@ impl AuditVerifier {
             seal => {
                 let key =
                     dsse::find_signer(seal.as_bytes(), keys).or_else(|| keys.first().copied());
-                let key = key.ok_or("the log is signed, but the member reported no public key")?;
+                let key =
+                    key.ok_or("the log is signed, but the member did not return a public key")?;
                 let opened = DsseEnvelope::read(seal.as_bytes()).and_then(|seal| seal.open(&key));
                 let opened = opened.map_err(|err| format!("record {}: {err}", record.number))?;
                 let sealed: SealPayload =

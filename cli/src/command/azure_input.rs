@@ -45,7 +45,7 @@ pub fn read_fleet_specs(path: &Path) -> anyhow::Result<Vec<FleetSpec>> {
         }
     }
     if fleets.is_empty() {
-        return Err(CliError::usage(format!("{} defines no fleet", path.display())).into());
+        return Err(CliError::usage(format!("{} does not define a fleet", path.display())).into());
     }
     Ok(fleets)
 }

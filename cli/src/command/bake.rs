@@ -238,7 +238,7 @@ fn explain_cache_use(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> Cache
         } else if run.is_setting(place) {
             (
                 CacheOutcome::Sets,
-                "it only configures later steps".to_owned(),
+                "this step only configures later steps".to_owned(),
                 Vec::new(),
             )
         } else if step.cached {

@@ -172,8 +172,11 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 .read_to_string(&mut token)?;
             let token = token.trim();
             if token.is_empty() {
-                return Err(CliError::usage("standard input contains no token")
-                    .hint("an administrator can create one: oast operator token create NAME --role operator")
+                return Err(CliError::usage("no token was provided on standard input")
+                    .hint(
+                        "ask an administrator to create one with: oast operator token create \
+                         NAME --role operator",
+                    )
                     .into());
             }
             let token = Secret::new(token.to_owned());

@@ -128,14 +128,17 @@ pub fn evidence_excerpt(all: &[v1::InstanceEvidence]) -> String {
     let mut text = format_evidence(first, EXCERPT_LINES);
     text.extend(all[1..].iter().map(|one| format_evidence(one, 0)));
     let fleet = strip_control_sequences(&first.fleet);
-    let _ = writeln!(text, "All stored lines: oast fleet evidence {fleet}\n");
+    let _ = writeln!(
+        text,
+        "To see all stored lines: oast fleet evidence {fleet}\n"
+    );
     text
 }
 
 fn format_evidence(evidence: &v1::InstanceEvidence, lines: usize) -> String {
     let what = match evidence.cause.as_str() {
         "rolled_back" => "was replaced after its batch failed",
-        "unhealthy" => "was replaced as unhealthy",
+        "unhealthy" => "was replaced because it was unhealthy",
         _ => "failed",
     };
     let mut head = format!(

@@ -317,7 +317,7 @@ fn outdated_secrets(fleet: &json::Fleet) -> String {
     match fleet.outdated_secrets.as_slice() {
         [] => String::new(),
         names => format!(
-            "outdated: {} (`oast fleet restart {}`)",
+            "outdated: {} (to update, run `oast fleet restart {}`)",
             names.join(", "),
             fleet.name
         ),

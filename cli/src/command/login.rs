@@ -116,7 +116,7 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
     }
     let denied = |message: &str| CliError::new(ProcessExit::Denied, message);
     let error = if process_env("SYSTEM_OIDCREQUESTURI").is_some() {
-        denied("this Azure Pipelines step has no SYSTEM_ACCESSTOKEN")
+        denied("SYSTEM_ACCESSTOKEN is not set in this Azure Pipelines step")
             .hint("add `env: { SYSTEM_ACCESSTOKEN: $(System.AccessToken) }` to the step")
     } else if choice.service_connection.is_some() {
         denied("--service-connection works only in an Azure Pipelines job")
@@ -157,7 +157,7 @@ async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedI
         return login.finish(client).await;
     }
     if args.wants_browser() {
-        let error = CliError::failed("this member is too old for browser sign-in");
+        let error = CliError::failed("this member's version does not support browser sign-in");
         return Err(error.hint("upgrade it, or use --device-code").into());
     }
     device::wait_for_sign_in(client, &login.begun).await

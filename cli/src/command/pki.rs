@@ -166,7 +166,7 @@ fn issue_certificate(
     let path = dir.join(AUTHORITY_FILE);
     if !path.exists() {
         let message = format!("there is no CA in {}", dir.display());
-        let hint = "create one with `oast operator pki init`, or pass its directory as --dir";
+        let hint = "create one with `oast operator pki init`, or pass its directory with --dir";
         return Err(CliError::new(ProcessExit::NotFound, message)
             .hint(hint)
             .into());

@@ -242,7 +242,7 @@ fn check_is_usable(spec: &RepositorySpec, is_http: bool) -> Result<(), CliError>
         )
     } else if spec.host_secret().is_none() {
         (
-            "standard input contains no token",
+            "no token was provided on standard input",
             "pipe the token in, or use a stored one with --secret NAME",
         )
     } else if !is_http && spec.credentials.is_none() {

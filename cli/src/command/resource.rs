@@ -294,7 +294,7 @@ async fn delete_resource(
     }
     print_note(format!("{} {name} was deleted.", kind.word()));
     if matches!(kind, KindArgument::Fleet) {
-        print_note("Any secrets that were set for this fleet are deleted with it.");
+        print_note("Any secrets that were set for this fleet will be deleted with it.");
     }
     print_leftovers(&deleted);
     Ok(ProcessExit::Ok)
@@ -349,7 +349,10 @@ async fn release_name(
         ),
         ReleaseArgument::Fleet => (
             "DeletedFleet",
-            format!("Forget fleet {name} and leave any scale sets and data disks at the provider?"),
+            format!(
+                "Forget fleet {name} and leave its scale sets and data disks in place at the \
+                 provider?"
+            ),
         ),
     };
     if !confirm_action(&question, yes)? {

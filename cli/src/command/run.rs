@@ -446,8 +446,8 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
     }
     if pipeline::rules::looks_secret(name) {
         return Err(format!(
-            "`{name}` looks like a secret, but inputs are not hidden; store it with `oast secret \
-             set {name}`"
+            "`{name}` looks like a secret, but input values are not hidden; store it with `oast \
+             secret set {name}`"
         ));
     }
     Ok((name.to_owned(), value.to_owned()))

@@ -168,7 +168,7 @@ fn render_report(report: &StatusReport) -> String {
 /// `versions` are the deployed versions that contain the commit.
 fn explain_missing_run(versions: &[&str]) -> String {
     match versions {
-        [] => "This commit has no run. Only the last commit of a push gets one.\n\
+        [] => "This commit has no run. Only the last commit of a push starts a run.\n\
             If you have not pushed it, push it or use `oast run`.\n"
             .to_owned(),
         _ => format!(
@@ -255,7 +255,7 @@ Commit  0965269b1c Fix the cart
 Branch  main
 Local   uncommitted changes
 
-This commit has no run. Only the last commit of a push gets one.
+This commit has no run. Only the last commit of a push starts a run.
 If you have not pushed it, push it or use `oast run`.
 
 No fleet runs a commit of this repository.

@@ -168,11 +168,11 @@ pub fn run_id(text: &str) -> anyhow::Result<String> {
     };
     match id.parse::<oast_model::ids::RunId>() {
         Ok(id) => Ok(id.to_string()),
-        Err(_) => Err(
-            CliError::usage(format!("`{text}` is not a valid run ID, such as r-42"))
-                .hint("run `oast run list` to see the runs")
-                .into(),
-        ),
+        Err(_) => Err(CliError::usage(format!(
+            "`{text}` is not a valid run ID (expected an ID such as r-42)"
+        ))
+        .hint("run `oast run list` to see the runs")
+        .into()),
     }
 }
 
@@ -183,7 +183,9 @@ pub fn reject_fleet_name(argument: Option<&str>, fleet_command: &str) -> anyhow:
     {
         return Ok(());
     }
-    let error = CliError::usage(format!("`{name}` is not an ID, such as r-42, or a commit"));
+    let error = CliError::usage(format!(
+        "`{name}` is neither an ID (such as r-42) nor a commit"
+    ));
     let hint = format!("for a fleet, use `{fleet_command} {name}`");
     Err(error.hint(hint).into())
 }

@@ -114,7 +114,8 @@ impl TokenRenewer for JobSession {
 
     fn id_token(&self) -> anyhow::Result<Secret<String>> {
         job::fetch_job_token(&process_env, &self.record.choice)?.context(
-            "this step lacks the variables that `oast login` used to obtain the job's identity",
+            "this step is missing the variables that `oast login` used to obtain the job's \
+             identity",
         )
     }
 

@@ -130,7 +130,8 @@ pub(super) fn detect_recipe(
     if detected_recipe.is_none() {
         if advice.is_empty() {
             advice.push(
-                "Note: this directory has no Dockerfile, and no PHP, Java, Go, Python or Node.js project."
+                "Note: no Dockerfile or PHP, Java, Go, Python or Node.js project was found in \
+                 this directory."
                     .to_owned(),
             );
         }

@@ -200,7 +200,7 @@ fn evidence_headline(one: &v1::InstanceEvidence) -> Markup {
         b { (instance_link(&one.fleet, &one.instance)) } " " (release_link(&one.release)) " "
         @match one.cause.as_str() {
             "rolled_back" => { "was replaced after its batch failed" }
-            "unhealthy" => { "was replaced as unhealthy" }
+            "unhealthy" => { "was replaced because it was unhealthy" }
             _ => { "failed" }
         }
         " " span.count { (words::past_time(one.at_ms)) }

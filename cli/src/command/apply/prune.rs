@@ -56,9 +56,11 @@ pub(super) async fn plan_deletions(
         send_prune_request(client, one, true)
             .await
             .map_err(|status| match status.code() {
-                tonic::Code::Unimplemented => CliError::failed("this farm is too old for --prune")
-                    .hint("upgrade its members, or omit --prune and use `oast resource delete`")
-                    .into(),
+                tonic::Code::Unimplemented => {
+                    CliError::failed("this farm's version does not support --prune")
+                        .hint("upgrade its members, or omit --prune and use `oast resource delete`")
+                        .into()
+                }
                 _ => anyhow::Error::new(status),
             })?;
     }
@@ -85,7 +87,8 @@ fn select_undeclared(
         && !used_teams.contains(resource::current_team(stored, team))
     {
         let message = format!("the files declare nothing for team `{team}`");
-        let hint = "check --team and the directory; to delete all of the team's resources, declare only its Team";
+        let hint = "check --team and the directory; to delete all of the team's resources, \
+         declare only the Team resource";
         return Err(CliError::failed(strip_control_sequences(&message)).hint(hint));
     }
     let team_kind = ResourceKind::Team.as_str();

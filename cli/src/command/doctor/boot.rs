@@ -44,8 +44,8 @@ pub(super) async fn of_farm(client: &FarmClient) -> Option<PreflightFinding> {
         }
         false => {
             let detail = format!("no connected worker can boot images, so {STAND_INS}");
-            let fix = "upgrade a worker and allow it to create control groups; check its log for \
-                what is missing";
+            let fix = "upgrade a worker and allow it to create control groups; check its log to \
+             see what is missing";
             new_finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
         }
     })

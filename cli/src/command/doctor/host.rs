@@ -322,7 +322,7 @@ fn check_certificate(dir: &Path) -> PreflightFinding {
     let now = SystemClock.wall();
     match bundle.chain.first() {
         Some(own) if now > own.not_after() => {
-            let fix = "check the clock; then issue a new certificate, or join again";
+            let fix = "check the clock; then issue a new certificate, or rejoin the farm";
             new_finding(
                 name,
                 PreflightOutcome::Failed,
@@ -333,7 +333,8 @@ fn check_certificate(dir: &Path) -> PreflightFinding {
         Some(own) if now < own.not_before() => {
             let detail = format!("{} is not valid yet", path.display());
             let fix = format!(
-                "{}. If the clock is correct, start the member to renew its certificate; on a worker, delete the file and join again",
+                "{}. If the clock is correct, start the member to renew its certificate; on a \
+                 worker, delete the file and rejoin the farm",
                 connectivity::CLOCK_FIX
             );
             new_finding(name, PreflightOutcome::Failed, detail, Some(&fix))
@@ -348,7 +349,7 @@ fn check_certificate(dir: &Path) -> PreflightFinding {
             name,
             PreflightOutcome::Failed,
             format!("{} contains no certificate", path.display()),
-            Some("issue a new certificate, or join again"),
+            Some("issue a new certificate, or rejoin the farm"),
         ),
     }
 }

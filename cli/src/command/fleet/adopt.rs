@@ -80,11 +80,11 @@ pub async fn adopt_scale_set(args: &AdoptArgs, output: OutputArgs) -> anyhow::Re
     let file = args.file.display();
     let [(name, fleet, set)] = &chosen[..] else {
         let names: Vec<String> = all.map(|(name, ..)| name).collect();
-        return Err(
-            CliError::usage(format!("--set must specify one scale set in {file}"))
-                .hint(format!("the file declares {}", names.join(", ")))
-                .into(),
-        );
+        return Err(CliError::usage(format!(
+            "--set must specify exactly one scale set in {file}"
+        ))
+        .hint(format!("the file declares {}", names.join(", ")))
+        .into());
     };
     let target = &args.target;
     let adopter = SetAdopter::new(

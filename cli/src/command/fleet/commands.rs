@@ -275,7 +275,7 @@ fn format_command_overview(response: &json::ListCommandsResponse) -> String {
         let _ = writeln!(text, "{}", strip_control_sequences(&line));
     }
     if response.executions.is_empty() {
-        return text + "No command has run yet.\n";
+        return text + "No commands have run yet.\n";
     }
     let rows = response.executions.iter().map(|one| {
         let cause = [&one.cause, &one.rollout, &one.requested_by];

@@ -186,7 +186,7 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
         let teams = revoked.other_teams.join(", ");
         let _ = writeln!(
             text,
-            "also revoked: versions of {}",
+            "also revoked: versions owned by {}",
             strip_control_sequences(&teams)
         );
     }
@@ -202,7 +202,7 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
         }
         if fleet.back_to.is_empty() {
             print_note(format!(
-                "Fleet {} has no stable version to return to: roll out a new one.",
+                "Fleet {} has no stable version to return to; roll out a new version.",
                 fleet.fleet
             ));
             continue;

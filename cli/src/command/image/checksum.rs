@@ -151,7 +151,7 @@ async fn ask_farm(
     });
     let (mut stream, _) = opened.await?;
     let answer = stream.message().await?;
-    let answer = answer.context("the farm sent no checksum")?;
+    let answer = answer.context("the farm did not return a checksum")?;
     let signed = ChecksumFile {
         text: answer.text,
         signature: answer.signature.to_vec(),

@@ -361,7 +361,7 @@ impl PartialFile {
         let hash = self.hasher.finalize();
         if !header.digest.is_empty() && hash.to_hex().as_str() != header.digest {
             let message = format!(
-                "the download has the BLAKE3 hash {hash} instead of {}, so it was discarded",
+                "the download was discarded: its BLAKE3 hash is {hash}, expected {}",
                 header.digest
             );
             return Err(CliError::failed(message)

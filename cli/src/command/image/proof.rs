@@ -109,7 +109,9 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
             let client = args.connect.client()?;
             let image_version = fetch_version_summary(&client, version).await?;
             if let Some(why) = super::export::revocation_message(&image_version) {
-                print_note(format!("{why}. Verification proves only its origin."));
+                print_note(format!(
+                    "{why}. Verification only proves where the image came from."
+                ));
             }
             let (key, own) = match keys {
                 Some(keys) => {
@@ -189,7 +191,8 @@ pub async fn signed_provenance(client: &FarmClient, version: &str) -> anyhow::Re
     let proof = verify_from_farm(client, &image_version, &key, true).await?;
     let statement = &proof.statement.predicate;
     Ok(format!(
-        "{version} is signed by {}: {} packages in its SBOM, {} inputs by digest (oast image verify {version})",
+        "{version} is signed by {}: {} packages in its SBOM, {} inputs pinned by digest (for \
+         details, run `oast image verify {version}`)",
         statement.run_details.builder.id,
         image_version.package_count,
         statement.build_definition.resolved_dependencies.len(),

@@ -92,8 +92,8 @@ pub async fn unshare_image(args: &UnshareImageArgs) -> anyhow::Result<ProcessExi
     };
     let image = change_sharing(&args.connect, args.output, request).await?;
     print_note(format!(
-        "Versions already built on this image remain in use. To list their fleets, run `oast image \
-         usage {}`.",
+        "Versions already built on this image remain in use. To list the fleets that run them, \
+         run `oast image usage {}`.",
         strip_control_sequences(&image)
     ));
     Ok(ProcessExit::Ok)

@@ -61,7 +61,8 @@ pub async fn run(
     let from_flags = args.name.as_deref().zip(connect.addresses());
     let Some((farm, mut addresses)) = members.farm().or(from_flags) else {
         let message = format!("{} contains no member certificates", dir.display());
-        let hint = "run `oast operator pki init` and `oast operator pki issue member` first, or pass their directory as --dir";
+        let hint = "run `oast operator pki init` and `oast operator pki issue member` first, or \
+         pass their output directory with --dir";
         return Err(CliError::new(ProcessExit::NotFound, message)
             .hint(hint)
             .into());

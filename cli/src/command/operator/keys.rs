@@ -73,7 +73,7 @@ pub async fn run(
             call.await?
         }
         KeysCommand::Reencrypt { yes } => {
-            let question = "Change the encryption key? Every member must have the new one.";
+            let question = "Change the encryption key? Every member must have the new key.";
             if !confirm_action(question, *yes)? {
                 return Ok(DECLINED);
             }

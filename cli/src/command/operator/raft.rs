@@ -180,7 +180,7 @@ async fn show_raft_status(
             Some(ms) if raft_status.barred => {
                 format!("{ms:+}ms: too far from the other clocks, so this member cannot lead")
             }
-            Some(ms) => format!("{ms:+}ms from most voters"),
+            Some(ms) => format!("{ms:+}ms relative to most voters"),
         };
         let facts = format_facts(&[
             ("Member", raft_status.member.to_string()),

@@ -229,7 +229,7 @@ fn print_snapshot(
             (
                 "position",
                 format!(
-                    "entry {} of term {}, number {seq}",
+                    "entry {} of term {}, sequence number {seq}",
                     position.index, position.term
                 ),
             ),

@@ -163,8 +163,8 @@ async fn collect_garbage(
     })?;
     if output.is_text() && summary.deferred_bytes > 0 {
         print_note(format!(
-            "Running tasks may be using another {}. Wait for them or cancel their runs, then run \
-             this command again.",
+            "Running tasks may be using another {}. Wait for them to finish or cancel their \
+             runs, then run this command again.",
             format_bytes(summary.deferred_bytes)
         ));
     }

@@ -85,7 +85,8 @@ async fn release_user_names(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let question = format!(
-        "Release {}? The next account that signs in with a released name gets its roles.",
+        "Release {}? The next account that signs in with a released name will inherit that \
+         name's roles.",
         names.join(", ")
     );
     if !confirm_action(&question, yes)? {

@@ -37,8 +37,7 @@ pub(super) fn check_pipeline_inputs(
     let read = |path: &String| Some((path.clone(), reader(path)?));
     while let Some((module, reader)) = tree.submodules.iter().find_map(&read) {
         if !tree.add_submodule(folder, &module)? {
-            let message =
-                format!("{reader} needs {module}, which is a submodule that is not checked out");
+            let message = format!("{reader} needs {module}, a submodule that is not checked out");
             let hint = "run `git submodule update --init --recursive`; for a new submodule, run \
                 `git submodule add` first";
             return Err(CliError::failed(message).hint(hint).into());

@@ -117,11 +117,12 @@ pub fn collect_working_tree(folder: &Path) -> anyhow::Result<WorkingTree> {
     let untracked = submodules.clone();
     let entries = list_index_entries(&git, &mut submodules)?;
     if entries.is_empty() {
-        return Err(
-            CliError::failed(format!("Git tracks no files in {}", root.display()))
-                .hint("add them with `git add .`")
-                .into(),
-        );
+        return Err(CliError::failed(format!(
+            "there are no files tracked by Git in {}",
+            root.display()
+        ))
+        .hint("add them with `git add .`")
+        .into());
     }
     // Before the first commit there is no HEAD.
     let commit = git.try_run(&["rev-parse", "--verify", "--quiet", "HEAD"], b"")?;
@@ -280,7 +281,7 @@ impl TreeContents<'_> {
         let answer = String::from_utf8_lossy(&answer);
         let sizes = answer.lines().zip(entries).map(|(line, entry)| {
             line.parse()
-                .with_context(|| format!("Git has no content for {}: {line}", entry.path))
+                .with_context(|| format!("cannot read {} from Git: {line}", entry.path))
         });
         sizes.collect()
     }
@@ -348,11 +349,7 @@ impl TreeContents<'_> {
                 .read_line(&mut header)
                 .context("cannot read from git")?;
             if header.trim_end() != format!("{blob} blob {}", file.size) {
-                bail!(
-                    "Git has no content for {}: {}",
-                    file.path,
-                    header.trim_end()
-                );
+                bail!("cannot read {} from Git: {}", file.path, header.trim_end());
             }
             let mut content = (&mut output).take(file.size);
             if file.link.is_some() {
@@ -622,7 +619,7 @@ mod tests {
             collect_working_tree(folder.path())
                 .expect_err("empty")
                 .to_string()
-                .contains("tracks no files")
+                .contains("no files tracked by Git")
         );
     }
     /// What a file of the tree has, as it is uploaded.

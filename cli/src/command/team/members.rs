@@ -181,9 +181,9 @@ async fn add_member(
     let answer = send_member_change(client, request, false).await?;
     let who = member.describe();
     print_note(match answer.previous_role.as_str() {
-        "" => format!("{who} is now {role} in team {team}."),
-        same if same == role => format!("{who} is already {role} in team {team}."),
-        before => format!("{who} is now {role} in team {team}, instead of {before}."),
+        "" => format!("{who} now has the {role} role in team {team}."),
+        same if same == role => format!("{who} already has the {role} role in team {team}."),
+        before => format!("{who} now has the {role} role in team {team} (previously {before})."),
     });
     let is_demoted = answer.previous_role == "admin" && role != "admin";
     if let Some(user) = member
@@ -245,7 +245,7 @@ async fn remove_member(
 pub fn show_tokens(team: &str, user: &str, tokens: &[v1::AccessToken]) {
     let number = format_count(tokens.len(), "token");
     print_note(strip_control_sequences(&format!(
-        "{user} holds or created {number} in team {team}:"
+        "{user} holds or has created {number} in team {team}:"
     )));
     let rows = tokens.iter().map(|token| {
         [

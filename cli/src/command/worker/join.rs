@@ -110,7 +110,7 @@ fn worker_name(args: &Args) -> anyhow::Result<String> {
     if let Err(why) = names::check(&name) {
         return Err(
             CliError::usage(format!("`{name}` is not a valid worker name: {why}"))
-                .hint("choose another with --name")
+                .hint("choose another name with --name")
                 .into(),
         );
     }

@@ -40,8 +40,8 @@ pub(super) fn dockerfile_recipe(
     match port {
         Some(port) => recipe.listen_on(port),
         None => recipe.notes.push(format!(
-            "{path} exposes no port; if the app listens on one, add `listen` and `serve` to the \
-             fleet"
+            "{path} does not expose a port; if the app listens on one, add `listen` and `serve` \
+             to the fleet"
         )),
     }
     recipe.notes.extend(summary.secrets.iter().map(|id| {

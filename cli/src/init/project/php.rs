@@ -39,7 +39,8 @@ pub(super) fn php_recipe(
     release: DebianRelease,
 ) -> Result<AppRecipe, String> {
     let entry = files.first(&ENTRIES);
-    let entry = entry.ok_or("there is no index.php in the root, public, web, webroot or www")?;
+    let entry = entry
+        .ok_or("there is no index.php in the project root or in public, web, webroot or www")?;
     let root = format!("/app/{}", entry.trim_end_matches("index.php"));
     let has_composer = files.has("composer.json");
     let manifest = match has_composer {

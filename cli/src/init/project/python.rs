@@ -105,7 +105,7 @@ pub(super) fn python_recipe(
         command =
             format!("{BIN}/python manage.py collectstatic --noinput{on_failure}; {exec}{command}");
         if !is_served {
-            let note = "nothing serves Django's static files; add WhiteNoise to the project";
+            let note = "Django's static files will not be served; add WhiteNoise to the project";
             recipe.notes.push(note.to_owned());
         }
     }

@@ -28,7 +28,7 @@ fn a_dockerfile_wins_and_gives_the_port() {
     check(&with("FROM nginx:1\n"), &["port: 80 "], &[]);
     check(
         &[("Containerfile", "FROM busybox\nCMD [\"sleep\", \"9\"]\n")],
-        &["dockerfile: Containerfile", "exposes no port"],
+        &["dockerfile: Containerfile", "does not expose a port"],
         &["listen:"],
     );
 }
@@ -318,7 +318,7 @@ fn django_collects_static_files_if_its_settings_have_a_place_for_them() {
 
 #[test]
 fn a_directory_without_a_project_names_those_below_it() {
-    check(&[], &["has no Dockerfile"], &["subdirectories"]);
+    check(&[], &["no Dockerfile"], &["subdirectories"]);
     let files = [
         ("vote/requirements.txt", ""),
         ("vote/Dockerfile", ""),

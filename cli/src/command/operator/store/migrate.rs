@@ -225,7 +225,8 @@ fn print_migration_status(
     }
     if output.is_text() && status.phase == "done" && status.waiting.is_empty() {
         print_note(format!(
-            "No member uses the directory. Before you unmount it, set `store = \"{}\"` on each local cloud, and remove `store_dir` from each worker.",
+            "Members no longer use the directory. Before you unmount it, set `store = \"{}\"` on \
+             each local cloud, and remove `store_dir` from each worker.",
             strip_control_sequences(&status.url)
         ));
     }
