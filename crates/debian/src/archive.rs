@@ -482,7 +482,7 @@ fn read_verified_index(
     let digest = to_hex(&hasher.finalize());
     if bytes.len() as u64 != limit || digest != index.plain.sha256 {
         return Err(format!(
-            "its content has SHA-256 {digest}, but the signed release file lists {}",
+            "its SHA-256 digest is {digest}, but the signed release file lists {}",
             index.plain.sha256
         ));
     }

@@ -156,7 +156,7 @@ impl ArMember {
         };
         let size = text(48..58)
             .parse()
-            .map_err(|_| invalid("a member has no size"))?;
+            .map_err(|_| invalid("an archive member has no size"))?;
         Ok(Some(Self {
             name: text(0..16).trim_end_matches('/').to_owned(),
             size,
@@ -191,7 +191,7 @@ fn decompressing_reader<'r>(
             "gz" => Box::new(flate2::read::GzDecoder::new(body)),
             "tar" => Box::new(body),
             other => {
-                let what = format!("the compression `{other}` of {name} is not supported");
+                let what = format!("{name} uses the unsupported compression `{other}`");
                 return Err(std::io::Error::new(std::io::ErrorKind::Unsupported, what));
             }
         },

@@ -45,7 +45,7 @@ pub enum PackageIndexError {
     Size { package: String, value: String },
     #[error(
         "cannot read package {package} in the package index: `{value}` is not a SHA-256 digest; \
-         the archive is too old for this engine"
+         the archive is too old to be supported"
     )]
     Digest { package: String, value: String },
 }

@@ -182,7 +182,7 @@ pub struct UnpackedBase {
 /// A base cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BaseError {
-    #[error("cannot build a base from `{name}`: the engine supports only {known}")]
+    #[error("cannot build a base from `{name}`: Oast supports only {known}")]
     Distribution { name: String, known: String },
     #[error("cannot build a base for {wanted}: this worker can only run {native} programs")]
     Architecture {

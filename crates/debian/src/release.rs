@@ -46,8 +46,8 @@ pub enum ReleaseError {
     )]
     Future { url: String, date: String },
     #[error(
-        "cannot use {url}: it is for suite {found}, not {expected}; the mirror serves the wrong \
-         release file"
+        "cannot use {url}: it is for suite {found}, not {expected}; the mirror is serving the \
+         wrong release file"
     )]
     OtherSuite {
         url: String,
@@ -405,7 +405,7 @@ fn parse_release(
             })
             .transpose()
     };
-    let date = seconds("Date")?.ok_or_else(|| malformed("it has no `Date`".to_owned()))?;
+    let date = seconds("Date")?.ok_or_else(|| malformed("it has no `Date` field".to_owned()))?;
     if source.check_valid_until {
         if date > now + CLOCK_SKEW_SECONDS {
             return Err(ReleaseError::Future {

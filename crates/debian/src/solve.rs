@@ -250,11 +250,11 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
             }
             Some(real) => {
                 format!(
-                    "the archives have {} only in version {}",
+                    "the only available version of {} is {}",
                     real.name, real.version
                 )
             }
-            None => format!("the archives have no package {}", dependency.name),
+            None => format!("the archives have no package named {}", dependency.name),
         }
     }
 

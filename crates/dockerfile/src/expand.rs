@@ -81,7 +81,7 @@ pub fn expand(
         let steps: usize = all.stages.iter().map(|stage| stage.steps.len()).sum();
         if all.stages.len() > STAGES_MAX || steps > STEPS_MAX {
             let message =
-                format!("the bake has more than {STAGES_MAX} stages or {STEPS_MAX} steps");
+                format!("the bake exceeds the limit of {STAGES_MAX} stages or {STEPS_MAX} steps");
             all.errors
                 .push(request.key_error(message, "split the pipeline"));
             break;

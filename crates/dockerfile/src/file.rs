@@ -43,7 +43,7 @@ impl ParsedDockerfile {
     pub(crate) fn parse(path: &str, text: &str) -> Result<ParsedDockerfile, Vec<DockerfileError>> {
         let (escape, lines) = split_instructions(path, text).map_err(|error| vec![error])?;
         if let Some(excess) = lines.get(INSTRUCTIONS_MAX) {
-            let message = format!("the file has more than {INSTRUCTIONS_MAX} instructions");
+            let message = format!("the file exceeds the limit of {INSTRUCTIONS_MAX} instructions");
             let error = InstructionError::new(message, "combine instructions, or split the file");
             return Err(vec![error.at(path, excess.line)]);
         }
@@ -178,7 +178,7 @@ impl ParsedDockerfile {
 pub(crate) fn check_size(values: &BTreeMap<String, String>) -> InstructionResult<()> {
     let sizes = values.iter().map(|(name, value)| name.len() + value.len());
     if sizes.sum::<usize>() > VARIABLES_BYTES_MAX {
-        let message = format!("the values exceed {VARIABLES_BYTES_MAX} bytes in total");
+        let message = format!("the variable values exceed {VARIABLES_BYTES_MAX} bytes in total");
         return instruction_error(message, "keep long values in a file");
     }
     Ok(())

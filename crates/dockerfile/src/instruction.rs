@@ -165,7 +165,7 @@ impl Instruction {
             "SHELL" => match CommandForm::parse_filled(keyword, rest)? {
                 CommandForm::Exec(shell) => Self::Shell(shell),
                 CommandForm::Shell(_) => {
-                    let hint = r#"write `SHELL ["/bin/bash", "-c"]`"#;
+                    let hint = r#"use `SHELL ["/bin/bash", "-c"]`"#;
                     return instruction_error("SHELL requires a JSON list", hint);
                 }
             },
@@ -274,7 +274,7 @@ fn parse_copy(
     let destination = paths.pop().filter(is_path);
     let Some(destination) = destination.filter(|_| !paths.is_empty()) else {
         let message = format!("{keyword} requires a source and a destination");
-        return instruction_error(message, format!("write `{keyword} SOURCE DESTINATION`"));
+        return instruction_error(message, format!("use `{keyword} SOURCE DESTINATION`"));
     };
     paths.retain(is_path);
     Ok(CopyInstruction {
@@ -291,7 +291,7 @@ fn parse_args(rest: &str, escape: char) -> InstructionResult<Vec<(String, Option
     let args = words.map(|word| match word.split_once('=') {
         Some(("", _)) => instruction_error(
             "ARG has a value without a name",
-            "write `NAME=value`, without spaces",
+            "use `NAME=value`, without spaces",
         ),
         Some((name, default)) => Ok((name.to_owned(), Some(default.to_owned()))),
         None => Ok((word.to_owned(), None)),
@@ -332,7 +332,7 @@ fn parse_health_check(rest: &str) -> InstructionResult<Option<CommandForm>> {
         "CMD" => CommandForm::parse_filled("HEALTHCHECK", command).map(Some),
         _ => instruction_error(
             "HEALTHCHECK must be followed by `CMD` and a command, or by `NONE` alone",
-            "write `HEALTHCHECK [OPTIONS] CMD COMMAND`",
+            "use `HEALTHCHECK [OPTIONS] CMD COMMAND`",
         ),
     }
 }

@@ -166,7 +166,7 @@ impl<'a> WordExpander<'a> {
         let present = value.filter(|value| !has_colon || !value.is_empty());
         match (take_char(&mut self.rest), has_colon) {
             (None, _) => unclosed_error('}'),
-            _ if name.is_empty() => instruction_error("has `${` without a name", "write `${NAME}`"),
+            _ if name.is_empty() => instruction_error("has `${` without a name", "use `${NAME}`"),
             (Some('}'), false) => Ok(text.to_owned()),
             (Some('-'), _) => {
                 let default = self.until(Some('}'), false)?;
@@ -273,7 +273,7 @@ fn match_length(ends: &[usize], is_longest: bool) -> usize {
 }
 
 fn unclosed_error<T>(end: char) -> InstructionResult<T> {
-    let hint = "add it, or escape the opening character";
+    let hint = "add the closing character, or escape the opening character";
     instruction_error(format!("is missing a closing `{end}`"), hint)
 }
 

@@ -198,7 +198,7 @@ fn require_commit_id(commit: &str) -> Result<(), GitHostError> {
     match is_commit_id(commit) {
         true => Ok(()),
         false => Err(GitHostError::permanent(format!(
-            "`{}` is not a full commit id",
+            "`{}` is not a full commit ID",
             truncate_to_line(commit, 70)
         ))),
     }

@@ -87,7 +87,7 @@ impl HostPermission {
             }
             (HostApi::AzureDevops, Self::Statuses) => "the scope `Code: Status`",
             (HostApi::AzureDevops, Self::Webhooks) => {
-                "the scope `Code: Read` and the project's permission `Edit subscriptions`"
+                "the scope `Code: Read` and the project permission `Edit subscriptions`"
             }
             (HostApi::AzureDevops, _) => "the scope `Code: Read`",
             (HostApi::Gitlab, Self::Statuses) => "the scope `api` and the Developer role",

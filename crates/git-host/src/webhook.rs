@@ -139,7 +139,7 @@ fn read_push(event: &Value) -> Result<WebhookMeaning, String> {
         return Ok(WebhookMeaning::Change { branches });
     };
     if !is_commit_id(after) {
-        return Err("`after` is not a commit id".to_owned());
+        return Err("`after` is not a commit ID".to_owned());
     }
     // An id of zeros stands for a branch that does not exist.
     let exists = |id: &&str| is_commit_id(id) && id.bytes().any(|digit| digit != b'0');

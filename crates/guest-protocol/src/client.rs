@@ -34,14 +34,16 @@ impl<S: Read + Write> BlockingGuestClient<S> {
             commitment: Some(challenge.commitment()),
         })?;
         let GuestReply::Hello { random, .. } = client.receive()? else {
-            return Err(io::Error::other("the daemon sent no greeting"));
+            return Err(io::Error::other("the guest daemon did not send a greeting"));
         };
         let session = tls::session_secret(&client.stream.conn).map_err(io::Error::other)?;
         let (reveal, binding) = challenge.reveal(&session, &random);
         client.send(&reveal)?;
         match client.receive()? {
             GuestReply::Proof(proof) if verify(&binding, &proof) => Ok(client),
-            _ => Err(io::Error::other("the instance's proof is invalid")),
+            _ => Err(io::Error::other(
+                "the instance's proof of identity is invalid",
+            )),
         }
     }
 

@@ -104,8 +104,9 @@ impl GuestCredentials {
                 let text = fetch_metadata(address, USER_DATA)
                     .map_err(error_context("read the user data"))?;
                 let data = STANDARD.decode(text.trim_ascii()).unwrap_or_default();
-                InstanceIdentity::from_user_data(&data)
-                    .ok_or_else(|| io::Error::other("the instance's user data has no identity"))
+                InstanceIdentity::from_user_data(&data).ok_or_else(|| {
+                    io::Error::other("the instance's user data does not contain an identity")
+                })
             }
             IdentitySource::Absent => Err(io::Error::other("the instance has no identity")),
         }

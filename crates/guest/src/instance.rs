@@ -21,7 +21,8 @@ use crate::store::{self, StoredRelease};
 use crate::sys::{self, error_context, lock_ignoring_poison};
 use crate::{hosts, settings, systemd};
 
-const NO_COUNTER: &str = "it has no request counter yet; to specify one, set `metrics.requests`";
+const NO_COUNTER: &str =
+    "no request counter has been found yet; to specify one, set `metrics.requests`";
 const TALLY_FILE: &str = "tally";
 const MODIFIED_FILE: &str = "modified";
 
@@ -85,7 +86,7 @@ impl InstanceState {
     /// Why the services that should run do not.
     pub(crate) fn service_problem(&self) -> Option<String> {
         if self.installed.is_none() {
-            let waiting = || "the instance has no release yet".to_owned();
+            let waiting = || "the instance has no release installed yet".to_owned();
             return Some(self.fault.clone().unwrap_or_else(waiting));
         }
         if self.mode == GuestMode::Stopped {

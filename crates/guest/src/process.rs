@@ -85,7 +85,8 @@ pub(crate) fn is_of_program(error: &io::Error) -> bool {
 /// What to try when a program does not exist.
 pub(crate) fn missing_program_hint(program: &str) -> &'static str {
     if program.contains([' ', '|', ';', '&', '<', '>', '$', '=']) {
-        "the command does not run in a shell, so pass its words separately, or use `sh -c '...'`"
+        "the command does not run in a shell, so pass each argument separately, or use \
+         `sh -c '...'`"
     } else if program.contains('/') {
         "check the path and the interpreter on the script's first line"
     } else {

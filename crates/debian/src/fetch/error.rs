@@ -29,7 +29,7 @@ pub enum FetchError {
     #[error(
         "cannot fetch {}: its SHA-256 is {found}, but the signed index lists {expected}; the \
          mirror is \
-         being updated or serves a damaged file", redact_urls(.url)
+         being updated or is serving a damaged file", redact_urls(.url)
     )]
     Mismatch {
         url: String,

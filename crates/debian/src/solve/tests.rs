@@ -149,7 +149,7 @@ fn an_unsatisfiable_dependency_says_who_needs_what() {
     assert_eq!(
         error,
         "install web <- site: nothing satisfies `lib (>= 2)`; \
-         the archives have lib only in version 1"
+         the only available version of lib is 1"
     );
     let error = answer(&lines, &["sit"]).unwrap_err().to_string();
     assert!(error.contains("did you mean site?"), "{error}");

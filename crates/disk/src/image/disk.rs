@@ -113,7 +113,11 @@ pub enum DiskError {
         "the image has no kernel (/boot/vmlinuz-*); add one to `bake.packages`, such as linux-image-cloud-amd64, and do not remove it in a step"
     )]
     NoKernel,
-    #[error("a root partition of {bytes} bytes cannot be created; use a multiple of 1 MiB and at least {}", MIN_ROOT_BYTES / MIB)]
+    #[error(
+        "cannot create a root partition of {bytes} bytes; the size must be a multiple of \
+         1 MiB and at least {}",
+        MIN_ROOT_BYTES / MIB
+    )]
     RootSize { bytes: u64 },
     #[error(
         "the kernel, its modules and the loader need {need} bytes, but the boot partition of this \
@@ -274,9 +278,7 @@ pub fn patch_disk(
         };
         let partitions = gpt::read_table(&disk, len, false).map_err(bad)?;
         let [boot, root] = partitions.as_slice() else {
-            return Err(
-                bad("it does not have the two partitions of a baked disk".to_owned()).into(),
-            );
+            return Err(bad("it does not have the two expected partitions".to_owned()).into());
         };
         let mut start = [0; 512];
         disk.read_exact_at(&mut start, boot.start)

@@ -54,7 +54,7 @@ pub enum Ext4Error {
     TooLong { path: String },
     #[error("debugfs could not apply a change: {said}")]
     Script { said: String },
-    #[error("cannot write the script")]
+    #[error("cannot write the debugfs script")]
     Write(#[source] std::io::Error),
 }
 

@@ -55,7 +55,7 @@ pub enum DiskImportError {
         why: String,
     },
     /// The root file system cannot be read completely.
-    #[error("cannot read the disk's root")]
+    #[error("cannot read the disk's root file system")]
     Root(#[source] Ext4ReadError),
     /// The disk has a file that a layer cannot contain.
     #[error(transparent)]

@@ -58,7 +58,7 @@ pub enum LayoutError {
         wanted: String,
     },
     /// The image exceeds a limit.
-    #[error("the image has more than {limit} bytes, the limit for a base image")]
+    #[error("the image exceeds the base image limit of {limit} bytes")]
     TooLarge {
         /// The limit.
         limit: u64,

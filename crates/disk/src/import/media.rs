@@ -61,7 +61,7 @@ pub enum MediaError {
         what: &'static str,
     },
     /// The image exceeds a limit.
-    #[error("the disk has more than {limit} bytes{what}, the limit for a base image")]
+    #[error("the disk exceeds the base image limit of {limit} bytes{what}")]
     Limit {
         /// The limited quantity.
         what: &'static str,

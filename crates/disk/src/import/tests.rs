@@ -241,20 +241,20 @@ fn decompression_bombs_stop_at_the_size_limit() {
     let bomb = gzip(&archive(&[file("zeros", &zeros)]));
     assert!(bomb.len() < 1 << 18);
     let err = place.import(FileFormat::Rootfs, &bomb).unwrap_err();
-    assert!(err.to_string().contains("more than 1048576 bytes"), "{err}");
+    assert!(err.to_string().contains("limit of 1048576 bytes"), "{err}");
     assert!(fs::metadata(place.path("root/zeros")).is_ok_and(|zeros| zeros.len() <= 1 << 20));
 
     let lie = Raw {
         size: Some(1 << 32),
         ..file("large", "x")
     };
-    place.refused(&[lie], "more than 1048576 bytes");
+    place.refused(&[lie], "limit of 1048576 bytes");
     let many: Vec<Raw> = (0..101).map(|n| file(&format!("f{n}"), "")).collect();
-    place.refused(&many, "more than 100 entries");
+    place.refused(&many, "limit of 100 entries");
     let err = place
         .import(FileFormat::Oci, &gzip(&archive(&[file("blobs/x", &zeros)])))
         .unwrap_err();
-    assert!(err.to_string().contains("more than 1048576 bytes"), "{err}");
+    assert!(err.to_string().contains("limit of 1048576 bytes"), "{err}");
 }
 
 #[test]

@@ -78,7 +78,7 @@ pub enum TarUnpackError {
         why: String,
     },
     /// The archive exceeds a limit.
-    #[error("the archive has more than {limit} {what}, the limit for a base image")]
+    #[error("the archive exceeds the base image limit of {limit} {what}")]
     Limit {
         /// The limited quantity.
         what: &'static str,
@@ -416,7 +416,7 @@ impl<'a> TarUnpacker<'a> {
         }
         match self.left_out.len() {
             ..TOLD_MAX => self.left_out.push(format!("skipped the device /{path}")),
-            TOLD_MAX => self.left_out.push("skipped more devices".to_owned()),
+            TOLD_MAX => self.left_out.push("skipped additional devices".to_owned()),
             _ => {}
         }
         Ok(())

@@ -464,7 +464,7 @@ fn file_systems(
         match open(partition) {
             Ok(system) => match system.find("etc") {
                 Ok(Some(_)) => return (Ok(system), boot),
-                Ok(None) => "its Linux partition has no /etc".clone_into(&mut why),
+                Ok(None) => "its Linux partition has no /etc directory".clone_into(&mut why),
                 Err(err) => why = err.to_string(),
             },
             Err(err) => {

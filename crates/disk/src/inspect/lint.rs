@@ -253,7 +253,7 @@ fn os_states(agent: bool) -> Vec<FeatureFit> {
         },
         FeatureFit::yes(
             "Specialized",
-            "VMs get no user, key or host name from Azure; they keep the ones from the image",
+            "VMs do not get a user, key or host name from Azure; they keep the ones from the image",
         ),
     ]
 }

@@ -54,7 +54,8 @@ pub enum PackError {
     #[error("{path:?} is not valid UTF-8; the step must give its files UTF-8 names")]
     NotText { path: std::path::PathBuf },
     #[error(
-        "{path:?} has a line break in its name; the step must rename or remove it, because a disk cannot be patched with such names"
+        "{path:?} has a line break in its name; the step must rename or remove it, because \
+         such names cannot be written to a disk"
     )]
     LineBreak { path: String },
     #[error(

@@ -106,7 +106,7 @@ fn describe_difference(entry: &LayerEntry, metadata: &Metadata, host_base: u32) 
         _ => None,
     };
     if let Some(size) = size.filter(|size| *size != metadata.len()) {
-        return Some(format!("has {} bytes instead of {size}", metadata.len()));
+        return Some(format!("is {} bytes instead of {size}", metadata.len()));
     }
     // A whiteout belongs to the user that mounted the overlay.
     if entry.node == LayerNode::Whiteout {

@@ -164,7 +164,7 @@ impl LoadedContext {
             self.stored.ignore.push(rule.to_owned());
         }
         if self.stored.ignore.len() > RULES_MAX {
-            let message = format!("the file has more than {RULES_MAX} rules");
+            let message = format!("the file exceeds the limit of {RULES_MAX} rules");
             return instruction_error(message, "exclude directories, or use wildcards");
         }
         Ok(())

@@ -235,7 +235,7 @@ impl StageExpander<'_> {
                     file.path,
                     shorten_for_message(key)
                 );
-                let hint = "write the name as it appears in the Dockerfile, or remove it";
+                let hint = "use the name as it appears in the Dockerfile, or remove it";
                 self.result.warnings.push(request.key_error(message, hint));
             }
         }

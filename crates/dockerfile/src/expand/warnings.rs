@@ -74,11 +74,11 @@ impl StageExpander<'_> {
         let short_name = shorten_for_message(name);
         let hint = match nearest_match(name, earlier) {
             Some(meant) => {
-                format!("did you mean `{meant}`? To use the image, write `{short_name}:latest`")
+                format!("did you mean `{meant}`? For the image, use `{short_name}:latest`")
             }
             None if line == stages[index].header.line => return,
             None => {
-                format!("name an earlier stage `AS {short_name}`, or write `{short_name}:latest`")
+                format!("name an earlier stage `AS {short_name}`, or use `{short_name}:latest`")
             }
         };
         let message = format!("`{short_name}` is not a stage, so it is pulled from Docker Hub");

@@ -49,7 +49,7 @@ impl InstructionFlags {
                 Some((_, value)) => value,
                 None if SWITCHES.contains(&name) => "true",
                 None => {
-                    let hint = format!("write `--{name}=VALUE`");
+                    let hint = format!("use `--{name}=VALUE`");
                     return instruction_error(format!("`--{name}` requires a value"), hint);
                 }
             };

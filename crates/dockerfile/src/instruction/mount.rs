@@ -62,10 +62,7 @@ impl MountOptions {
                     "the mount option `{}` requires a value",
                     shorten_for_message(spelling)
                 );
-                return instruction_error(
-                    message,
-                    "write `NAME=value`, with commas between options",
-                );
+                return instruction_error(message, "use `NAME=value`, with commas between options");
             };
             options.insert(name.to_owned(), value.to_owned());
         }
@@ -114,13 +111,13 @@ impl MountOptions {
         match id.or_else(file_name) {
             Some(id) if id.contains('$') => instruction_error(
                 format!(
-                    "the secret id `{}` cannot contain a variable",
+                    "the secret ID `{}` cannot contain a variable",
                     shorten_for_message(id)
                 ),
-                "use a fixed id, and choose the secret in `dockerfile.secrets`",
+                "use a fixed ID, and choose the secret in `dockerfile.secrets`",
             ),
             Some(id) if !id.is_empty() => Ok(id),
-            _ => instruction_error("the secret mount requires an id", "add `id=NAME`"),
+            _ => instruction_error("the secret mount requires an ID", "add `id=NAME`"),
         }
     }
 

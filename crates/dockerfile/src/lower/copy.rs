@@ -114,7 +114,7 @@ fn lower_sources(
     let mut sources = Vec::new();
     for path in paths {
         if let Err(why) = check_pattern(path) {
-            let hint = "write `[[]` for a literal `[`, and `/` between directories";
+            let hint = "use `[[]` for a literal `[`, and `/` between directories";
             return instruction_error(format!("`{}` {why}", shorten_for_message(path)), hint);
         }
         sources.push(DockerSource::Path(match path.split_once("/./") {

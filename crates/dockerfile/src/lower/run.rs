@@ -174,7 +174,7 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
         return unsupported(&what, "steps always run in a sandbox: remove the flag");
     }
     if run.mounts.len() > MOUNTS_MAX {
-        let message = format!("RUN has more than {MOUNTS_MAX} mounts");
+        let message = format!("RUN can have at most {MOUNTS_MAX} mounts");
         return instruction_error(message, "mount a directory instead of its files");
     }
     for mount in &run.mounts {
@@ -183,7 +183,7 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
             MountKind::Ssh => {
                 let hint =
                     "workers have no SSH agent: pass a key or token with `--mount=type=secret`";
-                return unsupported("an ssh mount", hint);
+                return unsupported("an SSH mount", hint);
             }
             MountKind::Cache if has_seed => {
                 let hint = "use a bind mount for those files, and copy them into the cache";
@@ -198,7 +198,7 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
 fn parse_id(text: Option<&str>) -> InstructionResult<u32> {
     let text = text.unwrap_or("0");
     text.parse().or_else(|_| {
-        let message = format!("`{}` is not a numeric id", shorten_for_message(text));
+        let message = format!("`{}` is not a numeric ID", shorten_for_message(text));
         instruction_error(message, "set `uid` and `gid` to numbers, such as 1000")
     })
 }

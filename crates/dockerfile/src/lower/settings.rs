@@ -80,7 +80,7 @@ impl StageState {
                     if count > ENTRIES_MAX {
                         return instruction_error(
                             "too many ports are exposed",
-                            "list only those in use",
+                            "list only the ports that are in use",
                         );
                     }
                     self.config.exposed_ports.extend(ports);

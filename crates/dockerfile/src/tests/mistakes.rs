@@ -32,7 +32,7 @@ const INSTRUCTIONS: [(&str, &str); 47] = [
     ),
     (
         "RUN --mount=type=cache,target=/a,uid=app a",
-        "not a numeric id",
+        "not a numeric ID",
     ),
     (
         "RUN --mount=type=cache,target=/a,sharing=lock a",

@@ -112,7 +112,7 @@ impl HostReply {
         let explanation = self.explanation.as_deref();
         let explanation = explanation.map_or_else(String::new, |text| format!(" ({text})"));
         let (action, title, status) = (self.needs.action(), self.api.title(), self.status);
-        let message = format!("cannot {action}: {title} responded {status}{explanation}{fix}");
+        let message = format!("cannot {action}: {title} responded with {status}{explanation}{fix}");
         GitHostError::new(kind, message)
     }
 

@@ -23,7 +23,7 @@ async fn own_checks(
     query: &str,
 ) -> Result<Vec<Value>, GitHostError> {
     let HostLogin::App { id, .. } = &client.login else {
-        let message = "cannot post checks: this requires a GitHub App; set `host.app`";
+        let message = "cannot post checks: a GitHub App is required; set `host.app`";
         return Err(GitHostError::permanent(message));
     };
     let repository = repository_path(client);

@@ -210,7 +210,7 @@ fn exec_relays_input_and_masked_output_and_marks_the_instance() {
 fn exec_of_a_program_that_cannot_run_ends_as_in_a_shell() {
     let daemon = TestDaemon::serving(release());
     for (program, code, hint) in [
-        ("ls -l", 127, "pass its words separately"),
+        ("ls -l", 127, "pass each argument separately"),
         ("no-such-program", 127, "sh -c"),
         ("/no/such", 127, "check the path"),
         ("/etc/passwd", 126, "permission denied"),

@@ -58,7 +58,7 @@ pub fn check_boot_chain(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> D
                             "gen2-boot",
                             path,
                             "it is not a unified kernel image and has no GRUB next to it, so it cannot find a kernel",
-                            "install the distribution's signed grub (grub-efi-amd64-signed) into the removable path",
+                            "install the distribution's signed GRUB (grub-efi-amd64-signed) into the removable path",
                         ));
                     }
                     InstalledKernel::newest(disk)
@@ -270,7 +270,10 @@ fn check_serial_console(kernel: &InstalledKernel, place: &str, findings: &mut Ve
         findings.push(LintFinding::error(
             "root-by-id",
             place,
-            format!("it looks for its root at {device}, but Azure uses different device names"),
+            format!(
+                "it looks for the root file system at {device}, but Azure uses \
+                 different device names"
+            ),
             "use root=UUID=..., which update-grub writes unless GRUB_DISABLE_LINUX_UUID is set",
         ));
     }

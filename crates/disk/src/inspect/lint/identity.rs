@@ -91,7 +91,7 @@ pub fn check_identities(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadE
         };
         if password.starts_with('$') || password.is_empty() {
             let what = if password.is_empty() {
-                "no password at all"
+                "an empty password"
             } else {
                 "a password that is the same on every VM"
             };

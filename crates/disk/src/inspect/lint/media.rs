@@ -34,7 +34,7 @@ pub fn check_media(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-aligned",
             file,
             format!(
-                "the disk is {} bytes, which is not a whole number of MiB: Azure rejects it",
+                "the disk is {} bytes, which is not a whole number of MiB, so Azure will reject it",
                 disk.len
             ),
             format!(

@@ -63,7 +63,7 @@ pub fn check_provisioning(
         findings.push(LintFinding::warning(
             "no-swap",
             WAAGENT_CONF,
-            "swap is configured on the temporary disk, which nothing formats",
+            "swap is configured on the temporary disk, but that disk is never formatted",
             "set ResourceDisk.Format=y, or use cloud-init's mounts",
         ));
     }

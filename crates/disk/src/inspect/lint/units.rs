@@ -146,7 +146,7 @@ impl<'d> InstalledUnits<'d> {
         }
         if let Some(condition) = self.unmet_condition(&text)? {
             let reason = format!("{condition} prevents {unit} from starting");
-            return obstacle_verdict(unit, reason, "meet or remove the condition");
+            return obstacle_verdict(unit, reason, "satisfy the condition, or remove it");
         }
         let required =
             ["Requires", "Requisite", "BindsTo"].map(|key| list_setting_values(&text, key));
