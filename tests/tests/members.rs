@@ -105,7 +105,7 @@ async fn a_member_with_a_bad_disk_says_what_to_do_and_comes_back_when_it_is_mend
             "after-a-failed-fsync",
             Fault::Sync,
             [
-                "the raft log could not be written",
+                "the Raft log could not be written",
                 "start the member again",
             ],
         ),
@@ -245,15 +245,15 @@ async fn a_member_that_lost_its_log_is_replaced_in_a_running_farm() -> Result<()
 
     damage(&folder(&farm, victim).join("raft"), "raftlog")?;
     farm.begin(&member).await?;
-    let parts = ["remove this member and add it again under a new id"];
+    let parts = ["remove this member and add it again under a new ID"];
     farm.explain(stopped(&farm, &member, &parts).await)?;
     fs::remove_dir_all(folder(&farm, victim).join("raft"))?;
     farm.begin(&member).await?;
-    let parts = ["its raft log is gone", "add it again under a new id"];
+    let parts = ["its Raft log is missing", "add it again under a new ID"];
     farm.explain(stopped(&farm, &member, &parts).await)?;
     fs::remove_dir_all(folder(&farm, victim))?;
     farm.begin(&member).await?;
-    let parts = ["re-created", "add it again under a new id"];
+    let parts = ["re-created", "add it again under a new ID"];
     farm.explain(stopped(&farm, &member, &parts).await)?;
     write(&farm, "without-it", victim).await?;
 

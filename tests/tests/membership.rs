@@ -160,7 +160,7 @@ async fn change(farm: &Farm) -> Result<usize> {
     refused(
         &cli,
         &["operator", "raft", "remove-peer", &old_id, "--yes"],
-        "ids cannot be reused",
+        "IDs cannot be reused",
     )?;
 
     // With one of three silent, a second one cannot be taken out.

@@ -191,10 +191,10 @@ fn collector_request(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Opt
 #[derive(Debug, thiserror::Error)]
 pub enum TraceExportError {
     /// The collector's address is invalid.
-    #[error("parse `traces` as a URL")]
+    #[error("cannot parse `traces` as a URL")]
     Address(#[from] url::ParseError),
     /// The spool cannot be opened.
-    #[error("keep records")]
+    #[error("cannot buffer trace records")]
     Spool(#[from] SpoolError),
 }
 

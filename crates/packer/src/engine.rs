@@ -198,7 +198,9 @@ fn evaluate_pipeline(action: &str, context: ActionContext<'_>) -> Result<HclValu
     let mut carried: Option<HclValue> = None;
     for part in words.split(|word| *word == ActionWord::Pipe) {
         let Some((first, arguments)) = part.split_first() else {
-            return Err(format!("`{{{{{action}}}}}` has an empty part"));
+            return Err(format!(
+                "`{{{{{action}}}}}` has an empty command in its pipeline"
+            ));
         };
         let mut values = Vec::new();
         for argument in arguments {
@@ -241,7 +243,7 @@ fn look_up_field(field_text: &str, known: ActionContext<'_>) -> Result<HclValue,
         fields => format!("only {} can be used here", fields.join(", ")),
     };
     Err(format!(
-        "`{{{{ {field_text} }}}}` is unknown: {known}; write `{{{{ \"{{{{\" }}}}` for braces meant for another program"
+        "`{{{{ {field_text} }}}}` is unknown: {known}; use `{{{{ \"{{{{\" }}}}` for braces meant for another program"
     ))
 }
 

@@ -72,8 +72,7 @@ pub fn explain_template(read: &LoadedTemplate, changing: &[(usize, usize)]) -> E
         let part = &mut builds[*recipe].parts[*part];
         part.cached = false;
         part.notes.push(
-            "this step and all later ones run in every bake, because it depends on the time"
-                .to_owned(),
+            "this step depends on the time, so it and all later steps run in every bake".to_owned(),
         );
     }
     ExplainedTemplate { builds }

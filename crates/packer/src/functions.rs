@@ -170,23 +170,23 @@ const REFUSED: [(&str, &str); 15] = [
     ("rsadecrypt", SECRET),
     (
         "textdecodebase64",
-        "is not supported; `base64decode` reads UTF-8",
+        "is not supported; use `base64decode` for UTF-8 text",
     ),
     (
         "textencodebase64",
-        "is not supported; `base64encode` writes UTF-8",
+        "is not supported; use `base64encode` for UTF-8 text",
     ),
     ("uuid", RANDOM),
     ("uuidv4", RANDOM),
     ("vault", SECRET),
     ("base64sha256", "is not a Packer function"),
     ("base64sha512", "is not a Packer function"),
-    ("list", "is not a Packer function; write `[...]`"),
-    ("map", "is not a Packer function; write `{...}`"),
+    ("list", "is not a Packer function; use `[...]`"),
+    ("map", "is not a Packer function; use `{...}`"),
 ];
 const SECRET: &str =
     "reads a secret; make it a variable with `sensitive = true` and set it from a team secret";
-const RANDOM: &str = "returns a different value each time; `uuidv5` is deterministic";
+const RANDOM: &str = "returns a different value each time; use `uuidv5` for a stable value";
 
 /// Names of all functions, for suggestions.
 pub const NAMES: [&str; 103] = {

@@ -478,7 +478,7 @@ fn report_unused_downloads(
         .filter(|(_, place)| !is_used(place))
     {
         let message = format!("`downloads` refers to `{name}`, but no build uses that file");
-        let hint = "write it exactly as in `iso_url`";
+        let hint = "use the exact value of `iso_url`";
         let problem = TemplateProblem::reference(template.start(), message).hint(hint);
         problems.push(problem.warning());
     }
@@ -650,7 +650,7 @@ fn map_post_processors(
                 .map_or(String::new(), |(label, _)| label.clone()),
             span: cleanup.span,
             fate: PartOutcome::Nothing,
-            notes: vec!["a failed step leaves nothing to clean up".to_owned()],
+            notes: vec!["not needed: a failed step leaves nothing to clean up".to_owned()],
         });
     }
     for row in &build.processors {

@@ -183,7 +183,7 @@ pub fn read_template(
                     ..HclSpan::default()
                 };
                 let message = "HCL in JSON syntax is not supported";
-                let hint = "write it as HCL; JSON templates with `builders` are supported";
+                let hint = "use native HCL syntax; JSON templates with `builders` are supported";
                 problems.push(TemplateProblem::refused(span, message).hint(hint));
             } else if name.ends_with(".json") || is_json(&text) {
                 json::read_declarations(&text, file, &mut template, problems);
@@ -247,7 +247,7 @@ pub fn parse_variable_file(
     let body = crate::syntax::parser::HclParser::new(text, file, problems).file();
     for block in &body.blocks {
         let message = "a variables file cannot contain blocks";
-        let hint = format!("write `{} = {{ ... }}`", block.kind);
+        let hint = format!("use `{} = {{ ... }}`", block.kind);
         problems.push(TemplateProblem::syntax(block.span, message).hint(hint));
     }
     body

@@ -206,11 +206,11 @@ impl<'b> DynamicBlock<'b> {
             return wrong("`dynamic` must be followed by the block type in quotes");
         };
         let Some(each) = block.body.attribute("for_each") else {
-            return wrong("`dynamic` needs `for_each`");
+            return wrong("`dynamic` requires `for_each`");
         };
         let mut inner = block.body.blocks.iter();
         let Some(content) = inner.find(|inner| inner.kind == "content") else {
-            return wrong("`dynamic` needs a `content` block");
+            return wrong("`dynamic` requires a `content` block");
         };
         let iterator = block.body.attribute("iterator");
         let iterator = match iterator.map(|iterator| &iterator.value.kind) {

@@ -401,7 +401,7 @@ impl ValueResolver<'_> {
                 "the value given for `{}` is not of type {kind}: {why}",
                 variable.name
             );
-            let hint = "write it as in HCL, such as [\"a\", \"b\"]";
+            let hint = "use HCL syntax, such as [\"a\", \"b\"]";
             self.problems
                 .push(TemplateProblem::expression(variable.span, message).hint(hint));
         }

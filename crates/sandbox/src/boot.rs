@@ -148,7 +148,7 @@ fn run_step(
                  reboot in a separate step",
             );
         } else if is_interruption(exit) {
-            print_note("the system went down, which ended the script, as it would over SSH");
+            print_note("the script ended because the system went down, as it would over SSH");
             exit = SandboxExit::Code(0);
         }
         state = None;
@@ -295,7 +295,8 @@ fn explain_failed_units(supervisor: &mut Supervisor<'_>) -> Result<(), SyscallEr
         }
         if unit.ends_with(".mount") || unit.ends_with(".swap") {
             print_note(&format!(
-                "{unit} needs its own kernel; only enable the services that depend on it, or bake with `engine: azure-vm`"
+                "{unit} needs its own kernel; enable the services that depend on it without \
+                 starting them, or bake with `engine: azure-vm`"
             ));
         }
     }

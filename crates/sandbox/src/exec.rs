@@ -22,7 +22,7 @@ pub(super) fn run_command(
     launcher: BorrowedFd<'_>,
 ) -> Result<SandboxExit, SyscallError> {
     let host = Pid::from_raw(visit.init_pid)
-        .ok_or_else(|| SyscallError::refused("enter the sandbox", "", "it has no process 1"))?;
+        .ok_or_else(|| SyscallError::refused("enter the sandbox", "", "it has no init process"))?;
     let host = rustix::process::pidfd_open(host, PidfdFlags::empty()).named("pidfd_open")?;
     let all = libc::CLONE_NEWUSER
         | libc::CLONE_NEWNS

@@ -95,7 +95,8 @@ pub struct FinishedCommand {
 #[derive(Debug, Error)]
 pub enum SandboxError {
     #[error(
-        "this worker does not allow `network: host`; its operator can enable it with allow_host_network"
+        "this worker does not allow `network: host`; its operator can enable it with \
+         `allow_host_network`"
     )]
     HostNetwork,
     #[error("cannot start the sandbox helper {exe}")]

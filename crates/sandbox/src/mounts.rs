@@ -150,7 +150,7 @@ fn overlay_trees(
         return Err(SyscallError::refused(
             "stage overlay",
             &overlay.upper,
-            "upper and work must be in the same directory",
+            "the upper and work directories must have the same parent",
         ));
     };
     let mode = fs::metadata(parent).at("stat", parent)?;

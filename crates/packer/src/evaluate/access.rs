@@ -101,7 +101,7 @@ pub(super) fn unknown_name(name: &str, scope: EvalScope<'_>, span: HclSpan) -> E
     problem = match nearest_match(name, known_names.iter().copied()) {
         Some(near) => problem.hint(format!("did you mean `{near}`?")),
         None if scope.roots.contains_key("var") => problem.hint(format!(
-            "write `var.{name}` for a variable, or `\"{name}\"` for a string"
+            "use `var.{name}` for a variable, or `\"{name}\"` for a string"
         )),
         None => problem,
     };

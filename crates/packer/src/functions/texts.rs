@@ -370,7 +370,7 @@ fn apply_format(pattern: &str, arguments: &[HclValue]) -> Result<String> {
             ));
         }
         let Some(verb) = signs.next() else {
-            return Err("the format string ends after `%`".to_owned());
+            return Err("the format string ends with an incomplete `%` verb".to_owned());
         };
         if verb == '%' {
             text.push('%');

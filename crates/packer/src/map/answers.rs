@@ -241,7 +241,7 @@ impl InstallerAnswers {
 
     /// Warns about a value that the file's consumer would misinterpret.
     pub(super) fn warn_at(&mut self, node: &YamlNode, message: impl Into<String>) {
-        self.warn_with_hint(node, message, "write it in quotes");
+        self.warn_with_hint(node, message, "put it in quotes");
     }
 
     /// Records a warning at a node of the file.
@@ -287,7 +287,7 @@ impl InstallerAnswers {
         let flag = yaml_bool(node);
         if flag.is_none() && !node.is_null() {
             let message = format!("`{name}` is not a boolean, so it is treated as false");
-            self.warn_with_hint(node, message, "write `true` or `false`");
+            self.warn_with_hint(node, message, "use `true` or `false`");
         }
         flag == Some(true)
     }
@@ -365,7 +365,7 @@ impl InstallerAnswers {
                 ),
                 None => "specify a command".to_owned(),
             },
-            _ => "write it in quotes".to_owned(),
+            _ => "put it in quotes".to_owned(),
         };
         self.error_at(node, message, hint);
     }

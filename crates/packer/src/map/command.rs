@@ -125,7 +125,7 @@ fn parse_simple_command(
                         option => return Err(format!("`su {option}` is not supported")),
                     }
                 }
-                let inner = inner.ok_or("`su` needs `-c`")?;
+                let inner = inner.ok_or("`su` requires `-c`")?;
                 return parse_nested_command(inner, execution, depth + 1);
             }
             PATH => {

@@ -130,7 +130,7 @@ fn check_supported(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> Ma
         if let Some(span) = span
             && !mapper.texts(settings, name).unwrap_or_default().is_empty()
         {
-            let message = format!("`{name}`: installer VMs have no floppy drive");
+            let message = format!("`{name}` is not supported: installer VMs have no floppy drive");
             return Err(mapper.refuse(span, message, "serve the files with `http_directory`"));
         }
     }

@@ -77,7 +77,10 @@ const REFUSED: [(&str, &str); 12] = [
         "role_paths",
         "put the roles in `roles/` next to the playbook",
     ),
-    ("playbook_files", "write a provisioner for each playbook"),
+    (
+        "playbook_files",
+        "use a separate provisioner for each playbook",
+    ),
     (
         "playbook_paths",
         "put the files that the playbook needs next to it",
@@ -87,10 +90,13 @@ const REFUSED: [(&str, &str); 12] = [
         "inventory_groups",
         "pass the group variables with `--extra-vars`",
     ),
-    ("inventory_file", "the image is the play's only host"),
+    (
+        "inventory_file",
+        "remove it; the image is the play's only host",
+    ),
     (
         "inventory_file_template",
-        "the image is the play's only host",
+        "remove it; the image is the play's only host",
     ),
 ];
 /// The playbook's directory in an Azure VM while it runs.
@@ -194,7 +200,7 @@ pub(super) fn map_ansible(
         }
     }
     let Some(playbook) = settings.get("playbook_file").cloned() else {
-        let message = "an `ansible` provisioner needs `playbook_file`";
+        let message = "an `ansible` provisioner requires `playbook_file`";
         return Err(mapper
             .problems
             .push(TemplateProblem::expression(settings.span, message)));
@@ -490,7 +496,8 @@ fn check_hosts(
                      machine, but here it changes the image",
                     play.place.line
                 );
-                let hint = "write `hosts: all` if the play is meant for the image, or exclude it with tags";
+                let hint =
+                    "use `hosts: all` if the play is meant for the image, or exclude it with tags";
                 let problem = TemplateProblem::refused(span, message).hint(hint);
                 mapper.problems.push(problem.warning());
             }
@@ -503,7 +510,7 @@ fn check_hosts(
                 return Err(mapper.refuse(
                     span,
                     message,
-                    "write `hosts: all`, which also works in Packer",
+                    "use `hosts: all`, which also works in Packer",
                 ));
             }
         }
@@ -567,7 +574,7 @@ fn map_extra_arguments(
                 let user = value();
                 if user.trim_matches(['"', '\'']) != "root" {
                     let message = format!("`--become-user {user}` is ignored: plays run as root");
-                    let hint = format!("write `become_user: {user}` in the play");
+                    let hint = format!("set `become_user: {user}` in the play");
                     let problem = TemplateProblem::refused(span, message).hint(hint);
                     mapper.problems.push(problem.warning());
                 }
@@ -603,7 +610,7 @@ fn map_extra_vars(
         let document = load_json_or_yaml(mapper, &path, span)?;
         let Some(YamlValue::Map(entries)) = document.as_ref().map(|document| &document.value)
         else {
-            let message = format!("{path} has no variables");
+            let message = format!("{path} does not contain a map of variables");
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(span, message)));

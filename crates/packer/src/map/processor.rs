@@ -58,7 +58,7 @@ pub(super) fn refuse_provisioner(
             mapper.refuse(settings.span, message, hint)
         }
         "powershell" | "windows-shell" | "windows-restart" | "windows-update" => {
-            let message = format!("`{label}` needs a Windows VM");
+            let message = format!("`{label}` requires a Windows VM");
             mapper.refuse(settings.span, message, FALLBACK)
         }
         "remote-exec" | "local-exec" => {

@@ -225,7 +225,7 @@ pub(super) fn map_cloud_init(
         cloud::UserDataKind::Other(what) => {
             let message = format!("this user-data is {what}, which is not supported");
             let span = mapper.span_in(&seed.name, &seed.text, begins);
-            let hint = "write a single `#cloud-config` file, or use `shell` provisioners instead";
+            let hint = "use a single `#cloud-config` file, or use `shell` provisioners instead";
             mapper.refuse(span, message, hint);
             return Ok(Some(seed.part(KIND, PartOutcome::Refused)));
         }

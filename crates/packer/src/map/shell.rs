@@ -84,7 +84,7 @@ pub(super) fn map_shell_provisioner(
                 StepAction::Run(common.run),
             )]);
         }
-        let message = "a `shell` provisioner needs `inline`, `script` or `scripts`";
+        let message = "a `shell` provisioner requires `inline`, `script` or `scripts`";
         return Err(mapper
             .problems
             .push(TemplateProblem::expression(settings.span, message)));
@@ -384,7 +384,7 @@ fn merge_environment(
     let mut pairs = Vec::new();
     for item in mapper.list(settings, "environment_vars")? {
         let Some((name, value)) = split_assignment(&item.value) else {
-            let message = "write a variable as `NAME=value`";
+            let message = "use the form `NAME=value`";
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(item.span, message)));

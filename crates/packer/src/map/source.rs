@@ -380,7 +380,7 @@ fn map_chroot_source(
     wants_vm: bool,
 ) -> MapResult<BaseImage> {
     if mapper.is_true(settings, "from_scratch") {
-        let message = "`from_scratch` starts from an empty disk, on which the template's own commands install a system";
+        let message = "`from_scratch` is not supported: a bake cannot start from an empty disk";
         return Err(mapper.refuse(settings.span, message, FROM));
     }
     // Mount privileges are irrelevant here.
@@ -577,7 +577,8 @@ pub(super) fn checksum_of(
         _ => raw_checksum,
     };
     Checksum::of(digits.trim()).ok_or_else(|| {
-        let message = format!("`iso_checksum` is {raw_checksum:?}; a remote disk needs a checksum");
+        let message =
+            format!("`iso_checksum` is {raw_checksum:?}; a remote disk requires a checksum");
         let hint = format!(
             "compute it with `curl -L URL | sha256sum` and add it next to `template`: {}",
             download_entry(url)

@@ -24,7 +24,7 @@ pub(super) fn map_file_provisioner(
         "sources",
     ]);
     let Some(to) = mapper.text(settings, "destination")? else {
-        let message = "a `file` provisioner needs `destination`";
+        let message = "a `file` provisioner requires `destination`";
         return Err(mapper
             .problems
             .push(TemplateProblem::expression(settings.span, message)));
@@ -90,7 +90,7 @@ pub(super) fn map_file_provisioner(
     let mut sources = mapper.list(settings, "source")?;
     sources.extend(mapper.list(settings, "sources")?);
     if sources.is_empty() {
-        let message = "a `file` provisioner needs `source`, `sources` or `content`";
+        let message = "a `file` provisioner requires `source`, `sources` or `content`";
         return Err(mapper
             .problems
             .push(TemplateProblem::expression(settings.span, message)));

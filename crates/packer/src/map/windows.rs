@@ -63,7 +63,7 @@ pub(super) fn map_script_provisioner(
     let is_batch = settings.label == "windows-shell";
     if inline.is_empty() && files.is_empty() && !mapper.is_open {
         let message = format!(
-            "a `{}` provisioner needs `inline`, `script` or `scripts`",
+            "a `{}` provisioner requires `inline`, `script` or `scripts`",
             settings.label
         );
         return Err(mapper
@@ -159,7 +159,7 @@ fn names_temporary(mapper: &BuildMapper<'_>, script: &str) -> bool {
 fn refuse_sysprep(mapper: &mut BuildMapper<'_>, script: &str, span: HclSpan) -> ErrorReported {
     let message =
         format!("{script} runs Sysprep, after which the VM would restart as a new machine");
-    let hint = "remove Sysprep from it: the farm runs it when all steps are done";
+    let hint = "remove the Sysprep call: the farm runs Sysprep when all steps are done";
     mapper.refuse(span, message, hint)
 }
 

@@ -36,7 +36,7 @@ pub(super) fn read_declarations(
     for attribute in &body.attributes {
         let message = format!("`{}` is outside any block", attribute.name);
         let hint = format!(
-            "to name a value, write `locals {{ {} = ... }}`",
+            "to define a local value, use `locals {{ {} = ... }}`",
             attribute.name
         );
         problems.push(TemplateProblem::syntax(attribute.span, message).hint(hint));
@@ -110,13 +110,14 @@ pub(super) fn read_declarations(
             }
             ("hcp_packer_registry", 0) => warn_about_registry(block.span, problems),
             (known, count) if BLOCKS.contains(&known) => {
+                let plural = if count == 1 { "" } else { "s" };
                 let expected_labels = match known {
                     "variable" | "local" => "its name in quotes",
                     "data" | "source" => "its type and its name in quotes",
                     _ => "no labels",
                 };
                 let message = format!(
-                    "`{known}` must be followed by {expected_labels}, found {count} labels"
+                    "`{known}` must be followed by {expected_labels}, found {count} label{plural}"
                 );
                 problems.push(TemplateProblem::syntax(block.span, message));
             }
@@ -254,7 +255,7 @@ fn read_variable_block(
             ("validation", None) => {
                 problems.push(TemplateProblem::syntax(
                     rule.span,
-                    "a validation needs a `condition`",
+                    "a `validation` block requires a `condition`",
                 ));
             }
             (other, _) => {

@@ -141,7 +141,7 @@ pub(super) fn read_declarations(
 fn json_to_block(json: &JsonNode, word: &str, problems: &mut TemplateProblems) -> Option<HclBlock> {
     let kind = json.get("type").unwrap_or(json);
     let Some(kind) = kind.text() else {
-        let message = format!("a {word} needs a `type`");
+        let message = format!("a {word} requires a `type`");
         problems.push(TemplateProblem::syntax(json.span, message));
         return None;
     };

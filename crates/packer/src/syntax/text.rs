@@ -129,7 +129,7 @@ fn parse_pieces(
                 return Ok(pieces);
             }
             '\n' if end == DirectiveEnd::Quote => {
-                let hint = "write `\\n`, or use a heredoc: `<<EOT`";
+                let hint = "use `\\n` or a heredoc (`<<EOT`)";
                 let message = "a quoted string cannot span lines";
                 return Err(parser.syntax_error_with_hint(start, message, Some(hint)));
             }
@@ -159,7 +159,7 @@ fn parse_pieces(
                     trim = parser.take("~");
                     parser.skip_whitespace();
                     if !parser.take("}") {
-                        let hint = "write `$${` for a literal `${`";
+                        let hint = "use `$${` for a literal `${`";
                         let message = "`}` is missing after this value";
                         return Err(parser.syntax_error_with_hint(open, message, Some(hint)));
                     }
@@ -232,7 +232,7 @@ fn parse_sequence(
         }
         Some("endfor") => TextPiece::EndFor(open),
         _ => {
-            let hint = "write `%%{` for a literal `%{`";
+            let hint = "use `%%{` for a literal `%{`";
             let message = "`%{` must be followed by if, else, endif, for or endfor";
             return Err(parser.syntax_error_with_hint(open, message, Some(hint)));
         }
@@ -268,7 +268,7 @@ fn parse_escape(parser: &mut HclParser<'_>, text: &mut String) -> Result<(), Err
             code
         }
         _ => {
-            let hint = "write a backslash as `\\\\`";
+            let hint = "use `\\\\` for a literal backslash";
             let message = "unknown escape sequence";
             return Err(parser.syntax_error_with_hint(start, message, Some(hint)));
         }

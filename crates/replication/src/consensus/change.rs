@@ -507,7 +507,7 @@ pub(crate) fn validate_committed(
         Some(Wire::AddLearners(add)) => {
             for new in &add.members {
                 if new.member < after.next {
-                    return Err(format!("id {} was used before", new.member));
+                    return Err(format!("ID {} was used before", new.member));
                 }
                 if after.at(&new.address).is_some() {
                     return Err(format!("{} is already in use", new.address));

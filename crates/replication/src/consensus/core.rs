@@ -105,7 +105,7 @@ pub enum CoreError {
     #[error(
         "cannot continue as member {member}: the leader expects entry {wanted}, but this log ends \
          at {last}. This data directory lost acknowledged entries; remove this member and add it \
-         again under a new id"
+         again under a new ID"
     )]
     LostLog {
         /// Our id.

@@ -28,7 +28,7 @@ pub enum EntryDecodeError {
     /// Written by a newer binary.
     #[error(
         "cannot read log entry {index}: its envelope has version {version}, but this binary \
-         supports version {ENVELOPE_VERSION}; upgrade it"
+         supports version {ENVELOPE_VERSION}; upgrade the binary"
     )]
     Newer {
         /// Log index.

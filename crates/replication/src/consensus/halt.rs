@@ -9,9 +9,9 @@ use std::sync::Arc;
 use oast_daemon::exit::ProcessExit;
 
 /// The message for a failed log write or fsync, on which raft-engine deliberately panics.
-pub const DISK_FAILED: &str = "the raft log could not be written to disk, so its contents are \
+pub const DISK_FAILED: &str = "the Raft log could not be written to disk, so its contents are \
     unknown; none of it was acknowledged. Check the disk and free some space, then start the \
-    member again; if its log cannot be opened, remove this member and add it again under a new id";
+    member again; if its log cannot be opened, remove this member and add it again under a new ID";
 
 /// What to do when the member must stop.
 #[derive(Clone)]

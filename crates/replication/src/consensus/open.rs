@@ -100,7 +100,7 @@ pub enum MemberOpenError {
     },
     /// This member was removed from the group.
     #[error(
-        "cannot start member {member}: it was removed from the group and its id cannot be reused. \
+        "cannot start member {member}: it was removed from the group and its ID cannot be reused. \
          Erase the data directory; to rejoin, add the address with `oast operator raft \
          add-learner` and start with `join`"
     )]
@@ -116,8 +116,8 @@ pub enum MemberOpenError {
     Identity(MemberIdentityError),
     /// The directory has an identity, but its log is missing.
     #[error(
-        "cannot start from {place}: its raft log is gone, along with the member's vote. Restore \
-         the directory, or remove this member and add it again under a new id"
+        "cannot start from {place}: its Raft log is missing, along with the member's vote. Restore \
+         the directory, or remove this member and add it again under a new ID"
     )]
     LogLost {
         /// Directory.
@@ -125,9 +125,9 @@ pub enum MemberOpenError {
     },
     /// The state includes entries that the log no longer has.
     #[error(
-        "cannot start from {place}: the raft log ends at entry {last}, but entry {applied} was \
+        "cannot start from {place}: the Raft log ends at entry {last}, but entry {applied} was \
          applied here. The log was truncated and lost acknowledged entries; remove this member \
-         and add it again under a new id"
+         and add it again under a new ID"
     )]
     LogCut {
         /// The log's location.
@@ -160,7 +160,7 @@ pub enum MemberOpenError {
     },
     /// The state is lost and cannot be rebuilt from the log.
     #[error(
-        "cannot start from {place}: {problem}. Remove this member and add it again under a new id"
+        "cannot start from {place}: {problem}. Remove this member and add it again under a new ID"
     )]
     StateLost {
         /// The log's location.
@@ -291,7 +291,7 @@ pub fn initialize_member<L: LogStore, R: StateRoot>(
     if member == 0 {
         return Err(MemberOpenError::Membership {
             member,
-            problem: "member ids must be at least 1",
+            problem: "member IDs must be at least 1",
         });
     }
     if !membership.initial.is_empty() && !membership.initial.contains_key(&member) {
@@ -417,7 +417,7 @@ pub fn open_replica<M: StateMachine, L: LogStore, R: StateRoot>(
         return Err(MemberOpenError::StateLost {
             place: log.place().to_owned(),
             problem: format!(
-                "the log belongs to member {} of farm {} with a different stamp",
+                "the log belongs to member {} of farm {} with a different data directory stamp",
                 meta.identity.member, meta.identity.cluster
             ),
         });
@@ -527,7 +527,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
     let applied = state.mark().position;
     if applied.index < meta.truncated.index {
         return Ok(Err(format!(
-            "it ends at {}, but the log begins after {}",
+            "the state ends at entry {}, but the log begins after entry {}",
             applied.index, meta.truncated.index
         )));
     }
@@ -542,8 +542,9 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
     match log.term(applied.index).map_err(MemberOpenError::Log)? {
         Some(term) if term == applied.term => {}
         found => {
+            let found = found.map_or_else(|| "no entry".to_owned(), |term| format!("term {term}"));
             return Ok(Err(format!(
-                "it is at entry {} of term {}, but the log has {found:?} there",
+                "the state is at entry {} of term {}, but the log has {found} at that index",
                 applied.index, applied.term
             )));
         }
@@ -559,7 +560,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
     };
     let expected_digest = state.digest();
     if expected_digest.is_some_and(|expected_digest| machine.view().digest() != expected_digest) {
-        return Ok(Err("its records do not match its description".to_owned()));
+        return Ok(Err("the state's records do not match its digest".to_owned()));
     }
     Ok(Ok((state, machine)))
 }

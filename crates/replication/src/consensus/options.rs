@@ -142,7 +142,7 @@ impl RaftOptions {
             ),
             (
                 self.max_message_bytes > 0,
-                "max_message_bytes must not be 0",
+                "max_message_bytes must be at least 1",
             ),
             (
                 self.max_inflight_messages >= 1,

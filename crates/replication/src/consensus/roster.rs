@@ -75,7 +75,7 @@ pub enum PeerRejection {
     /// The sender lost its disk.
     #[error(
         "cannot accept member {from}: its data directory is not the one that this farm has \
-         recorded. It must not rejoin under its old id; remove it and add it again under a new one"
+         recorded. It must not rejoin under its old ID; remove it and add it again under a new one"
     )]
     Remade {
         /// Sender.
@@ -90,7 +90,7 @@ pub enum PeerRejection {
     /// The sender knows us under another stamp: we lost our disk.
     #[error(
         "cannot continue as member {ours}: this data directory was re-created, but the farm has \
-         recorded an older one. Restore it, or remove this member and add it again under a new id"
+         recorded an older one. Restore it, or remove this member and add it again under a new ID"
     )]
     WeAreRemade {
         /// Our id.

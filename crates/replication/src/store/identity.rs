@@ -42,7 +42,7 @@ pub struct ClusterId {
 
 /// An invalid id for a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a valid cluster id; expected a value such as demo.28123456.9f3a11c2")]
+#[error("`{0}` is not a valid cluster ID; expected a value such as demo.28123456.9f3a11c2")]
 pub struct ParseClusterIdError(String);
 
 impl std::fmt::Display for ClusterId {
@@ -85,7 +85,7 @@ pub enum MemberIdentityError {
     /// The file is not ours or was edited.
     #[error(
         "cannot read {place}: {problem}; restore the file, or remove this member and add it again \
-         under a new id"
+         under a new ID"
     )]
     Damaged {
         /// Path.
@@ -144,7 +144,7 @@ impl MemberIdentity {
             cluster,
             member: member
                 .parse()
-                .map_err(|_| damaged("the member id is not a number"))?,
+                .map_err(|_| damaged("the member ID is not a number"))?,
             stamp: u64::from_str_radix(&stamp, 16)
                 .map_err(|_| damaged("the stamp is not hexadecimal"))?,
         }))

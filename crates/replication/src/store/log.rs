@@ -68,8 +68,8 @@ pub struct LogWrite {
 pub enum RaftLogError {
     /// The engine failed to open.
     #[error(
-        "cannot open the raft log in {place}; if the disk is full, free some space; if the files \
-         are damaged, remove this member and add it again under a new id"
+        "cannot open the Raft log in {place}; if the disk is full, free some space; if the files \
+         are damaged, remove this member and add it again under a new ID"
     )]
     Open {
         /// Directory.
@@ -80,7 +80,7 @@ pub enum RaftLogError {
     },
     /// The engine refused a write.
     #[error(
-        "cannot write the raft log in {place}; none of it was acknowledged. Check the disk and \
+        "cannot write the Raft log in {place}; none of it was acknowledged. Check the disk and \
          free some space, then start the member again"
     )]
     Write {
@@ -92,8 +92,8 @@ pub enum RaftLogError {
     },
     /// Entries cannot be read back.
     #[error(
-        "cannot read entries {low}..{high} of the raft log in {place}; the record is damaged: \
-         remove this member and add it again under a new id"
+        "cannot read entries {low}..{high} of the Raft log in {place}; the record is damaged: \
+         remove this member and add it again under a new ID"
     )]
     Read {
         /// Directory.
@@ -108,8 +108,8 @@ pub enum RaftLogError {
     },
     /// The stored data is inconsistent.
     #[error(
-        "cannot trust the raft log in {place}: {problem}; remove this member and add it again \
-         under a new id"
+        "cannot trust the Raft log in {place}: {problem}; remove this member and add it again \
+         under a new ID"
     )]
     Inconsistent {
         /// Directory.
@@ -194,7 +194,7 @@ pub fn validate_log(log: &impl LogStore) -> Result<(), RaftLogError> {
             Ok(())
         } else {
             Err(inconsistent(
-                "it has entries or a vote but no description".to_owned(),
+                "it has entries or a vote but no metadata".to_owned(),
             ))
         };
     };
@@ -283,10 +283,10 @@ impl LogMeta {
     /// A phrase for [`RaftLogError::Inconsistent`].
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let record = MetaRecord::decode(bytes)
-            .map_err(|error| format!("its description cannot be read ({error})"))?;
+            .map_err(|error| format!("its metadata cannot be read ({error})"))?;
         if record.version != META_VERSION {
             return Err(format!(
-                "its description has version {}, but this binary reads {META_VERSION}",
+                "its metadata has version {}, but this binary reads {META_VERSION}",
                 record.version
             ));
         }

@@ -156,7 +156,7 @@ impl MemberTable {
 
     /// Adds a member. The id must be new.
     pub fn add(&mut self, member: u64, address: String) {
-        assert!(member >= self.next, "member id {member} was used before");
+        assert!(member >= self.next, "member ID {member} was used before");
         self.next = member + 1;
         self.known
             .insert(member, MemberRecord { address, stamp: 0 });
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "member id 1 was used before")]
+    #[should_panic(expected = "member ID 1 was used before")]
     fn an_id_cannot_be_used_twice() {
         let mut members = MemberTable::founders(&BTreeMap::from([(1, String::new())]));
         members.add(1, String::new());

@@ -548,7 +548,7 @@ fn read_header(reader: &mut impl Read) -> Result<SnapshotHeader, String> {
     let format = read_number(reader)?;
     if format != FORMAT {
         return Err(format!(
-            "it has format {format}, but this binary reads {FORMAT}"
+            "it has format {format}, but this binary reads format {FORMAT}"
         ));
     }
     let length = read_number(reader)?;

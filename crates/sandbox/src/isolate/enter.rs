@@ -137,9 +137,9 @@ impl CallerIds {
                 .find(|(_, count)| *count >= ID_COUNT - 1)
                 .ok_or_else(|| {
                     SyscallError::refused(
-                        "find subordinate ids",
+                        "find subordinate IDs",
                         file,
-                        format!("{name} has no range of 65,536 ids"),
+                        format!("{name} has no range of 65,536 IDs"),
                     )
                 })
         };

@@ -61,7 +61,7 @@ pub enum IdMapError {
     )]
     NotRoot,
     #[error(
-        "this user namespace has too few ids ({have} of {ID_COUNT} in {path}); give the container or user 65,536 ids"
+        "this user namespace has too few IDs ({have} of {ID_COUNT} in {path}); give the container or user 65,536 IDs"
     )]
     TooFewIds { path: &'static str, have: u64 },
 }

@@ -149,7 +149,7 @@ fn read_identity(node: &YamlNode, answers: &mut InstallerAnswers) {
     };
     if field_text("username").is_none() {
         let message = "`identity` has no `username`, so the installer would stop";
-        return answers.error_at(node, message, "write `username: web`");
+        return answers.error_at(node, message, "set `username: web`");
     }
     if node.get("hostname").is_some() {
         answers.note_ignored(

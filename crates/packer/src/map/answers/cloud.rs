@@ -98,7 +98,7 @@ pub(in crate::map) fn read_cloud_config(config: &YamlNode, answers: &mut Install
             "cloud-init expects keys and values here, found {}",
             config.kind()
         );
-        answers.error_at(config, message, "write entries such as `packages: [nginx]`");
+        answers.error_at(config, message, "use entries such as `packages: [nginx]`");
         return;
     };
     let mut ignored = Vec::new();
@@ -203,7 +203,7 @@ fn add_named_users(names: &str, answers: &mut InstallerAnswers) {
 fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &node.value else {
         let message = format!("a user must be a map with a `name`, found {}", node.kind());
-        return answers.error_at(node, message, "write `- name: web`");
+        return answers.error_at(node, message, "use `- name: web`");
     };
     // Both spellings are common.
     let entries = entries.iter();
@@ -220,7 +220,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
             .map_or_else(Vec::new, |node| string_list(node))
     };
     if !fields.contains_key("name") {
-        return answers.error_at(node, "this user has no `name`", "write `name: web`");
+        return answers.error_at(node, "this user has no `name`", "set `name: web`");
     }
     let Some(name) = text("name") else {
         let message = "this user is ignored, because its `name` is not known here";
@@ -269,11 +269,11 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
 fn read_file_entry(node: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &node.value else {
         let message = format!("a file must be a map with a `path`, found {}", node.kind());
-        return answers.error_at(node, message, "write `- path: /etc/motd`");
+        return answers.error_at(node, message, "use `- path: /etc/motd`");
     };
     let text = |name: &str| node.get(name).and_then(YamlNode::scalar).map(str::to_owned);
     let Some(path) = text("path").filter(|path| !path.is_empty()) else {
-        return answers.error_at(node, "this file has no `path`", "write `path: /etc/motd`");
+        return answers.error_at(node, "this file has no `path`", "set `path: /etc/motd`");
     };
     for (key, value) in entries {
         if !keys::CLOUD_FILE.has(&key.text) {
@@ -353,7 +353,7 @@ fn read_file_mode(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<Str
     let mode = u32::from_str_radix(digits, 8).ok();
     if mode.is_none_or(|mode| mode > 0o7777) {
         let message = format!("`{text}` is not a valid file mode");
-        answers.error_at(node, message, "write octal digits in quotes: '0644'");
+        answers.error_at(node, message, "use octal digits in quotes: '0644'");
         return None;
     }
     if let ScalarKind::Int(number) = python::classify_scalar(node)

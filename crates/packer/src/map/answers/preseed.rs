@@ -7,7 +7,7 @@ use super::{
     AccountPassword, InstallerAnswers, UserAccount, complete_locale, has_placeholder, keys,
 };
 
-const FORMAT: &str = "write OWNER QUESTION TYPE VALUE, such as `d-i pkgsel/include string curl`";
+const FORMAT: &str = "use OWNER QUESTION TYPE VALUE, such as `d-i pkgsel/include string curl`";
 /// What debconf accepts as the third word of a line.
 const TYPES: [&str; 10] = [
     "boolean",

@@ -42,7 +42,7 @@ pub enum ChangeError {
     },
     /// The id was used before.
     #[error(
-        "cannot change member {member}: it was removed, and ids cannot be reused; add its address \
+        "cannot change member {member}: it was removed, and IDs cannot be reused; add its address \
          with `oast operator raft add-learner` and start it with an empty data directory"
     )]
     Retired {
@@ -192,7 +192,7 @@ pub enum ChangeError {
     /// The change may or may not take effect.
     #[error(
         "cannot change the group: no quorum confirmed the change in time, but it may still take \
-         effect; check `oast operator raft status`, or retry with the same request id"
+         effect; check `oast operator raft status`, or retry with the same request ID"
     )]
     Unknown,
     /// This member is shutting down.

@@ -281,7 +281,7 @@ fn an_id_is_never_used_again() {
         })),
     };
     let verdict = validate_committed(&late, &scene.members, &scene.conf).unwrap_err();
-    assert!(verdict.contains("id 6 was used before"), "{verdict}");
+    assert!(verdict.contains("ID 6 was used before"), "{verdict}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub enum ProposeError {
         leader: Option<u64>,
     },
     /// The command may or may not have been applied; only a request id can determine which.
-    #[error("leadership was lost before the outcome was known; retry with the same request id")]
+    #[error("leadership was lost before the outcome was known; retry with the same request ID")]
     Unknown,
     /// Not applied; try later.
     #[error("too many commands are waiting for a quorum; try again later")]
@@ -108,8 +108,8 @@ pub enum ReplicaError {
     Load(#[source] StateLoadError),
     /// This member was removed from the cluster.
     #[error(
-        "cannot continue as member {member}: it was removed from the group. Its data directory is \
-         no longer usable: erase it; to rejoin, add the address again with `oast operator raft \
+        "cannot continue as member {member}: it was removed from the group. Its data directory is no longer usable, so \
+         erase it. To rejoin, add the address again with `oast operator raft \
          add-learner` and start with `join`"
     )]
     Removed {
@@ -120,7 +120,7 @@ pub enum ReplicaError {
     #[error(
         "cannot continue as member {member}: its state after entry {index} differs from that of \
          the majority (digest {ours}, theirs {theirs}). Keep a copy of the data directory for \
-         diagnosis; then remove this member and add it again under a new id"
+         diagnosis; then remove this member and add it again under a new ID"
     )]
     Diverged {
         /// Our id.

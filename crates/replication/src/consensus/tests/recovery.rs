@@ -50,7 +50,7 @@ async fn a_wiped_member_is_refused_under_its_old_id() {
         "{halted:?}"
     );
     assert!(
-        halted[0].1.contains("add it again under a new id"),
+        halted[0].1.contains("add it again under a new ID"),
         "{halted:?}"
     );
     group.halted.lock().unwrap().clear();
@@ -222,7 +222,7 @@ async fn a_disk_failure_stops_its_member_with_advice_and_acknowledges_nothing() 
             halted.iter().all(|(member, _)| *member == victim),
             "{halted:?}"
         );
-        for part in ["the raft log", "Check the disk", "start the member again"] {
+        for part in ["the Raft log", "Check the disk", "start the member again"] {
             assert!(halted[0].1.contains(part), "{halted:?}");
         }
         group.halted.lock().unwrap().clear();
@@ -261,5 +261,5 @@ async fn a_read_only_directory_and_a_damaged_log_are_refused_with_advice() {
     bytes[..64].fill(0x55);
     std::fs::write(&segment, bytes).unwrap();
     let refused = crate::consensus::format_error_chain(&group.try_start(1).unwrap_err());
-    assert!(refused.contains("add it again under a new id"), "{refused}");
+    assert!(refused.contains("add it again under a new ID"), "{refused}");
 }

@@ -90,7 +90,7 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
     assert_eq!(halted[0].0, odd);
     for part in [
         "differs from that of the majority",
-        "add it again under a new id",
+        "add it again under a new ID",
     ] {
         assert!(halted[0].1.contains(part), "{halted:?}");
     }

@@ -491,8 +491,9 @@ impl StateRoot for TreeRoot {
             .get(KEY_MARK)
             .map_err(place.engine_error("read"))?
             .ok_or_else(|| place.damaged("it was never completed"))?;
-        let record = MarkRecord::decode(mark.as_ref())
-            .map_err(|error| place.damaged(format!("its mark cannot be read ({error})")))?;
+        let record = MarkRecord::decode(mark.as_ref()).map_err(|error| {
+            place.damaged(format!("its position marker cannot be read ({error})"))
+        })?;
         if record.layout != LAYOUT {
             return Err(place.damaged("another version of Oast wrote it in a different format"));
         }
@@ -501,8 +502,11 @@ impl StateRoot for TreeRoot {
             .get(KEY_GAP)
             .map_err(place.engine_error("read"))?
             .map(|bytes| {
-                let record = GapRecord::decode(bytes.as_ref())
-                    .map_err(|error| place.damaged(format!("its gap cannot be read ({error})")))?;
+                let record = GapRecord::decode(bytes.as_ref()).map_err(|error| {
+                    place.damaged(format!(
+                        "its record of missing history cannot be read ({error})"
+                    ))
+                })?;
                 Ok(HistoryGap {
                     after: history_tail(&place, record.after_last, &record.after_hash)?,
                     until: history_tail(&place, record.until_last, &record.until_hash)?,

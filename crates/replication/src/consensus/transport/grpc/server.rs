@@ -262,7 +262,7 @@ impl<M: ReplyCodec> PeerServer<M> {
             Ok(changed) => match changed.members.first() {
                 Some(member) => Outcome::Member(*member),
                 None => {
-                    Outcome::Refused(refused("the group returned no member id".to_owned(), true))
+                    Outcome::Refused(refused("the group returned no member ID".to_owned(), true))
                 }
             },
             Err(error) => {
