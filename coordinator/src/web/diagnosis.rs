@@ -115,7 +115,7 @@ pub(super) fn usage_cells(figures: Option<v1::UsageFigures>) -> [String; 5] {
 }
 
 pub(super) fn modified_tag() -> Markup {
-    html! { span.tag title="A user has run a command in it." { "modified" } }
+    html! { span.tag title="A user has run a command on this instance." { "modified" } }
 }
 
 fn usage_section(usage: &v1::FleetUsage) -> Markup {

@@ -150,7 +150,7 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
             }
             @if !fleet.outdated_secrets.is_empty() {
                 dt { "Outdated secrets" }
-                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "Restart the fleet to roll out their new versions." } }
+                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "Restart the fleet to roll out the new secret versions." } }
             }
             @if !fleet.active_rollout.is_empty() {
                 dt { "Rollout" }

@@ -64,7 +64,7 @@ pub(super) async fn load_page(
         Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No log lines yet." } },
         Ok(Ok(lines)) => diagnosis::log_line_block(&lines),
         Ok(Err(status)) => html! { p.empty { (words::render_message(status.message())) } },
-        Err(_) => html! { p.empty { "Its daemon is not responding." } },
+        Err(_) => html! { p.empty { "The guest daemon is not responding." } },
     };
     let log = html! {
         div.title {
@@ -208,7 +208,7 @@ fn instance_header(
             }
         } @else { p.empty { "The current state of this instance is unknown." } }
         @if let Some(usage) = usage.filter(|usage| !usage.unreachable.is_empty()) {
-            p.note { "Its daemon is unreachable, so these are the last known figures: " (usage.unreachable) }
+            p.note { "The guest daemon is unreachable, so these are the last known figures: " (usage.unreachable) }
         }
     }
 }

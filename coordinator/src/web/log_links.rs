@@ -61,7 +61,7 @@ pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Markup {
                 p { "Instance logs: " @for instance in linked { (log(instance)) " " } }
             }
         } @else {
-            p.quiet { "Set " code { "azure.logs.workspace" } " for links to Log Analytics." }
+            p.quiet { "Set " code { "azure.logs.workspace" } " to show links to Log Analytics." }
         }
         @if failed().next().is_some() {
             p.problem { "No logs from " (failed().count()) " of " (fleet.instances.len()) " instances:" }

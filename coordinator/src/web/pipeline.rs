@@ -118,7 +118,7 @@ fn durations_section(history: &v1::PipelineHistory) -> Markup {
     let builds = history.runs.iter().filter(|run| run.built).count();
     html! {
         h2 { "Duration" }
-        @if history.runs.is_empty() { p.empty { "No run has finished here yet." } } @else {
+        @if history.runs.is_empty() { p.empty { "No run has finished yet." } } @else {
             @for slowdown in &history.slowdowns {
                 p.slowdown {
                     (slowdown.subject()) " grew from " b { (words::format_duration_ms(slowdown.before_ms)) } " to "

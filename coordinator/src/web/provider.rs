@@ -153,7 +153,7 @@ pub(super) async fn handle_callback(
     }
     let Some(away) = pending_sign_in(&api, &headers).filter(|away| away.state == callback.state)
     else {
-        return again("this sign-in was started elsewhere or took too long: start again");
+        return again("this sign-in was started elsewhere or took too long: sign in again");
     };
     if callback.code.is_empty() {
         let why = format!("the provider rejected your sign-in: {}", refusal.trim());

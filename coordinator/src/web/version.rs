@@ -116,7 +116,7 @@ fn version_header(
         p.crumb { a href="/images" { "Images" } " / " a href={ "/images/" (name) } { (name) } " / " (number) }
         h1 { (name) " " (number) }
         @if let Some(revoked) = &version.revoked {
-            p.problem { "✖ Revoked by " (revoked.by) ": " (revoked.reason) ". New builds and rollouts of it are blocked." }
+            p.problem { "✖ Revoked by " (revoked.by) ": " (revoked.reason) ". New builds and rollouts that use this version are blocked." }
         }
         @if let Some(scan) = version.scan.as_ref().filter(|scan| scan.result != "passed") {
             p.problem { "✖ Its latest rescan " (scan.result) ": " (scan.reason) }
@@ -149,7 +149,7 @@ fn version_header(
                     @let there = match document { "provenance" | "key" => version.provenance, _ => version.bills };
                     @if there { li { a href={ "/images/" (name) "/" (number) "/" (file) } download { (about) } } }
                 }
-                @if !version.bills && !version.provenance { li { "none: it was baked before Oast recorded them" } }
+                @if !version.bills && !version.provenance { li { "none: this version was baked before Oast recorded these documents" } }
             } }
         }
     }

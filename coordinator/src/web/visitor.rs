@@ -91,7 +91,7 @@ pub(super) async fn require_sign_in(
             next.run(request).await
         }
         Ok(None) if request.method() != Method::GET => {
-            let why = "sign in first: this requires a token\n";
+            let why = "sign in first: this action requires a token\n";
             (StatusCode::UNAUTHORIZED, why).into_response()
         }
         Ok(None) => {

@@ -157,7 +157,7 @@ impl WebhookState {
         let reading = move || secrets.get(&team, &secret);
         let failed = |why: String| {
             tracing::error!(error = why, "Failed to read a webhook's secret.");
-            let why = "the webhook's secret cannot be read on this member: see its log";
+            let why = "the webhook's secret cannot be read on this member: see the member's log";
             webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why)
         };
         match self.api.tasks.blocking("read-secret", reading).await {

@@ -96,7 +96,7 @@ fn rerun_command(view: &Ledger, record: &RunRecord) -> Result<Command, String> {
         let head = view.refs().get(&(repository, branch.to_owned()));
         if head.map(|head| head.commit.as_str()) != old.origin.commit() {
             return Err(format!(
-                "run {} is not for its branch's newest commit",
+                "run {} did not build its branch's newest commit",
                 old.id
             ));
         }

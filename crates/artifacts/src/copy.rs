@@ -45,7 +45,7 @@ pub fn copy_object(
             return Ok(copied.map(|bytes| bytes.len() as u64));
         }
     }
-    let cause = "it changed during each attempt; try again";
+    let cause = "the object changed during each attempt; try again";
     Err(BackendError::new(BackendErrorKind::ConditionFailed, "copy", name, cause).into())
 }
 

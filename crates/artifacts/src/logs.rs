@@ -91,7 +91,8 @@ pub enum LogSegmentError {
     #[error("the log {path} already exists; an attempt can write its log only once")]
     Exists { path: Utf8PathBuf },
     #[error(
-        "the log {path} is damaged at byte {offset}; resume from a later offset or accept the gap"
+        "the log {path} is damaged at byte {offset}; resume from a later offset to skip the \
+         damaged part"
     )]
     Damaged { path: Utf8PathBuf, offset: u64 },
     #[error("the log {path} is full")]

@@ -66,7 +66,7 @@ impl ArtifactStore {
 fn invalid_name_error(name: &str) -> StoreError {
     let err = io::Error::new(
         io::ErrorKind::InvalidInput,
-        "this is not a valid name for notes",
+        "the name is not valid for notes",
     );
     StoreError::io("name", name, err)
 }

@@ -84,7 +84,8 @@ pub enum StoreError {
         err: io::Error,
     },
     #[error(
-        "{what} {digest} is not in the artifact store ({path}); it was removed, or this is the wrong store; recreate it or configure the correct store"
+        "{what} {digest} is not in the artifact store ({path}); either it was removed or this is \
+         the wrong store: recreate it or configure the correct store"
     )]
     Missing {
         what: &'static str,
@@ -114,7 +115,9 @@ pub enum StoreError {
     },
     #[error("the artifact store failed")]
     Backend(#[source] BackendError),
-    #[error("the artifact store is being migrated; collect garbage after the migration ends")]
+    #[error(
+        "the artifact store is being migrated; run garbage collection after the migration ends"
+    )]
     Migrating,
 }
 

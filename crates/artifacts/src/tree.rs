@@ -420,7 +420,7 @@ impl ArtifactStore {
             rmp_serde::from_slice(&record).map_err(|err| broken(err.to_string()))?;
         if list.version != VERSION {
             return Err(broken(format!(
-                "it has version {}, but this program only supports version {VERSION}",
+                "it has format version {}, but this program only supports version {VERSION}",
                 list.version
             )));
         }

@@ -53,7 +53,7 @@ pub struct ChecksumName(String);
 /// A file name cannot be listed in a checksum file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a file name in a checksum must have 1 to {NAME_MAX} bytes, must not be `-`, and must not \
+    "a file name in a checksum must be 1 to {NAME_MAX} bytes long, must not be `-`, and must not \
      contain a slash, backslash or control character"
 )]
 pub struct ChecksumNameError;

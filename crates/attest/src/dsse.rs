@@ -39,7 +39,8 @@ pub enum EnvelopeError {
     Type(String),
     /// No signature is from a known key.
     #[error(
-        "none of its signatures was made with the key {key}; it refers to {named}. Either the \
+        "none of its signatures was made with the key {key}; the envelope refers to {named}. \
+         Either the \
          envelope was modified, or this is the wrong key"
     )]
     Signature {

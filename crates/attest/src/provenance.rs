@@ -127,7 +127,7 @@ pub enum StatementError {
     #[error("the signed payload is not an in-toto statement: {0}")]
     Form(String),
     /// A statement of another kind.
-    #[error("the signed payload is {0}, not SLSA provenance v1 of a disk")]
+    #[error("the signed payload is {0}, not SLSA provenance v1 for a disk")]
     Kind(String),
 }
 

@@ -311,7 +311,8 @@ fn backend_error(action: &'static str, place: String, problem: &AzureError) -> B
         RequestOutcome::Full => (BackendErrorKind::Full, ""),
         RequestOutcome::Throttled => (
             BackendErrorKind::Unreachable,
-            "; check what else uses the account, or ask Azure to raise its request limit",
+            "; check for other clients that use the account, or ask Azure to raise its request \
+             limit",
         ),
         RequestOutcome::Unreachable => (
             BackendErrorKind::Unreachable,

@@ -177,8 +177,8 @@ impl DoctorRun {
         let permissions = match granted_permissions {
             Ok(permissions) => permissions,
             Err(problem) => {
-                let fix =
-                    "check Azure's error; missing permissions are reported when they are needed";
+                let fix = "check Azure's error message; any missing permission will be reported when it \
+                     is needed";
                 return self.add_finding(
                     "permissions",
                     PreflightOutcome::Limited,
@@ -263,7 +263,7 @@ impl DoctorRun {
             .filter_map(|size| quotas.obstacle(size))
             .collect();
         if obstacles.is_empty() {
-            let text = format!("{region} has room for {}", sizes.join(", "));
+            let text = format!("{region} has enough quota for {}", sizes.join(", "));
             return self.add_finding("quota", PreflightOutcome::Passed, text, None);
         }
         let outcome = match obstacles.len() == sizes.len() {

@@ -523,7 +523,7 @@ impl FleetProvider for AzureProvider {
                 // The set was written concurrently, perhaps with the same settings.
                 Err(error) if matches!(error.kind, ErrorKind::Conflict { .. }) => {
                     reason = format!(
-                        "it keeps changing, or someone else owns a set with that name: {}",
+                        "the set keeps changing, or someone else owns a set with that name: {}",
                         error.reason
                     );
                 }

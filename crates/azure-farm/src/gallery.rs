@@ -282,7 +282,10 @@ impl PublishJob<'_> {
         settled.map_err(|err| {
             AttemptError::errored(format!("cannot clear the cleanup record: {err}"))
         })?;
-        self.log_line(format!("{} can start in {}", self.version, self.region));
+        self.log_line(format!(
+            "VMs can now start from {} in {}",
+            self.version, self.region
+        ));
         Ok(())
     }
 
@@ -457,7 +460,8 @@ impl PublishJob<'_> {
             return Ok(());
         }
         Err(AttemptError::failed(format!(
-            "the version is stored in {home} and {region}, and only one has a disk encryption \
+            "the version is stored in {home} and {region}, but only one of them has a disk \
+             encryption \
              set: set both `bake.azure.diskEncryptionSet` and `publish.azure.diskEncryptionSets`"
         )))
     }

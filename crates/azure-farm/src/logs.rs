@@ -288,7 +288,7 @@ impl LogShipper {
                     self.spool.set_aside(&waiting).await?;
                 }
                 SendOutcome::Unavailable(error, _) => {
-                    info!(%stream, waiting = self.spool.bytes(), %error, "Log Analytics is unavailable; records stay buffered.");
+                    info!(%stream, waiting = self.spool.bytes(), %error, "Log Analytics is unavailable; records remain buffered.");
                     self.clock.sleep(PAUSE).await;
                 }
             }

@@ -231,8 +231,9 @@ impl AzureSettings {
             "ask an operator to add it to `sources` under [azure] in the workers' configuration";
         if begins(&own) || begins(&self.gallery) {
             return Some(format!(
-                "it is in the farm's own resource group or gallery, which also holds other teams' \
-                 images; either refer to your own image with `from: {{ image: NAME, channel: \
+                "it is in the farm's own resource group or gallery, which also contains other \
+                 teams' images; either refer to your own image with `from: {{ image: NAME, \
+                 channel: \
                  stable }}`, or {way}"
             ));
         }

@@ -99,7 +99,7 @@ pub enum AttestationError {
     /// The only error that says nothing about the peer.
     #[error(
         "the intermediate certificate {url} cannot be downloaded ({reason}); allow the worker to \
-         reach it, or add it to the file set in `azure.attestation.intermediates`"
+         reach it, or add it to the file specified in `azure.attestation.intermediates`"
     )]
     Download { url: String, reason: String },
 }

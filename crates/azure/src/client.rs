@@ -546,7 +546,7 @@ pub(crate) fn token_error(error: TokenFetchError) -> AzureError {
 }
 
 fn timeout_error(operation: &LongRunningOperation, within: Duration) -> AzureError {
-    let why = format!("{operation:?} did not finish within {within:?}; polling can be resumed");
+    let why = format!("{operation:?} did not finish within {within:?}; it may still be running");
     let mut problem = AzureError::ours(ErrorClass::Transient, ours::OUT_OF_TIME, why);
     problem.may_be_done = true;
     problem

@@ -352,7 +352,7 @@ impl LongRunningOperation {
         }
         match self.verb {
             CallVerb::Act | CallVerb::Read => Err(lost_operation_error(
-                "the operation no longer exists; check the resource for its outcome",
+                "the operation no longer exists; check the resource to see the outcome",
             )),
             CallVerb::Write | CallVerb::Delete => Ok(self.enter_phase(PollPhase::Resource)),
         }

@@ -41,7 +41,7 @@ pub const TABLE: [(ProcessExit, &str); 10] = [
     ),
     (
         ProcessExit::Changes,
-        "changes are present (only plan and diff with --detailed-exitcode)",
+        "changes are present (only for plan and diff with --detailed-exitcode)",
     ),
     (
         ProcessExit::Unreachable,

@@ -65,8 +65,8 @@ const SSH_ADVICE: [(&str, &str); 3] = [
     ),
     (
         "Permission denied (",
-        "the server rejected the SSH key: authorize the key in `credentials`, which must have no \
-         passphrase",
+        "the server rejected the SSH key in `credentials`: authorize the key on the server, and \
+         make sure it has no passphrase",
     ),
 ];
 

@@ -90,7 +90,7 @@ impl VmBackend<'_> {
                     });
                 }
                 ScriptResult::Late | ScriptResult::Gone | ScriptResult::Off => {
-                    return Err(AttemptError::errored("generalizing the VM did not finish"));
+                    return Err(AttemptError::errored("VM generalization did not finish"));
                 }
             }
         }

@@ -542,7 +542,7 @@ impl<'a> BuilderVm<'a> {
                     ) =>
                 {
                     refused = error.problem().to_string();
-                    self.log_line(format!("not available: {refused}"));
+                    self.log_line(format!("this VM size is not available: {refused}"));
                     let left = machines::delete(&self.bakes.scope, &name);
                     self.bakes
                         .ask
@@ -560,8 +560,8 @@ impl<'a> BuilderVm<'a> {
             }
         }
         Err(AttemptError::errored(format!(
-            "Azure has no VM available for this bake; add other sizes to `bake.machine.sizes`: \
-             {refused}"
+            "Azure has no VM available for this bake ({refused}); add other sizes to \
+             `bake.machine.sizes`"
         )))
     }
 

@@ -97,7 +97,7 @@ impl AzureBaker {
         })?;
         attempt
             .log
-            .engine(0, format!("{} MiB of the disk downloaded", read >> 20));
+            .engine(0, format!("downloaded {} MiB of the disk", read >> 20));
         Ok(())
     }
 

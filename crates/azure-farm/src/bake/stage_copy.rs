@@ -32,7 +32,7 @@ pub(super) fn append_stage_files(
     let folder = export.folder.as_std_path();
     *left = left.checked_sub(size_of_tree(folder)?).ok_or_else(|| {
         let advice =
-            "they exceed the size limit for files copied to a VM; copy fewer files, or use \
+            "the files exceed the size limit for copying to a VM; copy fewer files, or use \
              `engine: disk`";
         io::Error::new(io::ErrorKind::FileTooLarge, advice)
     })?;

@@ -82,7 +82,8 @@ impl VmBackend<'_> {
                 }
                 ScriptResult::Gone => {
                     return Err(AttemptError::errored(format!(
-                        "{label}: its VM was evicted {EVICTIONS_MAX} times; remove `spot`"
+                        "{label}: its VM was evicted {EVICTIONS_MAX} times; remove `spot` to use \
+                         a regular VM"
                     )));
                 }
             };

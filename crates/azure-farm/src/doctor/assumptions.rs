@@ -38,7 +38,8 @@ impl AssumptionCheck<'_> {
                 "interface edits",
                 self.update_keeps_interface().await,
                 "a VM update preserves changes to its network interface",
-                "a VM update reverted changes to its network interface, so it can undo a drain",
+                "a VM update reverted changes to its network interface, so an update can undo a \
+                 drain",
                 "use `azure.orchestration: uniform`, and report this result",
             ),
             OrchestrationMode::Uniform => (

@@ -187,7 +187,10 @@ impl CreateCheck {
         } = &self.settings;
         let mut lines = vec![
             format!("Resource group: {group} (subscription {subscription}, {region})"),
-            format!("Creates and deletes, with {} in each name:", self.number),
+            format!(
+                "Creates and then deletes these resources, each with {} in its name:",
+                self.number
+            ),
             format!("  an uploaded disk and its image in gallery {gallery}"),
         ];
         if let Some(base) = &self.download {
@@ -356,7 +359,7 @@ fn shared_security_type(
         let fits = security_type_of(instances).is_none_or(|kind| kind == first);
         if !fits {
             skipped.push(format!(
-                "{label} cannot boot a {first} image: check it in a separate run"
+                "{label} cannot boot a {first} image: check that set in a separate run"
             ));
         }
         fits

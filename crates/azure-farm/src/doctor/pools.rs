@@ -71,7 +71,7 @@ async fn check_pool(
     {
         return failed(
             "cannot use `azure.drainByAdminState`, which requires a Standard load balancer, a \
-             probe for each rule, and no inbound NAT rule",
+             probe for each rule, and no inbound NAT rules",
         );
     }
     (PreflightOutcome::Passed, "exists".to_owned())

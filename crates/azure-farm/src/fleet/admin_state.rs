@@ -116,7 +116,7 @@ impl ProviderInner {
         if !is_final || self.options_of(set)?.fleet.drain_by_admin_state.is_some() {
             return Err(error);
         }
-        warn!(set = %set.name, error = %error_chain(&error), "Draining by removal from the pools, which may close connections.");
+        warn!(set = %set.name, error = %error_chain(&error), "Draining by removing instances from the pools, which may close connections.");
         Ok(Some(format!("{error}; draining by removal from the pools")))
     }
 

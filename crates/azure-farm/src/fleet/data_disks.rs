@@ -147,7 +147,7 @@ impl InstanceDisks<'_> {
             let name = &disk_resource["name"];
             let reason = format!(
                 "the disk {name} belongs to another farm: rename the set, or remove the disk's tag \
-                 `{FARM}` if that farm is gone"
+                 `{FARM}` if that farm no longer exists"
             );
             return Err(self.error(ErrorKind::Permanent, reason));
         }

@@ -102,7 +102,7 @@ fn is_lasting(error: &ProviderError) -> bool {
 /// Why a rule of this kind collects nothing from instances with this operating system.
 fn kind_problem(kind: &str, os: Option<OsFamily>) -> Option<&'static str> {
     match (kind.to_ascii_lowercase().as_str(), os) {
-        ("direct", _) => Some("is for `oast ship`, not for agents"),
+        ("direct", _) => Some("is intended for `oast ship`, not for agents"),
         ("linux", Some(OsFamily::Windows)) => Some("is for Linux, but the image runs Windows"),
         ("windows", Some(OsFamily::Linux)) => Some("is for Windows, but the image runs Linux"),
         _ => None,
@@ -235,5 +235,8 @@ impl ProviderInner {
 }
 
 fn association_problem(error: &ProviderError) -> String {
-    format!("`azure.logs.rule` cannot be associated: {}", error.reason)
+    format!(
+        "`azure.logs.rule` cannot be associated with the instance: {}",
+        error.reason
+    )
 }

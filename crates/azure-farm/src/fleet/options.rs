@@ -75,7 +75,7 @@ impl ProviderInner {
         if observed_set.is_some_and(|set| self.owner.has_foreign_tag(&set.tags)) {
             return Err(desired_set.permanent_error(format!(
                 "it belongs to another farm: use another name in `sets`, or remove its tag \
-                 `{FARM}` if that farm is gone"
+                 `{FARM}` if that farm no longer exists"
             )));
         }
         // An adopted set gets its tags when it is adopted, and loses them when it is released.

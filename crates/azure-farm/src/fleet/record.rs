@@ -66,7 +66,7 @@ impl SetTags {
     /// The desired settings for a set.
     pub(super) fn of(spec: &SetSpec) -> Result<SetTags, String> {
         let mut machines = spec.azure.clone().ok_or(
-            "the fleet does not define its instances; add `azure: { size: ..., subnet: ... }`",
+            "the fleet has no Azure instance settings; add `azure: { size: ..., subnet: ... }`",
         )?;
         if spec.region.is_none() {
             return Err("the set has no region".to_owned());

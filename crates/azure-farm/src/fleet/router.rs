@@ -258,7 +258,8 @@ impl FleetProvider for FleetRouter {
             {
                 return Err(permanent_error(
                     &spec.name,
-                    "it is adopted: set `azure.adopt: true` in the fleet, or run `oast fleet disown`",
+                    "the set is adopted: set `azure.adopt: true` in the fleet, or run `oast fleet \
+                     disown`",
                 ));
             }
             return self.home().ensure_set(operation_id, spec).await;
@@ -270,7 +271,8 @@ impl FleetProvider for FleetRouter {
         let Some((group, set)) = self.adopted(&spec.name).await? else {
             return Err(permanent_error(
                 &spec.name,
-                "no scale set has been adopted for it: run `oast fleet adopt`, and check the \
+                "no scale set has been adopted for this fleet: run `oast fleet adopt`, and check \
+                 the \
                  worker's `azure.adopt_groups`",
             ));
         };

@@ -298,7 +298,9 @@ impl UniformSet<'_> {
             protected: member
                 .filter(|member| member.seen.protection.from_set_actions)
                 .map(|_| {
-                    "its protection policy prevents the scale set from changing it".to_owned()
+                    "the instance's protection policy prevents the scale set from changing \
+                     it"
+                    .to_owned()
                 }),
         })
     }

@@ -89,7 +89,7 @@ impl UserData {
             Ok(own) => own,
             Err(_) => {
                 let reason = "the set's user data is binary, so the farm cannot add its own line \
-                              to it: store it uncompressed, or as custom data";
+                              to it: store the data uncompressed, or as custom data";
                 return Err(refuse(reason.to_owned()));
             }
         };

@@ -106,7 +106,7 @@ impl SecurityGroups {
             let (id, source) = (str_or_empty(&group["id"]), source.tag());
             Some((
                 format!("the rule {rule} of {id} denies {protocol} port {port} from {source}"),
-                format!("allow it in that group, or change {GROUP_KEY} or `azure.subnet`"),
+                format!("allow this traffic in that security group, or change {GROUP_KEY} or `azure.subnet`"),
             ))
         })
     }
@@ -128,7 +128,7 @@ impl SecurityGroups {
         {
             return Some((
                 "a public load balancer accepts no traffic without a network security group, and neither the subnet nor the instances have one".to_owned(),
-                format!("set {GROUP_KEY} to a group that allows port {port} from Internet, or attach one to the subnet"),
+                format!("set {GROUP_KEY} to a group that allows port {port} from the internet, or attach one to the subnet"),
             ));
         }
         let requests = Traffic {

@@ -133,7 +133,7 @@ impl RegionQuotas {
                 (desired_count, existing)
             };
             let SizeRoom { machines, limit } = self.room(&azure.size, false, own)?;
-            let problem = format!("the quota has no room for a hook or job VM ({limit})");
+            let problem = format!("there is not enough quota for a hook or job VM ({limit})");
             return (machines <= regular)
                 .then(|| FleetFinding::warning(problem, "request quota for one more VM"));
         }

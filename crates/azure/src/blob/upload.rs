@@ -67,7 +67,7 @@ pub struct UploadStats {
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
     /// The image's size is not a whole number of pages.
-    #[error("an image of {size} bytes does not consist of 512-byte pages and a footer")]
+    #[error("an image of {size} bytes is invalid: it must consist of 512-byte pages and a footer")]
     Size {
         /// Its size.
         size: u64,

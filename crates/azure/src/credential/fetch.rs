@@ -103,7 +103,7 @@ const METADATA: TokenService = TokenService {
 const DIRECTORY: TokenService = TokenService {
     name: "the directory",
     refused: "Check tenant, client_id and the application's secret or federated credential",
-    unreachable: "Check the cloud's authority and this network's outbound access",
+    unreachable: "Check the cloud's authority and this machine's outbound network access",
 };
 
 /// Retries until a token is issued or the caller's timeout, at most a minute, expires.

@@ -97,7 +97,7 @@ catalogue! {
     ProcessStart = Gauge, "process_start_time_seconds", [],
         "Start time of the process since the Unix epoch in seconds.";
     ProcessUptime = Gauge, "oast_process_uptime_seconds", [],
-        "Seconds since the process started, by its monotonic clock.";
+        "Seconds since the process started, measured by its monotonic clock.";
     ProcessCpu = Counter, "process_cpu_seconds_total", [],
         "Total user and system CPU time spent in seconds.";
     ProcessMemory = Gauge, "process_resident_memory_bytes", [],
@@ -200,7 +200,7 @@ catalogue! {
     StorePlacement = Gauge, "oast_store_placement", ["state"],
         "1 for the current location of this member's store (folder, checking, copying, switching or account), else 0.";
     StoreMigrationRemainingBytes = Gauge, "oast_store_migration_remaining_bytes", [],
-        "Bytes that the store's migration has yet to copy and verify. 0 except on the leader.";
+        "Bytes that the store's migration has yet to copy and verify; always 0 when exported by a non-leader.";
     StoreFault = Gauge, "oast_store_fault", ["folder", "fault"],
         "1 while a shared folder is full, unshared, failing, hanging, empty or foreign on this member, else 0.";
     StoreRequests = Counter, "oast_store_requests_total", ["operation", "outcome"],
@@ -215,7 +215,7 @@ catalogue! {
     CompleteBackupTime = Gauge, "oast_complete_backup_timestamp_seconds", [],
         "Time of the farm's newest complete backup, since the Unix epoch in seconds; 0 if it has none.";
     CompleteBackupBytes = Gauge, "oast_complete_backup_bytes", [],
-        "Size of the farm's newest complete backup, with the files that it shares with others.";
+        "Size of the farm's newest complete backup, including files shared with other backups.";
     BackupFailures = Counter, "oast_backup_failures_total", [],
         "Scheduled backups on this member that failed or had missing files.";
 
@@ -293,7 +293,7 @@ catalogue! {
     FleetDemand = Gauge, "oast_fleet_demand_instances", ["team", "fleet"],
         "Instances that a fleet with `scale` needs, which can exceed its maximum; absent while unknown.";
     FleetDemandKnown = Gauge, "oast_fleet_demand_known", ["team", "fleet"],
-        "1 if the demand of a fleet with `scale` is known, and 0 while it holds its size for lack of measurements.";
+        "1 if the demand of a fleet with `scale` is known, and 0 while the fleet keeps its current size because measurements are missing.";
     ReleaseInstances = Gauge, "oast_release_instances", ["team", "fleet", "release"],
         "Instances of a release whose guest daemon is reporting. Covers only a fleet's four latest releases.";
     ReleaseMemory = Gauge, "oast_release_memory_bytes", ["team", "fleet", "release"],
@@ -307,9 +307,9 @@ catalogue! {
     ReleaseErrorLines = Counter, "oast_release_error_lines_total", ["team", "fleet", "release"],
         "Error lines logged by a release's services.";
     ReleaseRequests = Counter, "oast_release_requests_total", ["team", "fleet", "release"],
-        "Requests that a release counted at its fleet's `metrics` endpoint.";
+        "Requests served by a release, as reported by its fleet's `metrics` endpoint.";
     ReleaseRequestErrors = Counter, "oast_release_request_errors_total", ["team", "fleet", "release"],
-        "Failed requests that a release counted at its fleet's `metrics` endpoint.";
+        "Failed requests of a release, as reported by its fleet's `metrics` endpoint.";
     FleetSettingsRevision = Gauge, "oast_fleet_settings_revision", ["team", "fleet"],
         "The settings revision of the fleet's stable release; 0 without settings.";
     FleetOutdatedSecrets = Gauge, "oast_fleet_outdated_secrets", ["team", "fleet"],
@@ -327,7 +327,7 @@ catalogue! {
     RolloutsOpen = Gauge, "oast_rollouts_open", ["phase"],
         "Rollouts that have not ended, by phase.";
     FleetInstances = Gauge, "oast_fleet_instances", ["team", "state"],
-        "Instances of a team's fleets by state (available, drained, unhealthy, creating, stopped, failed, missing), as reported by their provider; unknown while it does not respond.";
+        "Instances of a team's fleets by state (available, drained, unhealthy, creating, stopped, failed, missing), as reported by their provider; unknown while the provider is not responding.";
     FleetLogAgents = Gauge, "oast_fleet_log_agents", ["team", "state"],
         "Instances of a team's fleets with `azure.logs`, by the state of their agent (installing, ready, failed).";
     FleetImageAge = Gauge, "oast_fleet_image_age_seconds", ["team"],
@@ -343,7 +343,7 @@ catalogue! {
     GuestStreams = Gauge, "oast_guest_streams", ["state"],
         "Instances whose guest daemon a worker monitors, by state (connected, disconnected).";
     InstanceEvidence = Counter, "oast_instance_evidence_total", ["outcome"],
-        "Failed instances by the evidence that this worker collected (complete, partial, skipped).";
+        "Failed instances, by how much diagnostic evidence this worker collected (complete, partial, skipped).";
     DiagnosisCalls = Counter, "oast_diagnosis_calls_total", ["kind", "outcome"],
         "Requests to this worker to read logs or run commands on instances, by kind (logs, exec) and outcome (accepted, refused).";
     FleetLogLines = Counter, "oast_fleet_log_lines_total", ["outcome"],
@@ -403,7 +403,7 @@ catalogue! {
     SecretProblems = Gauge, "oast_secret_problems", ["kind"],
         "1 while this member cannot use secrets or sign, by cause (encryption_key, files).";
     VaultProblems = Gauge, "oast_key_vault_problems", ["team", "kind"],
-        "A team's key vaults that cannot be listed (sync), and their secrets that are not mirrored (skipped).";
+        "A team's key vaults that cannot be listed (sync), and vault secrets that are not mirrored (skipped).";
 
     CloudInstances = Gauge, "oast_localcloud_instances", ["state"],
         "Instances of the local cloud by state.";

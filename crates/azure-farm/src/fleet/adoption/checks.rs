@@ -148,7 +148,8 @@ pub(super) fn check_adoption(
     for instance in &set.instances {
         let [address] = ip_configurations(set, instance)[..] else {
             plan.block(
-                "each instance must have exactly one IP configuration, in the set's resource group",
+                "each instance must have exactly one IP configuration, which must be in the set's \
+                 resource group",
             );
             continue;
         };
@@ -251,7 +252,7 @@ fn check_uniform_set(
             "Rollouts replace the model's image (currently {image}) and erase the OS disks. The \
              fleet's other VM settings are not applied."
         )),
-        None => plan.block("the set does not use a gallery image, and Azure cannot change the image type: recreate it from a gallery image"),
+        None => plan.block("the set does not use a gallery image, and Azure cannot change the image type: recreate the set from a gallery image"),
     }
     if has_pools {
         let warning = "An upgraded instance rejoins the model's pools, so it can receive traffic before its gates pass.";
@@ -313,7 +314,8 @@ fn check_flexible_set(set: &ExistingSet, fleet: &AzureInstances, plan: &mut Adop
         );
         if !array_at(vm, "/properties/storageProfile/dataDisks").is_empty() {
             plan.block(
-                "VMs have data disks, which their replacements would not get: detach them first",
+                "the VMs have data disks, which their replacements would not get: detach the \
+                 disks first",
             );
         }
     }
@@ -336,7 +338,7 @@ pub(super) fn check_release(set: &ExistingSet, plan: &mut AdoptionPlan) {
         ));
     }
     plan.warnings.push(format!(
-        "If fleet {fleet} still exists, its rollouts and repairs will fail: delete it first."
+        "If fleet {fleet} still exists, its rollouts and repairs will fail: delete the fleet first."
     ));
     for instance in &set.instances {
         let serves = ip_configurations(set, instance)
@@ -344,7 +346,7 @@ pub(super) fn check_release(set: &ExistingSet, plan: &mut AdoptionPlan) {
             .any(|one| !backend_pool_ids(one).is_empty());
         if !serves && !observed_set.record.pools().is_empty() {
             plan.warnings.push(format!(
-                "{} is drained and stays out of its pools.",
+                "{} is drained and will stay out of its pools.",
                 str_at(instance, "/name")
             ));
         }
