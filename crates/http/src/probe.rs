@@ -327,7 +327,7 @@ impl InstanceProbe<'_> {
         let why = match self.options.follow_redirects {
             false => "set `host` or `followRedirects`".to_owned(),
             true if followed == REDIRECTS_MAX => format!("the limit is {REDIRECTS_MAX} redirects"),
-            true => "it points to another host, so set `host`".to_owned(),
+            true => "it points to another host; to check that host, set `host`".to_owned(),
         };
         format!(", a redirect to {}; {why}", self.quote(location))
     }

@@ -135,7 +135,7 @@ impl HttpRequest {
         let is_read = matches!(self.method, Method::GET | Method::HEAD);
         // A body may hold credentials, such as a client secret.
         if !is_read && matches!(status.as_u16(), 307 | 308) {
-            return Err(error("it would resend the request's body"));
+            return Err(error("it would require resending the request body"));
         }
         let is_same_origin = url.origin() == self.url.origin();
         let method = if is_read {

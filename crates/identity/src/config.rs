@@ -117,7 +117,7 @@ pub fn validate_identity_config(
     workloads: &[WorkloadConfig],
     problems: &mut ConfigProblems,
 ) {
-    let issuer = "must begin with https://, and match the issuer in the tokens";
+    let issuer = "must begin with https:// and match the issuer in the tokens";
     if let Some(people) = people {
         problems.require(is_trusted(&people.issuer), "sign_in.issuer", issuer);
         let id = !people.client_id.is_empty();

@@ -43,7 +43,8 @@ pub(crate) fn check_user(
     match is_free && (key.starts_with(JOB) || workloads.iter().any(is_subject)) {
         false => Ok(()),
         true => Err(IdentityError::Refused(format!(
-            "the name `{name}` is reserved for CI jobs: choose another at the provider, or set `sign_in.user_claim` to another claim"
+            "the name `{name}` is reserved for CI jobs: choose another name at the provider, or \
+             set `sign_in.user_claim` to another claim"
         ))),
     }
 }

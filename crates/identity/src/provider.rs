@@ -158,7 +158,9 @@ impl OidcProvider {
         }
         Err(refused(match problem {
             ErrorKind::ExpiredSignature => "this token has expired: get a new one".into(),
-            ErrorKind::ImmatureSignature => "this token is not valid yet: check the clocks".into(),
+            ErrorKind::ImmatureSignature => "this token is not valid yet: check that the system \
+                clocks are synchronized"
+                .into(),
             ErrorKind::InvalidAudience => {
                 format!(
                     "this token was issued for another service: its audience must be `{audience}`"
@@ -261,8 +263,7 @@ impl OidcProvider {
         let document = serde_json::from_slice(&body).map_err(|err| {
             // The body of a success may hold tokens.
             let explanation = explain_response(status, &body).filter(|_| !status.is_success());
-            let reason =
-                explanation.unwrap_or_else(|| format!("not the expected document ({err})"));
+            let reason = explanation.unwrap_or_else(|| format!("unexpected response body ({err})"));
             self.unreachable(format!(
                 "{place} responded with {}: {reason}",
                 status.as_u16()

@@ -112,7 +112,7 @@ impl OidcConfig {
     pub fn advice(&self) -> Vec<String> {
         let advice = self.bare_entries().map(|(key, entry, _)| {
             format!(
-                "`{entry}` in `sign_in.{key}` could name a user or a group. Write `{USER}{entry}` or `{GROUP}{entry}` on every member."
+                "`{entry}` in `sign_in.{key}` could name a user or a group. Use `{USER}{entry}` or `{GROUP}{entry}` on every member."
             )
         });
         advice.collect()
@@ -135,7 +135,7 @@ impl OidcConfig {
         };
         Some(format!(
             "`{entry}` in `sign_in.{key}` is treated as a {is}; to change that, an administrator \
-             must write `{other_prefix}{entry}`"
+             must use `{other_prefix}{entry}`"
         ))
     }
 }

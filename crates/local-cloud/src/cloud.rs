@@ -608,7 +608,7 @@ impl LocalCloud {
                         .clone()
                         .or_else(|| set.record.spec.model.clone())
                         .ok_or_else(|| {
-                            InvalidSpec::new("image", "is required, because the set has no model")
+                            InvalidSpec::new("image", "is required because the set has no model")
                         })?;
                     image.validate()?;
                     if set.instances.len() >= spec::INSTANCES_MAX {

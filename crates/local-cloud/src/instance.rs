@@ -513,7 +513,8 @@ impl PreparedBoot for ReadySandbox {
             };
             let live = match first {
                 Err(err) if fall_back => {
-                    tracing::warn!(%err, "The image's init cannot run here; using its enabled units from now on.");
+                    tracing::warn!(%err, "The image's init cannot run here; running its enabled \
+                        units from now on.");
                     self.host.init_failed.store(true, Ordering::Release);
                     self.boot(BootMode::Units).await?
                 }

@@ -134,16 +134,19 @@ impl fmt::Display for UnmetRule {
             }
             UnmetRule::ParentBranch { parent, branch } => write!(
                 f,
-                "it contains {parent}, which was built from branch `{branch}`; build that image from its default branch, then this one again"
+                "it contains {parent}, which was built from branch `{branch}`; build that image \
+                 from its default branch, then rebuild this one"
             ),
             UnmetRule::ParentRepository { parent, repository } => write!(
                 f,
-                "it contains {parent}, which was built from {}; build that image from the repository that published it first, or extend `sources.repositories`",
+                "it contains {parent}, which was built from {}; build that image from the \
+                 repository that published it first, or add its repository to \
+                 `sources.repositories`",
                 describe_repository(repository.as_ref())
             ),
             UnmetRule::SharedParent { parent } => write!(
                 f,
-                "it contains {parent}, which was not built from the default branch of that image's repository; ask its team for a version that was, then build this one again"
+                "it contains {parent}, which was not built from the default branch of that image's repository; ask its team for a version that was, then rebuild this one"
             ),
             UnmetRule::UnknownSource => f.write_str(
                 "it was published before versions recorded their source; run its pipeline again",

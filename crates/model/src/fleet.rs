@@ -41,7 +41,7 @@ impl fmt::Display for VersionRef {
 
 /// An invalid image version reference.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an image version, such as web:3")]
+#[error("`{0}` is not an image version; use a form such as web:3")]
 pub struct ParseVersionError(String);
 
 impl FromStr for VersionRef {

@@ -434,6 +434,75 @@ const PHRASES: &[(&str, &str)] = &[
         ": `oast resource delete repository ",
         ": run `oast resource delete repository ",
     ),
+    ("a farm needs a name", "a farm must have a name"),
+    (
+        "the farm is not initialised yet",
+        "the farm has not been initialized yet",
+    ),
+    (" is rolled out by ", " is being updated by "),
+    (" is rolled out next", " will be updated next"),
+    (
+        " may run it, and is not observed",
+        " may be running it, but the state of its instances is unknown",
+    ),
+    (
+        ": write the instances' port as `",
+        ": set the instances' port with `",
+    ),
+    (
+        " keeps its former name: write `",
+        " keeps its former name: use `",
+    ),
+    (
+        ", whose history is filed under it",
+        ", whose history is still stored under that name",
+    ),
+    (
+        "` in the Team's own file.",
+        "` in the Team's resource file.",
+    ),
+    (
+        ". To keep that possible: oast image share ",
+        ". To keep allowing this, run: oast image share ",
+    ),
+    (
+        "` publishes the image again",
+        "` will publish the image again",
+    ),
+    (" start no runs: ", " will not start runs: "),
+    (
+        "` was used for a different request: send a new id",
+        "` was used for a different request: send a new ID",
+    ),
+    ("name the program to run", "specify the program to run"),
+    (
+        "name the intended branch in the Repository's ",
+        "set the intended branch in the Repository's ",
+    ),
+    (
+        "a restart needs cluster version ",
+        "a restart requires cluster version ",
+    ),
+    (
+        " refs: push them in several parts",
+        " refs: split them across several pushes",
+    ),
+    (
+        "a Repository watches at most ",
+        "a Repository can watch at most ",
+    ),
+    (
+        " has `listen` and no `serve`, and ",
+        " sets `listen` without `serve`, and ",
+    ),
+    (
+        ", and only a folder can be migrated",
+        ", and only a store in a folder can be migrated",
+    ),
+    (
+        " packs that the leader has not merged: try again later, or see its log",
+        " packs that the leader has not merged: try again later, or check the leader's log",
+    ),
 ];
 
 /// Returns a stored reason or rejection in the terms of the manual.

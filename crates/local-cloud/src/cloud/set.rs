@@ -164,7 +164,8 @@ async fn acquire_balancer(
         return Err(String::new());
     };
     balancers.acquire_at(&record.spec, address).await.map_err(|err| {
-        tracing::warn!(set = %record.spec.name, %address, %err, "Scale set cannot listen; will try again.");
+        tracing::warn!(set = %record.spec.name, %address, %err, "Scale set cannot listen on its \
+            address; retrying.");
         err.to_string()
     })
 }

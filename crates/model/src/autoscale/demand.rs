@@ -98,7 +98,7 @@ impl FleetDemand {
             .count();
         if (instances as usize) < serving {
             self.lacks(format!(
-                "only {instances} of {serving} instances report their CPU usage"
+                "only {instances} of {serving} instances are reporting CPU usage"
             ));
         }
     }

@@ -25,7 +25,7 @@ const DEEPEST: u16 = 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum ValueReadError {
     /// The bytes end inside of a value.
-    #[error("the data ends inside a value")]
+    #[error("the data ends in the middle of a value")]
     Cut,
     /// Lists and maps are nested too deeply.
     #[error("values are nested more than {DEEPEST} levels deep")]

@@ -41,7 +41,10 @@ pub fn delivery_problems(ledger: &Ledger) -> Vec<DestinationProblem<'_>> {
         };
         let (since, cause) = (problem.since, super::one_line(&problem.message));
         let text = match problem.failure {
-            DeliveryFailure::Rejected => format!("the last of the {what} was rejected: {cause}"),
+            DeliveryFailure::Rejected => format!(
+                "the most recent of the {what} was rejected: \
+                {cause}"
+            ),
             _ => format!("{what} have been failing since {since}, with {waiting} waiting: {cause}"),
         };
         problems.push(DestinationProblem {

@@ -13,10 +13,12 @@ impl DiagnosticCode {
                 "A line is indented with a tab, or with a character that only looks like a space. YAML allows only spaces there. Set your editor to insert two spaces for a tab in YAML files."
             }
             Self::DuplicateKey => {
-                "The same key appears twice in one block, so one of the two values would be lost. Keep one."
+                "The same key appears twice in one block, so one of the two values would be lost. \
+                 Remove one of them."
             }
             Self::TooLarge => {
-                "The file is too large or too deeply nested. Put scripts in separate files and refer to them in the step."
+                "The file is too large or too deeply nested. Put scripts in separate files and \
+                 refer to them from steps."
             }
             Self::Alias => {
                 "An alias (`*name`) refers to an anchor (`&name`) that is not defined before it, or appears inside the value that it refers to."
@@ -60,7 +62,8 @@ impl DiagnosticCode {
                 "The number of instances must be a whole number (`2`) or a percentage of the fleet (`25%`)."
             }
             Self::Path => {
-                "A path cannot be used here. Paths in the repository must be relative and stay inside it. Paths in the image must be absolute."
+                "The path is not valid here. Paths in the repository must be relative and \
+                 stay inside it. Paths in the image must be absolute."
             }
             Self::Glob => {
                 "A pattern is invalid. `*` matches anything except `/`, `**` matches any number \
@@ -116,7 +119,10 @@ impl DiagnosticCode {
             Self::Dockerfile => {
                 "A Dockerfile contains an error, uses a feature that Oast does not support, or conflicts with the options of its stage. The message suggests a fix."
             }
-            Self::Other => "This code comes from a newer version. Use that version to explain it.",
+            Self::Other => {
+                "This code comes from a newer version of Oast. Use that version to see \
+                its explanation."
+            }
         }
     }
 }

@@ -87,7 +87,7 @@ pub fn check_input_references(reader: &mut DocumentReader, node: &YamlNode, text
     let pieces = match split_pieces(text) {
         Ok(pieces) => pieces,
         Err(reason) => {
-            let hint = format!("write `{ESCAPED}` for a literal `{OPEN}`");
+            let hint = format!("use `{ESCAPED}` for a literal `{OPEN}`");
             reader.error_hint(DiagnosticCode::Expression, node.place, reason, hint);
             return;
         }
@@ -114,7 +114,7 @@ pub fn check_input_references(reader: &mut DocumentReader, node: &YamlNode, text
                 );
                 let variable = name.to_ascii_uppercase().replace('-', "_");
                 let hint = format!(
-                    "pass it in an earlier step: `- env: {{ {variable}: \"{OPEN} inputs.{name} {CLOSE}\" }}`, and write \"${variable}\" here"
+                    "pass it in an earlier step: `- env: {{ {variable}: \"{OPEN} inputs.{name} {CLOSE}\" }}`, and use \"${variable}\" here"
                 );
                 reader.error_hint(DiagnosticCode::InputInCommand, node.place, message, hint);
             }

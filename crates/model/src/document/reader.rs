@@ -253,7 +253,7 @@ impl DocumentReader {
         expression::check_input_references(self, node, text);
         if in_curly_quotes(text) {
             let message = "the curly quotes are part of this string";
-            let hint = "use straight quotes (`\"`), or none, if they only delimit the string";
+            let hint = "to delimit the string, use straight quotes (`\"`) or no quotes";
             self.warn(DiagnosticCode::Text, node.place, message, hint);
         }
         Some(text.to_owned())

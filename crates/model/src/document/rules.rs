@@ -100,7 +100,7 @@ impl TextRule {
             Self::Command if text.trim().is_empty() => Err("is empty".to_owned()),
             Self::Command if text.len() > COMMAND_BYTES_MAX => Err(format!(
                 "is {} bytes long, but the limit is {COMMAND_BYTES_MAX}: move it into a script, \
-                 and copy that into the image",
+                 and copy the script into the image",
                 text.len()
             )),
             Self::Keys => crate::keystrokes::parse_keystrokes(text).map(drop),
@@ -141,7 +141,10 @@ fn check_exclusion(text: &str) -> RuleVerdict {
         );
     }
     if text.starts_with('/') || text.split('/').any(|part| part == "..") {
-        return Err("is not a path below `to`: write it as it would appear there, such as `docs` or `**/*.map`".to_owned());
+        return Err(
+            "is not a path below `to`: use a path relative to `to`, such as `docs` or `**/*.map`"
+                .to_owned(),
+        );
     }
     if text.split('/').all(|part| matches!(part, "" | ".")) {
         return Err("does not specify a file or directory below `to`".to_owned());
@@ -282,7 +285,9 @@ pub fn check_glob(text: &str) -> RuleVerdict {
     }
     if text.starts_with('!') {
         return Err(
-            "begins with `!`, but negation is not supported: list what should match".to_owned(),
+            "begins with `!`, but negation is not supported: list only the patterns to \
+             include"
+                .to_owned(),
         );
     }
     if let Some(c) = text

@@ -473,7 +473,7 @@ impl<'t> TreeBuilder<'t> {
         if self.dialect.is_python() {
             entries[first] = (key, node);
             let hint = format!(
-                "{} uses this one, not the one on line {line}: remove one of them",
+                "{} uses this value, not the one on line {line}: remove one of them",
                 self.dialect.program()
             );
             self.report(

@@ -59,7 +59,7 @@ impl fmt::Display for ReleaseRef {
 
 /// An invalid name of a release.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a release, such as web:3+2")]
+#[error("`{0}` is not a release; use a form such as web:3+2")]
 pub struct ParseReleaseError(String);
 
 impl FromStr for ReleaseRef {

@@ -268,7 +268,7 @@ impl<'r> MapReader<'r> {
             }
             has_unknown = true;
             let message = format!(
-                "{} has no key `{}`",
+                "{} does not support the key `{}`",
                 self.what,
                 shorten_for_message(&key.text)
             );
@@ -277,11 +277,11 @@ impl<'r> MapReader<'r> {
             let hint = match (info.hint(&key.text), nearest) {
                 (Some(hint), _) => {
                     self.missing
-                        .retain(|key| !hint.starts_with(&format!("the key is `{key}`")));
+                        .retain(|key| !hint.starts_with(&format!("use `{key}` instead")));
                     hint.to_owned()
                 }
                 (None, _) if key.text == "<<" => {
-                    "merge keys are not part of YAML 1.2: write out the keys".to_owned()
+                    "merge keys are not part of YAML 1.2: list the keys explicitly".to_owned()
                 }
                 (None, Some(word)) => {
                     self.missing.retain(|key| *key != word);

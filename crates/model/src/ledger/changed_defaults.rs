@@ -28,7 +28,7 @@ impl Ledger {
             notices.push(format!(
                 "an instance that is unhealthy for {after} is replaced, which erases its own \
                  disk: set `health.replaceAfter` to `never` to prevent this, or to a duration to \
-                 confirm it"
+                 keep this behavior"
             ));
         }
         let mut versions = self.versions.iter().map(|(_, version)| version);
@@ -36,7 +36,9 @@ impl Ledger {
             versions.any(|one| one.version.image == *image && one.published.is_some());
         if self.has(Feature::OwnAgents) && spec.azure.is_some() && !is_baked_again {
             notices.push(format!(
-                "the next version of image {} gets cloud-init and waagent if its base is a distribution: set `publish.azure.agent` if it has its own provisioning agent",
+                "the next version of image {} will get cloud-init and waagent if its base is a \
+                 distribution: set `publish.azure.agent` if it has its own provisioning \
+                 agent",
                 image.bare()
             ));
         }
@@ -47,7 +49,7 @@ impl Ledger {
         let is_first = followers.next().is_some_and(|(name, _)| *name == spec.name);
         if self.has(Feature::TemplateLogins) && is_first && !is_baked_again {
             notices.push(format!(
-                "the next version of image {} is provisioned as on a real machine: set \
+                "the next version of image {} will be provisioned as on a real machine: set \
                  `bake.packer.user: root` if its template needs root without `sudo`, start only \
                  services that can run during a bake, and check the kernel arguments in \
                  /etc/default/grub, which now take effect",

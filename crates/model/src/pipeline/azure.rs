@@ -23,7 +23,7 @@ const AZURE_NAME: FixedText<String> = FixedText(read_azure_name);
     order = "publisher offer sku version id",
     extend = json!({ "minProperties": 1 }),
     hint("urn", "set `publisher`, `offer`, `sku` and `version` separately"),
-    hint("osType os_type", "the key is `os`"),
+    hint("osType os_type", "use `os` instead"),
 )]
 pub struct AzureImage {
     /// Operating system of the image. Steps for Windows are written in PowerShell.

@@ -34,7 +34,7 @@ const DISK_UNIT: u64 = 1 << 20;
     check = check_engine,
     check = check_layers,
     check = check_kernel_arguments,
-    hint("base image", "the key is `from`"),
+    hint("base image", "use `from` instead"),
     hint("run copy", "it is a step: put it in `steps:` as `- run: ...`"),
 )]
 pub struct BakeSpec {
@@ -265,7 +265,7 @@ fn read_component(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
 #[keys(
     what = "`disk`",
     schema = "Disk",
-    hint("cmdline commandLine kernelArguments args", "the key is `kernelArgs`")
+    hint("cmdline commandLine kernelArguments args", "use `kernelArgs` instead")
 )]
 pub struct DiskSpec {
     /// Disk size, a multiple of 1MiB. Default: the smallest size that fits.

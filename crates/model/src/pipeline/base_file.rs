@@ -60,8 +60,8 @@ pub enum FilePlace {
         "a base file must be a map of keys and values",
         "write `{ url: https://..., sha256: ... }`, or `{ path: ... }` for a file in the repository"
     ),
-    hint("checksum hash digest", "the key is `sha256`"),
-    hint("SHA256SUMS checksums", "the key is `sums`"),
+    hint("checksum hash digest", "use `sha256` instead"),
+    hint("SHA256SUMS checksums", "use `sums` instead"),
 )]
 pub(super) struct FileLocationKeys {
     /// Path of the file in the repository.

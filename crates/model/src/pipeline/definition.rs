@@ -37,7 +37,7 @@ const INPUTS_MAX: usize = 64;
     hint("services commands needs", "it belongs inside `app:`"),
     hint(
         "on trigger true",
-        "the key is `triggers`: YAML 1.1 tools read `on` as the boolean true"
+        "use `triggers` instead: YAML 1.1 tools read `on` as the boolean true"
     ),
     hint("steps from packages", "it belongs inside `bake:`"),
     hint("fleet strategy gates", "it belongs in an item of `rollout:`"),

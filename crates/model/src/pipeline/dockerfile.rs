@@ -25,8 +25,8 @@ const TITLE_MAX: usize = 100;
     schema = "Dockerfile",
     extend = json!({ "type": ["string", "object"], "minLength": 1 }),
     check = check_bases(bases, contexts),
-    hint("file dockerfile", "the key is `path`"),
-    hint("buildArgs build-args env", "the key is `args`"),
+    hint("file dockerfile", "use `path` instead"),
+    hint("buildArgs build-args env", "use `args` instead"),
     hint("platform platforms", "the OS is always Linux; set the architecture with `bake.arch`"),
     hint("from", "to override a `FROM` image, use `bases: { IMAGE: BASE }`"),
 )]

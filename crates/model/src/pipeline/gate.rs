@@ -22,9 +22,10 @@ pub const INSTANCE_NAMES: &str = "$instanceNames";
     what = "a gate",
     schema = "Gate",
     extend = key_count(1, 1),
-    hint("promql metric", "the key is `prometheus`: `{ query: \"...\", max: 0.01, for: 2m }`"),
-    hint("kql", "the key is `logAnalytics`: `{ query: \"...\", max: 0 }`"),
-    hint("approve manual", "the key is `approval: {}`"),
+    hint("promql metric", "use `prometheus` instead, with a value such as \
+        `{ query: \"...\", max: 0.01, for: 2m }`"),
+    hint("kql", "use `logAnalytics` instead, with a value such as `{ query: \"...\", max: 0 }`"),
+    hint("approve manual", "use `approval: {}` instead"),
 )]
 pub enum RolloutGate {
     /// Requires the expected HTTP response from every replaced instance.

@@ -31,8 +31,8 @@ const WAIT_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
     what = "an installer",
     schema = "Installer",
     hint("url path", "nest it, as in `iso: { url: https://..., sha256: ... }`"),
-    hint("boot_command command type", "the key is `keys`"),
-    hint("http http_directory files", "the key is `answers`")
+    hint("boot_command command type", "use `keys` instead"),
+    hint("http http_directory files", "use `answers` instead")
 )]
 pub struct IsoInstallation {
     /// Installer ISO: `path`, or `url` with a checksum.

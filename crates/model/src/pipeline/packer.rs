@@ -31,9 +31,9 @@ const VARS: TableOf<PackerValueFormat> = TableOf("`vars`", PackerValueFormat, an
         "`packer` must be a map with the key `template`",
         "write `packer: { template: $TEXT }`"
     ),
-    hint("var variables", "the key is `vars`"),
-    hint("varFile var-file", "the key is `varFiles` and takes a list"),
-    hint("file path", "the key is `template`"),
+    hint("var variables", "use `vars` instead"),
+    hint("varFile var-file", "use `varFiles` instead, which takes a list"),
+    hint("file path", "use `template` instead"),
     hint("from", "it belongs beside `packer`, not inside it")
 )]
 pub struct PackerTemplate {
@@ -172,9 +172,9 @@ impl ValueFormat<PackerValue> for PackerValueFormat {
 #[keys(
     what = "a Packer build",
     schema = "PackerBuild",
-    hint("vars var", "the key is `variables`"),
-    hint("path file", "the key is `template`"),
-    hint("output disk", "the key is `artifact`")
+    hint("vars var", "use `variables` instead"),
+    hint("path file", "use `template` instead"),
+    hint("output disk", "use `artifact` instead")
 )]
 pub struct PackerBuild {
     /// Own or shared image that contains Packer and the tools that the template's builders need.

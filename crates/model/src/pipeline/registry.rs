@@ -91,7 +91,7 @@ impl ValueFormat<RegistryImage> for RegistryImageFormat {
         "password token",
         "store it with `oast secret set`, and write `secret: NAME`"
     ),
-    hint("username", "the key is `user`")
+    hint("username", "use `user` instead")
 )]
 pub struct RegistryLogin {
     /// The team's secret that holds `USER:PASSWORD`, or only the password if `user` is set. An

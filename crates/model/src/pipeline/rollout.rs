@@ -97,9 +97,9 @@ pub enum OnFailure {
     schema = "Strategy",
     order = "canary batch maxUnavailable soak healthyDeadline",
     check = check_strategy,
-    hint("batches step", "the key is `batch`"),
-    hint("bake wait pause", "the key is `soak`"),
-    hint("blue-green bluegreen", "the key is `blueGreen: true`"),
+    hint("batches step", "use `batch` instead"),
+    hint("bake wait pause", "use `soak` instead"),
+    hint("blue-green bluegreen", "use `blueGreen: true` instead"),
 )]
 pub struct RolloutStrategy {
     /// Size of the first batch, as a count or a percentage.
@@ -223,7 +223,7 @@ fn check_strategy(reader: &mut DocumentReader, node: &YamlNode, strategy: &Rollo
 #[keys(
     what = "a step",
     schema = "CanaryStep",
-    hint("canary batch size weight", "the key is `instances`")
+    hint("canary batch size weight", "use `instances` instead")
 )]
 pub struct CanaryStep {
     /// Total count or percentage of the wave's instances on the new version after this step.
@@ -255,8 +255,8 @@ fn read_step_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<CountO
 #[keys(
     what = "a wave",
     schema = "Wave",
-    hint("region", "the key is `regions` and takes a list"),
-    hint("zone", "the key is `zones` and takes a list")
+    hint("region", "use `regions` instead, which takes a list"),
+    hint("zone", "use `zones` instead, which takes a list")
 )]
 pub struct RolloutWave {
     /// Regions in the wave. Default: all.

@@ -29,7 +29,7 @@ pub(crate) const STAGE_NAME: FixedText<StageName> =
     check = check_stage_base(from),
     check = check_dockerfile_stage,
     check = check_stage_layers(from, steps),
-    hint("base image", "the key is `from`"),
+    hint("base image", "use `from` instead"),
     hint("run copy workdir user", "it is a step: put it in `steps:` as `- run: ...`"),
     hint("needs dependsOn", "remove it: `from` and `copy` determine the order of stages"),
     hint("arch mirror sources engine disk", "it belongs in `bake`, beside `stages`"),

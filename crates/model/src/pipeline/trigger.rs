@@ -17,9 +17,9 @@ const GLOBS_MAX: usize = 100;
     what = "a trigger",
     schema = "Trigger",
     extend = key_count(1, 1),
-    hint("schedule", "the key is `cron`: `- cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
+    hint("schedule", "use `cron` instead, as in `- cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
     hint("push branches paths", "write `- git: { branches: [main], paths: [\"web/**\"] }`"),
-    hint("parent from image", "the key is `base`: `- base: {}`"),
+    hint("parent from image", "use `base` instead, as in `- base: {}`"),
     hint("timezone", "nest it, as in `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
 )]
 pub enum PipelineTrigger {
@@ -77,11 +77,11 @@ pub(super) fn check_base_trigger(
 #[keys(
     what = "a git trigger",
     schema = "GitTrigger",
-    hint("branch", "the key is `branches` and takes a list"),
-    hint("path", "the key is `paths` and takes a list"),
+    hint("branch", "use `branches` instead, which takes a list"),
+    hint("path", "use `paths` instead, which takes a list"),
     hint(
         "exclude pathsIgnore paths-ignore",
-        "the key is `excludePaths` and takes a list"
+        "use `excludePaths` instead, which takes a list"
     ),
     hint(
         "tag tags pullRequests",

@@ -94,7 +94,7 @@ const HOOK: CustomFormat<FleetHook> = CustomFormat {
         "a job must be a map of keys and values",
         "write `{ command: $TEXT, cron: \"0 3 * * *\" }`"
     ),
-    hint("schedule", "the key is `cron`"),
+    hint("schedule", "use `cron` instead"),
     hint("timeout", "set it on the command in the pipeline's `app.commands`")
 )]
 pub struct FleetJob {

@@ -48,7 +48,8 @@ const SET_NAME: NameFormat = NameFormat("a scale set name");
     check = check_policy_gates(provider, rollout),
     hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
     hint("env files", "it belongs inside `settings`"),
-    hint("autoscale autoscaling scaling", "the key is `scale`: `{ cpu: 60% }`"),
+    hint("autoscale autoscaling scaling", "use `scale` instead, with a value such as \
+        `{ cpu: 60% }`"),
     hint("count most maxCount", "it belongs in an item of `sets`"),
     hint("port", "set the instances' port with `serve: { port: 80 }`"),
 )]

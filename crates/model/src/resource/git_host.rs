@@ -14,9 +14,9 @@ use crate::pipeline::SecretRef;
     what = "a Git host",
     schema = "GitHost",
     check = check_one_login(token, app),
-    hint("type provider", "the key is `kind`"),
-    hint("url apiUrl", "the key is `api`"),
-    hint("secret credentials", "the key is `token: { secret: NAME }`")
+    hint("type provider", "use `kind` instead"),
+    hint("url apiUrl", "use `api` instead"),
+    hint("secret credentials", "use `token: { secret: NAME }` instead")
 )]
 pub struct GitHostSpec {
     /// The product. Default: recognized from the URL of a public service.
@@ -45,7 +45,7 @@ pub struct GitHostSpec {
 #[keys(
     what = "a GitHub App",
     schema = "GithubApp",
-    hint("key secret", "the key is `privateKey: { secret: NAME }`"),
+    hint("key secret", "use `privateKey: { secret: NAME }` instead"),
     hint(
         "installation installationId",
         "the farm finds the installation automatically; remove this key"

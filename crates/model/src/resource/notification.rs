@@ -13,8 +13,8 @@ use crate::pipeline::SecretRef;
     schema = "NotificationRule",
     one_of = &["slack", "teams", "email", "webhook"],
     check = check_signing_key,
-    hint("on when event", "the key is `events` and takes a list"),
-    hint("mail to", "the key is `email: { secret: NAME }`"),
+    hint("on when event", "use `events` instead, which takes a list"),
+    hint("mail to", "use `email: { secret: NAME }` instead"),
     hint("url", "store the address as a secret and write `webhook: { secret: NAME }`")
 )]
 pub struct NotificationRule {

@@ -16,8 +16,11 @@ const KEY_TYPES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
 #[keys(
     what = "an LFS server",
     schema = "LfsServer",
-    hint("host", "the key is `url`, such as `https://lfs.example.com`"),
-    hint("secret token password", "the key is `credentials: { secret: NAME }`")
+    hint(
+        "host",
+        "use `url` instead, with a value such as `https://lfs.example.com`"
+    ),
+    hint("secret token password", "use `credentials: { secret: NAME }` instead")
 )]
 pub struct LfsLogin {
     /// Scheme, host and port of the server, such as `https://lfs.example.com`.

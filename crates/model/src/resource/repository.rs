@@ -32,15 +32,16 @@ const GLOB_CHARACTERS: [char; 4] = ['*', '?', '[', '\\'];
     what = "a repository",
     check = check_default_is_watched(branches, default_branch),
     check = check_pull_requests(pull_requests, url, host),
-    hint("tag", "the key is `tags` and takes a list"),
-    hint("mergeRequests pulls prs", "the key is `pullRequests: true`"),
+    hint("tag", "use `tags` instead, which takes a list"),
+    hint("mergeRequests pulls prs", "use `pullRequests: true` instead"),
     check = check_host(url, host),
     check = check_statuses(url, host, statuses),
-    hint("branch", "the key is `branches` and takes a list"),
-    hint("pipeline file", "the key is `path`"),
+    hint("branch", "use `branches` instead, which takes a list"),
+    hint("pipeline file", "use `path` instead"),
     hint(
         "token password sshKey",
-        "the key is `credentials: { secret: NAME }`; set the value with `oast secret set NAME --team TEAM`"
+        "use `credentials: { secret: NAME }` instead; set the value with \
+         `oast secret set NAME --team TEAM`"
     )
 )]
 pub struct RepositorySpec {

@@ -22,7 +22,7 @@ const SCALE_IN_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
         "min max most count minCount maxCount",
         "set the limits in an item of `sets`: `count: 2, maxCount: 10`"
     ),
-    hint("cooldown idle", "the key is `scaleInAfter`"),
+    hint("cooldown idle", "use `scaleInAfter` instead"),
 )]
 pub struct ScalePolicy {
     /// Average CPU usage to aim for, such as `60%` of an instance's cores. The image needs `app`.
@@ -100,7 +100,7 @@ fn check_has_demand(
     what = "`scale.prometheus`",
     hint(
         "target max min",
-        "the key is `perInstance`: the share of the value that one instance handles"
+        "use `perInstance` instead; it is the share of the value that one instance handles"
     )
 )]
 pub struct ScaleQuery {

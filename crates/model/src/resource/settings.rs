@@ -29,7 +29,7 @@ const RESERVED_PREFIX: &str = "OAST_";
     what = "`settings`",
     check = check_sizes(env, files),
     hint("secrets", "write `NAME: { secret: SECRET }` inside `env` or `files`"),
-    hint("environment variables", "the key is `env`"),
+    hint("environment variables", "use `env` instead"),
 )]
 pub struct FleetSettings {
     /// Environment variables of the services and commands. A value is a text, which arrives as it

@@ -18,8 +18,8 @@ const NAME_BYTES_MAX: usize = 100;
         "`statuses` must be a map of settings",
         "write `statuses: {}` to post statuses, or remove the key to post none"
     ),
-    hint("context", "the key is `name`"),
-    hint("logs log", "the key is `logLines`")
+    hint("context", "use `name` instead"),
+    hint("logs log", "use `logLines` instead")
 )]
 pub struct StatusSettings {
     /// Name of the status. Pull requests add `/pr` to it, and tags `/tag`. Default: `oast/` and the

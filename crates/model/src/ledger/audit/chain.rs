@@ -44,7 +44,7 @@ pub struct ChainVerifier {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrokenChain {
     /// Records are missing or out of order.
-    #[error("record {found} follows {last}: something is missing or was moved")]
+    #[error("record {found} follows {last}: records are missing or out of order")]
     Gap {
         /// The last record before the gap.
         last: u64,

@@ -56,7 +56,7 @@ fn the_app_step_is_appended_last_and_cannot_be_declared_by_hand() {
     assert_eq!(last.title(), "app: guest daemon, mail, web");
     assert!(pipeline.bake.features().contains(Feature::AppServices));
     let written = "debian-13, steps: [{ app: { needs: [A] } }]";
-    assert_rejected(written, "", "has no key `app`");
+    assert_rejected(written, "", "does not support the key `app`");
 }
 
 #[test]

@@ -21,7 +21,7 @@ use crate::units::TimeSpan;
     ),
     hint("secrets", "it belongs beside `ansible`, not inside it"),
     hint("inventory hosts", "the inventory contains only the image: use `hosts: all` in the play"),
-    hint("vars extraVars", "the key is `variables`"),
+    hint("vars extraVars", "use `variables` instead"),
     hint(
         "roles collections",
         "roles are taken from the playbook's directory: commit them, or list them in a `requirements` file"

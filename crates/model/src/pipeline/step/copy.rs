@@ -234,10 +234,10 @@ impl ValueFormat<CopyPaths> for PathsFormat {
         "`copy` must be a map of keys and values",
         "write `copy: { from: web/site, to: /var/www/html }`"
     ),
-    hint("src source", "the key is `from`"),
-    hint("dest dst destination", "the key is `to`"),
-    hint("checksum hash digest", "the key is `sha256`"),
-    hint("excludes ignore", "the key is `exclude`"),
+    hint("src source", "use `from` instead"),
+    hint("dest dst destination", "use `to` instead"),
+    hint("checksum hash digest", "use `sha256` instead"),
+    hint("excludes ignore", "use `exclude` instead"),
 )]
 pub(super) struct CopyKeys {
     /// Source file, directory or glob, or a list of them: paths from the repository root, or

@@ -38,7 +38,7 @@ pub(in crate::pipeline) const STEP_DURATION: DurationIn = DurationIn(
     extend = short_form_schema(),
     check = check_args(args, map.chosen),
     hint("secrets", "it belongs beside `run`, not inside it"),
-    hint("cache", "the key is `caches`"),
+    hint("cache", "use `caches` instead"),
 )]
 pub struct RunStep {
     /// Shell commands to run. String inputs are not allowed here; pass them through `env`.

@@ -21,7 +21,7 @@ use crate::pipeline::rules;
         "start restart",
         "services are not started during a bake: use `enable` to start a service at boot"
     ),
-    hint("units copy", "the key is `install`"),
+    hint("units copy", "use `install` instead"),
 )]
 pub struct SystemdStep {
     /// Unit files in the repository to install in `/etc/systemd/system`.
