@@ -114,7 +114,7 @@ impl TemplateFiles for LocalFiles {
             let length = std::fs::metadata(&path)?.len();
             ensure!(
                 usize::try_from(length).is_ok_and(|length| length <= FILE_BYTES_MAX),
-                "it is too large"
+                "the file is too large"
             );
             Ok(std::fs::read(path)?)
         };

@@ -137,7 +137,7 @@ fn validate_file(path: &Path) -> ValidationReport {
             let other = path.with_extension("yml");
             let hint = match error.kind() {
                 std::io::ErrorKind::NotFound if other != path && other.exists() => Some(format!(
-                    "found {}: pass its name, or rename it",
+                    "found {}: pass that file as an argument, or rename it",
                     other.display()
                 )),
                 std::io::ErrorKind::NotFound if path.ends_with("oast.yaml") => {

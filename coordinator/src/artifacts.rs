@@ -131,7 +131,7 @@ impl ArtifactService {
         }
         outside.first().map_or(Ok(()), |object| {
             let denial =
-                format!("{object} is not covered by any of this worker's leases or shells");
+                format!("{object} is not covered by any of this worker's leases or shell sessions");
             Err(self.deny(worker, denial))
         })
     }

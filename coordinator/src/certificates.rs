@@ -105,7 +105,7 @@ impl Certificates for CertificateService {
         let params = request.into_inner();
         for (field, text) in [("token", &params.token), ("request_id", &params.request_id)] {
             if text.is_empty() || text.len() > TEXT_MAX {
-                let message = format!("{field} must have 1 to {TEXT_MAX} characters");
+                let message = format!("{field} must be 1 to {TEXT_MAX} characters long");
                 return Err(status::invalid_field(field, message));
             }
         }

@@ -512,7 +512,8 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 tls.listen.port() == 0 || tls.listen != self.listen,
                 "tls.listen",
-                "must differ from `listen`: workers authenticate with certificates, and users with tokens",
+                "must differ from `listen`: workers authenticate with certificates, whereas users \
+                 authenticate with tokens",
             );
             problems.require(
                 (5_000..=365 * 86_400_000).contains(&tls.life.as_millis()),

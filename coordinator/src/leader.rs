@@ -495,7 +495,7 @@ fn proposal_outcome(kind: u32, outcome: Result<AppliedWrite, WriteError>) -> Pro
             ProposalOutcome::NotApplied
         }
         Err(error) => {
-            warn!(kind, %error, "Decision lost; will plan again.");
+            warn!(kind, %error, "Failed to commit a decision; will plan again.");
             ProposalOutcome::NotApplied
         }
     }

@@ -181,7 +181,8 @@ pub enum WriteError {
     },
     /// The outcome is unknown, and the request has no id that would make a retry safe.
     #[error(
-        "the leader changed during this request: check whether it took effect, or send a request ID"
+        "the leader changed during this request: check whether it took effect, or send a request \
+         ID so that retries are safe"
     )]
     Unknown,
     /// Too many writes are pending.

@@ -125,7 +125,7 @@ pub enum RunError {
     #[error("cannot use the artifact store")]
     StorePlace(#[source] AccountOpenError),
     /// The store is migrating, and this member cannot write to both places.
-    #[error("cannot follow the store's migration")]
+    #[error("cannot access both locations of the artifact store during its migration")]
     Migration(#[source] MigrationError),
     /// The free space of the data directory cannot be determined.
     #[error("cannot check the free disk space")]
@@ -207,7 +207,9 @@ async fn run_member(
     if peer_token.expose().len() < PEER_TOKEN_MIN {
         let path = config.peer_token_file.display();
         advice.push(format!(
-            "The members' secret in {path} can be guessed: put at least {PEER_TOKEN_MIN} random characters there on every member (`head -c 32 /dev/urandom | base64`), and restart them one by one."
+            "The members' secret in {path} is too easy to guess: put at least {PEER_TOKEN_MIN} \
+             random characters there on every member (`head -c 32 /dev/urandom | base64`), and \
+             restart them one by one."
         ));
     }
     for advice in advice {

@@ -92,7 +92,7 @@ pub struct SecretStore {
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// Too large, or empty.
-    #[error("a secret must have 1 to {SECRET_MAX} bytes, found {0}")]
+    #[error("a secret must be 1 to {SECRET_MAX} bytes long, found {0}")]
     Size(usize),
     /// A file could not be written.
     #[error("cannot write {}", path.display())]
@@ -441,7 +441,7 @@ impl SecretStore {
                 Some("the member does not have the key that encrypted it; see `oast doctor`")
             }
             None if view.has(Feature::ReplicatedSecrets) => {
-                Some("its file is not imported yet; set it again, or see `oast doctor`")
+                Some("its file is not imported yet; set the secret again, or see `oast doctor`")
             }
             _ => None,
         }

@@ -135,7 +135,7 @@ impl FolderKind {
             Ok(None) => Err(FolderFault::wrong(
                 FolderState::Empty,
                 folder,
-                &format!("it has no file `{}-id`", self.name()),
+                &format!("it does not contain the file `{}-id`", self.name()),
             )),
             Err(err) => Err(FolderFault::io(folder, &err)),
         }
@@ -239,7 +239,8 @@ impl FolderFault {
     }
 
     pub(crate) fn full(folder: &Path, cause: &str) -> FolderFault {
-        let advice = format!("{cause}; enlarge it, or run `oast operator store collect`");
+        let advice =
+            format!("{cause}; increase its capacity, or run `oast operator store collect`");
         FolderFault::new(FolderState::Full, folder, &advice)
     }
 

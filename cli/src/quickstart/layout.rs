@@ -172,7 +172,7 @@ impl QuickstartLayout {
             if own.iter().any(|address| rule.covers(&address.to_string())) {
                 bail!(
                     "--permit {text} refers to one of the farm's own ports, which instances must \
-                     not reach"
+                     not be able to reach"
                 );
             }
         }

@@ -266,7 +266,8 @@ impl ApiService {
                 let another = match token.person {
                     Some(_) => "sign in again with `oast login`",
                     None => {
-                        "ask an administrator to create a new one with `oast operator token create`"
+                        "ask an administrator to create a new token with `oast operator token \
+                         create`"
                     }
                 };
                 let message = format!("this token expired at {end}: {another}");
@@ -299,7 +300,7 @@ impl ApiService {
         {
             return Ok(());
         }
-        let message = "this token lost a role while the stream was open: try again";
+        let message = "a role was removed from this token while the stream was open: try again";
         Err(status::with_reason(
             Code::PermissionDenied,
             "DENIED",

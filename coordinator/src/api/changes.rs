@@ -115,7 +115,8 @@ fn check_resumable(view: &FarmView, from: Seq) -> Result<(), Status> {
     };
     let (reason, message) = if from.epoch() != newest.epoch() {
         let message = format!(
-            "position {from} is from epoch {}, but the farm was restored and is in epoch {}: list again and watch from there",
+            "position {from} is from epoch {}, but the farm was restored and is in epoch {}: list \
+             again and watch from the returned position",
             from.epoch(),
             newest.epoch()
         );

@@ -39,7 +39,7 @@ impl ApiService {
             _ => {
                 return Err(status::invalid_field(
                     "command",
-                    "specify either a command or `argv`",
+                    "specify either a command name or `argv`",
                 ));
             }
         };

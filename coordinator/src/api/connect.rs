@@ -73,7 +73,7 @@ impl ApiService {
         };
         let scanning = async {
             if !may_scan {
-                let why = "members cannot scan this URL, or the Repository does not set `poll`";
+                let why = "the farm cannot poll this URL, or the Repository does not set `poll`";
                 return Err(GitHostError::permanent(why));
             }
             let ref_reader = RefReader {

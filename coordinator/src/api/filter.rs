@@ -248,7 +248,7 @@ fn optional_timestamp(ms: u64) -> Option<Timestamp> {
 /// Validates a filter string.
 pub(super) fn validate_filter_text(field: &str, text: &str) -> Result<String, Status> {
     if text.len() > TEXT_MAX {
-        let message = format!("a filter can have at most {TEXT_MAX} bytes");
+        let message = format!("a filter can be at most {TEXT_MAX} bytes long");
         return Err(status::invalid_field(field, message));
     }
     Ok(text.to_owned())

@@ -74,7 +74,7 @@ impl ApiService {
         change: MembershipChange,
     ) -> Result<Vec<u64>, Status> {
         if request_id.is_empty() || request_id.len() > REQUEST_ID_MAX {
-            let message = format!("a request ID must have 1 to {REQUEST_ID_MAX} characters");
+            let message = format!("a request ID must be 1 to {REQUEST_ID_MAX} characters long");
             return Err(status::invalid_field("request_id", message));
         }
         tracing::info!(principal = %caller.principal.name, request_id, ?change, "An administrator is changing the membership.");

@@ -304,7 +304,8 @@ impl Images for ApiService {
                     params.version
                 ),
                 document => format!(
-                    "{} was baked before Oast recorded the `{document}` document; bake it again",
+                    "{} was baked before Oast started recording the `{document}` document; bake \
+                     it again",
                     params.version
                 ),
             };

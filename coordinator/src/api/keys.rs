@@ -55,7 +55,7 @@ impl ApiService {
         self.authorize_key_change(caller).await?;
         let id = request_id(&request.request_id)?;
         if request.reason.len() > REASON_MAX {
-            let message = format!("a reason can have at most {REASON_MAX} bytes");
+            let message = format!("a reason can be at most {REASON_MAX} bytes long");
             return Err(status::invalid_field("reason", message));
         }
         let command = self.secrets.rotation(request.reason, request.force)?;

@@ -91,7 +91,9 @@ pub(super) fn of_release(view: &Ledger, kind: RetainedKind) -> Vec<String> {
     let mut left = Vec::new();
     match kind {
         RetainedKind::Repository => {}
-        RetainedKind::Fleet => left.push("Any scale sets and data disks remain at the provider."),
+        RetainedKind::Fleet => {
+            left.push("Any scale sets and data disks remain with the cloud provider.")
+        }
         RetainedKind::Image => {
             if !view.has(Feature::VersionExpiry) {
                 left.push(

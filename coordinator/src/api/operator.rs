@@ -717,7 +717,7 @@ fn check_hash(field: &str, hash: &str) -> Result<(), Status> {
         true => Ok(()),
         false => Err(status::invalid_field(
             field,
-            "the value must have 64 hex digits",
+            "the value must be 64 hex digits",
         )),
     }
 }

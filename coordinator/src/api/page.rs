@@ -83,7 +83,8 @@ fn decode_page_token<T: DeserializeOwned>(
     let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| wrong())?;
     let (of, last): (ListFilter, T) = codec::decode(&bytes).map_err(|_| wrong())?;
     if of != filter {
-        let message = "the page token belongs to another list: use the same filters for every page";
+        let message =
+            "the page token belongs to a different query: use the same filters for every page";
         return Err(status::invalid_field("page_token", message));
     }
     Ok(Some(last))

@@ -100,7 +100,7 @@ pub(super) fn list_obstacles(obstacles: &[String]) -> String {
     match obstacles {
         [] | [_] => obstacles.concat(),
         _ => format!(
-            "{} obstacles:\n- {}",
+            "{} blocking problems:\n- {}",
             obstacles.len(),
             obstacles.join("\n- ")
         ),
@@ -144,7 +144,8 @@ pub(super) fn settings_notes(
         .collect();
     if stored.is_some_and(|fleet| fleet.good.is_some() && fleet.spec.local != spec.local) {
         notes.push(format!(
-            "Running instances keep their old `local`. To update them: oast fleet restart {name}"
+            "Running instances keep their old `local` value. To update them: oast fleet restart \
+             {name}"
         ));
         notes.push(
             "`local` is not part of a release, so a rollback keeps the new value, which must also \

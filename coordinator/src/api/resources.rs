@@ -537,9 +537,9 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));
     let lenient = lenient.map(|fleet| {
         format!(
-            "Requesters can approve their own rollouts to fleet {}, because its last pipeline \
-             allows it. This will no longer be allowed after the pipeline's next run unless you \
-             set `allowRequester: true`.",
+            "Requesters can approve their own rollouts to fleet {}, because the pipeline that \
+             last deployed to it allows self-approval. This will no longer be allowed after the \
+             pipeline's next run unless you set `allowRequester: true`.",
             fleet.spec.name
         )
     });

@@ -164,7 +164,10 @@ impl ApiService {
         let wrong = check(&plan, &preview, &observation);
         if !wrong.is_empty() {
             // Never use a plan that violates the planner's own rules.
-            let message = format!("the plan violates a rule: {}", wrong.join("; "));
+            let message = format!(
+                "the rollout plan failed an internal check: {}",
+                wrong.join("; ")
+            );
             return Err(status::with_reason(Code::Internal, "PLAN", message));
         }
         let id = PlanId::of(&view, fleet, &version);

@@ -561,7 +561,7 @@ where
 pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
     if text.len() > REQUEST_ID_MAX || text.chars().any(char::is_control) {
         let message = format!(
-            "a request ID can have at most {REQUEST_ID_MAX} bytes and must not contain control \
+            "a request ID can be at most {REQUEST_ID_MAX} bytes long and must not contain control \
              characters"
         );
         return Err(status::invalid_field("request_id", message));
@@ -573,7 +573,7 @@ pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
 /// state.
 pub(super) fn validate_reason(text: String) -> Result<String, Status> {
     if text.len() > REASON_MAX {
-        let message = format!("a reason can have at most {REASON_MAX} bytes");
+        let message = format!("a reason can be at most {REASON_MAX} bytes long");
         return Err(status::invalid_field("reason", message));
     }
     Ok(text)

@@ -151,7 +151,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     };
     let Some(below) = place.checked_sub(1) else {
         return Err(wrong(format!(
-            "a shell cannot be opened before the base, and run {} has no other step",
+            "cannot open a shell in run {}: a shell can only be opened after the base image step",
             run.id
         )));
     };
@@ -159,12 +159,13 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
         let most = steps.len().saturating_sub(1);
         return Err(status::invalid_field(
             "step",
-            format!("the bake has only steps 1 to {most}"),
+            format!("there is no such step: the bake only has steps 1 to {most}"),
         ));
     };
     if below.stage != step.stage {
         return Err(wrong(format!(
-            "step {place} is a base, so a shell cannot be opened before it; choose a later step"
+            "step {place} is a base image, so a shell cannot be opened before it; choose a later \
+             step"
         )));
     }
     let StepPhase::Done { layer, .. } = &below.phase else {

@@ -178,7 +178,8 @@ impl ApiService {
             return Ok(());
         };
         let message = format!(
-            "the farm's store is not lost, because member {member} has it: make it available to member {own}"
+            "the farm's store is not lost, because member {member} can still access it: make it \
+             available to member {own}"
         );
         Err(status::with_reason(
             Code::FailedPrecondition,

@@ -538,7 +538,7 @@ fn check_batch_size(count: usize) -> Result<(), Status> {
 fn check_submission_size(request: &v1::SubmitRunRequest) -> Result<(), Status> {
     if request.branch.len() > BRANCH_BYTES_MAX || request.branch.chars().any(char::is_control) {
         let message = format!(
-            "a branch name can have at most {BRANCH_BYTES_MAX} bytes and must be printable"
+            "a branch name can be at most {BRANCH_BYTES_MAX} bytes long and must be printable"
         );
         return Err(status::invalid_field("branch", message));
     }

@@ -131,7 +131,7 @@ fn read_action(request: &v1::ChangeTeamMemberRequest) -> Result<MemberAction, St
         (None, false, true) if request.role.is_empty() => Ok(MemberAction::Revoke),
         _ => Err(status::invalid_field(
             "role",
-            "use viewer, operator or admin; omit it with `remove` or `revoke_tokens`",
+            "use viewer, operator or admin; omit the role when using `remove` or `revoke_tokens`",
         )),
     }
 }

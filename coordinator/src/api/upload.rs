@@ -103,7 +103,7 @@ impl ApiService {
                     validate_upload_file(&file, files.len())?;
                     total = total.saturating_add(file.size);
                     if total > TREE_MAX {
-                        let message = format!("a tree can have at most {TREE_MAX} bytes");
+                        let message = format!("an uploaded tree can be at most {TREE_MAX} bytes");
                         return Err(status::invalid_field("file", message));
                     }
                     if !file.symlink.is_empty() {
@@ -237,7 +237,7 @@ async fn finish_open_file(
 
 fn validate_upload_file(file: &v1::UploadFile, before: usize) -> Result<(), Status> {
     if before >= FILES_MAX {
-        let message = format!("a tree can have at most {FILES_MAX} files");
+        let message = format!("an uploaded tree can contain at most {FILES_MAX} files");
         return Err(status::invalid_field("file", message));
     }
     if file.path.len() > PATH_MAX || file.symlink.len() > PATH_MAX {

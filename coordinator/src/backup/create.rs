@@ -93,7 +93,9 @@ pub fn create(
         let mut index = source.plan(&state)?;
         if options.state_only && index.account.is_none() {
             return Err(FarmBackupError::Refused(
-                "a state-only backup requires a storage account, but this farm's store is a folder: make a complete backup".to_owned(),
+                "a state-only backup requires a storage account, but this farm's store is a \
+                 folder: create a complete backup instead"
+                    .to_owned(),
             ));
         }
         index.state_only = options.state_only;

@@ -218,7 +218,7 @@ impl BackupDirectory {
                 Some(id) => format!("{root} has no backup {id}: see `oast operator backup list`"),
                 None => format!(
                     "{root} has no finished backup: run `oast operator backup create` again to \
-                     resume an interrupted one"
+                     resume an interrupted backup"
                 ),
             })
         })
@@ -338,8 +338,8 @@ impl WritableBackups {
             Some(found) if found == own => {}
             Some(found) => {
                 return Err(FarmBackupError::Refused(format!(
-                    "{} has backups of farm {} with store {}, but this is farm {farm} with store \
-                     {store_id}: choose another directory",
+                    "{} contains backups of farm {} with store {}, but this is farm {farm} with \
+                     store {store_id}: choose another directory",
                     root.display(),
                     found.farm,
                     found.store_id

@@ -117,7 +117,8 @@ impl BackupRestore {
         if account.is_some() && index.entries.iter().any(needs_folder) {
             return Err(Refused(
                 "the backup's hosted repositories or Azure cleanup records are stored as a \
-                 folder: restore it with `store_dir`, then run `oast operator store migrate`"
+                 folder: restore the backup with `store_dir`, then run `oast operator store \
+                 migrate`"
                     .to_owned(),
             ));
         }

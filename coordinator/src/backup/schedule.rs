@@ -174,7 +174,7 @@ impl MemberSource {
         backups.prune(config.keep, &summary.id)?;
         if let Some(gap) = made.gaps.first() {
             return Err(FarmBackupError::Refused(format!(
-                "backup {} is missing {} files, the first because {gap}: run `oast operator store \
+                "backup {} is missing {} files (first error: {gap}): run `oast operator store \
                  check`",
                 summary.id, summary.gaps
             )));

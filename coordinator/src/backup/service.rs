@@ -206,7 +206,7 @@ impl BackupService {
             BackupArea::Git => repositories::is_fetchable(name),
         };
         if !is_relative_name(name) || !is_listed {
-            let message = "no backup file has this name".to_owned();
+            let message = "there is no backup file with this name".to_owned();
             return Err(status::with_reason(
                 Code::InvalidArgument,
                 "INVALID",

@@ -36,7 +36,7 @@ pub(super) async fn run(
             match before.get(target) {
                 None if !configured.contains(target) => warn!(
                     destination,
-                    "One of the farm's exports is missing from this leader's `[export]`. \
+                    "One of the farm's exports is missing from this leader's `[export]` section. \
                      Configure it, or run `oast operator export forget`."
                 ),
                 Some(before) if export.pruned > before.pruned => {

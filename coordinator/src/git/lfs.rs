@@ -179,13 +179,13 @@ async fn handle_batch(
         );
     }
     let Some(base) = ports::reached_at(&host.address, &headers, authority) else {
-        return lfs_response(StatusCode::BAD_REQUEST, "the request has no host");
+        return lfs_response(StatusCode::BAD_REQUEST, "the request has no Host header");
     };
     let mut objects = Vec::with_capacity(question.objects.len());
     let mut new_objects = 0;
     for object in question.objects {
         if !is_lfs_oid(&object.oid) {
-            let error = json!({ "code": 422, "message": "its oid is not a SHA-256 hash" });
+            let error = json!({ "code": 422, "message": "its OID is not a SHA-256 hash" });
             objects.push(json!({ "oid": object.oid, "size": object.size, "error": error }));
             continue;
         }
@@ -239,7 +239,7 @@ fn check_upload(
     new_objects: &mut usize,
 ) -> Result<(), String> {
     if object.size > OBJECT_MAX {
-        return Err(format!("an object can have at most {OBJECT_MAX} bytes"));
+        return Err(format!("an object can be at most {OBJECT_MAX} bytes"));
     }
     let RepositoryPlace::Ledger(view) = &admitted.place else {
         return Ok(());
@@ -468,7 +468,7 @@ async fn receive_and_verify(
             piece.map_err(|err| UploadRejection::Content(format!("it was interrupted: {err}")))?;
         size += piece.len() as u64;
         if size > OBJECT_MAX {
-            let why = format!("an object can have at most {OBJECT_MAX} bytes");
+            let why = format!("an object can be at most {OBJECT_MAX} bytes");
             return Err(UploadRejection::Content(why));
         }
         require_room(piece.len() as u64)?;

@@ -52,7 +52,9 @@ pub(crate) async fn stream_source_part<Taken: Future<Output = bool>>(
     };
     // What an older view lacks may exist, so the run must not fail because of it.
     let missing = |why: String| match &stale {
-        Some(error) => Status::unavailable(format!("this member may be behind the farm: {error}")),
+        Some(error) => {
+            Status::unavailable(format!("this member's state may be out of date: {error}"))
+        }
         None => Status::failed_precondition(why),
     };
     let unavailable = |error: HostedError| Status::unavailable(error_chain(&error).to_string());
@@ -140,7 +142,10 @@ async fn stream_commit_pack<Taken: Future<Output = bool>>(
         .stderr(Stdio::null());
     let mut packing = packing.spawn().map_err(GitError::Start)?;
     let (Some(mut stdin), Some(mut stdout)) = (packing.stdin.take(), packing.stdout.take()) else {
-        return Err(failed("pack-objects", "it has no pipes".to_owned()));
+        return Err(failed(
+            "pack-objects",
+            "its input and output are not available".to_owned(),
+        ));
     };
     // It reads the whole list before it prints anything.
     let write_result = stdin.write_all(objects.as_bytes()).await;

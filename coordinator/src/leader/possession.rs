@@ -37,7 +37,7 @@ impl LeaderService {
             .await
         {
             Ok(Ok(wanted)) if proof[..] == wanted.as_bytes()[..] => return,
-            Ok(Ok(_)) => "its proof is missing or wrong".to_owned(),
+            Ok(Ok(_)) => "its proof is missing or invalid".to_owned(),
             Ok(Err(error)) => error_chain(&error).to_string(),
             Err(lost) => error_chain(&lost).to_string(),
         };

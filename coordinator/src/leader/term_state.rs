@@ -215,7 +215,8 @@ impl TermState {
                  provider matches"
             )),
             Some(missing) if !missing.is_empty() => Some(format!(
-                "no worker with access to its provider supports {missing}: upgrade one"
+                "no worker with access to its provider supports {missing}: upgrade one of those \
+                 workers"
             )),
             _ => fleet
                 .active

@@ -65,8 +65,8 @@ pub enum InspectError {
     },
     /// The backup is from a farm with a newer cluster version.
     #[error(
-        "cannot use the snapshot {}: its cluster version is {version}, but this binary supports \
-         up to {VERSION}; use a newer `oast`",
+        "cannot use the snapshot {}: its cluster version is {version}, but this binary only \
+         supports up to {VERSION}; use a newer `oast`",
         path.display()
     )]
     NewerVersion {

@@ -26,7 +26,7 @@ pub enum PrivateError {
     Lock(#[from] LockError),
     /// Both the source and the destination contain files.
     #[error(
-        "{} and {} both contain files: move the ones that you do not need elsewhere",
+        "{} and {} both contain files: move any files that you do not need to another directory",
         from.display(),
         to.display()
     )]

@@ -78,7 +78,8 @@ pub async fn run(farm: LedgerClient, supported: u32, stop: CancellationToken) {
 /// The error message of a member whose binary is too old for the farm.
 pub fn binary_too_old_message(version: u32, supported: u32) -> String {
     format!(
-        "the farm has cluster version {version}, but this member supports up to {supported}: start it with a newer binary"
+        "the farm is at cluster version {version}, but this member only supports up to \
+         {supported}: start it with a newer binary"
     )
 }
 

@@ -78,7 +78,8 @@ impl SecretStore {
             } else if findings.encryption_key.is_none() {
                 let secret = secret_label(id);
                 findings.encryption_key = Some(format!(
-                    "this member lacks key {}, which encrypted {secret}: list its file in `old_secrets_key_files`, or set the secret again",
+                    "this member lacks key {}, which encrypted {secret}: list the key's file in \
+                     `old_secrets_key_files`, or set the secret again",
                     value.key
                 ));
             }
@@ -88,7 +89,9 @@ impl SecretStore {
             uses_old_key |= self.keys.has(key) && *key != preferred;
             if !self.keys.has(key) && findings.encryption_key.is_none() {
                 findings.encryption_key = Some(format!(
-                    "this member lacks key {key}, which encrypted the instance authority: list its file in `old_secrets_key_files`, and run `oast operator keys reencrypt`"
+                    "this member lacks key {key}, which encrypted the instance authority: list \
+                     the key's file in `old_secrets_key_files`, and run `oast operator keys \
+                     reencrypt`"
                 ));
             }
         }

@@ -244,7 +244,7 @@ impl VaultSync {
                 skipped.extend(self.mirror_fleets(of_fleets, now).await);
                 for (secret, why) in &skipped {
                     if self.skipped.get(secret) != Some(why) {
-                        warn!(%vault, %secret, %why, "A key vault secret is not mirrored.");
+                        warn!(%vault, %secret, %why, "A key vault secret could not be mirrored.");
                     }
                 }
                 self.skipped = skipped;

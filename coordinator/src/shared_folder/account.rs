@@ -151,7 +151,7 @@ pub(crate) fn verify_account(
     let advice = match require_id(backend, recorded)?.owner {
         Some(owner) if owner == cluster => return Ok(()),
         Some(owner) => format!(
-            "the cluster {owner} owns it, but this is the cluster {cluster}; if this cluster \
+            "cluster {owner} owns it, but this is cluster {cluster}; if this cluster \
              replaces that one, run `oast operator store take-over`"
         ),
         None => {
@@ -170,7 +170,10 @@ fn require_id(backend: &dyn StoreBackend, recorded: &str) -> Result<StoreLabel, 
             FolderState::Foreign,
             format!("its ID is {}, but the farm's is {recorded}", found.id),
         ),
-        None => (FolderState::Empty, format!("it has no blob `{ID_OBJECT}`")),
+        None => (
+            FolderState::Empty,
+            format!("it does not contain the blob `{ID_OBJECT}`"),
+        ),
     };
     let advice = format!(
         "{cause}; restore the container, or run `oast operator store accept` if it is lost"

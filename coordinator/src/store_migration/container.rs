@@ -50,8 +50,8 @@ pub(super) fn require_own(
         Some(found) if found.id != id => format!("is another farm's store, {}", found.id),
         Some(found) => match found.owner {
             Some(owner) if owner == cluster => return Ok(()),
-            Some(owner) => format!("belongs to the cluster {owner}, but this is {cluster}"),
-            None => "is being filled by a restore".to_owned(),
+            Some(owner) => format!("belongs to cluster {owner}, but this is {cluster}"),
+            None => "is the target of an unfinished restore".to_owned(),
         },
     };
     Err(occupied_error(account, cause))

@@ -61,7 +61,8 @@ impl MigrationFollower {
                 while let Some(migration) = &migration
                     && let Err(error) = self.follow(migration).await
                 {
-                    warn!(error = %error_chain(&error), "Failed to follow the store migration; will retry.");
+                    warn!(error = %error_chain(&error), "Failed to apply the current phase of the \
+                        store migration; will retry.");
                     farm.clock().sleep(RETRY).await;
                 }
                 std::future::pending::<()>().await;
@@ -111,7 +112,8 @@ impl MigrationFollower {
             member,
         };
         self.propose(confirmation).await?;
-        info!(phase = phase.name(), url = %migration.url, "This member is following the store migration.");
+        info!(phase = phase.name(), url = %migration.url, "This member confirmed a store \
+            migration phase.");
         Ok(())
     }
 

@@ -97,7 +97,7 @@ fn only_an_empty_container_or_the_farms_own_is_claimed() {
     assert!(refused.contains("another farm's store, 1f"), "{refused}");
     let restored = claim_container(&own, "1f", "demo.7.0000002a", 1).unwrap_err();
     let restored = restored.to_string();
-    assert!(restored.contains("to the cluster demo,"), "{restored}");
+    assert!(restored.contains("to cluster demo,"), "{restored}");
 
     let used = MemoryBackend::default();
     put(&used, "photos/cat.jpg", "a cat");

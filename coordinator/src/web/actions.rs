@@ -117,7 +117,8 @@ impl PageAction {
             PageAction::RollBack => "Rolls every instance back to an earlier version.",
             PageAction::PromoteVersion => "The fleet's strategy and gates apply.",
             PageAction::Restart => {
-                "Replaces every instance with a new one of the same version, within the budget. Their disks are erased."
+                "Replaces every instance with a new one of the same version, within the budget. \
+                 The instances' disks are erased."
             }
             PageAction::Freeze => {
                 "No new batches will start on this fleet. Rollbacks are never stopped."

@@ -59,9 +59,9 @@ fn metrics_table(metrics: &v1::DeliveryMetrics) -> Markup {
             }
         }
         dl.facts {
-            dt { "Lead time" } dd { "The median time from the start of a run until the whole fleet ran its version." }
+            dt { "Lead time" } dd { "The median time from the start of a run until the whole fleet is running its version." }
             dt { "Failure rate" } dd { "The share of changes that failed or were rolled back." }
-            dt { "Time to restore" } dd { "The median time from the start of a failed change's rollout until the fleet ran a good release." }
+            dt { "Time to restore" } dd { "The median time from the start of a failed change's rollout until the fleet is running a good release." }
         }
     }
 }

@@ -295,7 +295,8 @@ fn add_files(comparison: &mut v1::ReleaseComparison, diff: LayerDiff, count: usi
     comparison.file_count = to_count(count);
     if diff.unread > 0 {
         comparison.files_note = format!(
-            "More files may have changed: the contents of {} with an unchanged size were not read.",
+            "More files may have changed: the contents of {} whose size is unchanged were not \
+             compared.",
             diff.unread
         );
     }

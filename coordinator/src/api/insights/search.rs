@@ -126,7 +126,9 @@ impl ApiService {
             }
             // Loaded ranges are cached, so the next search gets further.
             if self.farm.clock().monotonic() >= deadline {
-                warnings.push("some commits are still loading, so search again".to_owned());
+                warnings.push(
+                    "some commits are still loading; search again for complete results".to_owned(),
+                );
                 break;
             }
         }

@@ -132,7 +132,7 @@ async fn apply_and_the_plan_report_all_obstacles_together() {
     let plan = member.fleets(ADMIN).plan_rollout(asked).await.unwrap();
     let problem = plan.into_inner().problem;
     for text in [refused.message(), problem.as_str()] {
-        assert!(text.starts_with("5 obstacles:\n- "), "{text}");
+        assert!(text.starts_with("5 blocking problems:\n- "), "{text}");
         for name in ["`DB`", "`mail`", "`cron`", "`key`", "`migrat`"] {
             assert!(text.contains(name), "{name} in {text}");
         }

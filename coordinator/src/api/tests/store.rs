@@ -239,7 +239,10 @@ async fn a_worker_reads_only_the_trees_and_layers_of_its_own_leases_and_shells()
     grant_shell(&member, "w2", run).await;
     assert_eq!(reads("w2").await, of_run);
     let denial = recorded(&member, "w1", "accessed").await;
-    assert!(denial.refused.contains("leases or shells"), "{denial:?}");
+    assert!(
+        denial.refused.contains("leases or shell sessions"),
+        "{denial:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -55,7 +55,7 @@ impl GitHost {
         if !is_probe {
             self.note_push(&admitted, &report);
         }
-        exit_status.map_err(|_| "git ended without a report")?;
+        exit_status.map_err(|_| "git exited without reporting a result")?;
         let runs = self.report_push(&admitted, &report).await;
         Ok((report, runs))
     }

@@ -167,7 +167,10 @@ pub(super) async fn serve_git_service(
         }
     };
     let (Some(stdin), Some(mut stdout)) = (child.stdin.take(), child.stdout.take()) else {
-        return refusal_response(StatusCode::INTERNAL_SERVER_ERROR, "git has no pipes");
+        return refusal_response(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "cannot access git's input and output",
+        );
     };
     // Git reads the whole request before it responds, but its pipe is small, so feed it
     // concurrently with reading.

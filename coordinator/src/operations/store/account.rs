@@ -64,7 +64,7 @@ pub(super) fn require_unused(backend: &dyn StoreBackend, cluster: &str) -> Resul
         FolderFault::of_account(FolderState::Foreign, &backend.location(), &advice)
     };
     if let Some(owner) = label.other_owner(cluster) {
-        return Err(foreign(format!("the cluster {owner} owns it")));
+        return Err(foreign(format!("cluster {owner} owns it")));
     }
     let mut is_used = false;
     let list_result = backend.list("manifests/", &mut |page| {

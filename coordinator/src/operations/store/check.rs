@@ -90,7 +90,7 @@ impl FolderCheck {
         if is_found {
             return Ok(());
         }
-        let cause = format!("it has none of the farm's {lacking}");
+        let cause = format!("it contains none of the farm's {lacking}");
         Err(FolderFault::wrong(FolderState::Empty, folder, &cause))
     }
 

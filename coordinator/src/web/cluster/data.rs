@@ -91,7 +91,7 @@ fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
     };
     html! {
         @if now_ms.saturating_sub(last.made_at_ms) > BACKUP_OLD_MS {
-            p.problem role="alert" { "✖ The last complete backup is over two days old." }
+            p.problem role="alert" { "✖ The last complete backup is more than two days old." }
         }
         dl.facts {
             dt { "Last complete" } dd { (words::past_time(last.made_at_ms)) " by " (last.by) }
@@ -191,7 +191,7 @@ mod tests {
         };
         let at = |now_ms| backup_section(Some(&last), now_ms).into_string();
         assert!(!at(BACKUP_OLD_MS).contains('✖') && at(0).contains("state only"));
-        assert!(at(BACKUP_OLD_MS + 1).contains("over two days old"));
+        assert!(at(BACKUP_OLD_MS + 1).contains("more than two days old"));
     }
 
     #[test]
