@@ -168,7 +168,8 @@ impl fmt::Display for EndReason {
             ),
             EndReason::Code(ReasonCode::OutdatedWorker { missing }) => write!(
                 f,
-                "the worker rejected the pipeline, but it lacks {missing}, so a newer worker will read it again"
+                "a worker without support for {missing} rejected the pipeline, so a newer worker \
+                 will read it again"
             ),
             EndReason::Code(ReasonCode::ExcludedByPolicy { objection }) => write!(f, "{objection}"),
             EndReason::Code(ReasonCode::PolicyReplacesSettings) => {
@@ -257,7 +258,11 @@ mod tests {
         let reason = EndReason::from(ReasonCode::OutdatedWorker { missing });
         let stored = serde_json::json!({ "code": "outdated_worker", "missing": ["team-names"] });
         assert_eq!(codec::encode(&reason), codec::encode(&stored));
-        assert!(reason.to_string().contains("it lacks `team-names`"));
+        assert!(
+            reason
+                .to_string()
+                .contains("without support for `team-names`")
+        );
         assert_eq!(codec::decode(&codec::encode(&stored)).ok(), Some(reason));
     }
 }

@@ -72,9 +72,9 @@ fn is_listed(worker: &str, list: &[WorkerName]) -> bool {
     what = "`placement`",
     schema = "Placement",
     check = check_placement,
-    hint("region", "write `regions: [westeurope]`"),
-    hint("label tags", "write `labels: [pci]`"),
-    hint("worker fleet fleets", "write `workers: [vault-1]`")
+    hint("region", "use `regions: [westeurope]`"),
+    hint("label tags", "use `labels: [pci]`"),
+    hint("worker fleet fleets", "use `workers: [vault-1]`")
 )]
 pub struct WorkerPlacement {
     /// The worker must be in one of these regions. Default: any region.
@@ -123,7 +123,7 @@ fn check_placement(reader: &mut DocumentReader, node: &YamlNode, placement: &Wor
     } else {
         return;
     };
-    let hint = "write `placement: { regions: [westeurope], labels: [pci] }`, or remove it";
+    let hint = "use `placement: { regions: [westeurope], labels: [pci] }`, or remove it";
     reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
 }
 

@@ -120,7 +120,7 @@ impl AppSpec {
     schema = "AppService",
     check = check_service(command, unit, stage),
     check = check_args(command, stage, args),
-    if_text(DiagnosticCode::WrongType, "a service must be a map of keys and values", "write `{ command: $TEXT }`"),
+    if_text(DiagnosticCode::WrongType, "a service must be a map of keys and values", "use `{ command: $TEXT }`"),
     hint("workdir user", "move it to `app`, next to `services`"),
     hint("env environment", "set variables in each fleet's `settings.env`"),
     hint("restart", "a service always restarts; define a process that exits in `commands`"),
@@ -204,7 +204,7 @@ impl AppService {
     if_text(
         DiagnosticCode::WrongType,
         "a command must be a map of keys and values",
-        "write `{ command: $TEXT }`"
+        "use `{ command: $TEXT }`"
     ),
     hint("cron schedule", "to schedule a command, add it to a fleet's `jobs`"),
     hint("workdir user", "move it to `app`, next to `commands`"),
@@ -323,7 +323,7 @@ fn read_need(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
             "remove it; every service receives OAST_FLEET, OAST_VERSION and OAST_COMMIT",
         )
     } else if reader.is_repeated(text) {
-        (format!("`{name}` is listed twice"), "remove one")
+        (format!("`{name}` is listed twice"), "remove one of them")
     } else {
         return Some(text.to_owned());
     };
@@ -382,7 +382,7 @@ fn check_service(
             reader.error_hint(DiagnosticCode::SeveralChoices, place, message, hint);
         }
         (None, None) => {
-            let message = "a service needs `command`, `stage` or `unit`";
+            let message = "a service requires `command`, `stage` or `unit`";
             reader.error_hint(DiagnosticCode::NoChoice, node.place, message, hint);
         }
         _ => {}
@@ -489,7 +489,12 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
         {
             let message = format!("the services `{other}` and `{name}` both use `{unit}`");
             let place = node.place_of("services");
-            reader.error_hint(DiagnosticCode::Contradiction, place, message, "remove one");
+            reader.error_hint(
+                DiagnosticCode::Contradiction,
+                place,
+                message,
+                "remove one of them",
+            );
         }
     }
 }
@@ -529,7 +534,7 @@ pub(super) fn check_app_system(
             }
         }
     } else if !app.has_daemon() && (os.is_some() || !lists_only_needs) {
-        let message = "`app` has neither services nor commands, so nothing receives the settings";
+        let message = "`app` has neither services nor commands, so the settings would not be used";
         let hint = "add `services: { web: { command: ... } }`, or use `{ unit: NAME }` for a unit \
             from the image";
         reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);

@@ -69,7 +69,8 @@ pub enum AzureImageId {
 impl AzureImageId {
     /// Why `engine: disk` cannot start from a managed image, and the fix.
     pub const MANAGED_IMAGE_AS_DISK: (&'static str, &'static str) = (
-        "`engine: disk` needs a disk from `bake.from.azure.id`, but Azure cannot create one from a managed image",
+        "`engine: disk` requires a disk, but `bake.from.azure.id` is a managed image, from which \
+         Azure cannot create one",
         "use a gallery version of the image (`az sig image-version create --managed-image`), or \
          remove `engine`",
     );
@@ -260,7 +261,7 @@ fn unsupported_by_disk(azure: &AzureImage) -> Option<(&'static str, &'static str
     if azure.os == OsFamily::Windows {
         return Some((
             "the `disk` engine can only build Linux images",
-            "remove `engine`: Windows is baked in an Azure VM",
+            "remove `engine`: Windows images are baked in an Azure VM",
         ));
     }
     match &azure.image {

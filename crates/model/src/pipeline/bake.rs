@@ -35,7 +35,7 @@ const DISK_UNIT: u64 = 1 << 20;
     check = check_layers,
     check = check_kernel_arguments,
     hint("base image", "use `from` instead"),
-    hint("run copy", "it is a step: put it in `steps:` as `- run: ...`"),
+    hint("run copy", "this is a step: move it to `steps`, as in `- run: ...`"),
 )]
 pub struct BakeSpec {
     /// Base system: a distribution release such as `debian-12`, another image, or a file built by

@@ -181,7 +181,7 @@ fn read_release(reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImag
     let names = release_names();
     if let Some(index) = RELEASES.iter().position(|(_, _, suite)| *suite == text) {
         let message = format!("`{text}` is a release codename, not a base");
-        let hint = format!("write `{}`", names[index]);
+        let hint = format!("use `{}`", names[index]);
         reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         return None;
     }
@@ -206,19 +206,19 @@ fn unknown_base_hint(text: &str, releases: &[&str]) -> String {
     if is_registry_image && text.contains([':', '/']) {
         let release = nearest.map(|name| format!("`{name}`, or "));
         let release = release.unwrap_or_default();
-        return format!("write {release}`{{ registry: \"{text}\" }}` for a container image");
+        return format!("use {release}`{{ registry: \"{text}\" }}` for a container image");
     }
     match (nearest, text.split_once('@')) {
         (Some(name), _) => format!("did you mean `{name}`?"),
         (None, Some((image, channel))) if !channel.contains(':') => format!(
-            "write `{{ image: {}, channel: {} }}`",
+            "use `{{ image: {}, channel: {} }}`",
             shorten_for_message(image),
             shorten_for_message(channel)
         ),
         _ => {
             let name = if is_registry_image { text } else { "NAME" };
             format!(
-                "write one of {}; for a container image, use `{{ registry: {name} }}`; for a \
+                "use one of {}; for a container image, use `{{ registry: {name} }}`; for a \
                  stage, use `{{ stage: {name} }}`",
                 releases.join(", ")
             )
@@ -243,7 +243,7 @@ fn release_schema() -> JsonValue {
     hint("url path sha256", "nest it, as in `rootfs: { url: https://..., sha256: ... }`"),
     hint(
         "raw vhd qcow2",
-        "write `disk: { path: ... }`: the format is detected automatically"
+        "use `disk: { path: ... }`: the format is detected automatically"
     ),
 )]
 struct BaseKeys {
@@ -335,7 +335,7 @@ fn check_channel(
 ) {
     match (source, channel) {
         (Some("image"), None) => {
-            let message = "a base image needs a channel";
+            let message = "a base image requires a channel";
             let hint = "add `channel: ...`, such as `channel: stable`";
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }

@@ -58,7 +58,7 @@ pub enum FilePlace {
     if_text(
         DiagnosticCode::WrongType,
         "a base file must be a map of keys and values",
-        "write `{ url: https://..., sha256: ... }`, or `{ path: ... }` for a file in the repository"
+        "use `{ url: https://..., sha256: ... }`, or `{ path: ... }` for a file in the repository"
     ),
     hint("checksum hash digest", "use `sha256` instead"),
     hint("SHA256SUMS checksums", "use `sums` instead"),
@@ -145,7 +145,7 @@ fn check_checksums(reader: &mut DocumentReader, node: &YamlNode, location: Optio
 }
 
 pub(super) fn report_missing_checksum(reader: &mut DocumentReader, node: &YamlNode) {
-    let message = "a remote file needs its expected SHA-256";
+    let message = "a remote file requires a SHA-256 checksum";
     let hint = "add `sha256: ...`; compute it with `curl -L URL | sha256sum`";
     reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
 }

@@ -26,7 +26,7 @@ const DAYS_MAX: usize = 9 * 366;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
     /// Not five fields.
-    #[error("a schedule needs five fields (minute hour day month weekday), found {0}")]
+    #[error("a schedule must have five fields (minute hour day month weekday), found {0}")]
     Fields(usize),
     /// A field that cannot be read.
     #[error("the {field} `{text}` is not a number, range, list or step")]
@@ -63,7 +63,7 @@ pub enum CronError {
     #[error("the Jenkins `H` syntax is not supported for the {0}: use a value such as {1}")]
     Hash(&'static str, u8),
     /// A descending range, such as `22-4`.
-    #[error("the {field} `{from}-{to}` ends before it begins: write {from}-{most},{least}-{to}")]
+    #[error("the {field} `{from}-{to}` ends before it begins: use {from}-{most},{least}-{to}")]
     Backwards {
         /// The field's name.
         field: &'static str,
@@ -561,7 +561,7 @@ mod tests {
         for (text, message) in [
             (
                 "0 3 * *",
-                "a schedule needs five fields (minute hour day month weekday), found 4",
+                "a schedule must have five fields (minute hour day month weekday), found 4",
             ),
             (
                 "60 3 * * *",
@@ -589,7 +589,7 @@ mod tests {
             ),
             (
                 "@daily",
-                "a schedule needs five fields (minute hour day month weekday), found 1",
+                "a schedule must have five fields (minute hour day month weekday), found 1",
             ),
         ] {
             assert_eq!(
@@ -630,7 +630,7 @@ mod tests {
             ("0 H(0-7) * * *", "the hour: use a value such as 3"),
             ("0 0 3 * * *", "remove the leading seconds"),
             ("0 0 3 ? * MON 2027", "it has 7 fields"),
-            ("0 22-4 * * *", "write 22-23,0-4"),
+            ("0 22-4 * * *", "use 22-23,0-4"),
             ("@reboot", "@hourly"),
             ("0 3 L * *", "the day of the month `L`"),
             ("0 3 * * mond4y", "the day of the week `mond4y`"),

@@ -34,14 +34,14 @@ const INPUTS_MAX: usize = 64;
     check = check_parallel(rollout),
     check = check_app_system(bake, app),
     check = check_test_setups(app, test),
-    hint("services commands needs", "it belongs inside `app:`"),
+    hint("services commands needs", "move it to `app`"),
     hint(
         "on trigger true",
         "use `triggers` instead: YAML 1.1 tools read `on` as the boolean true"
     ),
-    hint("steps from packages", "it belongs inside `bake:`"),
-    hint("fleet strategy gates", "it belongs in an item of `rollout:`"),
-    hint("group max cancelInProgress", "write `concurrency: { group: deploy-prod, max: 1 }`"),
+    hint("steps from packages", "move it to `bake`"),
+    hint("fleet strategy gates", "move it to an item of `rollout`"),
+    hint("group max cancelInProgress", "use `concurrency: { group: deploy-prod, max: 1 }`"),
     hint(
         "kind spec metadata",
         "remove it: pipelines have no kind; to create a resource, use `oast apply -f`"
@@ -306,7 +306,7 @@ fn read_region(reader: &mut DocumentReader, node: &YamlNode) -> Option<RegionNam
     if_text(
         DiagnosticCode::WrongType,
         "a concurrency group must be a map with the key `group`",
-        "write `concurrency: { group: $TEXT }`"
+        "use `concurrency: { group: $TEXT }`"
     ),
 )]
 pub struct ConcurrencySpec {
@@ -352,7 +352,7 @@ fn check_concurrency(reader: &mut DocumentReader, node: &YamlNode, max: &u32, ca
     if_text(
         DiagnosticCode::Secret,
         "expected the name of a secret, not its value",
-        "write `{ secret: NAME }`, and set the value with `oast secret set NAME --team TEAM`"
+        "use `{ secret: NAME }`, and set the value with `oast secret set NAME --team TEAM`"
     )
 )]
 pub struct SecretRef {

@@ -120,7 +120,7 @@ fn check_limits(
         (None, None) => reader.error(
             DiagnosticCode::MissingKey,
             node.place,
-            format!("{what} needs `min` or `max`"),
+            format!("{what} requires `min` or `max`"),
         ),
         (Some(min), Some(max)) if min.value() > max.value() => {
             let message = format!(
@@ -338,7 +338,7 @@ fn read_compared_query(reader: &mut DocumentReader, node: &YamlNode) -> Option<S
     let query = reader.ruled(node, TextRule::Query)?;
     if !query.contains(INSTANCE_ADDRESSES) && has_no_names(&query) {
         let message = "the query does not distinguish between old and new instances";
-        let hint = "write `instance=~\"$instances\"`: it expands to the addresses of the old or the new instances";
+        let hint = "use `instance=~\"$instances\"`: it expands to the addresses of the old or the new instances";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     Some(query)
@@ -414,7 +414,7 @@ const NEGATED: CustomFormat<bool> = CustomFormat {
     schema = "WindowGate",
     hint(
         "days from to",
-        "write `{ opens: \"0 9 * * mon-fri\", for: 7h, timezone: Europe/Berlin }`"
+        "use `{ opens: \"0 9 * * mon-fri\", for: 7h, timezone: Europe/Berlin }`"
     )
 )]
 pub struct WindowGate {

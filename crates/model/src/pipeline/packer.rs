@@ -29,12 +29,12 @@ const VARS: TableOf<PackerValueFormat> = TableOf("`vars`", PackerValueFormat, an
     if_text(
         DiagnosticCode::WrongType,
         "`packer` must be a map with the key `template`",
-        "write `packer: { template: $TEXT }`"
+        "use `packer: { template: $TEXT }`"
     ),
     hint("var variables", "use `vars` instead"),
     hint("varFile var-file", "use `varFiles` instead, which takes a list"),
     hint("file path", "use `template` instead"),
-    hint("from", "it belongs beside `packer`, not inside it")
+    hint("from", "move it out of `packer`, to the same level")
 )]
 pub struct PackerTemplate {
     /// Path of an HCL or JSON template, or of a directory whose files form one template.
@@ -121,7 +121,7 @@ pub enum PackerValue {
     what = "the value of a variable",
     schema = "PackerValue",
     extend = json!({ "type": ["string", "number", "boolean", "object"] }),
-    hint("*", "write an object as on Packer's command line: `'{ a = 1 }'`"),
+    hint("*", "use Packer's command-line syntax for an object: `'{ a = 1 }'`"),
 )]
 struct SecretVariable {
     /// Name of a team secret. Only scripts receive its value.
@@ -138,7 +138,7 @@ impl ValueFormat<PackerValue> for PackerValueFormat {
             YamlValue::Scalar { .. } => reader.text(node).map(PackerValue::Text),
             YamlValue::List(_) => {
                 let message = "the value of a variable must be a string, found a list";
-                let hint = "write it as on Packer's command line: `'[\"a\", \"b\"]'`";
+                let hint = "use Packer's command-line syntax for a list: `'[\"a\", \"b\"]'`";
                 reader.error_hint(DiagnosticCode::WrongType, node.place, message, hint);
                 None
             }

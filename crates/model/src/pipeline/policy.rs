@@ -56,7 +56,7 @@ impl PipelinePolicy {
     what = "a policy",
     hint(
         "steps",
-        "specify the position: `before` or `after` the pipeline's own steps"
+        "use `before` or `after` to run steps before or after the pipeline's own"
     )
 )]
 pub(super) struct PolicyDocument {
@@ -89,7 +89,7 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
     }
     if let Some(path) = step.action.sources().first() {
         let message = format!("a policy has no repository, so it cannot use {path}");
-        let hint = "write the command in the policy, or copy from a `url`";
+        let hint = "put the command in the policy itself, or copy from a `url`";
         reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     }
     if let Some(stage) = step.action.stages().first() {

@@ -85,11 +85,11 @@ impl ValueFormat<RegistryImage> for RegistryImageFormat {
     if_text(
         DiagnosticCode::WrongType,
         "a registry login must be a map of keys and values",
-        "write `{ secret: NAME }`"
+        "use `{ secret: NAME }`"
     ),
     hint(
         "password token",
-        "store it with `oast secret set`, and write `secret: NAME`"
+        "store it with `oast secret set`, and use `secret: NAME`"
     ),
     hint("username", "use `user` instead")
 )]
@@ -116,8 +116,8 @@ pub(super) fn check_registry_host(reader: &mut DocumentReader, key: &YamlKey, _:
     let text = key.text.as_str();
     let hint = match registry_host(text) {
         Some(host) if host == text => return,
-        Some(host) => format!("write `{host}`"),
-        None => "write only the host and its port, such as `docker.io` or `hub.example.com:5000`"
+        Some(host) => format!("use `{host}`"),
+        None => "specify only the host and port, such as `docker.io` or `hub.example.com:5000`"
             .to_owned(),
     };
     let message = format!(

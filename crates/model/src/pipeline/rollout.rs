@@ -26,7 +26,7 @@ const STEP_SIZE: AmountFormat = AmountFormat::Positive("a step");
     schema = "Rollout",
     hint(
         "canary batch soak maxUnavailable maxSurge steps waves",
-        "it belongs inside `strategy`"
+        "move it to `strategy`"
     )
 )]
 pub struct RolloutSpec {
@@ -184,7 +184,7 @@ fn check_strategy(reader: &mut DocumentReader, node: &YamlNode, strategy: &Rollo
             DiagnosticCode::Contradiction,
             node.place,
             message,
-            "write `maxSurge: 1`, or set `maxUnavailable` to at least 1",
+            "set `maxSurge: 1`, or set `maxUnavailable` to at least 1",
         );
     }
     if let (Some(place), false) = (place_of("canary"), strategy.steps.is_empty()) {

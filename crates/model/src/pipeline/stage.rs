@@ -30,9 +30,9 @@ pub(crate) const STAGE_NAME: FixedText<StageName> =
     check = check_dockerfile_stage,
     check = check_stage_layers(from, steps),
     hint("base image", "use `from` instead"),
-    hint("run copy workdir user", "it is a step: put it in `steps:` as `- run: ...`"),
+    hint("run copy workdir user", "this is a step: move it to `steps`, as in `- run: ...`"),
     hint("needs dependsOn", "remove it: `from` and `copy` determine the order of stages"),
-    hint("arch mirror sources engine disk", "it belongs in `bake`, beside `stages`"),
+    hint("arch mirror sources engine disk", "move it to `bake`, next to `stages`"),
 )]
 pub struct BuildStage {
     /// The stage's key in `stages`.
@@ -289,7 +289,7 @@ pub(super) fn check_stage_names(
 pub(super) fn check_image_base(reader: &mut DocumentReader, node: &YamlNode, from: &BaseImage) {
     if matches!(from, BaseImage::Stage(_) | BaseImage::Scratch) {
         let message = format!("an image cannot start from {from}, which has no kernel or init");
-        let hint = "write `from: debian-13`, and copy the results with `copy: { stage: NAME, from: PATH, to: PATH }`";
+        let hint = "use `from: debian-13`, and copy the results with `copy: { stage: NAME, from: PATH, to: PATH }`";
         let place = node.place_of("from");
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
@@ -301,7 +301,8 @@ fn check_stage_base(reader: &mut DocumentReader, node: &YamlNode, from: &BaseIma
         return;
     };
     let message = format!("a stage cannot start from `{key}`");
-    let hint = "bake that base in a separate pipeline, and write `from: { image: NAME, channel: CHANNEL }`";
+    let hint =
+        "bake that base in a separate pipeline, and use `from: { image: NAME, channel: CHANNEL }`";
     let place = node.place_of("from");
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
 }

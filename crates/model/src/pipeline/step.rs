@@ -43,7 +43,7 @@ pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
     order = "name run secrets allowSecretsInImage always",
     extend = with_keywords(key_count(1, 5), exclusive_actions()),
     check = check_options(action, always, allow_secrets_in_image),
-    if_text(DiagnosticCode::WrongType, "a step must be a map of keys and values", "write `- run: $TEXT`"),
+    if_text(DiagnosticCode::WrongType, "a step must be a map of keys and values", "use `- run: $TEXT`"),
     hint(
         "timeout shell retries network script caches",
         "nest it, as in `run: { command: \"...\", timeout: 5m }`"
@@ -181,7 +181,8 @@ fn check_options(
         StepAction::Run(_) | StepAction::Packages(_) | StepAction::Ansible(_)
     );
     if *always && !can_differ {
-        let message = "`always` applies only to `run`, `packages` and `ansible`: other steps always give the same result";
+        let message = "`always` applies only to `run`, `packages` and `ansible`: other steps \
+            always produce the same result";
         reader.error(
             DiagnosticCode::Contradiction,
             node.place_of("always"),
@@ -413,14 +414,15 @@ fn check_secrets(reader: &mut DocumentReader, node: &YamlNode, keys: &ActionKeys
     extend = key_count(2, 2),
     if_text(
         DiagnosticCode::Secret,
-        "a secret needs a name and either `env` or `file`",
-        "write `- { name: NAME, env: VARIABLE }`; set the value with `oast secret set NAME --team TEAM`"
+        "a secret requires a name and either `env` or `file`",
+        "use `- { name: NAME, env: VARIABLE }`; set the value with `oast secret set NAME --team TEAM`"
     ),
     hint(
         "value",
-        "do not write the value in the file: `oast secret set NAME --team TEAM` reads it from standard input"
+        "remove the value from the file, and pass it to `oast secret set NAME --team TEAM` on \
+         standard input"
     ),
-    hint("allowSecretsInImage", "it belongs in the step, beside `secrets`"),
+    hint("allowSecretsInImage", "move it to the step, next to `secrets`"),
 )]
 pub struct SecretUse {
     /// Name of a team secret, set with `oast secret set NAME --team TEAM`.

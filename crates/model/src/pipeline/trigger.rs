@@ -18,7 +18,7 @@ const GLOBS_MAX: usize = 100;
     schema = "Trigger",
     extend = key_count(1, 1),
     hint("schedule", "use `cron` instead, as in `- cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
-    hint("push branches paths", "write `- git: { branches: [main], paths: [\"web/**\"] }`"),
+    hint("push branches paths", "use `- git: { branches: [main], paths: [\"web/**\"] }`"),
     hint("parent from image", "use `base` instead, as in `- base: {}`"),
     hint("timezone", "nest it, as in `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"),
 )]
@@ -35,7 +35,7 @@ pub enum PipelineTrigger {
         nullable,
         hint(
             "*",
-            "write `- base: {}`: the images to watch come from `bake.from` and the `copy` steps"
+            "use `- base: {}`: the images to watch come from `bake.from` and the `copy` steps"
         )
     )]
     #[since(Feature::BaseTriggers)]
@@ -59,15 +59,15 @@ pub(super) fn check_base_trigger(
         && *channel == publish.channel
     {
         let message =
-            format!("each run would move {image}@{channel}, which would start another run");
+            format!("each run would update {image}@{channel}, which would start another run");
         let hint = "publish to another channel, or under another name";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     } else if StartConditions::watched_channels(bake, publish)
         .next()
         .is_none()
     {
-        let message = "a base trigger needs an image from this farm";
-        let hint = "write `from: { image: NAME, channel: CHANNEL }` in `bake`, copy from an image, or give the pipeline a cron trigger";
+        let message = "a base trigger requires an image from this farm";
+        let hint = "use `from: { image: NAME, channel: CHANNEL }` in `bake`, copy from an image, or add a cron trigger instead";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
 }
@@ -203,7 +203,7 @@ fn read_globs(
     if_text(
         DiagnosticCode::WrongType,
         "a cron trigger must be a map of keys and values",
-        "write `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"
+        "use `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"
     )
 )]
 pub struct CronTrigger {

@@ -88,7 +88,7 @@ pub(super) fn read_azure(
 ) -> Option<AzureInstances> {
     if provider == Some(ProviderKind::Local) {
         let message = "the local provider does not support `azure`";
-        let hint = "write `provider: azure`, or remove `azure`";
+        let hint = "set `provider: azure`, or remove `azure`";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
         return None;
     }
@@ -103,7 +103,7 @@ pub(super) fn check_azure_is_set(
 ) {
     if *provider == ProviderKind::Azure && azure.is_none() {
         let message = "a fleet on Azure needs the key `azure`, which describes its instances";
-        let hint = "write `azure: { size: Standard_D2s_v5, subnet: /subscriptions/... }`";
+        let hint = "use `azure: { size: Standard_D2s_v5, subnet: /subscriptions/... }`";
         reader.error_hint(DiagnosticCode::MissingKey, fleet.place, message, hint);
     }
 }
@@ -147,7 +147,7 @@ fn read_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(text.to_owned());
     }
     let message = format!("`{}` is not a valid VM size", shorten_for_message(text));
-    let hint = "write a size such as Standard_D2s_v5";
+    let hint = "use a size such as Standard_D2s_v5";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
@@ -167,7 +167,7 @@ impl ValueFormat<String> for AzureIdFormat {
             return Some(text.to_owned());
         }
         let message = format!("`{}` is not {what}", shorten_for_message(text));
-        let hint = format!("write an ID such as /subscriptions/.../providers/...{part}NAME");
+        let hint = format!("use an ID such as /subscriptions/.../providers/...{part}NAME");
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         None
     }
@@ -259,7 +259,8 @@ fn option_violations(
             first_duplicate(options.pools().chain(&azure.pool)),
         ),
     ] {
-        violations.extend(twice.map(|value| (format!("{what} `{value}` twice"), "remove one")));
+        violations
+            .extend(twice.map(|value| (format!("{what} `{value}` twice"), "remove one of them")));
     }
     let own = vm.tags.len() + options.pools().count() + usize::from(options.logs.is_some());
     for set in sets.iter().filter(|_| own > 0) {
@@ -285,7 +286,7 @@ fn log_violations(azure: &AzureInstances) -> Vec<RuleViolation> {
         (
             azure.identity.is_none(),
             "the agent for `azure.logs` needs a managed identity",
-            "set `azure.identity` to a user-assigned identity; it needs no role",
+            "set `azure.identity` to a user-assigned identity; no role assignment is required",
         ),
         (
             azure.adopt && azure.orchestration == OrchestrationMode::Uniform,

@@ -18,8 +18,8 @@ const HOOK_LIST: BoundedList<CustomFormat<FleetHook>> =
         "when",
         "set it on each hook: `before: [{ command: migrate, when: always }]`"
     ),
-    hint("pre release", "write `before: [migrate]`"),
-    hint("post", "write `after: [warm]`")
+    hint("pre release", "use `before: [migrate]`"),
+    hint("post", "use `after: [warm]`")
 )]
 pub struct FleetHooks {
     /// Commands that run in order before the first batch. A failure ends the rollout.
@@ -92,7 +92,7 @@ const HOOK: CustomFormat<FleetHook> = CustomFormat {
     if_text(
         DiagnosticCode::WrongType,
         "a job must be a map of keys and values",
-        "write `{ command: $TEXT, cron: \"0 3 * * *\" }`"
+        "use `{ command: $TEXT, cron: \"0 3 * * *\" }`"
     ),
     hint("schedule", "use `cron` instead"),
     hint("timeout", "set it on the command in the pipeline's `app.commands`")
@@ -134,7 +134,7 @@ fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Str
         "`{}` is not a valid command name",
         shorten_for_message(text)
     );
-    let hint = "put the command line in the pipeline's `app.commands`, and write its name here";
+    let hint = "put the command line in the pipeline's `app.commands`, and use its name here";
     reader.error_hint(DiagnosticCode::Name, node.place, message, hint);
     None
 }

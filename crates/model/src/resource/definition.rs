@@ -73,7 +73,7 @@ pub enum ResourceKind {
 #[keys(
     what = "a resource",
     stores = Resource,
-    hint("metadata", "the name belongs at the top level: `name: ...`"),
+    hint("metadata", "put the name at the top level: `name: ...`"),
     hint(
         "bake rollout triggers publish",
         "this is a pipeline key; commit pipelines to a repository instead of applying them"

@@ -46,11 +46,11 @@ const SET_NAME: NameFormat = NameFormat("a scale set name");
     check = check_health_port(serve, health),
     check = check_http_gates(listen, serve, health, rollout),
     check = check_policy_gates(provider, rollout),
-    hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
-    hint("env files", "it belongs inside `settings`"),
+    hint("strategy gates onFailure after sources", "move it to `rollout`"),
+    hint("env files", "move it to `settings`"),
     hint("autoscale autoscaling scaling", "use `scale` instead, with a value such as \
         `{ cpu: 60% }`"),
-    hint("count most maxCount", "it belongs in an item of `sets`"),
+    hint("count most maxCount", "move it to an item of `sets`"),
     hint("port", "set the instances' port with `serve: { port: 80 }`"),
 )]
 pub struct FleetSpec {
@@ -348,7 +348,7 @@ fn read_most(
     let least = count?;
     if least > most {
         let message =
-            format!("the maximum number of instances, {most}, is below the `count` of {least}");
+            format!("the maximum number of instances, {most}, is less than `count` ({least})");
         let hint = "`count` is the minimum: lower it, or raise `maxCount`";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
@@ -369,7 +369,7 @@ fn print_most(reach: &SizeRange) -> JsonValue {
     what = "`workers`",
     hint(
         "min max most count maxCount",
-        "it belongs in an item of `sets`: `count: 1, maxCount: 20`"
+        "move it to an item of `sets`: `count: 1, maxCount: 20`"
     )
 )]
 pub struct WorkerPoolSpec {

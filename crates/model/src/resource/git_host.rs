@@ -277,14 +277,14 @@ pub(super) fn check_host_is_known(
         ),
         (false, true) => (
             "`url` does not refer to a repository on that host",
-            "write the clone URL that the host shows; for a local path, also set `host.api`",
+            "use the clone URL shown by the host; for a local path, also set `host.api`",
         ),
         (false, false) => (
             "the kind of host cannot be determined from `url`",
             "add `host: { kind: KIND }` with github, azure-devops, gitlab, bitbucket or gitea",
         ),
     };
-    let message = format!("`{key}` needs a Git host's API, but {cause}");
+    let message = format!("`{key}` requires a Git host's API, but {cause}");
     let place = node.place_of(key);
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
 }

@@ -103,7 +103,7 @@ fn read_command(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> 
     let command = reader.fixed(node, "a health check's command")?;
     if command.trim().is_empty() || command.contains('\0') {
         let message = "a health check's command is empty or contains a NUL character";
-        let hint = "write a shell command, such as `test -e /tmp/ready`";
+        let hint = "use a shell command, such as `test -e /tmp/ready`";
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         return None;
     }
@@ -183,7 +183,7 @@ pub struct HealthHttp {
     if_text(
         DiagnosticCode::WrongType,
         "a TCP check must be a map",
-        "write `tcp: { port: $TEXT }`"
+        "use `tcp: { port: $TEXT }`"
     )
 )]
 pub struct HealthTcp {
@@ -222,7 +222,7 @@ pub(super) fn check_health_port(
             .place;
         let message =
             format!("the health check must use the `serve` port {served}, not {health_port}");
-        let hint = format!("write `port: {served}`, and serve the check's path on that port");
+        let hint = format!("set `port: {served}`, and serve the check's path on that port");
         reader.warn(DiagnosticCode::NoEffect, place, message, hint);
     }
 }

@@ -92,7 +92,7 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     // The text is not repeated, because a database's URL can hold a password.
     let message = "a target must be a host and a port";
-    let hint = "write it as `10.0.0.5:5432` or `db.example.com:5432`, without a scheme or user";
+    let hint = "use the form `10.0.0.5:5432` or `db.example.com:5432`, without a scheme or user";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }

@@ -15,7 +15,7 @@ use crate::pipeline::SecretRef;
     check = check_signing_key,
     hint("on when event", "use `events` instead, which takes a list"),
     hint("mail to", "use `email: { secret: NAME }` instead"),
-    hint("url", "store the address as a secret and write `webhook: { secret: NAME }`")
+    hint("url", "store the address as a secret and use `webhook: { secret: NAME }`")
 )]
 pub struct NotificationRule {
     /// Name of the rule, unique in its team.
@@ -160,7 +160,7 @@ fn check_signing_key(reader: &mut DocumentReader, node: &YamlNode, rule: &Notifi
     let (key, message, hint) = match (&rule.webhook, &rule.signing_key) {
         (Some(_), None) => (
             "webhook",
-            "a webhook needs a key to sign its requests",
+            "a webhook requires a key to sign its requests",
             "add `signingKey: { secret: NAME }`",
         ),
         (None, Some(_)) => (

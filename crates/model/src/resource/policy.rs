@@ -18,10 +18,10 @@ const PROOF_MAX: TimeSpan = TimeSpan::from_secs(30 * 24 * 60 * 60);
     check = check_uploads(after, sources),
     hint(
         "canary batch soak maxUnavailable maxSurge steps waves",
-        "it belongs inside `strategy`"
+        "move it to `strategy`"
     ),
-    hint("repositories branches uploads", "it belongs inside `sources`"),
-    hint("approval", "write `gates: [{ approval: {} }]`"),
+    hint("repositories branches uploads", "move it to `sources`"),
+    hint("approval", "use `gates: [{ approval: {} }]`"),
 )]
 pub struct FleetPolicy {
     /// Batch sizes and waiting times. A pipeline's `strategy` is ignored.
@@ -56,7 +56,7 @@ pub struct FleetPolicy {
     if_text(
         DiagnosticCode::WrongType,
         "`after` must be a map with the key `fleet`",
-        "write `after: { fleet: $TEXT }`"
+        "use `after: { fleet: $TEXT }`"
     )
 )]
 pub struct PrecedingFleet {
@@ -125,7 +125,7 @@ pub(super) fn check_preceding_fleet(
     if after.is_some_and(|after| after.fleet.bare() == name.bare()) {
         let place = node.get("rollout").unwrap_or(node).place;
         let message = format!("fleet `{name}` cannot come after itself");
-        let hint = "name the fleet that gets each version first, such as staging";
+        let hint = "specify the fleet that receives each version first, such as staging";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
 }

@@ -65,7 +65,7 @@ fn read_origin(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     // Do not echo the URL: it may contain a password.
     let message = "an LFS server address can have only a scheme, a host and a port";
-    let hint = "write it as https://lfs.example.com; the path is read from .lfsconfig";
+    let hint = "use the form https://lfs.example.com; the path is read from .lfsconfig";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }

@@ -290,7 +290,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         wrong(
             reader,
             "contains a space",
-            "write the address as you would for `git clone`",
+            "use the same address as for `git clone`",
         );
         return None;
     }
@@ -321,7 +321,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if is_secret {
         // Do not echo the URL: the part before the @ may be secret.
         let message = "the address contains credentials";
-        let hint = "remove them, write `credentials: { secret: NAME }` and run `oast secret set NAME --team TEAM`";
+        let hint = "remove them, use `credentials: { secret: NAME }` and run `oast secret set NAME --team TEAM`";
         reader.error_hint(DiagnosticCode::Secret, node.place, message, hint);
         return None;
     }
@@ -334,7 +334,7 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
                 "`{}` is a repository's web page, not its clone URL",
                 shorten_for_message(text)
             );
-            let hint = format!("write {}.git", repository.trim_end_matches(".git"));
+            let hint = format!("use {}.git", repository.trim_end_matches(".git"));
             reader.warn(DiagnosticCode::NoEffect, node.place, message, hint);
         }
     }

@@ -74,7 +74,7 @@ fn read_cpu_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> 
         let short_text = shorten_for_message(text);
         let message =
             format!("a CPU target must be a percentage from 1% to 99%, found `{short_text}`");
-        let hint = "write `cpu: 60%`";
+        let hint = "use `cpu: 60%`";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }
     percent
@@ -88,8 +88,8 @@ fn check_has_demand(
     schedule: &[ScheduledSize],
 ) {
     if cpu.is_none() && prometheus.is_none() && schedule.is_empty() {
-        let message = "`scale` needs `cpu`, `prometheus` or `schedule`";
-        let hint = "write `scale: { cpu: 60% }`";
+        let message = "`scale` requires `cpu`, `prometheus` or `schedule`";
+        let hint = "use `scale: { cpu: 60% }`";
         reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
     }
 }
@@ -143,7 +143,7 @@ fn read_per_instance(reader: &mut DocumentReader, node: &YamlNode) -> Option<Dec
     what = "an item of `scale.schedule`",
     hint(
         "cron days from to",
-        "write `{ opens: \"0 7 * * mon-fri\", for: 12h, count: 6 }`"
+        "use `{ opens: \"0 7 * * mon-fri\", for: 12h, count: 6 }`"
     )
 )]
 pub struct ScheduledSize {
@@ -183,7 +183,7 @@ pub(super) fn check_scaling(
         let place = fleet.place_of(key);
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     };
-    let add_maximum = "write `maxCount: 20` next to the `count` of a scale set";
+    let add_maximum = "add `maxCount: 20` next to the `count` of a scale set";
     let has_maximum = sets.iter().any(|set| set.reach.is_some());
     match (scale, workers.is_some(), has_maximum) {
         (Some(_), true, _) => reject(
@@ -191,10 +191,10 @@ pub(super) fn check_scaling(
             "a fleet of workers scales with the task queue",
             "remove `scale`",
         ),
-        (Some(_), false, false) => reject("scale", "`scale` needs a maximum size", add_maximum),
+        (Some(_), false, false) => reject("scale", "`scale` requires a maximum size", add_maximum),
         (None, true, false) => reject(
             "workers",
-            "a fleet of workers needs a maximum size",
+            "a fleet of workers requires a maximum size",
             add_maximum,
         ),
         (None, false, true) => reject(
@@ -259,7 +259,7 @@ pub(super) fn check_uniform_maximum(
     what = "`metrics`",
     hint(
         "url",
-        "write `metrics: { port: 3000, path: /metrics }`; each instance scrapes its own endpoint"
+        "use `metrics: { port: 3000, path: /metrics }`; each instance scrapes its own endpoint"
     )
 )]
 pub struct MetricsEndpoint {
@@ -301,8 +301,7 @@ fn read_selector(reader: &mut DocumentReader, node: &YamlNode) -> Option<String>
         "`{}` is not a valid counter name",
         shorten_for_message(text)
     );
-    let hint =
-        "write a name with optional labels and no functions: `requests_total{code=~\"5..\"}`";
+    let hint = "use a name with optional labels and no functions: `requests_total{code=~\"5..\"}`";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }

@@ -28,7 +28,7 @@ const RESERVED_PREFIX: &str = "OAST_";
 #[keys(
     what = "`settings`",
     check = check_sizes(env, files),
-    hint("secrets", "write `NAME: { secret: SECRET }` inside `env` or `files`"),
+    hint("secrets", "use `NAME: { secret: SECRET }` inside `env` or `files`"),
     hint("environment variables", "use `env` instead"),
 )]
 pub struct FleetSettings {
@@ -147,7 +147,7 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
     let actual = node.kind();
     let message = format!("a setting must be a string or `{{ secret: NAME }}`, found {actual}");
     let hint = match node.is_null() {
-        true => "write \"\" for an empty string, and put `null` and `~` in quotes",
+        true => "use \"\" for an empty string, and put `null` and `~` in quotes",
         false => "put a string that begins with `{` or `[` in quotes",
     };
     reader.error_hint(DiagnosticCode::WrongType, node.place, message, hint);
@@ -177,7 +177,8 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
             "everyone who can view the fleet can read the value of `{}`",
             shorten_for_message(name)
         );
-        let hint = "if it is secret, write `{ secret: NAME }` and run `oast secret set NAME --fleet FLEET`";
+        let hint =
+            "if it is secret, use `{ secret: NAME }` and run `oast secret set NAME --fleet FLEET`";
         reader.warn(DiagnosticCode::Secret, value.place, message, hint);
     }
 }
@@ -228,7 +229,7 @@ fn check_sizes(
     if size > PLAIN_MAX {
         let most = PLAIN_MAX >> 10;
         let message =
-            format!("the plain settings can total at most {most} KiB, found {size} bytes");
+            format!("non-secret settings can total at most {most} KiB, found {size} bytes");
         let hint = "put large files in the image";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }

@@ -16,7 +16,7 @@ const NAME_BYTES_MAX: usize = 100;
     if_text(
         DiagnosticCode::WrongType,
         "`statuses` must be a map of settings",
-        "write `statuses: {}` to post statuses, or remove the key to post none"
+        "use `statuses: {}` to post statuses, or remove the key to post none"
     ),
     hint("context", "use `name` instead"),
     hint("logs log", "use `logLines` instead")

@@ -28,7 +28,7 @@ pub const DAYS_KEPT_MAX: u32 = 3_650;
         "share priority",
         "set the team's share of the farm with `weight`, or set `priority` in a pipeline"
     ),
-    hint("limit slots borrow", "write `quota: { slots: 4, borrow: 2 }`")
+    hint("limit slots borrow", "use `quota: { slots: 4, borrow: 2 }`")
 )]
 pub struct TeamSpec {
     /// The team's name.
@@ -176,7 +176,7 @@ fn check_quota(reader: &mut DocumentReader, node: &YamlNode, quota: &TeamQuota) 
         ),
         None if quota.borrow > 0 => (
             "`borrow` requires `slots`, but this quota sets no `slots`",
-            "write `quota: { slots: 4, borrow: 2 }`",
+            "use `quota: { slots: 4, borrow: 2 }`",
         ),
         None if quota.instances.is_none() && quota.storage.is_none() => (
             "this quota sets no limit",
@@ -210,7 +210,7 @@ pub struct RetentionPolicy {
     if_text(
         DiagnosticCode::WrongType,
         "a member must be a user with a role",
-        "write `- { user: $TEXT, role: operator }`"
+        "use `- { user: $TEXT, role: operator }`"
     ),
 )]
 pub struct TeamMember {

@@ -303,12 +303,12 @@ fn impossible_scaling_is_an_error() {
     let query = "scale: { prometheus: { query: up, perInstance: 0 } }";
     for (set, keys, expected) in [
         ("count: 3, maxCount: 2", cpu, "below the `count` of 3"),
-        ("count: 3", cpu, "needs a maximum size"),
+        ("count: 3", cpu, "requires a maximum size"),
         ("count: 0, maxCount: 2", cpu, "would never grow"),
         ("count: 1, maxCount: 2, most: 3", cpu, "is an alias for"),
         ("count: 1, maxCount: 8", schedule, "sets allow only 8"),
         ("count: 1, maxCount: 8", query, "must be greater than 0"),
-        ("count: 1, maxCount: 8", "scale: {}", "needs `cpu`"),
+        ("count: 1, maxCount: 8", "scale: {}", "requires `cpu`"),
         ("count: 1, maxCount: 8", "scale: { cpu: 0.6 }", "1% to 99%"),
         ("count: 1, maxCount: 8", "scale: { cpu: 100% }", "1% to 99%"),
         (

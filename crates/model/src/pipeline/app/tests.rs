@@ -66,7 +66,7 @@ fn mistakes_in_an_app_are_named() {
         ("needs: [A]".to_owned(), "neither services nor commands"),
         (
             "services: { web: {} }".to_owned(),
-            "needs `command`, `stage` or `unit`",
+            "requires `command`, `stage` or `unit`",
         ),
         (
             "services: { web: id }".to_owned(),

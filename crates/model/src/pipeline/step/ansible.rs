@@ -17,9 +17,9 @@ use crate::units::TimeSpan;
     if_text(
         DiagnosticCode::WrongType,
         "`ansible` must be a map of keys and values",
-        "write `ansible: { playbook: ansible/site.yml }`"
+        "use `ansible: { playbook: ansible/site.yml }`"
     ),
-    hint("secrets", "it belongs beside `ansible`, not inside it"),
+    hint("secrets", "move it out of `ansible`, to the same level"),
     hint("inventory hosts", "the inventory contains only the image: use `hosts: all` in the play"),
     hint("vars extraVars", "use `variables` instead"),
     hint(

@@ -232,7 +232,7 @@ impl ValueFormat<CopyPaths> for PathsFormat {
     if_text(
         DiagnosticCode::WrongType,
         "`copy` must be a map of keys and values",
-        "write `copy: { from: web/site, to: /var/www/html }`"
+        "use `copy: { from: web/site, to: /var/www/html }`"
     ),
     hint("src source", "use `from` instead"),
     hint("dest dst destination", "use `to` instead"),
@@ -355,7 +355,7 @@ fn check_source(
         | (None, None, Some(_), Some(_)) => {}
         (Some(_), None, None, None) => report_missing_checksum(reader, node),
         (None, None, Some(_), None) => {
-            let message = "a copy from an image needs a channel";
+            let message = "copying from an image requires a channel";
             let hint = "add `channel: ...`, such as `channel: stable`";
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
@@ -377,7 +377,7 @@ fn read_mode(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
                 && !DECIMAL_MODES.contains(&mode)
             {
                 let message = format!("`{text}` is read as the mode {mode:04o}, not {decimal:04o}");
-                let hint = format!("write \"{decimal:04o}\" if you mean the decimal number");
+                let hint = format!("use \"{decimal:04o}\" if you mean the decimal number");
                 reader.warn(DiagnosticCode::Text, node.place, message, hint);
             }
             Some(mode)

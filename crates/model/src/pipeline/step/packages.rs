@@ -15,7 +15,7 @@ pub(crate) const PACKAGE_LIST: BoundedList<ReadWith<TextRule, String>> =
     what = "`packages`",
     schema = "Packages",
     extend = short_form_schema(),
-    if_text(DiagnosticCode::WrongType, "`packages` must be a list", "write `packages: [nginx-light]`"),
+    if_text(DiagnosticCode::WrongType, "`packages` must be a list", "use `packages: [nginx-light]`"),
     hint("remove purge", "to remove a package, add a step: `run: apt-get purge -y NAME`"),
     hint("update upgrade", "remove it: the newest available versions are always installed"),
 )]

@@ -37,7 +37,7 @@ pub(in crate::pipeline) const STEP_DURATION: DurationIn = DurationIn(
     order = "command script exec args",
     extend = short_form_schema(),
     check = check_args(args, map.chosen),
-    hint("secrets", "it belongs beside `run`, not inside it"),
+    hint("secrets", "move it out of `run`, to the same level"),
     hint("cache", "use `caches` instead"),
 )]
 pub struct RunStep {
@@ -233,7 +233,7 @@ fn read_exec(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<String>
     reader.scope.in_command = false;
     let exec = exec?;
     if exec.first().is_none_or(String::is_empty) {
-        let hint = "write `exec: [/usr/bin/program, argument]`";
+        let hint = "use `exec: [/usr/bin/program, argument]`";
         let message = "`exec` is empty";
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         return None;
@@ -270,7 +270,7 @@ fn read_shell(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         "the shell `{}` is not an absolute path",
         shorten_for_message(text)
     );
-    let hint = format!("write `{SHELL}` or `/bin/bash -e`");
+    let hint = format!("use `{SHELL}` or `/bin/bash -e`");
     reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     None
 }

@@ -15,7 +15,7 @@ use crate::pipeline::rules;
     if_text(
         DiagnosticCode::WrongType,
         "`systemd` must be a map of keys and values",
-        "write `systemd: { enable: [nginx.service] }`"
+        "use `systemd: { enable: [nginx.service] }`"
     ),
     hint(
         "start restart",

@@ -178,7 +178,7 @@ pub(super) fn judge_memory(evidence: &CanaryEvidence, limits: &Thresholds) -> Si
     let is_growing = growth >= GROWTH_NOTICED && level - second >= growth / 3.0;
     let per_period =
         step * period.as_secs_f64() / ((evidence.elapsed - period / 4) / 4).as_secs_f64();
-    let leaks = "the memory of the new release keeps growing";
+    let leaks = "the new release's memory usage keeps growing";
     if !evidence.has_baseline(period) {
         let limit = evidence.memory_limit as f64;
         let runs_out = limit > 0.0 && level + PERIODS_TO_LIMIT * per_period >= limit;

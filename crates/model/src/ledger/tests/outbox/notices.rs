@@ -242,7 +242,7 @@ fn mistakes_in_rules_are_explained() {
             "[{ name: a, slack: 'https://example.com/x' }]",
             "not its value",
         ),
-        ("[{ name: a, webhook: { secret: s } }]", "needs a key"),
+        ("[{ name: a, webhook: { secret: s } }]", "requires a key"),
         (
             "[{ name: a, slack: { secret: s }, signingKey: { secret: k } }]",
             "are signed",
