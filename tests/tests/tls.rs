@@ -90,7 +90,7 @@ async fn runs_complete_over_mutual_tls_and_strangers_are_refused() -> Result<()>
     // A pin of another authority ends it before the token is sent.
     let other = format!("sha256:{}", "0".repeat(64));
     let said = Thief::new(&farm, "lost")?.join("oast_unknown", &other)?;
-    said.failed(1, &["no root with the pin sha256:0000"])?;
+    said.failed(1, &["no root CA with the pin sha256:0000"])?;
 
     // Another farm's worker with a certificate that is as good, but not ours: it does not believe
     // us; and one that believes everybody is told by us.

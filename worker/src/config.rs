@@ -390,7 +390,8 @@ impl Validate for WorkerConfig {
         problems.require(
             self.prometheus.is_some() || self.prometheus_credentials_file.is_none(),
             "prometheus_credentials_file",
-            "has no effect without `prometheus`, the only server that receives it",
+            "has no effect without `prometheus`, because the credentials are sent only to that \
+             server",
         );
         let token = !self.token_file.as_str().is_empty();
         problems.require(
@@ -432,7 +433,7 @@ impl Validate for WorkerConfig {
         problems.require(
             self.bake.failure_lines <= 200,
             "bake.failure_lines",
-            "must be 200 or less",
+            "must be at most 200",
         );
         problems.require(
             self.bake.layer_cache.bytes() >= LAYER_CACHE_MIN,

@@ -75,27 +75,33 @@ impl DiagnosisService {
     /// Serves the leader's request with this id in the background.
     pub fn open(&self, channel: Channel, id: u64, order: Order) {
         let service = self.clone();
-        self.tasks.spawn("diagnosis", TaskPolicy::REQUEST, async move {
-            let Some(mut call) = LeaderCall::open(channel, service.token.as_ref(), id).await else {
-                return;
-            };
-            let (kind, places) = match order {
-                Order::Logs(_) => ("logs", &service.readers),
-                Order::Exec(_) => ("exec", &service.commands),
-            };
-            let place = places.try_acquire().ok();
-            let outcome = if place.is_some() { "accepted" } else { "refused" };
-            service.calls.with(&[kind, outcome]).inc();
-            let last = match &order {
-                _ if place.is_none() => Up::Failed(format!(
-                    "the fleet's worker is already serving {CALLS_MAX} `fleet {kind}` calls; stop \
-                     one of them"
-                )),
-                Order::Logs(asked) => service.logs(asked, &mut call).await,
-                Order::Exec(asked) => service.exec(asked, &mut call).await,
-            };
-            call.finish(&*service.clock, last).await;
-        });
+        self.tasks
+            .spawn("diagnosis", TaskPolicy::REQUEST, async move {
+                let Some(mut call) = LeaderCall::open(channel, service.token.as_ref(), id).await
+                else {
+                    return;
+                };
+                let (kind, places) = match order {
+                    Order::Logs(_) => ("logs", &service.readers),
+                    Order::Exec(_) => ("exec", &service.commands),
+                };
+                let place = places.try_acquire().ok();
+                let outcome = if place.is_some() {
+                    "accepted"
+                } else {
+                    "refused"
+                };
+                service.calls.with(&[kind, outcome]).inc();
+                let last = match &order {
+                    _ if place.is_none() => Up::Failed(format!(
+                        "the fleet's worker has reached its limit of {CALLS_MAX} `fleet {kind}` \
+                     calls; stop one of them"
+                    )),
+                    Order::Logs(asked) => service.logs(asked, &mut call).await,
+                    Order::Exec(asked) => service.exec(asked, &mut call).await,
+                };
+                call.finish(&*service.clock, last).await;
+            });
     }
 
     async fn logs(&self, request: &v1::TailFleetLogsRequest, call: &mut LeaderCall) -> Up {

@@ -47,13 +47,13 @@ const PROVEN_MAX: usize = 50_000;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuestError {
     /// The leader issued no ticket.
-    #[error("the worker has no ticket for the fleet: {0}")]
+    #[error("the worker has no access ticket for the fleet: {0}")]
     NoTicket(String),
     /// The connection could not be opened, or broke.
     #[error("its guest daemon is not responding: {0}")]
     Unreachable(String),
     /// The other end is not the instance that the provider names.
-    #[error("the machine at its address did not prove that it is this instance: {0}")]
+    #[error("the machine at the instance's address did not prove its identity: {0}")]
     Unproven(String),
     /// The daemon refused the ticket or the request.
     #[error("its guest daemon refused the request: {0}")]

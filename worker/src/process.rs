@@ -112,7 +112,7 @@ type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     /// Its name is invalid.
-    #[error("cannot use {name:?} as a worker's name")]
+    #[error("cannot use {name:?} as a worker name")]
     Name {
         /// As configured.
         name: String,

@@ -392,7 +392,7 @@ pub async fn trim_periodically(
             Ok(Ok(swept)) => debug!(
                 files = swept.files,
                 bytes = swept.bytes,
-                "Evicted long-unused chunks from the cache."
+                "Evicted stale chunks from the cache."
             ),
             Ok(Err(err)) => {
                 warn!(error = %error_chain(&err), "Failed to shrink the store cache.");

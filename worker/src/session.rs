@@ -237,7 +237,7 @@ impl WorkerSession {
                         self.report_trust_failure(address, &refused, &mut memory);
                     }
                     let reason = error_chain(&other).to_string();
-                    debug!(%address, %reason, "No session; will try again.");
+                    debug!(%address, %reason, "No session with the leader; will retry.");
                     silent += 1;
                     // Every member has failed several times, so an operator should investigate.
                     if silent == SILENT_ROUNDS * self.coordinators.all().len() {
@@ -573,7 +573,7 @@ impl LiveSession<'_> {
             Some(Down::Assignments(assignments)) => {
                 let at = (assignments.term, assignments.applied);
                 if at < self.memory.newest {
-                    debug!(term = at.0, applied = at.1, "Dropped an older message.");
+                    debug!(term = at.0, applied = at.1, "Ignored an outdated message.");
                     return Ok(());
                 }
                 self.memory.newest = at;

@@ -87,7 +87,7 @@ pub(crate) fn verify_id(store: &ArtifactStore, id: &str) -> Result<(), String> {
         Ok(found) if found.trim() == id => return Ok(()),
         // The worker has just left the folder.
         _ if store.is_cache() => return Ok(()),
-        Ok(_) => "its `store-id` file contains a different id".to_owned(),
+        Ok(_) => "its `store-id` file contains a different ID".to_owned(),
         Err(err) => format!("its `store-id` file cannot be read ({err})"),
     };
     Err(format!(
@@ -117,7 +117,7 @@ mod tests {
         assert!(
             verify_id(&store, "b2")
                 .unwrap_err()
-                .contains("different id")
+                .contains("different ID")
         );
     }
 }

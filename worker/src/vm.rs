@@ -131,7 +131,8 @@ pub fn check_vm_programs(firmware: Option<[&str; 2]>, wanted_by: &str) -> Result
     match { files }.find(|needed| !Path::new(needed).exists()) {
         None => Ok(()),
         Some(needed) => Err(AttemptError::errored(format!(
-            "this worker has no {needed}, which {wanted_by} need; install qemu-system-x86 and ovmf on it"
+            "{wanted_by} require {needed}, which this worker does not have; install \
+             qemu-system-x86 and ovmf on the worker"
         ))),
     }
 }

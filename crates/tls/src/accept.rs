@@ -25,7 +25,7 @@ const HANDSHAKE: u8 = 0x16;
 /// Minimum time between two warnings for the same reason. Every failure is still counted.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// The response to plain HTTP on a TLS port.
-const SAY_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 45\r\n\r\nthis port speaks TLS only: write https://...\n";
+const SAY_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 45\r\n\r\nthis port speaks TLS only: use https:// URLs\n";
 
 /// The kind of clients that a port serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -306,7 +306,8 @@ fn explain_alert(alert: AlertDescription, own: Option<&Certificate>) -> String {
              {description}: renew it, or check the clocks on both machines"
         ),
         AlertDescription::UnknownCA => format!(
-            "the peer does not trust the certificate's issuer; it rejected {description}: both must belong to the same farm, and its ca.pem must contain this CA"
+            "the peer does not trust the certificate's issuer; it rejected {description}: both \
+             sides must belong to the same farm, and the peer's ca.pem must contain this CA"
         ),
         AlertDescription::AccessDenied => format!(
             "the peer does not accept this certificate; it rejected {description}: see the peer's \

@@ -24,7 +24,7 @@ const SHA2: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02];
 /// Why a signed message is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignedMessageError {
-    #[error("it is not a PKCS #7 message with its content and one signer")]
+    #[error("it is not a PKCS #7 message with embedded content and one signer")]
     Malformed,
     #[error("it does not include its signer's certificate")]
     NoSigner,

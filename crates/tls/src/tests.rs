@@ -378,7 +378,7 @@ async fn a_client_with_only_the_pin_or_the_root_connects_anonymously() {
         MemberDialer::pinned(&other.root.certificate().pin(), farm.shared()).expect("a pin");
     let met = meet(&acceptor(&m1, PortPurpose::Farm), &wrong).await;
     let text = met.answer.expect_err("another root");
-    assert!(text.contains("no root with the pin sha256:"), "{text}");
+    assert!(text.contains("no root CA with the pin sha256:"), "{text}");
     let wrong = MemberDialer::trusting(&[other.root.certificate().clone()], farm.shared());
     let met = meet(&acceptor(&m1, PortPurpose::People), &wrong.expect("a root")).await;
     let text = met.answer.expect_err("an unknown authority");

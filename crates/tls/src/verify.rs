@@ -155,7 +155,7 @@ impl ServerCertVerifier for MemberVerifier {
         if name.role() != CertificateRole::Member {
             record_problem(CertificateProblem::Role {
                 whose: format!("the certificate of {name}"),
-                why: "only a member can accept calls".to_owned(),
+                why: "only a member can act as a server".to_owned(),
             });
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
@@ -313,8 +313,8 @@ impl ServerCertVerifier for ExternalVerifier {
                         .map_or("?", Certificate::issuer_name)
                         .to_owned(),
                     way_out: format!(
-                        "no root with the pin {pin} was presented; compare it with `oast operator \
-                         pki show ca.pem` on a member, and check that the address uses the \
+                        "no root CA with the pin {pin} was presented; compare it with `oast \
+                         operator pki show ca.pem` on a member, and check that the address uses the \
                          internal port"
                     ),
                 },

@@ -149,15 +149,15 @@ macro_rules! sequence_id {
 
 sequence_id!(
     /// One execution of a pipeline revision.
-    RunId, "r", "run id"
+    RunId, "r", "run ID"
 );
 sequence_id!(
     /// One move of a fleet from a version to another.
-    RolloutId, "ro", "rollout id"
+    RolloutId, "ro", "rollout ID"
 );
 sequence_id!(
     /// One execution of a hook, a job or a user's command.
-    ExecutionId, "cmd", "execution id"
+    ExecutionId, "cmd", "execution ID"
 );
 
 /// The fencing token of one attempt: the sequence of its grant. Every report carries it.
@@ -184,7 +184,7 @@ impl FromStr for TaskId {
     fn from_str(text: &str) -> Result<TaskId, ParseIdError> {
         let error = || ParseIdError {
             text: text.into(),
-            kind: "task id",
+            kind: "task ID",
             example: "t-42-0",
         };
         let (seq, ordinal) = text

@@ -30,10 +30,10 @@ pub enum UnitError {
     #[error("a duration needs a unit: did you mean {0}s?")]
     DurationWithoutUnit(u64),
     /// `5M` is five minutes for some programs, and five months for others.
-    #[error("`M` can mean minutes or months: write {0}m")]
+    #[error("`M` can mean minutes or months: for minutes, use {0}m")]
     DurationCapital(String),
     /// `30m1h` or `1m1m`.
-    #[error("the units of a duration must be in descending order and not repeat, as in 1h30m")]
+    #[error("the units of a duration must be in descending order and must not repeat, as in 1h30m")]
     DurationOrder,
     /// Finer than the smallest unit.
     #[error("a duration must be a whole number of milliseconds")]
@@ -48,7 +48,7 @@ pub enum UnitError {
     #[error("a size needs a unit: did you mean {0}?")]
     SizeWithoutUnit(String),
     /// A decimal unit, which is too easily confused with a binary one.
-    #[error("sizes must use binary units: write {0}")]
+    #[error("sizes must use binary units, such as {0}")]
     SizeDecimal(String),
     /// A fraction of a byte.
     #[error("a size must be a whole number of bytes")]
@@ -490,7 +490,7 @@ mod tests {
         let fine = "0.5ms".parse::<TimeSpan>();
         assert_eq!(fine, Err(UnitError::DurationTooFine));
         let capital = "5M".parse::<TimeSpan>().expect_err("minutes or months");
-        assert!(capital.to_string().ends_with("write 5m"), "{capital}");
+        assert!(capital.to_string().ends_with("use 5m"), "{capital}");
         assert_eq!("367d".parse::<TimeSpan>(), Err(UnitError::DurationTooLong));
         for long in [
             "99999999999999999999d",

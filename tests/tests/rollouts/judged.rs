@@ -58,7 +58,7 @@ pub async fn play(stage: &Stage, programs: &Programs) -> Result<()> {
     let slip = stage.cli.run(&["run"])?;
     slip.failed(
         1,
-        &["has no metric `web_request_total`; it has `web_requests_total`"],
+        &["has no metric `web_request_total`; did you mean `web_requests_total`?"],
     )?;
 
     let good = stage.fleet(FLEET).await?.good;

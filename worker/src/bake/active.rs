@@ -224,7 +224,7 @@ impl<'a> ActiveBake<'a> {
         }
         if named_image.image.azure.is_some() && self.request.bake.engine != BakeEngine::AzureVm {
             return Err(AttemptError::failed(format!(
-                "{by} refers to {image}@{channel}, which was baked on Azure and whose files exist \
+                "{by} refers to {image}@{channel}, which was baked on Azure, so its files exist \
                  only there; set `engine: azure-vm`"
             )));
         }

@@ -177,7 +177,7 @@ fn daemon_for(daemon: Option<GuestDaemon>, arch: Arch) -> Result<GuestDaemon, At
     };
     if daemon.architecture != arch_name {
         return Err(AttemptError::failed(format!(
-            "`app` needs the guest daemon for {0}, but this worker's daemon is for {1}; bake on a \
+            "`app` needs the guest daemon for {0}, but this worker's daemon is for {1}; use a \
              worker that runs on {0}, or change `bake.arch`",
             arch.as_str(),
             daemon.architecture

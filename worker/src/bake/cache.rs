@@ -66,7 +66,7 @@ pub enum CacheError {
     #[error(transparent)]
     Unpack(#[from] LayerUnpackError),
     /// A step's output differs from what was packed.
-    #[error("cannot store a layer intact")]
+    #[error("the stored layer would differ from the step's output")]
     Damaged(#[from] LayerDamage),
     /// A bug.
     #[error(transparent)]

@@ -193,7 +193,10 @@ impl IsoInstaller<'_> {
         }
         let runs = monitor.exit_on_reboot().await?;
         if runs {
-            self.log("the VM rebooted before the last keystroke, so its system is being shut down");
+            self.log(
+                "the VM rebooted before the last keystroke, so the installed system is being \
+             shut down",
+            );
             monitor.power_off().await?;
         }
         Ok(runs)
@@ -214,7 +217,10 @@ impl IsoInstaller<'_> {
         };
         let limit = match typed {
             Ok(false) => None,
-            Ok(true) => Some((POWER_OFF * pace, "its system did not power off".to_owned())),
+            Ok(true) => Some((
+                POWER_OFF * pace,
+                "the installed system did not power off".to_owned(),
+            )),
             // The monitor disconnects shortly before the VM's exit is reported.
             Err(err) => Some((LOOK, format!("its VM cannot be controlled: {err}"))),
         };

@@ -18,7 +18,9 @@ impl BatchContext<'_> {
     pub(super) async fn tear_down(&self) -> Result<BatchOutput, AttemptError> {
         let (provider, clock) = (&self.executor.provider, &self.executor.clock);
         for set in self.remaining_sets().await? {
-            self.attempt.log.engine(0, format!("deleting set {set}"));
+            self.attempt
+                .log
+                .engine(0, format!("deleting scale set {set}"));
             let operation = format!("{}.{set}.delete", self.attempt.task);
             let deleted = self.call(|| provider.delete_set(&operation, &set)).await;
             deleted.map_err(attempt_error)?;
@@ -26,7 +28,9 @@ impl BatchContext<'_> {
         let (deadline, mut pause) = (clock.monotonic() + DELETE_MAX, RETRY_MIN);
         while let Some(set) = self.remaining_sets().await?.pop() {
             if clock.monotonic() >= deadline {
-                return Err(AttemptError::errored(format!("set {set} still exists")));
+                return Err(AttemptError::errored(format!(
+                    "scale set {set} still exists"
+                )));
             }
             clock.sleep(pause).await;
             pause = (pause * 2).min(POLL_MAX);

@@ -161,7 +161,7 @@ impl CommandContext<'_> {
                 return Ok(());
             }
             if self.clock.monotonic() >= deadline {
-                let reason = format!("set {} still exists", self.set);
+                let reason = format!("scale set {} still exists", self.set);
                 return Err(AttemptError::errored(reason));
             }
             self.clock.sleep(pause).await;

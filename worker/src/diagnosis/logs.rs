@@ -179,7 +179,7 @@ impl<'a> LogMerger<'a> {
             let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
             newest.push(line);
         };
-        let late = || "it was not read in time; select fewer instances".to_owned();
+        let late = || "the request timed out; select fewer instances".to_owned();
         self.state().unreachable = sources
             .iter()
             .map(|one| (one.instance.clone(), late()))
@@ -434,7 +434,7 @@ fn dropped_notice(counts: BTreeMap<String, u64>) -> Option<v1::FleetLogNotice> {
             .map(|(name, count)| format!("{name} ({count})")),
     );
     let text = format!(
-        "dropped {dropped} lines that arrived too fast from {names}; \
+        "dropped {dropped} lines from {names} because they arrived too fast; \
          select fewer instances or units"
     );
     (dropped > 0).then(|| v1::FleetLogNotice {

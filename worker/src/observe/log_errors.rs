@@ -98,7 +98,7 @@ impl BatchLogs<'_> {
         let (lag, workspace) = (gate.lag.duration(), gate.workspace.as_deref());
         if self.elapsed < lag + gate.period.duration() {
             return Err(format!(
-                "collecting {} of logs, which arrive {} late",
+                "collecting {} of logs, which arrive with a delay of {}",
                 gate.period, gate.lag
             ));
         }

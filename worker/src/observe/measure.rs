@@ -292,7 +292,7 @@ impl GateHistory {
         let good_duration = now.saturating_sub(since);
         if good_duration < gate.hold.duration() {
             let words = format!(
-                "{words}, passing for {} s of {}",
+                "{words}, passing for {} s of the required {}",
                 good_duration.as_secs(),
                 gate.hold
             );
@@ -330,13 +330,13 @@ impl GateHistory {
         let (old, new) = (since(0), since(1));
         let floor = gate.floor.as_ref().map_or(FLOOR, Decimal::value);
         let words = format!(
-            "{} of {} requests failed, {} of {} on the previous version",
+            "{} of {} requests failed, compared with {} of {} on the previous version",
             new.errors, new.requests, old.errors, old.requests
         );
         let outcome = match compare(old, new, floor) {
             CanaryComparison::Unknown(known) => {
                 let part = (known * 100.0).floor();
-                let words = format!("{words}: {part} % of the data needed for a result");
+                let words = format!("{words}: collected {part}% of the data needed for a result");
                 return (GateOutcome::Unknown, words);
             }
             CanaryComparison::Same => GateOutcome::Open,

@@ -64,7 +64,8 @@ impl CacheSharing {
         ends_list: bool,
     ) -> Result<wire::LocateChunksResponse, Status> {
         let leader = self.leader.borrow().clone();
-        let leader = leader.ok_or_else(|| Status::unavailable("there is no session"))?;
+        let leader =
+            leader.ok_or_else(|| Status::unavailable("there is no session with the leader"))?;
         let request = wire::LocateChunksRequest {
             region: self.region.clone(),
             address: self.address.to_string(),
@@ -99,7 +100,10 @@ impl CacheSharing {
                     let reason = status.message();
                     warn!(reason, "The leader rejected `share_cache`; correct it.");
                 }
-                Err(status) => debug!(reason = status.message(), "Cannot announce the cache."),
+                Err(status) => debug!(
+                    reason = status.message(),
+                    "Cannot register the shared cache with the leader."
+                ),
                 Ok(()) => {}
             }
             tokio::select! {
@@ -206,7 +210,10 @@ impl NearbyCaches for NearbyReader {
                 match sharing.call(wanted, &[], false).await {
                     Ok(answer) => grants.extend(answer.chunks.into_iter().filter_map(read_grant)),
                     Err(status) => {
-                        debug!(reason = status.message(), "Cannot locate nearby chunks.");
+                        debug!(
+                            reason = status.message(),
+                            "Cannot locate chunks on nearby workers."
+                        );
                         break;
                     }
                 }
@@ -245,7 +252,10 @@ impl NearbyCaches for NearbyReader {
         let sharing = Arc::clone(&self.sharing);
         self.runtime.spawn(async move {
             if let Err(status) = sharing.announce(&chunks).await {
-                debug!(reason = status.message(), "Cannot announce new chunks.");
+                debug!(
+                    reason = status.message(),
+                    "Cannot report newly cached chunks."
+                );
             }
         });
     }

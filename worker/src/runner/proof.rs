@@ -42,7 +42,10 @@ impl PossessionProver {
             Ok(Err(error)) => error_chain(&error).to_string(),
             Err(lost) => error_chain(&lost).to_string(),
         };
-        warn!(problem, "Cannot prove possession of a result.");
+        warn!(
+            problem,
+            "Cannot prove that this worker has a task's result."
+        );
         Bytes::new()
     }
 }

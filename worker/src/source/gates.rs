@@ -129,7 +129,9 @@ async fn check_query(
         let names = names["data"].as_array().into_iter().flatten();
         return Ok(
             match nearest_match(&name, names.filter_map(Value::as_str)) {
-                Some(near) => Some(format!("{url} has no metric `{name}`; it has `{near}`")),
+                Some(near) => Some(format!(
+                    "{url} has no metric `{name}`; did you mean `{near}`?"
+                )),
                 None => needed.then(|| format!("{url} has no metric `{name}`")),
             },
         );

@@ -477,7 +477,7 @@ impl CommitFetch<'_> {
             (_, None) => {
                 return Err(AttemptError::failed(format!(
                     "{url} does not serve commit {commit}; push it, and configure the server to \
-                     allow fetching commits by id"
+                     allow fetching commits by ID"
                 )));
             }
         };

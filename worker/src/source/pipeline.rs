@@ -89,7 +89,7 @@ pub(super) fn check_pipeline(
     }
     if pipeline.team != *team {
         return Err(AttemptError::failed(format!(
-            "{path} specifies team {}, but this run belongs to team {team}; write `team: {team}`",
+            "{path} specifies team {}, but this run belongs to team {team}; use `team: {team}`",
             pipeline.team
         )));
     }
@@ -131,7 +131,7 @@ pub(super) fn check_sources_exist(
         [] => Ok(()),
         [one] => Err(AttemptError::failed(one.clone())),
         several => Err(AttemptError::Failed {
-            reason: format!("{path} needs {} items that do not exist", several.len()),
+            reason: format!("{path} refers to {} items that do not exist", several.len()),
             details: missing,
         }),
     }
@@ -197,7 +197,7 @@ mod tests {
     fn a_pipeline_of_another_team_is_refused() {
         assert!(matches!(
             check_pipeline("oast.yaml", FILE, (&team("other"), &[]), drop),
-            Err(AttemptError::Failed { reason, .. }) if reason.contains("write `team: other`")
+            Err(AttemptError::Failed { reason, .. }) if reason.contains("use `team: other`")
         ));
     }
 }

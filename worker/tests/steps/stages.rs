@@ -131,7 +131,7 @@ pub async fn a_failing_stage_stops_the_others_and_is_named(bench: &Bench) -> Res
     started?;
     let done = done?;
     contains(&done.failure()?, &["step 3 (test: unit tests, line 8"])?;
-    contains(&done.log, &["1 stopped, because another step failed"])?;
+    contains(&done.log, &["1 stopped because another step failed"])?;
     let reports = bench.farm.leader.reports().split_off(first);
     let was_abandoned = |step: u16| {
         let wanted = TaskReport::StepAbandoned { step };

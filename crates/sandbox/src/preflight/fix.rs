@@ -68,12 +68,13 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
         _ if machine.container => container_fix(machine.root),
         _ if denied && machine.apparmor_restricts && !machine.root => apparmor_fix(&machine.exe),
         "id map" if machine.root => {
-            "give the container or user namespace 65,536 ids (for example podman run --userns=host)".into()
+            "give the container or user namespace 65,536 IDs (for example podman run \
+             --userns=host)".into()
         }
         "id map" => "check that newuidmap and newgidmap are setuid root: sudo apt install --reinstall uidmap".into(),
-        _ if machine.root => "run it outside this restricted environment (see the failing call \
+        _ if machine.root => "run Oast outside this restricted environment (see the failing call \
             above)".into(),
-        _ => format!("run it as root: sudo {} quickstart (you will still own the files)", machine.exe),
+        _ => format!("run as root: sudo {} quickstart (you will still own the files)", machine.exe),
     }
 }
 

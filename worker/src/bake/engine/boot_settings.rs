@@ -46,7 +46,8 @@ impl SandboxBackend<'_> {
         let configured = match self.grub_arguments(layers).await {
             Err(AttemptError::Failed { reason, details }) if !self.attempt.is_strict => {
                 warnings.push(format!(
-                    "warning: {reason}; this image was published before, so GRUB's settings are ignored until you correct them"
+                    "warning: {reason}; GRUB's settings are ignored until you correct them (for a \
+                     new image, this is an error)"
                 ));
                 warnings.extend(details);
                 Vec::new()

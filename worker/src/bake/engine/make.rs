@@ -311,7 +311,8 @@ impl SandboxBackend<'_> {
                 return Err(step_error(label, &err, err.is_user_error()));
             }
             let warning = format!(
-                "warning: {err}; this image was published before, so the upload runs as root"
+                "warning: {err}; the upload runs as root instead (for a new image, this is an \
+                 error)"
             );
             self.attempt.log.engine(label.number, warning);
             copy.to =

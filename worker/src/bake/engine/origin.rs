@@ -223,12 +223,12 @@ impl SandboxBackend<'_> {
             }
             BaseImage::Image { image, .. } => {
                 return Err(AttemptError::errored(format!(
-                    "the image {image} is not built here"
+                    "the image {image} cannot be built as a base layer"
                 )));
             }
             BaseImage::Stage(name) => {
                 return Err(AttemptError::errored(format!(
-                    "the stage {name} is not built here"
+                    "the stage {name} cannot be built as a base layer"
                 )));
             }
             BaseImage::Scratch => {
@@ -275,8 +275,9 @@ impl SandboxBackend<'_> {
             FilePlace::Installer(installation) => self.installed(label, installation).await,
             FilePlace::Url { url, checksum } => {
                 let digits = checksum.digits();
-                let digits = digits
-                    .ok_or_else(|| AttemptError::errored("its checksum was not looked up"))?;
+                let digits = digits.ok_or_else(|| {
+                    AttemptError::errored("the base file's checksum has not been resolved")
+                })?;
                 self.download(label, url, digits).await
             }
             FilePlace::Path(path) => self.check_out(normal_path(path), "base-file").await,

@@ -44,7 +44,8 @@ impl SandboxBackend<'_> {
             && built_on != runs_on
         {
             let text = format!(
-                "warning: /{module} was built on {built_on}, and may not load on {runs_on}; start stage {stage} from the same release"
+                "warning: /{module} was built on {built_on}, and may not load on {runs_on}; base \
+                 stage {stage} on the same release as the image"
             );
             self.attempt.log.engine(number, text);
         }

@@ -85,7 +85,7 @@ impl DiskEngine {
                 let attempt = bake.attempt;
                 attempt
                     .log
-                    .engine(step, "stopped, because another step failed");
+                    .engine(step, "stopped because another step failed");
                 attempt.report(&TaskReport::StepAbandoned { step }).await;
             }
         }
@@ -96,8 +96,8 @@ impl DiskEngine {
         let (all, stages) = (whole.request, &whole.request.stages);
         let base_config = |base: &BaseImage| all.base_config(base);
         let recipe = inherit::stage_recipe(&all.bake, name, &stages.configs, &base_config);
-        let recipe =
-            recipe.ok_or_else(|| AttemptError::errored(format!("stage {name} has no recipe")))?;
+        let recipe = recipe
+            .ok_or_else(|| AttemptError::errored(format!("stage {name} has no definition")))?;
         let request = BakeRequest {
             bake: recipe,
             done: stages.done.get(name).cloned().unwrap_or_default(),

@@ -91,7 +91,9 @@ impl RegistryAccess<'_> {
                 describe_image(image)
             ))
         })?;
-        let mut outcome = Err(AttemptError::errored("the image has no registry"));
+        let mut outcome = Err(AttemptError::errored(
+            "the image does not specify a registry",
+        ));
         for route in routes {
             let target = PullTarget {
                 image,

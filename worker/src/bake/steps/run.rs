@@ -398,7 +398,7 @@ impl StepContext {
         spec.env.insert("TERM".to_owned(), terminal.to_owned());
         if !has_shell(order) {
             return Err(AttemptError::failed(format!(
-                "the image has no /bin/sh before {}, so no shell can be opened",
+                "cannot open a shell before {}: the image has no /bin/sh at that point",
                 order.label
             )));
         }

@@ -227,7 +227,9 @@ impl InstanceReplacement<'_, '_> {
         let mode = self.wanted_mode();
         let (what, request) = match (&status.release, &self.work.release) {
             (None, None) => {
-                let reason = "it has no release; a repair will deliver one".to_owned();
+                let reason =
+                    "it has no release; one will be delivered when the instance is repaired"
+                        .to_owned();
                 return Err(Interruption::Failure(InstanceFailure::Because(reason)));
             }
             (None, Some(release)) => {

@@ -42,7 +42,8 @@ pub(super) async fn examine_fleet(
                 "the local cloud could not check the fleet: {}",
                 status.message()
             ),
-            "check that it is running, and check the worker's [local_cloud] section",
+            "make sure that the local cloud is running, and check the worker's [local_cloud] \
+             section",
         )],
     };
     Some(FleetExamination {

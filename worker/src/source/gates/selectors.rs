@@ -35,7 +35,7 @@ pub(super) async fn check_selectors(
         let InstanceSelector { metric, label, .. } = selector;
         if !selector.is_pattern {
             warn(format!(
-                "`{label}=` matches only if the batch has a single instance; write `{label}=~`"
+                "`{label}=` matches only if the batch has a single instance; use `{label}=~`"
             ));
         }
         let values = format!("count by ({label}) (last_over_time({metric}[1d]))");
@@ -162,7 +162,7 @@ mod tests {
         let (problem, warnings) = checked(&format!("{query} or vector(0)"), &named).await;
         assert!(problem.is_none() && warnings[0].starts_with("it measures nothing"));
         let (problem, warnings) = checked("load{instance='$instanceNames'}", &named).await;
-        assert!(problem.is_none() && warnings[0].contains("write `instance=~`"));
+        assert!(problem.is_none() && warnings[0].contains("use `instance=~`"));
     }
 
     #[test]

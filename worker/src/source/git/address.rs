@@ -161,8 +161,7 @@ pub(super) fn resolve_remote(
             })
         }
         Transport::Ssh => Err(
-            "needs an SSH key that this run does not have for that host; use an https URL"
-                .to_owned(),
+            "needs an SSH key, but this run has none for that host; use an https URL".to_owned(),
         ),
         Transport::Local => Err("is a path on the worker; use a relative or https URL".to_owned()),
     }

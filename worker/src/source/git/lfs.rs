@@ -539,7 +539,7 @@ impl ObjectCache {
         let actual_oid = to_hex(&hasher.finalize());
         if size != pointer.size || actual_oid != pointer.oid {
             return Err(ObjectFailure::retryable(format!(
-                "its server returned something other than the object {} of {} bytes",
+                "its server returned content that does not match the object {} ({} bytes)",
                 pointer.oid, pointer.size
             )));
         }

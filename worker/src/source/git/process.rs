@@ -39,7 +39,7 @@ pub(super) enum ProcessError {
         status: std::process::ExitStatus,
         complaint: String,
     },
-    #[error("cannot ask the members for a commit from the farm's own repository")]
+    #[error("cannot fetch a commit from the repository hosted on the farm")]
     Member(#[source] RemoteStoreError),
 }
 

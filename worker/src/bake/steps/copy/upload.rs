@@ -109,7 +109,7 @@ fn follow_links<'a>(
 
 fn bad_link(path: &str, why: &str) -> CopyError {
     CopyError::Selection(format!(
-        "the link {path} {why}; an upload sends a link's target, so commit the target or remove the link"
+        "the link {path} {why}; uploads follow links, so commit the target or remove the link"
     ))
 }
 

@@ -41,8 +41,8 @@ pub(super) fn lost_proxy_hint(order: StepCommand<'_>, output: &[String]) -> Opti
     let has_failed = |line: &String| LOOKUP_FAILURES.iter().any(|text| line.contains(text));
     (order.run.network == StepNetwork::Proxy && output.iter().any(has_failed)).then(|| {
         "a step can reach the network only through the proxy in `http_proxy` and `https_proxy`; \
-         pass these variables on where `su -`, `sudo` or `env -i` clears them, or set `machine: \
-         true`, which keeps them for `sudo` and login shells"
+         if `su -`, `sudo` or `env -i` clears these variables, pass them explicitly, or set \
+         `machine: true`, which keeps them for `sudo` and login shells"
             .to_owned()
     })
 }

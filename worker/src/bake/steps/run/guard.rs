@@ -227,7 +227,8 @@ fn describe_unsupported(command: &str, is_machine: bool) -> String {
         false => "this step does not boot one; set `machine: true`",
     };
     format!(
-        "`{command}` needs a booted system, and {way}, bake with `engine: azure-vm`, or list `systemd` in the variable {OPTIONAL_SERVICES}"
+        "`{command}` needs a booted system, but {way}, bake with `engine: azure-vm`, or list \
+         `systemd` in the variable {OPTIONAL_SERVICES}"
     )
 }
 

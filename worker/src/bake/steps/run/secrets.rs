@@ -30,8 +30,8 @@ pub(super) fn inject_secret(
         return Err(AttemptError::failed(format!(
             "{label} needs the secret {}, which team {} has not made available to this run's \
              steps; set it with `oast secret set`, or run `oast secret list` to see which \
-             branches, pipelines and pull requests can use it and whether it is for repositories \
-             only",
+             branches, pipelines and pull requests can use it and whether it is restricted to \
+             repository access",
             secret_use.name, attempt.team
         )));
     };
