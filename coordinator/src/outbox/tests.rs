@@ -346,7 +346,7 @@ fn outbox_settings_are_validated_and_determine_the_base_url() {
         );
     }
     let below = read("public_url = 'https://example.com/oast'").unwrap_err();
-    assert!(below.to_string().contains("a path"), "{below}");
+    assert!(below.to_string().contains("path, query"), "{below}");
     let wrong = "public_url = 'oast'\n[notifications]\nallow = ['x']\ndeny = ['y']\n\
         [notifications.mail]\nserver = 'z'\nfrom = 'a b'\nuser = 'u'\nsecurity = 'none'";
     let error = read(wrong).unwrap_err().to_string();

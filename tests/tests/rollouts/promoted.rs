@@ -54,7 +54,10 @@ pub async fn play(stage: &Stage) -> Result<()> {
     ensure!(plan.contains("`web-trial` rejected"), "{plan}");
     let promote = ["fleet", "promote", TRIAL, LIVE, "--yes"];
     let nothing = stage.cli.good(&promote)?;
-    ensure!(nothing.contains(&format!("{good} already")), "{nothing}");
+    ensure!(
+        nothing.contains(&format!("already running {good}")),
+        "{nothing}"
+    );
 
     // `oast run` uploads its files, which `after` never accepts.
     let policy = format!("  rollout: {{ after: {{ fleet: {TRIAL} }}, strategy: {STRATEGY} }}\n");

@@ -279,7 +279,7 @@ mod tests {
         lost.workdir = Some("/no such directory".to_owned());
         fails(&lost, "`app.workdir` is /no such directory");
         let mail = app("mail", Some("queue@1.service"));
-        fails(&mail, "names queue@1.service");
+        fails(&mail, "refers to queue@1.service");
 
         install(root, &app("web", None)).unwrap();
         let read = |path: &str| fs::read_to_string(root.join(path));

@@ -113,7 +113,8 @@ mod tests {
         assert_eq!(
             error.unwrap_err().to_string(),
             format!(
-                "fetch http://***@{address}/a: the server responded with 403: Subscription expired."
+                "cannot fetch http://***@{address}/a: the server responded with 403: \
+                 Subscription expired."
             )
         );
     }

@@ -148,7 +148,7 @@ fn an_unsatisfiable_dependency_says_who_needs_what() {
     let error = answer(&lines, &["site"]).unwrap_err().to_string();
     assert_eq!(
         error,
-        "install web <- site: nothing satisfies `lib (>= 2)`; \
+        "cannot install web <- site: nothing satisfies `lib (>= 2)`; \
          the only available version of lib is 1"
     );
     let error = answer(&lines, &["sit"]).unwrap_err().to_string();

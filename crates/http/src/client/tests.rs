@@ -91,7 +91,7 @@ fn redirects_are_optional_and_limited_and_never_resend_a_body() {
     assert_eq!(response.status(), 307);
     let post = HttpRequest::post(&server.url("/"), "text/plain", "secret").unwrap();
     let error = send(following(), &post).unwrap_err().to_string();
-    assert!(error.contains("resend the request's body"), "{error}");
+    assert!(error.contains("resending the request body"), "{error}");
     let error = send(following(), &get(&server.url("/")))
         .unwrap_err()
         .to_string();

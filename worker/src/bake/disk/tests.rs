@@ -221,7 +221,7 @@ fn the_sbom_of_a_disk_matches_the_sbom_of_its_layers() {
     empty.set_len(1 << 20).unwrap();
     let far: DiskSource = Arc::new(empty);
     let why = sbom::of_disk(&bench.store, &far, 1 << 20, about("")).unwrap_err();
-    assert!(why.contains("no partition"), "{why}");
+    assert!(why.contains("no Linux root partition"), "{why}");
 }
 
 #[test]

@@ -302,7 +302,7 @@ fn impossible_scaling_is_an_error() {
     let schedule = r#"scale: { schedule: [{ opens: "0 7 * * *", for: 1h, count: 9 }] }"#;
     let query = "scale: { prometheus: { query: up, perInstance: 0 } }";
     for (set, keys, expected) in [
-        ("count: 3, maxCount: 2", cpu, "below the `count` of 3"),
+        ("count: 3, maxCount: 2", cpu, "less than `count` (3)"),
         ("count: 3", cpu, "requires a maximum size"),
         ("count: 0, maxCount: 2", cpu, "would never grow"),
         ("count: 1, maxCount: 2, most: 3", cpu, "is an alias for"),
