@@ -120,7 +120,13 @@ pub async fn a_reboot_ends_the_script_and_starts_enabled_units(bench: &Bench) ->
     let done = bench.bake(&pipeline).await?;
     done.image()?;
     contains(&done.text(7, "srv/seen")?, &["5\n"])?;
-    contains(&done.log, &["the system is restarting", "ended the script"])
+    contains(
+        &done.log,
+        &[
+            "the system is restarting",
+            "the script ended because the system went down",
+        ],
+    )
 }
 
 pub async fn sudo_login_shells_and_services_use_the_proxy(bench: &Bench) -> Result<()> {
