@@ -375,7 +375,7 @@ fn dry_run(root: &Cli, _: &Cli, folder: &Path) -> Result<()> {
     )?;
     declare(3)?;
     let said = run(root, pruning)?;
-    ensure!(!said.contains("refused"), "{said}");
+    ensure!(!said.contains("rejected"), "{said}");
     ensure!(output(root, "resource list team -o name")? == "ads\nshop\n");
     Ok(())
 }
