@@ -49,7 +49,7 @@ pub(super) fn an_unwritable_share_is_reported(hosts: &Hosts, host: &str) -> Resu
         hosts,
         host,
         &format!("oast doctor --config {EXAMPLES}/coordinator.toml"),
-        &[&format!("user oast cannot write {share}/store")],
+        &[&format!("user oast cannot write to {share}/store")],
     )?;
     hosts.on(host, &format!("umount {share}")).map(drop)
 }

@@ -309,7 +309,7 @@ async fn the_worker_selects_the_files_of_a_glob_for_the_machine() {
 
     let failure = farm.bake(&worker, 1, &copying("site/*.css")).await;
     let failure = format!("{:?}", failure.expect_err("no match"));
-    assert!(failure.contains("site holds index.html"), "{failure}");
+    assert!(failure.contains("site contains index.html"), "{failure}");
 
     let baked = farm.bake(&worker, 2, &copying("site/*.html")).await;
     baked.expect("baked");
