@@ -160,7 +160,9 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let (recipe, mut advice) = project::detect_recipe(&files, target.release, args.project)?;
     let Some(recipe) = recipe else {
         advice.extend(below_top);
-        advice.push(format!("Next: edit {PIPELINE_PATH}, then `oast validate`."));
+        advice.push(format!(
+            "Next: edit {PIPELINE_PATH}, then run `oast validate`."
+        ));
         return Ok(InitDraft {
             pipeline: starter_pipeline(&target),
             farm: None,
