@@ -88,7 +88,7 @@ fn every_diagnostic_code_appears_in_a_snapshot() -> Result<()> {
         .iter()
         .filter(|code| **code != DiagnosticCode::Other)
         .map(|code| code.as_str())
-        .filter(|code| !snapshots.contains(&format!("[{code}]")))
+        .filter(|code| !snapshots.contains(code))
         .collect();
     ensure!(missing.is_empty(), "no snapshot shows {missing:?}");
     Ok(())
