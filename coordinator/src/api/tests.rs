@@ -412,6 +412,17 @@ impl Member {
         answer.into_inner().token
     }
 
+    /// Signs the audit log. An attempt fails if a background task appends a record first.
+    pub(crate) async fn seal_audit_log(&self) {
+        for _ in 0..10 {
+            self.farm.read().await.unwrap();
+            if audit::seal_audit_log(&self.farm, &self.signer).await {
+                return;
+            }
+        }
+        panic!("the audit log was never signed");
+    }
+
     /// Writes as the leader.
     pub(crate) async fn lead(&self, command: Command) -> CommandReply {
         let request = CommandRequest {

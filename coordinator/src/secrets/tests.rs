@@ -8,7 +8,6 @@ use oast_attest::key::SigningKey;
 
 use super::*;
 use crate::api::tests::{BOOTSTRAP, Member};
-use crate::audit;
 use crate::provenance::SigningKeySource;
 
 /// What another member would be with this directory and these keys, the preferred one first.
@@ -71,7 +70,7 @@ async fn released_farm() -> Member {
     member.secret("plain", b"of version 2").await;
     raise(&member, 3).await;
     member.secret("sealed", b"of version 3").await;
-    assert!(audit::seal_audit_log(&member.farm, &member.signer).await);
+    member.seal_audit_log().await;
     member.farm.read().await.unwrap();
     member
 }

@@ -7,7 +7,6 @@ use oast_model::ledger::{AuditRecord, Command};
 use oast_proto::v1;
 
 use super::{ADMIN, FLEET, Member, PATIENCE, http};
-use crate::audit;
 
 pub(super) async fn records(member: &Member) -> Vec<v1::AuditRecord> {
     let asked = v1::ListAuditRequest {
@@ -148,7 +147,7 @@ async fn the_leader_signs_the_chain_once_per_change_with_the_farms_key() {
     let member = Member::with_two_teams().await;
     member.secret("npm", b"value").await;
     for _ in 0..2 {
-        assert!(audit::seal_audit_log(&member.farm, &member.signer).await);
+        member.seal_audit_log().await;
         member.farm.read().await.unwrap();
     }
     let key = member.secrets.public_keys().await.unwrap()[0];

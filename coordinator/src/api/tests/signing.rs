@@ -11,7 +11,6 @@ use tonic::Status;
 
 use super::group::publish;
 use super::{ADMIN, FLEET, Member, refusal};
-use crate::audit;
 
 async fn rotate(member: &Member) -> Result<v1::FarmKeys, Status> {
     let request = v1::RotateSigningKeyRequest {
@@ -33,14 +32,12 @@ async fn a_rotation_is_audited_and_earlier_signatures_still_verify() {
     leader.farm.read().await.unwrap();
     leader.secrets.import().await.unwrap();
     follower.secret("db", b"value").await;
-    leader.farm.read().await.unwrap();
-    assert!(audit::seal_audit_log(&leader.farm, &leader.signer).await);
+    leader.seal_audit_log().await;
 
     let keys = rotate(follower).await.unwrap();
     assert_eq!(keys.signing_keys.len(), 2);
     assert_eq!(rotate(follower).await.unwrap(), keys);
-    leader.farm.read().await.unwrap();
-    assert!(audit::seal_audit_log(&leader.farm, &leader.signer).await);
+    leader.seal_audit_log().await;
 
     let request = v1::ListAuditRequest {
         after: Some(0),
