@@ -69,7 +69,7 @@ async fn prepare(farm: &Farm) -> Result<()> {
     shop.push(farm, 1, "shop")?;
     stable(farm, "shop-prod", "shop:2").await?;
     let gated = pipeline("shop", &rollout(&format!(", {GATES}")));
-    shop.commit(
+    let inner_commit = shop.commit(
         "Require an approval for production",
         &[("oast.yaml", &gated)],
     )?;
@@ -78,7 +78,14 @@ async fn prepare(farm: &Farm) -> Result<()> {
     let waiting = farm.rollout("shop-prod", "the wait for approval", |rollout| {
         rollout.waiting.iter().any(|wait| wait.kind == "approval")
     });
-    waiting.await.map(drop)
+    waiting.await?;
+    // This commit has no run of its own, because it was not the last of its push.
+    let found = farm.cli().good(&["search", &inner_commit[..10]])?;
+    ensure!(
+        found.contains("shop:3") && found.contains("shop-staging"),
+        "{found}"
+    );
+    Ok(())
 }
 
 async fn prepare_search(farm: &Farm) -> Result<()> {
