@@ -181,7 +181,7 @@ impl LeaderService {
             waiting.ok_or_else(|| Status::not_found("no client is waiting for this shell"))?;
         if certificate_name.is_some_and(|certificate_name| certificate_name.name() != worker) {
             return Err(Status::permission_denied(
-                "this shell was requested from another worker",
+                "this shell is assigned to a different worker",
             ));
         }
         let (to, hears) = mpsc::channel(QUEUE);

@@ -122,7 +122,7 @@ pub(super) fn parse_form<T: DeserializeOwned>(body: &str) -> Result<T, Status> {
     let wrong = |_| {
         Status::new(
             Code::InvalidArgument,
-            "this form was not issued by this farm",
+            "the form data is invalid; reload the page and try again",
         )
     };
     let uri: Uri = format!("/?{body}").parse().map_err(|_| wrong(()))?;
