@@ -17,7 +17,7 @@ const STORY: Duration = Duration::from_secs(400);
 /// Until the farm has ended.
 const ENDED: Duration = Duration::from_secs(40);
 /// What quickstart prints when its demo has finished.
-const OVER: &str = "The farm keeps running.";
+const OVER: &str = "The farm is still running.";
 /// Ports of its processes above its base: three members, the local cloud, two workers.
 const PROCESSES: u16 = 6;
 

@@ -11,7 +11,7 @@ use crate::output::{format_facts, strip_control_sequences};
 pub const EMPTY_FARM: &str =
     "The farm is empty. In another terminal, run `oast init` in your repository.";
 /// The last line, unless the farm stops after the demo.
-pub const KEEPS_RUNNING: &str = "The farm keeps running. Press Ctrl-C to stop it.";
+pub const KEEPS_RUNNING: &str = "The farm is still running. Press Ctrl-C to stop it.";
 
 fn web_ui_url(layout: &QuickstartLayout) -> String {
     let member = layout.members().into_iter().next().unwrap_or_default();

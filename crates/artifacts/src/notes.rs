@@ -64,10 +64,7 @@ impl ArtifactStore {
 }
 
 fn invalid_name_error(name: &str) -> StoreError {
-    let err = io::Error::new(
-        io::ErrorKind::InvalidInput,
-        "the name is not valid for notes",
-    );
+    let err = io::Error::new(io::ErrorKind::InvalidInput, "this is not a valid note name");
     StoreError::io("name", name, err)
 }
 

@@ -57,6 +57,10 @@ const PHRASES: &[(&str, &str)] = &[
         " returned an unexpected result type: ",
     ),
     (" is no plan: ", " is not a plan: "),
+    (
+        "` is outside the placement of ",
+        "` does not meet the placement rule of ",
+    ),
     (" has nothing to begin", " has nothing to roll out"),
     (
         " already: let it finish, or name",

@@ -101,7 +101,7 @@ const METADATA: TokenService = TokenService {
 };
 
 const DIRECTORY: TokenService = TokenService {
-    name: "the directory",
+    name: "Microsoft Entra ID",
     refused: "Check tenant, client_id and the application's secret or federated credential",
     unreachable: "Check the cloud's authority and this machine's outbound network access",
 };
