@@ -159,6 +159,8 @@ fn service_row() -> PanelRow {
                 "Time from request headers to response headers.",
             )
             .quantiles("oast_http_request_duration_seconds", "{kind=\"grpc\"}"),
+            DashboardPanel::lines("Page load time", PanelUnit::Seconds, "Time to render a page of the web UI.")
+                .quantiles("oast_page_duration_seconds", ""),
             DashboardPanel::lines(
                 "Webhooks per hour",
                 PanelUnit::Count,
