@@ -33,6 +33,7 @@ mod frame;
 mod grid;
 mod image;
 mod instance;
+mod list;
 mod live;
 mod log;
 mod log_links;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oast_model::board::{BoardPlace, OrderInput, fleets_by_service, rollout_order};
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::FleetRecord;
+use oast_model::ledger::{FleetRecord, RolloutPhase, rollback_details};
 use oast_model::names::{ImageName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
@@ -43,6 +43,19 @@ impl ApiService {
         }
         let services = join_all(services).await;
         Ok(v1::Board { services })
+    }
+
+    /// The version, user and reason of the rollback that was an idle fleet's last rollout.
+    pub(crate) fn last_rollback(&self, caller: &ApiCaller, fleet: &str) -> Option<String> {
+        let view = self.farm.view();
+        let fleet = view.fleets().get(fleet)?;
+        let (id, phase) = fleet.last.filter(|_| fleet.active.is_none())?;
+        if phase == RolloutPhase::Failed {
+            return None;
+        }
+        let record = self.visible_rollout(&view, id, caller).ok()?;
+        let rollout = self.rollout(&view, &record);
+        rollback_details(&rollout.reason).map(str::to_owned)
     }
 }
 

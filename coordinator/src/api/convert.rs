@@ -444,7 +444,8 @@ pub(super) fn stamp_to_proto(signed: &OperatorStamp) -> v1::Signed {
 
 /// Lists the desired instances, whether or not they exist, followed by any surplus ones.
 fn instances_to_proto(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v1::Instance> {
-    let desired_names: BTreeSet<_> = instance_names(&fleet.spec).collect();
+    let ordered_names: Vec<_> = instance_names(&fleet.spec).collect();
+    let desired_names: BTreeSet<_> = ordered_names.iter().collect();
     let instance_views = observation.instances.iter().map(|view| (&view.name, view));
     let instance_views: BTreeMap<_, _> = instance_views.collect();
     let missing = |name: &oast_model::names::InstanceName| v1::Instance {
@@ -453,10 +454,12 @@ fn instances_to_proto(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v
         condition: InstanceCondition::Missing.as_str().to_owned(),
         ..v1::Instance::default()
     };
-    let due = instance_names(&fleet.spec).map(|name| match instance_views.get(&name) {
-        Some(view) => instance_to_proto(fleet, view),
-        None => missing(&name),
-    });
+    let due = ordered_names
+        .iter()
+        .map(|name| match instance_views.get(name) {
+            Some(view) => instance_to_proto(fleet, view),
+            None => missing(name),
+        });
     let extra = observation
         .instances
         .iter()

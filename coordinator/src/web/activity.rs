@@ -6,6 +6,7 @@ use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
 
+use super::list::{ListQuery, TABLE_ROWS};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{image, runs, words};
@@ -13,7 +14,7 @@ use crate::api::ApiService;
 
 /// Number of runs and rollouts that are scanned.
 const LOOKED: u32 = 100;
-/// Events on the page.
+/// The number of newest events that are listed.
 const EVENTS: usize = 200;
 
 /// A user action or its result.
@@ -31,6 +32,7 @@ struct ActivityEvent {
 pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = v1::ListRunsRequest {
         page_size: LOOKED,
@@ -51,19 +53,22 @@ pub(super) async fn load_page(
         .into_inner();
     let images = image::load_images(api, visitor).await?;
     let events = activity_events(&runs, &rollouts.rollouts, &images);
-    let page = PageContent::new("Activity", "/activity").with("events", event_list(&events));
+    let page = PageContent::new("Activity", "/activity").with("events", event_list(&events, list));
     match api
         .audit(visitor.caller.clone(), v1::ListAuditRequest::default())
         .await
     {
-        Ok(audit) => Ok(page.with("audit", audit_log(&audit.changes))),
+        Ok(audit) => Ok(page.with("audit", audit_log(&audit.changes, list))),
         // Only administrators read the audit log.
         Err(status) if status.code() == Code::PermissionDenied => Ok(page),
         Err(status) => Err(status),
     }
 }
 
-fn audit_log(records: &[v1::AuditRecord]) -> Markup {
+fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
+    let records = records.iter().filter(|record| {
+        list.matches(&format!("{} {} {}", record.who, record.what, record.object))
+    });
     html! {
         h2 { "Audit log" }
         p { "The newest records. " code { "oast audit" } " lists older ones." }
@@ -199,11 +204,14 @@ fn static_phase(phase: &str) -> &'static str {
         .unwrap_or("failed")
 }
 
-fn event_list(events: &[ActivityEvent]) -> Markup {
+fn event_list(events: &[ActivityEvent], list: &ListQuery) -> Markup {
+    let page = list.select(events, TABLE_ROWS, |event| {
+        format!("{} {}", event.who, event.what)
+    });
     html! {
-        h1 { "Activity" }
+        div.title { h1 { "Activity" } (page.controls("User or event")) }
         @if events.is_empty() { p.empty { "Nothing has happened yet." } }
-        ol.events { @for event in events {
+        ol.events { @for event in &page.items {
             @let (mark, class) = words::phase_symbol_and_class(event.mark);
             li {
                 span.state.(class) aria-hidden="true" { (mark) }
@@ -213,6 +221,7 @@ fn event_list(events: &[ActivityEvent]) -> Markup {
                     @if !event.why.is_empty() { p.reason { (event.why) } } }
             }
         } }
+        (page.footer())
     }
 }
 
@@ -270,7 +279,7 @@ mod tests {
             refused: "this token is in use already".into(),
             ..v1::AuditRecord::default()
         };
-        let text = audit_log(&[record]).into_string();
+        let text = audit_log(&[record], &ListQuery::default()).into_string();
         for part in ["gate failed: 3 errors", "this token is already in use"] {
             assert!(text.contains(part), "{part} in {text}");
         }

@@ -7,9 +7,12 @@ use oast_model::fleet::VersionRef;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 
+use super::list::ListQuery;
 use super::visitor::PageVisitor;
 use super::{actions, commits, grid, words};
 
+/// Services on one page.
+const SERVICES: usize = 12;
 /// Commits listed in the dialog of a promotion.
 const PROMOTED_COMMITS: usize = 5;
 
@@ -19,18 +22,27 @@ pub(super) struct BoardData<'a> {
     pub(super) board: &'a v1::Board,
     pub(super) fleets: &'a [v1::Fleet],
     pub(super) pipelines: &'a [v1::Pipeline],
+    pub(super) list: &'a ListQuery,
 }
 
 /// Draws the Promote button of a fleet, given the fleet before it.
 type PromoteButton<'a> = &'a dyn Fn(&v1::BoardCell, &v1::Fleet, &v1::Fleet) -> Markup;
+/// Finds the details of the rollback that a fleet last went through.
+type LastRollback<'a> = &'a dyn Fn(&v1::Fleet) -> Option<String>;
 
 pub(super) fn board_section(visitor: &PageVisitor, data: BoardData<'_>) -> Markup {
-    draw_board(data, &|cell, fleet, previous| {
-        promote_button(visitor, cell, fleet, previous)
-    })
+    draw_board(
+        data,
+        &|cell, fleet, previous| promote_button(visitor, cell, fleet, previous),
+        &|fleet| visitor.api.last_rollback(&visitor.caller, &fleet.name),
+    )
 }
 
-fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>) -> Markup {
+fn draw_board(
+    data: BoardData<'_>,
+    promote: PromoteButton<'_>,
+    rollback: LastRollback<'_>,
+) -> Markup {
     let fleets = data.fleets.iter().map(|one| (one.name.as_str(), one));
     let fleets: BTreeMap<&str, &v1::Fleet> = fleets.collect();
     let pipelines = data.pipelines.iter();
@@ -38,12 +50,17 @@ fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>) -> Markup {
         .map(|one| ((one.team.as_str(), one.name.as_str()), one))
         .collect();
     let services = &data.board.services;
+    let page = data.list.select(services, SERVICES, |service| {
+        let mut names = vec![&*service.team, &*service.image, &*service.pipeline];
+        names.extend(service.cells.iter().map(|cell| cell.fleet.as_str()));
+        names.join(" ")
+    });
     html! {
-        h2 { "Services" }
+        div.title { h2 { "Services" } (page.controls("Service, fleet or team")) }
         @if services.is_empty() {
             p.empty { "There are no fleets yet. Create one with " code { "oast apply -f fleet.yaml" } "." }
         }
-        ul.board { @for service in services {
+        ul.board { @for service in &page.items {
             li {
                 @let key = (service.team.as_str(), service.pipeline.as_str());
                 (service_heading(service, pipelines.get(&key).copied()))
@@ -53,7 +70,7 @@ fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>) -> Markup {
                             @if let Some(previous) = fleets.get(cell.previous_fleet.as_str()) {
                                 div.gap { (fleet_lead_label(cell, previous)) (promote(cell, fleet, previous)) }
                             }
-                            (fleet_cell(cell, fleet))
+                            (fleet_cell(cell, fleet, rollback(fleet).as_deref()))
                         }
                         // One line per fleet, so that a live page sends only those that changed.
                         "\n"
@@ -61,6 +78,7 @@ fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>) -> Markup {
                 } }
             }
         } }
+        (page.footer())
     }
 }
 
@@ -126,7 +144,7 @@ fn promote_button(
     actions::promotion_button(visitor, fleet, &previous.name, &version, &changes)
 }
 
-fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet) -> Markup {
+fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -> Markup {
     let class = fleet
         .status
         .as_ref()
@@ -154,6 +172,7 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet) -> Markup {
                     @if cell.since_ms > 0 { (words::past_time(cell.since_ms)) }
                 }
             }
+            @if let Some(details) = rollback { p.reason { "Rolled back to " (details) } }
             @if !fleet.active_rollout.is_empty() {
                 a.incoming href={ "/rollouts/" (fleet.active_rollout) } {
                     @match &cell.incoming_commit {
@@ -218,8 +237,9 @@ mod tests {
             board: &board,
             fleets: &fleets.map(|(name, good)| fleet(name, good)),
             pipelines: &[],
+            list: &ListQuery::default(),
         };
-        let text = draw_board(data, &|_, _, _| html! {}).into_string();
+        let text = draw_board(data, &|_, _, _| html! {}, &|_| None).into_string();
         assert_eq!(text.matches("<li><div class=\"stage\">").count(), 2);
         for part in [
             "href=\"/pipelines/pay/site\"",

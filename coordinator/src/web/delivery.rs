@@ -6,6 +6,7 @@ use oast_proto::v1::insights_server::Insights;
 use serde::Deserialize;
 use tonic::Status;
 
+use super::list::{ListQuery, TABLE_ROWS};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::words;
@@ -25,19 +26,24 @@ pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     period: &PeriodQuery,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = visitor.api_request(v1::GetDeliveryMetricsRequest {
         days: period.days,
         ..v1::GetDeliveryMetricsRequest::default()
     });
     let metrics = api.get_delivery_metrics(request).await?.into_inner();
-    Ok(PageContent::new("Delivery metrics", "/fleets").with("delivery", metrics_table(&metrics)))
+    let table = metrics_table(&metrics, &list.preserving("days", metrics.days.to_string()));
+    Ok(PageContent::new("Delivery metrics", "/fleets").with("delivery", table))
 }
 
-fn metrics_table(metrics: &v1::DeliveryMetrics) -> Markup {
+fn metrics_table(metrics: &v1::DeliveryMetrics, list: &ListQuery) -> Markup {
+    let page = list.select(&metrics.fleets, TABLE_ROWS, |fleet| {
+        format!("{} {}", fleet.team, fleet.fleet)
+    });
     html! {
         p.crumb { a href="/fleets" { "Fleets" } " / Delivery metrics" }
-        h1 { "Delivery metrics" }
+        div.title { h1 { "Delivery metrics" } (page.controls("Fleet or team")) }
         ul.branch-tabs aria-label="Period" { @for days in PERIODS { li {
             a href={ "/delivery?days=" (days) } aria-current=[(days == metrics.days).then_some("true")] { (days) " days" }
         } } }
@@ -48,7 +54,7 @@ fn metrics_table(metrics: &v1::DeliveryMetrics) -> Markup {
                     th { "Fleet" } th.number { "Deployments" } th.number { "Frequency" } th.number { "Lead time" }
                     th.number { "Failure rate" } th.number { "Time to restore" }
                 } }
-                tbody { @for fleet in &metrics.fleets { tr {
+                tbody { @for fleet in &page.items { tr {
                     th scope="row" { a.row href={ "/fleets/" (fleet.fleet) } { (fleet.fleet) } " " span.quiet { (fleet.team) } }
                     td.number data-label="Deployments" { (fleet.deployments) }
                     td.number data-label="Frequency" { (fleet.frequency(metrics.days)) }
@@ -58,6 +64,7 @@ fn metrics_table(metrics: &v1::DeliveryMetrics) -> Markup {
                 } "\n" } }
             }
         }
+        (page.footer())
         dl.facts {
             dt { "Lead time" } dd { "The median time from the start of a run until the whole fleet is running its version." }
             dt { "Failure rate" } dd { "The share of changes that failed or were rolled back." }

@@ -7,11 +7,14 @@ use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
 
 use super::actions::{PageAction, action_button, promote_version};
+use super::list::ListQuery;
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{commands, diagnosis, grid, log_links, rollback, rollout, words};
 use crate::api::ApiService;
 
+/// Fleets on one page.
+const CARDS: usize = 12;
 /// Maximum number of instances listed as having a problem.
 const TROUBLED: usize = 20;
 
@@ -37,14 +40,20 @@ pub(super) async fn load_visible_fleets(
 pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let fleets = load_visible_fleets(api, visitor).await?;
+    let page = list.select(&fleets, CARDS, |fleet| {
+        format!("{} {}", fleet.team, fleet.name)
+    });
     let body = html! {
         div.title { h1 { "Fleets" } a.count href="/delivery" { "Delivery metrics" } }
+        (page.controls("Fleet or team"))
         @if fleets.is_empty() {
             p.empty { "No fleets yet. " code { "oast apply -f fleet.yaml" } " creates one." }
         }
-        div.cards { @for fleet in &fleets { (fleet_card(fleet)) } }
+        div.cards { @for fleet in &page.items { (fleet_card(fleet)) } }
+        (page.footer())
     };
     Ok(PageContent::new("Fleets", "/fleets").with("fleets", body))
 }

@@ -7,6 +7,7 @@ use oast_proto::v1;
 use oast_proto::v1::images_server::Images;
 use tonic::{Code, Status};
 
+use super::list::{ListQuery, TABLE_ROWS};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{expiry, fleet, sharing, words};
@@ -22,16 +23,22 @@ pub(super) async fn load_images(
     api: &ApiService,
     visitor: &PageVisitor,
 ) -> Result<Vec<v1::Image>, Status> {
-    let request = v1::ListImagesRequest {
-        page_size: 500,
-        versions: RECENT,
-        ..v1::ListImagesRequest::default()
-    };
-    Ok(api
-        .list_images(visitor.api_request(request))
-        .await?
-        .into_inner()
-        .images)
+    let mut images = Vec::new();
+    let mut page_token = String::new();
+    loop {
+        let request = visitor.api_request(v1::ListImagesRequest {
+            page_size: 500,
+            page_token,
+            versions: RECENT,
+            ..v1::ListImagesRequest::default()
+        });
+        let response = api.list_images(request).await?.into_inner();
+        images.extend(response.images);
+        page_token = response.next_page_token;
+        if page_token.is_empty() {
+            return Ok(images);
+        }
+    }
 }
 
 /// How many instances of which fleet run each version.
@@ -61,25 +68,29 @@ pub(super) fn runs_on(running: &RunningCounts, version: &str) -> Markup {
 pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let images = load_images(api, visitor).await?;
     let running = count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
     let removals = expiry::load_expiry(api, visitor, "").await;
     Ok(PageContent::new("Images", "/images")
-        .with("images", image_table(&images, &running))
+        .with("images", image_table(&images, &running, list))
         .with("expiry", expiry::expiry_section(&removals)))
 }
 
-fn image_table(images: &[v1::Image], running: &RunningCounts) -> Markup {
+fn image_table(images: &[v1::Image], running: &RunningCounts, list: &ListQuery) -> Markup {
+    let page = list.select(images, TABLE_ROWS, |image| {
+        format!("{} {}", image.team, image.name)
+    });
     html! {
-        h1 { "Images" }
+        div.title { h1 { "Images" } (page.controls("Image or team")) }
         @if images.is_empty() { p.empty { "No images yet. The first successful run publishes one." } }
         @else { table.rows {
             thead { tr {
                 th { "Image" } th { "Newest" } th { "Base" } th { "Channels" } th { "Runs in" }
                 th { "Published" } th.number { "Versions" }
             } }
-            tbody { @for image in images { @if let Some(newest) = image.versions.first() { tr {
+            tbody { @for image in &page.items { @if let Some(newest) = image.versions.first() { tr {
                 th scope="row" { a.row href={ "/images/" (image.name) } { (image.name) } " " span.quiet { (image.team) } " " (sharing::sharing_tag(image)) }
                 td data-label="Newest" { (words::version_link(&newest.version)) }
                 td data-label="Base" { (base_image_label(&newest.base)) }
@@ -91,6 +102,7 @@ fn image_table(images: &[v1::Image], running: &RunningCounts) -> Markup {
                 td.number data-label="Versions" { (image.version_count) }
             } } } }
         } }
+        (page.footer())
     }
 }
 
@@ -269,7 +281,7 @@ mod tests {
             ..v1::Image::default()
         };
         let running = RunningCounts::from([("web:1".into(), [("prod".into(), 2)].into())]);
-        let text = image_table(&[image], &running).into_string();
+        let text = image_table(&[image], &running, &ListQuery::default()).into_string();
         assert!(
             text.contains("web:1</a> <a href=\"/fleets/prod\">2 in prod"),
             "{text}"

@@ -10,6 +10,7 @@ use oast_proto::v1::runs_server::Runs;
 use tonic::Status;
 
 use super::board::{self, BoardData};
+use super::list::ListQuery;
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{attention, fleet, rollout, run, runs, words};
@@ -27,6 +28,7 @@ const BUILDING: [&str; 4] = ["source", "baking", "testing", "publishing"];
 pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let rollouts = v1::ListRolloutsRequest {
         phases: rollout::OPEN.map(str::to_owned).to_vec(),
@@ -49,6 +51,7 @@ pub(super) async fn load_page(
         board: &board,
         fleets: &fleets,
         pipelines: &pipelines,
+        list,
     };
     Ok(PageContent::new("Board", "/")
         .with_still("heading", html! { h1 { "Deployment board" } })

@@ -8,6 +8,7 @@ use maud::{DOCTYPE, Markup, html};
 use oast_replication::consensus::replica::ReplicaStatus;
 use tonic::{Code, Status};
 
+use super::asset::asset_url;
 use super::filters::without_controls;
 use super::session::encode_return_path;
 use super::visitor::PageVisitor;
@@ -120,9 +121,8 @@ fn html_head(title: &str) -> Markup {
         meta name="viewport" content="width=device-width, initial-scale=1";
         meta name="color-scheme" content="light dark";
         title { (title) " · oast" }
-        link rel="icon" href="/assets/oast.svg" type="image/svg+xml";
-        link rel="stylesheet" href="/assets/oast.css";
-        link rel="stylesheet" href="/assets/insights.css";
+        link rel="icon" href=(asset_url("oast.svg")) type="image/svg+xml";
+        link rel="stylesheet" href=(asset_url("oast.css"));
     }
 }
 
@@ -136,12 +136,12 @@ pub(super) fn full_page(
     html! {
         (DOCTYPE)
         html lang="en" {
-            head { (html_head(&page.title)) script src="/assets/oast.js" type="module" {} }
+            head { (html_head(&page.title)) script src=(asset_url("oast.js")) type="module" {} }
             body {
                 a.skip href="#main" { "Skip to content" }
                 header.bar {
                     a.brand href="/" {
-                        img src="/assets/oast.svg" alt="" width="26" height="26"; span { "oast" }
+                        img src=(asset_url("oast.svg")) alt="" width="26" height="26"; span { "oast" }
                     }
                     nav aria-label="Pages" {
                         @for (path, name, key) in WAYS {
@@ -201,7 +201,7 @@ pub(super) fn bare_page(title: &str, body: &Markup) -> Markup {
             head { (html_head(title)) }
             body.bare {
                 main id="main" {
-                    p.brand { img src="/assets/oast.svg" alt="" width="40" height="40"; span { "oast" } }
+                    p.brand { img src=(asset_url("oast.svg")) alt="" width="40" height="40"; span { "oast" } }
                     (body)
                 }
             }

@@ -10,6 +10,7 @@ use oast_proto::v1::runs_server::Runs;
 use serde::Deserialize;
 use tonic::Status;
 
+use super::list::{ListQuery, TABLE_ROWS};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::{runs, words};
@@ -26,10 +27,12 @@ pub(super) struct BranchQuery {
 pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = visitor.api_request(v1::ListPipelinesRequest::default());
     let pipelines = api.list_pipelines(request).await?.into_inner().pipelines;
-    Ok(PageContent::new("Pipelines", "/pipelines").with("pipelines", pipeline_tables(&pipelines)))
+    let tables = pipeline_tables(&pipelines, list);
+    Ok(PageContent::new("Pipelines", "/pipelines").with("pipelines", tables))
 }
 
 /// `name` is `TEAM/NAME`.
@@ -60,13 +63,17 @@ pub(super) async fn load_page(
         .with("history", run_table(&pipeline, &history)))
 }
 
-fn pipeline_tables(pipelines: &[v1::Pipeline]) -> Markup {
+fn pipeline_tables(pipelines: &[v1::Pipeline], list: &ListQuery) -> Markup {
+    let page = list.select(pipelines, TABLE_ROWS, |pipeline| {
+        format!("{} {}", pipeline.team, pipeline.name)
+    });
     html! {
         div.title { h1 { "Pipelines" } a.count href="/delivery" { "Delivery metrics" } }
+        (page.controls("Pipeline or team"))
         @if pipelines.is_empty() {
             p.empty { "No pipeline has a result yet. " code { "oast init" } " creates your first pipeline file." }
         }
-        @for team in pipelines.chunk_by(|one, other| one.team == other.team) {
+        @for team in page.items.chunk_by(|one, other| one.team == other.team) {
             table.rows {
                 caption { (team[0].team) }
                 thead.unseen { tr { th { "Pipeline" } th { "Branches" } } }
@@ -79,6 +86,7 @@ fn pipeline_tables(pipelines: &[v1::Pipeline]) -> Markup {
                 } "\n" } }
             }
         }
+        (page.footer())
     }
 }
 

@@ -7,6 +7,7 @@ use oast_proto::v1::operator_server::Operator;
 use oast_proto::v1::resources_server::Resources;
 use tonic::Status;
 
+use super::list::{ListQuery, TABLE_ROWS};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::words;
@@ -15,28 +16,33 @@ use crate::api::ApiService;
 pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = v1::ListResourcesRequest {
         kind: "Team".to_owned(),
     };
     let teams = api.list_resources(visitor.api_request(request)).await?;
     let teams = teams.into_inner().resources;
-    let list = html! {
-        h1 { "Teams" }
+    let page = list.select(&teams, TABLE_ROWS, |team| {
+        format!("{} {}", team.name, team.former_team_names.join(" "))
+    });
+    let table = html! {
+        div.title { h1 { "Teams" } (page.controls("Team")) }
         @if teams.is_empty() {
             p.quiet { "There are no teams. " code { "oast apply -f FILE" } " creates one." }
         } @else {
             table.rows {
                 thead { tr { th { "Team" } th { "Former names" } th { "Revision" } } }
-                tbody { @for team in &teams { tr {
+                tbody { @for team in &page.items { tr {
                     th scope="row" { a href={ "/teams/" (team.name) } { (team.name) } }
                     td data-label="Former names" { (team.former_team_names.join(", ")) }
                     td data-label="Revision" { (team.revision) }
                 } } }
             }
+            (page.footer())
         }
     };
-    Ok(PageContent::new("Teams", "/teams").with("teams", list))
+    Ok(PageContent::new("Teams", "/teams").with("teams", table))
 }
 
 pub(super) async fn load_page(

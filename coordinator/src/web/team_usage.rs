@@ -5,6 +5,7 @@ use oast_proto::v1;
 use oast_proto::v1::resources_server::Resources;
 use tonic::{Code, Status};
 
+use super::list::ListQuery;
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::words;
@@ -12,17 +13,20 @@ use crate::api::ApiService;
 
 /// The number of months on the page.
 const MONTHS: u32 = 3;
+/// Teams on one page. Each has a row for every month and quota.
+const TEAMS: usize = 12;
 
 pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = v1::ListUsageRequest {
         months: MONTHS,
         ..v1::ListUsageRequest::default()
     };
     let content = match api.list_usage(visitor.api_request(request)).await {
-        Ok(found) => usage_report(found.get_ref()),
+        Ok(found) => usage_report(found.get_ref(), list),
         Err(status) if status.code() == Code::FailedPrecondition => {
             html! { h1 { "Usage" } p.quiet { "Usage tracking requires cluster version 4." } }
         }
@@ -31,9 +35,18 @@ pub(super) async fn load_page(
     Ok(PageContent::new("Usage", "/usage").with("usage", content))
 }
 
-fn usage_report(response: &v1::ListUsageResponse) -> Markup {
+fn usage_report(response: &v1::ListUsageResponse, list: &ListQuery) -> Markup {
+    let mut teams: Vec<&str> = response.usage.iter().map(|row| &*row.team).collect();
+    teams.extend(response.quotas.iter().map(|quota| &*quota.team));
+    teams.sort_unstable();
+    teams.dedup();
+    let page = list.select(&teams, TEAMS, |team| (*team).to_owned());
+    let is_listed = |team: &str| page.items.contains(&&team);
+    let usage = response.usage.iter().filter(|row| is_listed(&row.team));
+    let quotas = response.quotas.iter().filter(|one| is_listed(&one.team));
+    let quotas: Vec<_> = quotas.collect();
     html! {
-        h1 { "Usage" }
+        div.title { h1 { "Usage" } (page.controls("Team")) }
         p.quiet { "Usage by month (UTC). Storage and gallery versions show each month's peak. "
             code { "oast team usage --csv" } " exports them." }
         table.rows {
@@ -41,7 +54,7 @@ fn usage_report(response: &v1::ListUsageResponse) -> Markup {
                 th { "Team" } th { "Month" } th.number { "Slot hours" } th.number { "Stored" }
                 th.number { "Gallery versions" } th.number { "Bake VM hours" } th.number { "Instance hours" }
             } }
-            tbody { @for row in &response.usage { tr {
+            tbody { @for row in usage { tr {
                 th scope="row" { (row.team) @if row.deleted { " " span.tag { "deleted" } } }
                 td { (row.month) }
                 td.number data-label="Slot hours" { (format_hours(row.slot_ms)) }
@@ -51,11 +64,11 @@ fn usage_report(response: &v1::ListUsageResponse) -> Markup {
                 td.number data-label="Instance hours" { (format_hours(row.instance_ms)) }
             } } }
         }
-        @if !response.quotas.is_empty() {
+        @if !quotas.is_empty() {
             h2 { "Quotas" }
             table.rows {
                 thead { tr { th { "Team" } th { "Quota" } th.number { "Used" } th.number { "Limit" } } }
-                tbody { @for quota in &response.quotas { tr {
+                tbody { @for quota in quotas { tr {
                     th scope="row" { (quota.team) }
                     td { (quota.resource) }
                     td.number.bad[quota.used >= quota.limit] data-label="Used" { (format_quota_amount(quota, quota.used)) }
@@ -63,6 +76,7 @@ fn usage_report(response: &v1::ListUsageResponse) -> Markup {
                 } } }
             }
         }
+        (page.footer())
     }
 }
 
@@ -95,7 +109,7 @@ mod tests {
                 ..v1::QuotaUse::default()
             }],
         };
-        let page = usage_report(&found).into_string();
+        let page = usage_report(&found, &ListQuery::default()).into_string();
         assert!(
             page.contains(">1.50<") && page.contains("bad\" data-label=\"Used\">4<"),
             "{page}"

@@ -96,6 +96,24 @@ async fn the_pages_show_fleets_runs_and_a_live_log_to_readers_without_a_token() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_current_content_of_an_asset_is_cached_for_good() {
+    let member = Member::start().await;
+    let (_, page) = http(&member, "GET", "/", &[], "").await;
+    let url = super::asset::asset_url("oast.css");
+    assert!(page.contains(&format!("href=\"{url}\"")), "{page}");
+    for (url, caching) in [
+        (url.as_str(), "max-age=31536000, immutable"),
+        ("/assets/oast.css?0123abcd", "no-cache"),
+        ("/assets/oast.css", "no-cache"),
+    ] {
+        let (code, response) = http(&member, "GET", url, &[], "").await;
+        assert_eq!(code, 200, "{url}");
+        let header = format!("cache-control: {caching}\r\n");
+        assert!(response.contains(&header), "{url}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pages_have_no_inline_code_and_other_hosts_get_none() {
     let member = Member::start().await;
     let (code, page) = http(&member, "GET", "/", &[], "").await;
@@ -105,7 +123,7 @@ async fn pages_have_no_inline_code_and_other_hosts_get_none() {
         "{page}"
     );
     assert!(!page.contains("style=") && !page.contains("onclick") && !page.contains("<style"));
-    for asset in ["oast.css", "insights.css", "oast.js", "log.js", "oast.svg"] {
+    for asset in ["oast.css", "oast.js", "log.js", "oast.svg"] {
         let (code, _) = http(&member, "GET", &format!("/assets/{asset}"), &[], "").await;
         assert_eq!(code, 200, "{asset}");
     }

@@ -11,9 +11,11 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tonic::{Code, Status};
 
 use super::filters::mark_revoked;
+use super::list::ListQuery;
 use super::live::{LiveViews, RenderPace};
 use super::page::{self, PageContent};
 use super::visitor::PageVisitor;
@@ -57,31 +59,31 @@ pub(crate) const PATHS: [&str; 24] = [
 /// A page, with the parameters from its URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PageView {
-    Overview,
-    Pipelines,
+    Overview(ListQuery),
+    Pipelines(ListQuery),
     /// `TEAM/NAME`, and the branch.
     Pipeline(String, pipeline::BranchQuery),
     Compare(compare::ReleasePair),
     Search(search::SearchQuery),
-    Delivery(delivery::PeriodQuery),
+    Delivery(delivery::PeriodQuery, ListQuery),
     Runs(runs::RunQuery),
     Run(String),
     Rollouts(rollout::RolloutQuery),
     Rollout(String),
-    Fleets,
+    Fleets(ListQuery),
     Fleet(String),
     /// The fleet and the instance.
     Instance(String, String),
-    Images,
+    Images(ListQuery),
     Image(String),
     /// Name, number, and the version that it is compared with.
     Version(String, u32, Option<u32>),
-    Teams,
+    Teams(ListQuery),
     Team(String),
-    Workers,
-    Usage,
+    Workers(ListQuery),
+    Usage(ListQuery),
     Cluster,
-    Activity,
+    Activity(ListQuery),
 }
 
 impl PageView {
@@ -89,38 +91,38 @@ impl PageView {
     fn at(uri: &Uri) -> Option<PageView> {
         let words: Vec<&str> = uri.path().split('/').filter(|w| !w.is_empty()).collect();
         Some(match words.as_slice() {
-            [] => PageView::Overview,
-            ["pipelines"] => PageView::Pipelines,
+            [] => PageView::Overview(parse_query(uri)?),
+            ["pipelines"] => PageView::Pipelines(parse_query(uri)?),
             ["pipelines", team, name] => {
-                PageView::Pipeline(format!("{team}/{name}"), Query::try_from_uri(uri).ok()?.0)
+                PageView::Pipeline(format!("{team}/{name}"), parse_query(uri)?)
             }
-            ["compare"] => PageView::Compare(Query::try_from_uri(uri).ok()?.0),
-            ["search"] => PageView::Search(Query::try_from_uri(uri).ok()?.0),
-            ["delivery"] => PageView::Delivery(Query::try_from_uri(uri).ok()?.0),
-            ["runs"] => PageView::Runs(Query::try_from_uri(uri).ok()?.0),
+            ["compare"] => PageView::Compare(parse_query(uri)?),
+            ["search"] => PageView::Search(parse_query(uri)?),
+            ["delivery"] => PageView::Delivery(parse_query(uri)?, parse_query(uri)?),
+            ["runs"] => PageView::Runs(parse_query(uri)?),
             ["runs", id] => PageView::Run((*id).to_owned()),
-            ["rollouts"] => PageView::Rollouts(Query::try_from_uri(uri).ok()?.0),
+            ["rollouts"] => PageView::Rollouts(parse_query(uri)?),
             ["rollouts", id] => PageView::Rollout((*id).to_owned()),
-            ["fleets"] => PageView::Fleets,
+            ["fleets"] => PageView::Fleets(parse_query(uri)?),
             ["fleets", fleet @ .., "instances", name] if matches!(fleet.len(), 1 | 2) => {
                 PageView::Instance(fleet.join("/"), (*name).to_owned())
             }
-            ["images"] => PageView::Images,
+            ["images"] => PageView::Images(parse_query(uri)?),
             ["fleets" | "images", rest @ ..] => match (words[0], split_name(rest)?) {
                 ("fleets", (name, [])) => PageView::Fleet(name),
                 ("images", (name, [])) => PageView::Image(name),
                 ("images", (name, [number])) => {
-                    let CompareQuery { against } = Query::try_from_uri(uri).ok()?.0;
+                    let CompareQuery { against } = parse_query(uri)?;
                     PageView::Version(name, number.parse().ok()?, against)
                 }
                 _ => return None,
             },
-            ["teams"] => PageView::Teams,
+            ["teams"] => PageView::Teams(parse_query(uri)?),
             ["teams", name] => PageView::Team((*name).to_owned()),
-            ["workers"] => PageView::Workers,
-            ["usage"] => PageView::Usage,
+            ["workers"] => PageView::Workers(parse_query(uri)?),
+            ["usage"] => PageView::Usage(parse_query(uri)?),
             ["cluster"] => PageView::Cluster,
-            ["activity"] => PageView::Activity,
+            ["activity"] => PageView::Activity(parse_query(uri)?),
             _ => return None,
         })
     }
@@ -155,32 +157,34 @@ impl PageView {
         whole: bool,
     ) -> Result<PageContent, Status> {
         match self {
-            PageView::Overview => overview::load_page(api, visitor).await,
-            PageView::Pipelines => pipeline::load_all(api, visitor).await,
+            PageView::Overview(list) => overview::load_page(api, visitor, list).await,
+            PageView::Pipelines(list) => pipeline::load_all(api, visitor, list).await,
             PageView::Pipeline(name, branch) => {
                 pipeline::load_page(api, visitor, name, branch).await
             }
             PageView::Compare(pair) => compare::load_page(api, visitor, pair, whole).await,
             PageView::Search(query) => search::load_page(api, visitor, query, whole).await,
-            PageView::Delivery(period) => delivery::load_page(api, visitor, period).await,
-            PageView::Runs(asked) => runs::load_page(api, visitor, asked).await,
+            PageView::Delivery(period, list) => {
+                delivery::load_page(api, visitor, period, list).await
+            }
+            PageView::Runs(query) => runs::load_page(api, visitor, query).await,
             PageView::Run(id) => run::load_page(api, visitor, id, whole).await,
-            PageView::Rollouts(asked) => rollout::load_all(api, visitor, asked).await,
+            PageView::Rollouts(query) => rollout::load_all(api, visitor, query).await,
             PageView::Rollout(id) => rollout::load_page(api, visitor, id, whole).await,
-            PageView::Fleets => fleet::load_all(api, visitor).await,
+            PageView::Fleets(list) => fleet::load_all(api, visitor, list).await,
             PageView::Fleet(name) => fleet::load_page(api, visitor, name).await,
             PageView::Instance(fleet, name) => instance::load_page(api, visitor, fleet, name).await,
-            PageView::Images => image::load_all(api, visitor).await,
+            PageView::Images(list) => image::load_all(api, visitor, list).await,
             PageView::Image(name) => image::load_page(api, visitor, name).await,
             PageView::Version(name, number, against) => {
                 version::load_page(api, visitor, name, *number, *against).await
             }
-            PageView::Teams => team::load_all(api, visitor).await,
+            PageView::Teams(list) => team::load_all(api, visitor, list).await,
             PageView::Team(name) => team::load_page(api, visitor, name).await,
-            PageView::Workers => worker::load_page(api, visitor).await,
-            PageView::Usage => super::team_usage::load_page(api, visitor).await,
+            PageView::Workers(list) => worker::load_page(api, visitor, list).await,
+            PageView::Usage(list) => super::team_usage::load_page(api, visitor, list).await,
             PageView::Cluster => cluster::load_page(api, visitor).await,
-            PageView::Activity => activity::load_page(api, visitor).await,
+            PageView::Activity(list) => activity::load_page(api, visitor, list).await,
         }
     }
 
@@ -192,12 +196,13 @@ impl PageView {
             PageView::Run(_) => (250, 1000),
             // Each refresh reads the instance's journal.
             PageView::Instance(..) => (2000, 2000),
-            PageView::Overview | PageView::Fleets | PageView::Workers | PageView::Cluster => {
-                (1000, 2000)
-            }
+            PageView::Overview(_)
+            | PageView::Fleets(_)
+            | PageView::Workers(_)
+            | PageView::Cluster => (1000, 2000),
             // Each refresh reads many finished records.
             PageView::Pipeline(..) => (3000, 30_000),
-            PageView::Delivery(_) => (30_000, 60_000),
+            PageView::Delivery(..) => (30_000, 60_000),
             _ => (1000, 10_000),
         };
         RenderPace {
@@ -205,6 +210,10 @@ impl PageView {
             most: Duration::from_millis(most),
         }
     }
+}
+
+fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Option<T> {
+    Query::try_from_uri(uri).ok().map(|query| query.0)
 }
 
 /// Splits `NAME` or `TEAM/NAME` from the start of a path. A version's number follows a name, and no
@@ -269,7 +278,7 @@ mod tests {
     #[test]
     fn url_paths_map_to_pages() {
         let at = |path: &str| PageView::at(&path.parse().unwrap());
-        assert!(matches!(at("/"), Some(PageView::Overview)));
+        assert!(matches!(at("/"), Some(PageView::Overview(_))));
         assert!(matches!(at("/runs/"), Some(PageView::Runs(_))));
         assert!(matches!(at("/runs/r-1?live"), Some(PageView::Run(id)) if id == "r-1"));
         let version = at("/images/web/3?against=1");
@@ -293,6 +302,7 @@ mod tests {
             "/runs/r-1/x",
             "/images/pay/web/x",
             "/images/web/3?against=x",
+            "/fleets?page=x",
         ] {
             assert!(at(absent).is_none(), "{absent}");
         }

@@ -5,6 +5,7 @@ use oast_proto::v1;
 use oast_proto::v1::operator_server::Operator;
 use tonic::Status;
 
+use super::list::{ListQuery, TABLE_ROWS};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
 use super::words;
@@ -16,6 +17,7 @@ const SILENT_MS: u64 = 10_000;
 pub(super) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
+    list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = v1::ListWorkersRequest::default();
     let response = api
@@ -26,7 +28,8 @@ pub(super) async fn load_page(
     // Sort by name, so that a worker keeps its position when it reconnects.
     workers.sort_by(|a, b| (&a.region, &a.name).cmp(&(&b.region, &b.name)));
     let runs = task_owners(api, &workers);
-    Ok(PageContent::new("Workers", "/workers").with("workers", worker_table(&workers, &runs)))
+    let table = worker_table(&workers, &runs, list);
+    Ok(PageContent::new("Workers", "/workers").with("workers", table))
 }
 
 /// Maps each task to the page that shows it.
@@ -51,11 +54,19 @@ fn task_owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
     owned.collect()
 }
 
-fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
+fn worker_table(workers: &[v1::Worker], owners: &TaskOwners, list: &ListQuery) -> Markup {
+    let page = list.select(workers, TABLE_ROWS, |worker| {
+        format!(
+            "{} {} {}",
+            worker.name,
+            worker.region,
+            worker.capabilities.join(" ")
+        )
+    });
     let slots: u32 = workers.iter().map(|worker| worker.slots).sum();
     let busy: usize = workers.iter().map(|worker| worker.tasks.len()).sum();
     html! {
-        h1 { "Workers" }
+        div.title { h1 { "Workers" } (page.controls("Name, region or capability")) }
         @if workers.is_empty() {
             p.problem { "✖ No worker is connected: nothing can be baked or rolled out. "
                 code { "oast worker --join TOKEN" } " connects one." }
@@ -66,7 +77,7 @@ fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
                     th { "State" } th { "Worker" } th { "Region" } th { "Slots" } th { "Tasks" } th { "Capabilities" }
                     th { "Version" } th { "Connected" }
                 } }
-                tbody { @for worker in workers { tr {
+                tbody { @for worker in &page.items { tr {
                     td { (worker_state_label(worker)) }
                     th scope="row" { (worker.name) }
                     td data-label="Region" { (worker.region) }
@@ -85,6 +96,7 @@ fn worker_table(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
                     td data-label="Connected" { (words::past_time(worker.connected_at_ms)) }
                 } } }
             }
+            (page.footer())
         }
     }
 }

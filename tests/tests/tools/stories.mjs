@@ -137,6 +137,16 @@ const STORIES = {
     await click(page.getByRole("button", { name: "Roll back shop-prod" }));
     await expectText(".banner", "back to shop:2 by reviewer: Gift cards are charged twice");
   }],
+  "show only my services": [1, async () => {
+    await open("/?filter=nothing");
+    await expectText(".list-position", "No matches");
+    await page.getByRole("searchbox", { name: "Filter" }).fill("Search");
+    await click(page.getByRole("button", { name: "Filter" }));
+    await expectText(".list-position", "1–1 of 1");
+    await cell("search-prod").waitFor();
+    if (await cell("shop-prod").count()) problems.push("the filter left shop-prod on the board");
+    await inspect("filtered");
+  }],
   "who did this": [1, async (isLast) => {
     await click(page.getByRole("link", { name: "Activity" }));
     await expectText(".events", isLast ? "reviewer" : "shop");

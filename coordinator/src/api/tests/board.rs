@@ -145,6 +145,8 @@ async fn the_rollback_dialog_offers_five_good_releases_and_leaves_a_banner() {
     let text = page(&member, "", "/fleets/web-prod").await;
     let banner = "Rolled back to web:5 by admin: slow checkout";
     assert!(text.contains(banner), "{text}");
+    let home = page(&member, "", "/").await;
+    assert_eq!(home.matches(banner).count(), 1, "{home}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
