@@ -106,7 +106,7 @@ async fn an_app_is_baked_tested_with_its_own_settings_and_given_time_to_stop() -
         &[
             "did not start",
             "clerk: WORD is not set",
-            "/srv/desk/: known",
+            "/srv/desk/: cached",
         ],
     )?;
 

@@ -175,7 +175,7 @@ async fn play(farm: &Farm, listen: SocketAddr, reports: &TcpListener) -> Result<
         Ok(line)
     })?;
     let log = run(&[("oast.yaml", &pipeline("")), ("index.html", "second")])?;
-    expect(&log, &["app: guest daemon, files, web: known"])?;
+    expect(&log, &["app: guest daemon, files, web: cached"])?;
     ensure!(!log.contains("writing the disk"), "{log}");
     ensure!(http::get(&listen, "/")?.body == "second");
     ensure!(report.is_finished(), "the service got no STOPSIGNAL");

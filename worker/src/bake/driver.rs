@@ -437,7 +437,7 @@ impl<'a> BakeDriver<'a> {
             None => {
                 self.step_results.with(&["cached"]).inc();
                 let is_setting = self.action(position).is_some_and(StepAction::is_setting);
-                let outcome = if is_setting { "set" } else { "known" };
+                let outcome = if is_setting { "set" } else { "cached" };
                 attempt.log.engine(number, format!("{title}: {outcome}"));
             }
             Some(duration) => {
