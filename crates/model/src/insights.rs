@@ -9,7 +9,7 @@ mod timing;
 
 pub use delivery::{DeliveryFigures, FinishedRollout};
 pub use slowdown::{BuildSlowdown, find_slowdowns};
-pub use timing::{RunTiming, StepTiming, StepTrend, step_trends};
+pub use timing::{RunTiming, StepTiming, StepTrend, step_trends, with_newest_titles};
 
 /// The middle value, or the lower of the two middle values. `None` for an empty list.
 fn median_of<T: Copy + Ord>(values: impl IntoIterator<Item = T>) -> Option<T> {

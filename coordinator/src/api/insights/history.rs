@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oast_artifacts::Digest;
 use oast_model::ids::{RunId, Seq};
-use oast_model::insights::{RunTiming, find_slowdowns, step_trends};
+use oast_model::insights::{RunTiming, find_slowdowns, step_trends, with_newest_titles};
 use oast_model::ledger::{Run, RunPhase, RunRecord};
 use oast_model::names::{RepositoryName, scoped};
 use oast_model::pipeline::InputKind;
@@ -309,6 +309,8 @@ fn summarize_builds(
     let oldest_first = records.iter().map(|record| &record.run).zip(timings).rev();
     let (runs, timings): (Vec<&Run>, Vec<&RunTiming>) =
         oldest_first.filter(|(run, _)| is_built(run)).unzip();
+    let timings = with_newest_titles(&timings);
+    let timings: Vec<&RunTiming> = timings.iter().collect();
     let slowdowns = find_slowdowns(&timings).into_iter().map(|slowdown| {
         let run = runs[slowdown.since];
         v1::Slowdown {

@@ -96,6 +96,10 @@ impl RunTiming {
         self.disk += work - executed;
     }
 
+    fn has_step(&self, title: &str) -> bool {
+        self.finished_steps.iter().any(|step| step.title == title)
+    }
+
     /// The total duration of the executed steps with this title. `None` if there was none.
     pub(super) fn step_duration(&self, title: &str) -> Option<Duration> {
         let steps = self.finished_steps.iter();
@@ -141,6 +145,35 @@ pub struct StepTrend {
     pub median: Option<Duration>,
 }
 
+/// Gives each step the title that it has in the newest run, so that editing its command does not
+/// end its history. `runs` is in order from oldest to newest.
+pub fn with_newest_titles(runs: &[&RunTiming]) -> Vec<RunTiming> {
+    let mut renamed: Vec<RunTiming> = runs.iter().map(|&run| run.clone()).collect();
+    for later in 1..runs.len() {
+        for (old, new) in edited_titles(runs[later - 1], runs[later]) {
+            let earlier_runs = renamed[..later].iter_mut();
+            let steps = earlier_runs.flat_map(|run| &mut run.finished_steps);
+            for step in steps.filter(|step| step.title == old) {
+                new.clone_into(&mut step.title);
+            }
+        }
+    }
+    renamed
+}
+
+/// The old and new title of each step that was replaced in place. If steps were added or removed,
+/// their positions say nothing.
+fn edited_titles<'a>(old: &'a RunTiming, new: &'a RunTiming) -> Vec<(&'a str, &'a str)> {
+    if old.finished_steps.len() != new.finished_steps.len() {
+        return Vec::new();
+    }
+    let pairs = old.finished_steps.iter().zip(&new.finished_steps);
+    pairs
+        .map(|(old, new)| (old.title.as_str(), new.title.as_str()))
+        .filter(|(old_title, new_title)| !new.has_step(old_title) && !old.has_step(new_title))
+        .collect()
+}
+
 /// The trend of each step of the newest run. `runs` is in order from oldest to newest.
 pub fn step_trends(runs: &[&RunTiming]) -> Vec<StepTrend> {
     let mut trends: Vec<StepTrend> = Vec::new();
@@ -151,9 +184,7 @@ pub fn step_trends(runs: &[&RunTiming]) -> Vec<StepTrend> {
         }
         let durations = runs.iter().filter_map(|run| run.step_duration(title));
         let durations: Vec<Duration> = durations.collect();
-        let with_step = runs
-            .iter()
-            .filter(|run| run.finished_steps.iter().any(|step| step.title == title));
+        let with_step = runs.iter().filter(|run| run.has_step(title));
         trends.push(StepTrend {
             title: title.to_owned(),
             executed: durations.len(),
@@ -180,6 +211,35 @@ pub(super) mod tests {
             }],
             ..RunTiming::default()
         }
+    }
+
+    #[test]
+    fn an_edited_step_keeps_its_history_and_a_moved_or_added_one_takes_none() {
+        let titles = |runs: &[&str]| {
+            let run = |titles: &&str| RunTiming {
+                finished_steps: titles
+                    .chars()
+                    .map(|title| StepTiming {
+                        title: title.into(),
+                        duration: None,
+                    })
+                    .collect(),
+                ..RunTiming::default()
+            };
+            let runs: Vec<RunTiming> = runs.iter().map(run).collect();
+            let renamed = with_newest_titles(&runs.iter().collect::<Vec<_>>());
+            let join = |run: RunTiming| {
+                run.finished_steps
+                    .into_iter()
+                    .map(|step| step.title)
+                    .collect()
+            };
+            renamed.into_iter().map(join).collect::<Vec<String>>()
+        };
+        assert_eq!(titles(&["ab", "ab", "ac", "ad"]), ["ad"; 4]);
+        assert_eq!(titles(&["ab", "ac", "ab"]), ["ab"; 3]);
+        assert_eq!(titles(&["ab", "ba"]), ["ab", "ba"]);
+        assert_eq!(titles(&["ab", "acd"]), ["ab", "acd"]);
     }
 
     fn finished_task(kind: TaskKind, [created, granted, ended]: [u64; 3]) -> Task {
