@@ -161,7 +161,7 @@ fn package_line(package: &v1::PackageDifference) -> String {
 
 fn file_line(file: &v1::FileDifference) -> String {
     let mut details = file.details.clone();
-    if !details.is_empty() && file.from_size != file.to_size {
+    if file.change == "changed" && file.from_size != file.to_size {
         let (from, to) = (format_bytes(file.from_size), format_bytes(file.to_size));
         details.push(format!("{from} -> {to}"));
     }

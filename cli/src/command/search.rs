@@ -87,7 +87,7 @@ fn render_results(results: &v1::SearchResults) -> String {
     if !results.deployments.is_empty() {
         let rows = results.deployments.iter().map(|deployment| {
             let state = match deployment.state.as_str() {
-                "superseded" => "a later version is deployed".to_owned(),
+                "superseded" => "included in another version".to_owned(),
                 state => state.replace('_', " "),
             };
             let version = or_dash(&deployment.version);

@@ -1,5 +1,6 @@
 //! The `Insights` service: pipeline histories, comparisons, search and delivery metrics.
 
+mod collapse;
 mod compare;
 mod delivery;
 mod history;

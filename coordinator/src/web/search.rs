@@ -75,7 +75,8 @@ fn result_tables(results: &v1::SearchResults) -> Markup {
                     @if hit.kind == "version" { (words::version_link(&hit.name)) } @else { a.row href=(hit_url(hit)) { (hit.name) } }
                 }
                 td { (hit.team) }
-                td.wide { @if let Some(status) = &hit.status { (words::status_label(status)) " " } (hit.detail) }
+                // A version's label already says that it is revoked.
+                td.wide { @if let Some(status) = hit.status.as_ref().filter(|_| hit.kind != "version") { (words::status_label(status)) " " } (hit.detail) }
             } } }
         } }
         @if !results.packages.is_empty() { (package_table(&results.packages)) }
@@ -86,7 +87,7 @@ fn deployment_state(state: &str) -> Markup {
     let (sign, class, text) = match state {
         "deployed" => ("✔", "good", "deployed"),
         "deploying" => ("●", "busy", "being deployed"),
-        "superseded" => ("✔", "good", "a later version is deployed"),
+        "superseded" => ("✔", "good", "included in another version"),
         _ => ("–", "quiet", "not deployed"),
     };
     html! { span.state.(class) { i aria-hidden="true" { (sign) } " " (text) } }

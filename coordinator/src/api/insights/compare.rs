@@ -14,6 +14,8 @@ use oast_proto::v1;
 use oast_replication::consensus::format_error_chain;
 use tonic::{Code, Status};
 
+use super::collapse::collapse_directories;
+use super::search::is_commit_id;
 use super::to_count;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::find_fleet;
@@ -167,7 +169,7 @@ impl ApiService {
         });
         match comparing.await {
             Ok(Ok(diff)) => {
-                let shortened = shorten_diff(diff);
+                let shortened = shorten_diff(collapse_directories(diff));
                 cache.insert(key, shortened.clone());
                 Ok(shortened)
             }
@@ -198,6 +200,16 @@ fn resolve_release<'v>(
 ) -> Result<ResolvedRelease<'v>, Status> {
     if text.is_empty() {
         return Err(status::invalid_field(field, "specify a version or a fleet"));
+    }
+    if is_commit_id(text)
+        && !text
+            .parse()
+            .is_ok_and(|name| find_fleet(view, &name, caller).is_ok())
+    {
+        let message = format!(
+            "`{text}` is not a version or a fleet; `oast search {text}` finds the versions of a commit"
+        );
+        return Err(status::invalid_field(field, message));
     }
     if !text.contains([':', '@']) {
         let fleet = find_fleet(view, &parse_required_field(field, text)?, caller)?;

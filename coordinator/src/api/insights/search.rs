@@ -28,6 +28,7 @@ const HITS_MAX: usize = 20;
 const COMMIT_MIN: usize = 7;
 /// The number of newest versions that are searched for a commit without a version of its own.
 const RECENT_VERSIONS_MAX: usize = 50;
+const STILL_LOADING: &str = "some commits are still loading; search again for complete results";
 
 impl ApiService {
     pub(super) async fn search_farm(
@@ -48,6 +49,7 @@ impl ApiService {
         let lowercase = query.to_lowercase();
         let mut results = v1::SearchResults::default();
         let mut versions: Vec<&ImageVersion> = Vec::new();
+        let mut commit = None;
         if query.parse::<RunId>().is_ok() {
             let run = query.to_owned();
             let response = self.get_run(request_as(caller, v1::GetRunRequest { run }));
@@ -67,7 +69,8 @@ impl ApiService {
                 }
                 Err(_) => {}
             }
-        } else if query.len() >= COMMIT_MIN && query.bytes().all(|b| b.is_ascii_hexdigit()) {
+        } else if is_commit_id(query) {
+            commit = Some(lowercase.as_str());
             let request = v1::ListRunsRequest {
                 commit: lowercase.clone(),
                 page_size: super::to_count(HITS_MAX + 1),
@@ -92,6 +95,8 @@ impl ApiService {
         let version_hits = versions.iter().map(|one| version_hit(caller, one));
         add_hits(&mut results, version_hits);
         results.deployments = find_deployments(&view, caller, &versions);
+        self.credit_other_branches(&view, caller, &versions, commit, &mut results)
+            .await;
         let is_identifier = !results.hits.is_empty();
         add_name_hits(&mut results, &view, caller, pipelines, &lowercase);
         let mut names = results.hits.iter().map(|hit| hit.name.as_str());
@@ -126,13 +131,55 @@ impl ApiService {
             }
             // Loaded ranges are cached, so the next search gets further.
             if self.farm.clock().monotonic() >= deadline {
-                warnings.push(
-                    "some commits are still loading; search again for complete results".to_owned(),
-                );
+                warnings.push(STILL_LOADING.to_owned());
                 break;
             }
         }
         found
+    }
+
+    /// Corrects the state of fleets that have the searched commit, or all commits of the searched
+    /// version, in a version from another branch.
+    async fn credit_other_branches(
+        &self,
+        view: &FarmView,
+        caller: &ApiCaller,
+        versions: &[&ImageVersion],
+        commit: Option<&str>,
+        results: &mut v1::SearchResults,
+    ) {
+        let deadline = self.farm.clock().monotonic() + commits::PATIENCE;
+        let mut is_complete = true;
+        let deployments = results.deployments.iter_mut();
+        for deployment in
+            deployments.filter(|one| one.state == DeploymentState::NotDeployed.as_str())
+        {
+            let stable = deployment.version.parse::<VersionRef>().ok();
+            let Some(stable) =
+                stable.and_then(|name| commits::visible_version(view, caller, &name))
+            else {
+                continue;
+            };
+            let mut versions = versions.iter();
+            let Some(version) = versions.find(|one| one.version.image == stable.version.image)
+            else {
+                continue;
+            };
+            let patience = deadline.saturating_sub(self.farm.clock().monotonic());
+            let range = self.commits_between(view, caller, version, stable, patience);
+            match range.await {
+                Some(range) if keeps_commit(&range, commit) => {
+                    DeploymentState::Superseded
+                        .as_str()
+                        .clone_into(&mut deployment.state);
+                }
+                Some(_) => {}
+                None => is_complete &= self.farm.clock().monotonic() < deadline,
+            }
+        }
+        if !is_complete && !results.warnings.iter().any(|one| one == STILL_LOADING) {
+            results.warnings.push(STILL_LOADING.to_owned());
+        }
     }
 
     async fn add_package_hits(
@@ -175,6 +222,24 @@ impl ApiService {
         }
         results.packages = response.packages;
     }
+}
+
+/// Whether a text could be the start of a commit's ID.
+pub(super) fn is_commit_id(text: &str) -> bool {
+    text.len() >= COMMIT_MIN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether the end of a range certainly has a commit of its start. Without a commit, it must have
+/// all of them and more: the same commit may have been built with other inputs.
+fn keeps_commit(range: &v1::CommitRange, commit: Option<&str>) -> bool {
+    let is_kept = match commit {
+        Some(digits) => {
+            range.removed.len() == range.removed_count as usize
+                && !range.removed.iter().any(|one| one.id.starts_with(digits))
+        }
+        None => range.removed_count == 0 && range.added_count > 0,
+    };
+    range.complete && is_kept
 }
 
 /// The version of a release such as `web:3+1`. Any other text is returned unchanged.
@@ -244,7 +309,11 @@ fn version_hit(caller: &ApiCaller, version: &ImageVersion) -> v1::SearchHit {
             true => format!("built by {}", version.run),
             false => "shared read-only".to_owned(),
         },
-        status: None,
+        status: version.revoked.as_ref().map(|_| v1::StatusSummary {
+            state: "revoked".to_owned(),
+            level: "critical".to_owned(),
+            reason: String::new(),
+        }),
     }
 }
 
@@ -413,4 +482,34 @@ fn has_same_branch(a: &ImageVersion, b: &ImageVersion) -> bool {
         return false;
     };
     a.source == b.source && a.source != VersionSource::Upload
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_branch_has_a_commit_only_if_that_is_certain() {
+        let range = |removed: &[&str], removed_count: u32, complete: bool| v1::CommitRange {
+            removed: removed
+                .iter()
+                .map(|&id| v1::Commit {
+                    id: id.to_owned(),
+                    ..v1::Commit::default()
+                })
+                .collect(),
+            removed_count,
+            added_count: 1,
+            complete,
+            ..v1::CommitRange::default()
+        };
+        let fix = Some("abc");
+        assert!(keeps_commit(&range(&[], 0, true), fix));
+        assert!(keeps_commit(&range(&[], 0, true), None));
+        assert!(keeps_commit(&range(&["def0"], 1, true), fix));
+        assert!(!keeps_commit(&range(&["def0"], 1, true), None));
+        assert!(!keeps_commit(&range(&["abc0"], 1, true), fix));
+        assert!(!keeps_commit(&range(&["def0"], 101, true), fix));
+        assert!(!keeps_commit(&range(&[], 0, false), fix));
+    }
 }
