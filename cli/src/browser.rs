@@ -59,7 +59,10 @@ pub fn show_page(
 pub fn path_with_query(path: &str, parameters: &[(&str, &String)]) -> String {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(parameters.iter().filter(|(_, value)| !value.is_empty()));
-    format!("{path}?{}", query.finish())
+    match query.finish().as_str() {
+        "" => path.to_owned(),
+        query => format!("{path}?{query}"),
+    }
 }
 
 /// The ID in the URL of a page below `/{section}/`. Any other text is returned unchanged.

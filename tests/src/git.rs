@@ -60,8 +60,25 @@ impl Copy {
     /// # Errors
     /// The member refused it or did not answer.
     pub fn push(&self, farm: &Farm, member: usize, repository: &str) -> Result<()> {
-        let url = hosted(farm, member, repository);
-        self.git(&["push", "--quiet", &url, "HEAD:main"]).map(drop)
+        self.push_branch(farm, member, repository, "main")
+    }
+
+    /// Pushes the newest commit to a branch of a repository that the farm hosts.
+    ///
+    /// # Errors
+    /// The member refused it or did not answer.
+    pub fn push_branch(
+        &self,
+        farm: &Farm,
+        member: usize,
+        repository: &str,
+        branch: &str,
+    ) -> Result<()> {
+        let (url, target) = (
+            hosted(farm, member, repository),
+            format!("HEAD:refs/heads/{branch}"),
+        );
+        self.git(&["push", "--quiet", &url, &target]).map(drop)
     }
 
     /// Gets the newest commit of a repository that the farm hosts.

@@ -39,6 +39,8 @@ async fn every_story_takes_few_clicks_and_every_page_is_accessible() -> Result<(
     let farm = plan.cloud().package_cache(need::cache()).start().await?;
     farm.explain(prepare(&farm).await)?;
     farm.explain(walk_stories(&farm, &browser.modules).await)?;
+    farm.explain(retry_and_revoke(&farm))?;
+    farm.explain(find_a_commit_on_another_branch(&farm).await)?;
     farm.finish().await
 }
 
@@ -105,6 +107,56 @@ async fn prepare_search(farm: &Farm) -> Result<()> {
     .await
 }
 
+/// Retries the version that crashed, before and after its revocation.
+fn retry_and_revoke(farm: &Farm) -> Result<()> {
+    let cli = farm.cli().limit(LONG);
+    let retry = [
+        "rollout",
+        "retry",
+        "search-staging",
+        "--reason",
+        "The index exists now",
+    ];
+    cli.run(&retry)?.failed(1, &[])?;
+    let audit = cli.good(&["audit", "-o", "json"])?;
+    ensure!(audit.contains("The index exists now"), "{audit}");
+    cli.good(&[
+        "image",
+        "revoke",
+        "search:3",
+        "--reason",
+        "It crashes",
+        "--yes",
+    ])?;
+    cli.run(&retry)?.failed(1, &["search:3 is revoked"])?;
+    let found = cli.good(&["search", "search:3"])?;
+    ensure!(found.contains("revoked"), "{found}");
+    Ok(())
+}
+
+/// Staging runs a branch that starts from `main`, and so has the commits of `main`.
+async fn find_a_commit_on_another_branch(farm: &Farm) -> Result<()> {
+    let search = Copy::new()?;
+    search.pull(farm, 1, "search")?;
+    let earlier = search.git(&["rev-parse", "HEAD~1"])?;
+    let file = fs::read_to_string(search.folder().join("oast.yaml"))?;
+    let file = file.replace("[main]", "[main, fix]");
+    search.commit(
+        "Open the index later",
+        &[("oast.yaml", &file), ("app/start", SERVER)],
+    )?;
+    search.push_branch(farm, 1, "search", "fix")?;
+    stable(farm, "search-staging", "search:4").await?;
+    until("the commit in staging", LONG, async || {
+        let found = farm.cli().good(&["search", earlier.trim()])?;
+        let is_included = |line: &str| {
+            line.starts_with("search-staging") && line.contains("included in another version")
+        };
+        Ok(seen(found.lines().any(is_included).then_some(()), found))
+    })
+    .await
+}
+
 fn pipeline(name: &str, rollout: &str) -> String {
     let base = debian::base_keys();
     format!(
@@ -119,7 +171,7 @@ fn pipeline(name: &str, rollout: &str) -> String {
 /// Declares a hosted repository and pushes its first commit.
 async fn create_service(farm: &Farm, name: &str, rollout: &str) -> Result<Copy> {
     farm.apply(&format!(
-        "apiVersion: oast/v1\nkind: Repository\nname: {name}\nspec: {{ team: demo, url: 'farm:{name}', branches: [main] }}\n"
+        "apiVersion: oast/v1\nkind: Repository\nname: {name}\nspec: {{ team: demo, url: 'farm:{name}', branches: [main, fix] }}\n"
     ))
     .await?;
     let (copy, file) = (Copy::new()?, pipeline(name, rollout));

@@ -23,7 +23,7 @@ use super::image::diff::{self, DiffArgs};
 use super::progress::{ProgressPrinter, batch_label, describe_hook, gate_label};
 use super::run::parse_time_ms;
 use super::watch::follow_rollout;
-use crate::browser::{id_in_url, show_page};
+use crate::browser::{id_in_url, path_with_query, show_page};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -64,7 +64,7 @@ enum RolloutCommand {
         #[arg(long, value_name = "N", default_value_t = PAGE)]
         limit: u32,
         /// Open the page in a browser
-        #[arg(long, conflicts_with_all = ["fleet", "phases", "since", "limit"])]
+        #[arg(long, conflicts_with_all = ["phases", "since", "limit"])]
         web: bool,
     },
     /// Show a rollout's commits, batches and gate results
@@ -134,7 +134,7 @@ enum RolloutCommand {
     #[command(alias = "promote")]
     SkipSoak(control::PromoteRolloutArgs),
     /// Resume a paused rollout, or roll out a rolled-back version again
-    Retry(control::ControlArgs),
+    Retry(control::RetryArgs),
     /// Freeze one or all fleets: no new batch starts, except in rollbacks
     Freeze(control::FreezeArgs),
     /// Unfreeze one or all fleets
@@ -148,7 +148,16 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
-            RolloutCommand::List { web: true, .. } => show_page(connect, output, "/rollouts"),
+            RolloutCommand::List {
+                fleet, web: true, ..
+            } => {
+                let fleet = fleet.clone().unwrap_or_default();
+                show_page(
+                    connect,
+                    output,
+                    &path_with_query("/rollouts", &[("fleet", &fleet)]),
+                )
+            }
             RolloutCommand::Status { of, web: true, .. } => {
                 let client = connect.client()?;
                 let rollout =
@@ -188,7 +197,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::Approve(word) => {
                 control::send_control(connect, output, "approve", word).await
             }
-            RolloutCommand::Retry(word) => control::retry_rollout(connect, output, word).await,
+            RolloutCommand::Retry(args) => control::retry_rollout(connect, output, args).await,
             RolloutCommand::Freeze(args) => control::freeze_rollouts(connect, output, args).await,
             RolloutCommand::Unfreeze(args) => {
                 control::unfreeze_rollouts(connect, output, args).await

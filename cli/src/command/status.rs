@@ -19,7 +19,7 @@ use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
 use super::run::run_note;
-use crate::browser::show_page;
+use crate::browser::{path_with_query, show_page};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -38,8 +38,8 @@ const RUNS_MAX: u32 = 10;
 pub struct Args {
     /// Commit, branch or tag of the local repository [default: HEAD]
     commit: Option<String>,
-    /// Open the home page in a browser
-    #[arg(long, conflicts_with = "commit")]
+    /// Open the board in a browser, or the search results for COMMIT
+    #[arg(long)]
     web: bool,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -61,9 +61,6 @@ struct StatusReport {
 
 /// Runs `oast status`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    if args.web {
-        return show_page(&args.connect, args.output, "/");
-    }
     let directory = Path::new(".");
     let commit = git::read_commit(directory, args.commit.as_deref());
     if let (Some(revision), None) = (&args.commit, &commit) {
@@ -75,6 +72,13 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         return Err(CliError::new(ProcessExit::NotFound, message)
             .hint(hint)
             .into());
+    }
+    if args.web {
+        let path = match commit.filter(|_| args.commit.is_some()) {
+            Some(commit) => path_with_query("/search", &[("q", &commit.id)]),
+            None => "/".to_owned(),
+        };
+        return show_page(&args.connect, args.output, &path);
     }
     block_on(async {
         let client = args.connect.client()?;
@@ -241,7 +245,7 @@ mod tests {
             waiting: vec![PendingAction {
                 id: "ro-7".into(),
                 reason: "web:2 on web-prod: awaiting approval".into(),
-                review: "oast rollout show web-prod".into(),
+                review: "oast rollout status web-prod".into(),
                 command: "oast rollout approve web-prod".into(),
             }],
             waiting_for_others: vec![OutstandingApproval {
@@ -262,7 +266,7 @@ No fleet runs a commit of this repository.
 
 Waiting for you:
   web:2 on web-prod: awaiting approval
-    oast rollout show web-prod
+    oast rollout status web-prod
     oast rollout approve web-prod
 
 Another user must approve:

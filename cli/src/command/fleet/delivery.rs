@@ -3,6 +3,7 @@
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
+use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{OutputArgs, format_duration_ms, format_table, print_note};
@@ -15,6 +16,9 @@ pub struct DeliveryArgs {
     /// Length of the period to report, ending now
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=365))]
     days: u32,
+    /// Open the page in a browser
+    #[arg(long)]
+    web: bool,
 }
 
 /// Runs `oast fleet delivery`.
@@ -28,6 +32,10 @@ pub async fn run(
         fleet: args.fleet.clone().unwrap_or_default(),
         days: args.days,
     };
+    if args.web {
+        let query = [("days", &args.days.to_string()), ("filter", &request.fleet)];
+        return show_page(connect, output, &path_with_query("/delivery", &query));
+    }
     let metrics = connect
         .client()?
         .call(|member| {

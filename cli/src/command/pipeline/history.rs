@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
+use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{
@@ -27,6 +28,9 @@ pub struct HistoryArgs {
     /// Maximum number of runs
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=100))]
     limit: u32,
+    /// Open the page in a browser
+    #[arg(long, conflicts_with = "limit")]
+    web: bool,
 }
 
 /// Runs `oast pipeline history`.
@@ -49,9 +53,21 @@ pub async fn run(
             async move { member.insights().get_pipeline_history(request).await }
         })
         .await?;
+    if args.web {
+        return show_page(connect, output, &page_path(&history, args.uploads));
+    }
     let value = json::PipelineHistory::from(history.clone());
     output.one(&args.name, &value, || render_history(&history))?;
     Ok(ProcessExit::Ok)
+}
+
+fn page_path(history: &v1::PipelineHistory, uploads: bool) -> String {
+    let pipeline = history.pipeline.clone().unwrap_or_default();
+    let path = format!("/pipelines/{}/{}", pipeline.team, pipeline.name);
+    match uploads {
+        true => format!("{path}?uploads=true"),
+        false => path_with_query(&path, &[("branch", &history.branch)]),
+    }
 }
 
 fn render_history(history: &v1::PipelineHistory) -> String {

@@ -8,6 +8,7 @@ use super::mistakes::check_version;
 use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
 use crate::command::fleet::fetch_fleet as get_fleet;
+use crate::command::image::fetch_version_summary;
 use crate::command::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -77,6 +78,15 @@ pub struct ControlArgs {
     /// Reason to record
     #[arg(long, default_value = "")]
     reason: String,
+}
+
+/// Arguments of `oast rollout retry`.
+#[derive(Debug, clap::Args)]
+pub struct RetryArgs {
+    #[command(flatten)]
+    control: ControlArgs,
+    #[command(flatten)]
+    policy: OverrideArgs,
 }
 
 /// Arguments of `oast rollout skip-soak`.
@@ -343,13 +353,20 @@ pub async fn promote_rollout(
 pub async fn retry_rollout(
     connect: &ConnectArgs,
     output: OutputArgs,
-    word: &ControlArgs,
+    args: &RetryArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let id = resolve_rollout_id(&client, &word.of, false).await?;
+    let id = resolve_rollout_id(&client, &args.control.of, false).await?;
     let before = fetch_rollout(&client, &id).await?;
     if !before.ended {
-        return send_control(connect, output, "resume", word).await;
+        if args.policy.override_policy.is_some() {
+            let message =
+                format!("rollout {id} is still active, so its policy cannot be overridden");
+            return Err(CliError::failed(message)
+                .hint("omit --override-policy, or abort the rollout first")
+                .into());
+        }
+        return send_control(connect, output, "resume", &args.control).await;
     }
     if before.phase == "succeeded" {
         let message = format!("rollout {id} succeeded, so there is nothing to retry");
@@ -359,6 +376,16 @@ pub async fn retry_rollout(
         );
         return Err(CliError::failed(message).hint(hint).into());
     }
+    // The farm checks the policy first, although no override could help a revoked version.
+    let version = fetch_version_summary(&client, &before.to).await;
+    if version.is_ok_and(|version| version.revoked.is_some()) {
+        let message = format!(
+            "{} is revoked, so rollout {id} cannot be retried",
+            before.to
+        );
+        let hint = format!("run `oast image show {}` to see why", before.to);
+        return Err(CliError::failed(message).hint(hint).into());
+    }
     let request = v1::BeginRolloutRequest {
         request_id: random::request_id(),
         fleet: before.fleet,
@@ -366,8 +393,8 @@ pub async fn retry_rollout(
         plan: String::new(),
         again: true,
         rollback: false,
-        override_reason: String::new(),
-        reason: String::new(),
+        override_reason: args.policy.reason(),
+        reason: args.control.reason.clone(),
     };
     start_and_follow(&client, output, request, false).await
 }

@@ -75,7 +75,7 @@ fn rollout_action(rollout: &v1::Rollout) -> Option<PendingAction> {
         id: rollout.id.clone(),
         reason: describe_wait(rollout, waiting),
         review: match waiting.kind.as_str() {
-            "approval" => format!("oast rollout show {}", rollout.fleet),
+            "approval" => format!("oast rollout status {}", rollout.fleet),
             _ => String::new(),
         },
         command: waiting.way.clone(),
@@ -190,7 +190,7 @@ mod tests {
             ..v1::Rollout::default()
         };
         let action = rollout_action(&rollout("")).expect("the user may approve");
-        assert_eq!(action.review, "oast rollout show web");
+        assert_eq!(action.review, "oast rollout status web");
         assert!(outstanding_approval(&rollout("")).is_none());
         let left = outstanding_approval(&rollout("you are the author")).expect("it is refused");
         assert_eq!(left.refusal, "you are the author");
