@@ -165,8 +165,8 @@ pub(super) fn promotion_button(
     let target = view.fleets().get(fleet.name.as_str());
     let (act, to) = (PageAction::PromoteVersion, version.to_string());
     let question = html! {
-        p { "Rolls out " (words::version_link(&to)) ", which fleet " (from) " runs, to "
-            (words::format_count(fleet.total as usize, "instance")) ". " (act.meaning()) }
+        p { "Rolls out " (words::version_link(&to)) " from " (from) " to "
+            (words::format_count(fleet.total as usize, "instance")) " of " (fleet.name) ". " (act.meaning()) }
         (changes)
         @if target.is_some_and(|target| view.has_rejected(target, version)) {
             p.note { "Warning: " (to) " was rejected or rolled back on " (fleet.name) " before." }

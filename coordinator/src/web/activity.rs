@@ -67,7 +67,10 @@ pub(super) async fn load_page(
 
 fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
     let records = records.iter().filter(|record| {
-        list.matches(&format!("{} {} {}", record.who, record.what, record.object))
+        list.matches(&format!(
+            "{} {} {} {}",
+            record.who, record.what, record.object, record.reason
+        ))
     });
     html! {
         h2 { "Audit log" }
@@ -133,7 +136,7 @@ fn activity_events(
                 at: signed.at_ms,
                 who: signed.by.clone(),
                 mark: "done",
-                what: format!("{} {id}: {to}", words::phase_text(&said.what)),
+                what: format!("{} {id}: {to}", words::action_text(&said.what)),
                 page: page.clone(),
                 why: signed.reason.clone(),
             });
@@ -206,7 +209,7 @@ fn static_phase(phase: &str) -> &'static str {
 
 fn event_list(events: &[ActivityEvent], list: &ListQuery) -> Markup {
     let page = list.select(events, TABLE_ROWS, |event| {
-        format!("{} {}", event.who, event.what)
+        format!("{} {} {}", event.who, event.what, event.why)
     });
     html! {
         div.title { h1 { "Activity" } (page.controls("User or event")) }
@@ -218,7 +221,7 @@ fn event_list(events: &[ActivityEvent], list: &ListQuery) -> Markup {
                 (words::past_time(event.at))
                 b { (event.who) }
                 div.what { a.row href=(event.page) { (event.what) }
-                    @if !event.why.is_empty() { p.reason { (event.why) } } }
+                    @if !event.why.is_empty() { p.reason { (words::render_message(&event.why)) } } }
             }
         } }
         (page.footer())

@@ -90,7 +90,7 @@ fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVers
             dt { "Log" } dd { "entries " (own.first) " to " (own.last) ", applied up to " (own.applied) }
             dt { "Snapshot" } dd { @if own.snapshot == 0 { "none yet" } @else { "at entry " (own.snapshot) } }
             @if own.history_missing > 0 { dt { "History" } dd { (own.history_missing) " records are still being fetched" } }
-            dt { "State" } dd { "verified up to entry " (own.compared) }
+            dt { "State" } dd { @if own.compared == 0 { "not verified yet" } @else { "verified up to entry " (own.compared) } }
             dt { "Cluster version" } dd {
                 (version.version)
                 @if version.held { ", held by an administrator" }

@@ -44,7 +44,7 @@ pub(super) fn history_section(response: &v1::ListCommandsResponse) -> Markup {
             table.rows {
                 thead { tr {
                     th { "State" } th { "Command" } th { "Release" } th { "Cause" } th { "Started" }
-                    th.number { "Took" }
+                    th.number { "Duration" }
                 } }
                 tbody { @for one in response.executions.iter().take(EXECUTIONS) { (execution_row(one)) } }
             }
@@ -66,7 +66,7 @@ fn execution_row(one: &v1::CommandExecution) -> Markup {
             } @else if !one.requested_by.is_empty() { (one.requested_by) } @else { (one.cause) }
         }
         td { (words::past_time(one.created_at_ms)) }
-        td.number data-label="Took" { (words::elapsed_time(one.created_at_ms, one.ended_at_ms)) }
+        td.number data-label="Duration" { (words::elapsed_time(one.created_at_ms, one.ended_at_ms)) }
     } }
 }
 

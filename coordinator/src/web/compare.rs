@@ -70,7 +70,7 @@ fn choice_form(request: &v1::CompareReleasesRequest) -> Markup {
     let fields = [
         ("From", "from", &request.from),
         ("To", "to", &request.to),
-        ("Settings of fleet", "fleet", &request.fleet),
+        ("Fleet (for settings)", "fleet", &request.fleet),
     ];
     html! {
         h1 { "Compare releases" }
@@ -91,7 +91,7 @@ fn release_cards(comparison: &v1::ReleaseComparison) -> Markup {
                 p {
                     span.quiet { (label) } " " (words::release_link(&side.version, side.revision))
                     @if !side.fleet.is_empty() { " in " a href={ "/fleets/" (side.fleet) } { (side.fleet) } }
-                    span.quiet { ", disk of " (words::format_bytes(side.disk_size)) }
+                    span.quiet { ", " (words::format_bytes(side.disk_size)) " disk" }
                 }
                 @if let Some(commit) = &side.commit {
                     p { b { (commits::commit_title(commit)) } " " span.quiet { (commits::commit_byline(commit)) } }

@@ -130,7 +130,7 @@ fn usage_section(usage: &v1::FleetUsage) -> Markup {
     let cells = |all| html! { @for (label, cell) in FIGURES.into_iter().zip(usage_cells(all)) { td.number data-label=(label) { (cell) } } };
     html! {
         @if !rows.is_empty() {
-            h2 { "Services" }
+            h2 { "Resource usage" }
             table.rows {
                 thead { tr { th { "Release" } th { "In service" } (heads) } }
                 tbody { @for one in &usage.releases { tr {

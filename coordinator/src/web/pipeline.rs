@@ -175,7 +175,7 @@ fn run_table(pipeline: &v1::Pipeline, history: &v1::PipelineHistory) -> Markup {
             table.rows {
                 thead { tr {
                     th { "State" } th { "Run and cache misses" } th { "Commit" } th { "Started" }
-                    th.number { "Cached steps" } th.number { "Duration" }
+                    th.number { "Cached steps" } th.number { "Build time" }
                 } }
                 tbody { @for timed in &history.runs { @if let Some(run) = &timed.run { (run_row(timed, run)) "\n" } } }
             }
@@ -197,7 +197,7 @@ fn run_row(timed: &v1::TimedRun, run: &v1::Run) -> Markup {
             td { (words::source_label(&run.commit, "", run.dirty)) }
             td { (words::past_time(run.started_at_ms)) }
             td.number data-label="Cached steps" { (timed.cached_steps) " of " (timed.cached_steps + timed.executed_steps) }
-            td.number data-label="Took" { (words::format_duration_ms(timed.total_ms())) }
+            td.number data-label="Build time" { (words::format_duration_ms(timed.total_ms())) }
         }
     }
 }

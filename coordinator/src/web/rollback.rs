@@ -104,7 +104,7 @@ fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Markup {
                         span.quiet {
                             (oast_proto::release::release_name(&choice.version, choice.revision)) " "
                             (commits::commit_byline(&choice.commit))
-                            @if let Some(time) = choice.ran_for { ", in service for " (rough_span(time)) }
+                            @if let Some(time) = choice.ran_for { ", was in service for " (rough_span(time)) }
                         }
                     }
                 }
@@ -180,7 +180,7 @@ mod tests {
             "value=\"web:2\" checked",
             "Replaces the changed instances and removes 1 commit:",
             "Replaces 4 instances and removes 3 commits:",
-            "in service for 3 days",
+            "was in service for 3 days",
             "stops rollout ro-9",
         ] {
             assert!(text.contains(part), "{part} in {text}");

@@ -247,7 +247,7 @@ fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &
         }
         @if !rollout.said.is_empty() {
             ul.said { @for said in &rollout.said { @if let Some(signed) = &said.signed { li {
-                b { (signed.by) } ": " (words::phase_text(&said.what)) " " (words::past_time(signed.at_ms))
+                b { (signed.by) } " " (words::action_text(&said.what)) " this rollout " (words::past_time(signed.at_ms))
                 @if !signed.reason.is_empty() { " " span.quiet { (signed.reason) } }
             } } } }
         }
@@ -319,7 +319,7 @@ pub(super) fn rollout_table(rollouts: &[v1::Rollout]) -> Markup {
         table.rows {
             thead { tr {
                 th { "State" } th { "Fleet" } th { "From" } th { "To" } th { "Started by" }
-                th { "Started" } th.number { "Took" }
+                th { "Started" } th.number { "Duration" }
             } }
             tbody { @for rollout in rollouts { tr {
                 td { (words::rollout_status_label(rollout)) }
@@ -333,7 +333,7 @@ pub(super) fn rollout_table(rollouts: &[v1::Rollout]) -> Markup {
                 td data-label="To" { (words::release_link(&rollout.to, rollout.to_revision)) }
                 td data-label="Started by" { (rollout.requested_by) }
                 td { (words::past_time(rollout.began_at_ms)) }
-                td.number data-label="Took" { (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms)) }
+                td.number data-label="Duration" { (words::elapsed_time(rollout.began_at_ms, rollout.ended_at_ms)) }
             } } }
         }
     }

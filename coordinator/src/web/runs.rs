@@ -141,7 +141,7 @@ fn run_table(runs: &[v1::Run]) -> Markup {
         table.rows {
             thead { tr {
                 th { "State" } th { "Run" } th { "Pipeline" } th { "Source" } th { "Image" }
-                th { "Started" } th.number { "Took" }
+                th { "Started" } th.number { "Duration" }
             } }
             tbody { @for run in runs { tr {
                 td { (run_status_label(run)) }
@@ -154,7 +154,7 @@ fn run_table(runs: &[v1::Run]) -> Markup {
                 td { (words::source_label(&run.commit, &run.branch, run.dirty)) }
                 td { (words::version_link(&run.version)) }
                 td { (words::past_time(run.started_at_ms)) }
-                td.number data-label="Took" { (words::elapsed_time(run.started_at_ms, run.ended_at_ms)) }
+                td.number data-label="Duration" { (words::elapsed_time(run.started_at_ms, run.ended_at_ms)) }
             } } }
         }
     }

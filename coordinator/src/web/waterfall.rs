@@ -59,7 +59,7 @@ pub(super) fn waterfall_chart(run: &v1::Run, rollouts: &[v1::Rollout], now: u64)
                 th.axis { div {
                     span { "0 s" } span { (words::format_duration_ms((axis.1 - axis.0) / 2)) } span { (words::format_duration_ms(axis.1 - axis.0)) }
                 } }
-                th.number { "Took" }
+                th.number { "Duration" }
             } }
             tbody { @for row in &rows { (render_row(row, axis)) } }
         }

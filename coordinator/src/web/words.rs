@@ -38,6 +38,19 @@ pub(super) fn phase_text(phase: &str) -> String {
     }
 }
 
+/// What a user did to a rollout, in the past tense.
+pub(super) fn action_text(action: &str) -> &str {
+    match action {
+        "pause" => "paused",
+        "resume" => "resumed",
+        "approve" => "approved",
+        "promote" => "skipped a soak of",
+        "promote_all" => "skipped all soaks of",
+        "skip_hook" => "skipped a hook of",
+        other => other,
+    }
+}
+
 /// The symbol and CSS class of a status.
 pub(super) fn status_symbol_and_class(status: &v1::StatusSummary) -> (&'static str, &'static str) {
     match (status.level.as_str(), status.state.as_str()) {
