@@ -165,11 +165,11 @@ impl ApiService {
         let comparing = self.on_store("compare-layers", move || {
             // The work continues if the caller disconnects, and so must hold the permit itself.
             let _permit = permit;
-            compare_layers(&store, &old, &new, CHUNKS_MAX)
+            compare_layers(&store, &old, &new, CHUNKS_MAX).map(collapse_directories)
         });
         match comparing.await {
             Ok(Ok(diff)) => {
-                let shortened = shorten_diff(collapse_directories(diff));
+                let shortened = shorten_diff(diff);
                 cache.insert(key, shortened.clone());
                 Ok(shortened)
             }
