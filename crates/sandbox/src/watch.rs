@@ -10,9 +10,9 @@
 //! ```
 //!
 //! Services are Unix sockets in the usual folders, and TCP ports on loopback ([`ports`]).
-//! A service that the step itself starts later counts as reached. Package managers are exempt,
-//! because their scripts probe for services deliberately. Monitoring is off if the kernel lacks
-//! seccomp listeners or a program installs its own.
+//! A service that the step itself starts later counts as reached, from its `bind()` on. Package
+//! managers are exempt, because their scripts probe for services deliberately. Monitoring is off if
+//! the kernel lacks seccomp listeners or a program installs its own.
 //!
 //! With a [`KernelGuard`], further calls go to the [`guard`].
 
@@ -168,8 +168,14 @@ impl ServiceWatch {
         let reply = match libc::c_long::from(call.data.nr) {
             libc::SYS_connect => {
                 self.forget_started();
-                if let Some(service) = connect_target_service(call.pid, first, second, third) {
+                if let Some(service) = addressed_service(call.pid, first, second, third) {
                     self.connects(call.pid, service);
+                }
+                None
+            }
+            libc::SYS_bind => {
+                if let Some(service) = addressed_service(call.pid, first, second, third) {
+                    self.on_bind(&service);
                 }
                 None
             }
@@ -217,6 +223,15 @@ impl ServiceWatch {
                 self.failed.remove(&ServiceAddress::Port(port));
                 self.reached.insert(port);
             }
+        }
+    }
+
+    /// Forgets failures at a service that the step is starting. Looking for listeners is not enough:
+    /// one can appear after a `connect` was inspected, serve it, and stop before the next call.
+    fn on_bind(&mut self, service: &ServiceAddress) {
+        self.failed.remove(service);
+        if let ServiceAddress::Port(port) = service {
+            self.reached.insert(*port);
         }
     }
 
@@ -300,8 +315,8 @@ fn is_booted() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// The service that a `connect` call addresses; none for other addresses.
-fn connect_target_service(
+/// The service that a `connect` or `bind` call addresses; none for other addresses.
+fn addressed_service(
     thread: u32,
     descriptor: u64,
     address: u64,

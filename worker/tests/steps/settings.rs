@@ -172,6 +172,9 @@ pub async fn a_step_that_needs_a_tcp_service_fails_unless_it_only_probes(
         "until kvctl 6379; do sleep 0.1; done",
         "kill $!",
         "while kvctl 6379; do sleep 0.1; done",
+        // This server is gone before the next `connect` or failure, so only its `bind` reveals it.
+        "kvctl 6380 || true",
+        &server.replace("6379", "6380").replace("; sleep 60", ""),
     ];
     bench.file("ci/own-server.sh", script.join("\n"))?;
     let run = "{ script: ci/own-server.sh, env: { OAST_OPTIONAL_SERVICES: \"5432\" } }";

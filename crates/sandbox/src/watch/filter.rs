@@ -48,7 +48,11 @@ fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelecto
         true => All,
         false => AnyBit(0, 0xff),
     };
-    let mut calls = vec![(libc::SYS_connect, All), (libc::SYS_exit_group, exits)];
+    let mut calls = vec![
+        (libc::SYS_connect, All),
+        (libc::SYS_bind, All),
+        (libc::SYS_exit_group, exits),
+    ];
     calls.extend(crate::rename::CALLS.iter().map(|call| (*call, All)));
     let Some(guard) = guard else {
         return calls;
@@ -193,9 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_guard_only_connections_renames_and_failures_are_sent() {
+    fn without_a_guard_only_socket_addresses_renames_and_failures_are_sent() {
         let sent: Vec<libc::c_long> = (0..600).filter(|nr| is_sent(None, *nr, [1; 3])).collect();
-        let mut wanted = vec![libc::SYS_connect, libc::SYS_exit_group];
+        let mut wanted = vec![libc::SYS_connect, libc::SYS_bind, libc::SYS_exit_group];
         wanted.extend(crate::rename::CALLS);
         wanted.sort_unstable();
         assert_eq!(sent, wanted);
