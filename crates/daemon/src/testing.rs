@@ -18,6 +18,9 @@ use std::task::Poll;
 
 use crate::config::process_env;
 
+/// The number of lines of each failure that the summary repeats.
+const SUMMARY_LINES: usize = 12;
+
 /// The number of missing prerequisites that this process has reported.
 static SKIPS: AtomicUsize = AtomicUsize::new(0);
 
@@ -67,7 +70,8 @@ pub struct ScenarioRunner {
     missing_prerequisite: Option<String>,
     passed: usize,
     skipped: usize,
-    failed: Vec<String>,
+    /// Each failed scenario's name and failure.
+    failed: Vec<(String, String)>,
 }
 
 impl ScenarioRunner {
@@ -112,7 +116,7 @@ impl ScenarioRunner {
         match result {
             Err(failure) => {
                 eprintln!("test {name} ... FAILED\n{failure}");
-                self.failed.push(name.to_owned());
+                self.failed.push((name.to_owned(), failure));
             }
             Ok(()) if SKIPS.load(Ordering::Relaxed) > skips_before => {
                 eprintln!("test {name} ... ignored");
@@ -131,12 +135,28 @@ impl ScenarioRunner {
     /// A scenario failed.
     pub fn finish(self) -> Result<(), FailedScenarios> {
         let (passed, failed, skipped) = (self.passed, self.failed.len(), self.skipped);
+        eprint!("{}", self.failure_summary());
         let verdict = if failed == 0 { "ok" } else { "FAILED" };
         eprintln!("test result: {verdict}. {passed} passed; {failed} failed; {skipped} ignored");
         match failed {
             0 => Ok(()),
-            _ => Err(FailedScenarios(self.failed)),
+            _ => Err(FailedScenarios(
+                self.failed.into_iter().map(|(name, _)| name).collect(),
+            )),
         }
+    }
+
+    /// Repeats the start of each failure, because CI shows only the end of a long log.
+    fn failure_summary(&self) -> String {
+        let mut summary = String::new();
+        for (name, failure) in &self.failed {
+            let lines = failure
+                .lines()
+                .take_while(|line| *line != "Stack backtrace:");
+            let lines: Vec<&str> = lines.take(SUMMARY_LINES).collect();
+            summary.extend(["failure of ", name, ": ", lines.join("\n").trim_end(), "\n"]);
+        }
+        summary
     }
 }
 
@@ -178,7 +198,10 @@ mod tests {
     async fn scenarios_after_a_failure_or_a_panic_still_run() {
         let runner = run_scenarios(&["--nocapture"]).await;
         assert_eq!(runner.passed, 2);
-        assert_eq!(runner.failed, ["disk::fails", "disk::panics"]);
+        assert_eq!(
+            runner.failure_summary(),
+            "failure of disk::fails: \"disk::fails\"\nfailure of disk::panics: it panicked\n"
+        );
     }
 
     #[tokio::test]
