@@ -28,6 +28,19 @@ impl v1::CommitRange {
         self.added.iter().any(|one| one.id.starts_with(digits))
     }
 
+    /// Whether the end of the range certainly has a commit of its start. Without a commit, it must
+    /// have all of them and more: the same commit may have been built with other inputs.
+    pub fn keeps_commit(&self, commit: Option<&str>) -> bool {
+        let is_kept = match commit {
+            Some(digits) => {
+                self.removed.len() == self.removed_count as usize
+                    && !self.removed.iter().any(|one| one.id.starts_with(digits))
+            }
+            None => self.removed_count == 0 && self.added_count > 0,
+        };
+        self.complete && is_kept
+    }
+
     /// The counts for a heading that already says "Commits": `2 added`, or `1 added, 3 removed`.
     pub fn heading_counts(&self) -> String {
         let bound = if self.complete { "" } else { "at least " };
@@ -91,5 +104,30 @@ mod tests {
         };
         assert!(range.adds_commit("00164f4") && !range.adds_commit("588f9d5"));
         assert_eq!(range.heading_counts(), "2 added, 1 removed");
+    }
+
+    #[test]
+    fn another_branch_has_a_commit_only_if_that_is_certain() {
+        let range = |removed: &[&str], removed_count: u32, complete: bool| v1::CommitRange {
+            removed: removed
+                .iter()
+                .map(|&id| v1::Commit {
+                    id: id.to_owned(),
+                    ..v1::Commit::default()
+                })
+                .collect(),
+            removed_count,
+            added_count: 1,
+            complete,
+            ..v1::CommitRange::default()
+        };
+        let fix = Some("abc");
+        assert!(range(&[], 0, true).keeps_commit(fix));
+        assert!(range(&[], 0, true).keeps_commit(None));
+        assert!(range(&["def0"], 1, true).keeps_commit(fix));
+        assert!(!range(&["def0"], 1, true).keeps_commit(None));
+        assert!(!range(&["abc0"], 1, true).keeps_commit(fix));
+        assert!(!range(&["def0"], 101, true).keeps_commit(fix));
+        assert!(!range(&[], 0, false).keeps_commit(fix));
     }
 }

@@ -1,6 +1,5 @@
 //! The `Insights` service: pipeline histories, comparisons, search and delivery metrics.
 
-mod collapse;
 mod compare;
 mod delivery;
 mod history;

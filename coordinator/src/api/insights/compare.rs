@@ -7,14 +7,15 @@ use std::sync::Arc;
 use oast_artifacts::Digest;
 use oast_attest::package::ListedPackage;
 use oast_disk::inspect::diff::compare_packages;
-use oast_disk::inspect::layer_diff::{LayerDiff, LayerDiffError, compare_layers};
+use oast_disk::inspect::layer_diff::{
+    LayerDiff, LayerDiffError, collapse_directories, compare_layers,
+};
 use oast_model::ledger::{FleetRecord, ImageVersion, Ledger, RevisionRecord};
 use oast_model::release::{SettingChange, SettingsRevision};
 use oast_proto::v1;
 use oast_replication::consensus::format_error_chain;
 use tonic::{Code, Status};
 
-use super::collapse::collapse_directories;
 use super::search::is_commit_id;
 use super::to_count;
 use crate::api::auth::ApiCaller;

@@ -168,7 +168,7 @@ impl ApiService {
             let patience = deadline.saturating_sub(self.farm.clock().monotonic());
             let range = self.commits_between(view, caller, version, stable, patience);
             match range.await {
-                Some(range) if keeps_commit(&range, commit) => {
+                Some(range) if range.keeps_commit(commit) => {
                     DeploymentState::Superseded
                         .as_str()
                         .clone_into(&mut deployment.state);
@@ -227,19 +227,6 @@ impl ApiService {
 /// Whether a text could be the start of a commit's ID.
 pub(super) fn is_commit_id(text: &str) -> bool {
     text.len() >= COMMIT_MIN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Whether the end of a range certainly has a commit of its start. Without a commit, it must have
-/// all of them and more: the same commit may have been built with other inputs.
-fn keeps_commit(range: &v1::CommitRange, commit: Option<&str>) -> bool {
-    let is_kept = match commit {
-        Some(digits) => {
-            range.removed.len() == range.removed_count as usize
-                && !range.removed.iter().any(|one| one.id.starts_with(digits))
-        }
-        None => range.removed_count == 0 && range.added_count > 0,
-    };
-    range.complete && is_kept
 }
 
 /// The version of a release such as `web:3+1`. Any other text is returned unchanged.
@@ -482,34 +469,4 @@ fn has_same_branch(a: &ImageVersion, b: &ImageVersion) -> bool {
         return false;
     };
     a.source == b.source && a.source != VersionSource::Upload
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn another_branch_has_a_commit_only_if_that_is_certain() {
-        let range = |removed: &[&str], removed_count: u32, complete: bool| v1::CommitRange {
-            removed: removed
-                .iter()
-                .map(|&id| v1::Commit {
-                    id: id.to_owned(),
-                    ..v1::Commit::default()
-                })
-                .collect(),
-            removed_count,
-            added_count: 1,
-            complete,
-            ..v1::CommitRange::default()
-        };
-        let fix = Some("abc");
-        assert!(keeps_commit(&range(&[], 0, true), fix));
-        assert!(keeps_commit(&range(&[], 0, true), None));
-        assert!(keeps_commit(&range(&["def0"], 1, true), fix));
-        assert!(!keeps_commit(&range(&["def0"], 1, true), None));
-        assert!(!keeps_commit(&range(&["abc0"], 1, true), fix));
-        assert!(!keeps_commit(&range(&["def0"], 101, true), fix));
-        assert!(!keeps_commit(&range(&[], 0, false), fix));
-    }
 }

@@ -4,6 +4,8 @@
 //! is equal, and one whose size differs has changed. Only the remaining files are read, the topmost
 //! layers first and up to a limit.
 
+mod collapse;
+
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +13,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 
 use oast_artifacts::{ArtifactStore, BlobReader, CHUNK_BYTES, Digest, StoreError};
 
+pub use self::collapse::collapse_directories;
 use super::diff::{ChangeKind, FileChange};
 use crate::layer::manifest::{self, LayerManifestError};
 use crate::layer::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, read_index};

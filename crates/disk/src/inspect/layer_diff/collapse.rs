@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use oast_disk::inspect::diff::{ChangeKind, FileChange};
-use oast_disk::inspect::layer_diff::LayerDiff;
+use super::LayerDiff;
+use crate::inspect::diff::{ChangeKind, FileChange};
 
 /// An added or removed directory with more paths than this becomes one entry.
 const LISTED_PATHS_MAX: usize = 20;
 
 /// Replaces the contents of each large directory that was added or removed as a whole with their
 /// number and total size.
-pub(super) fn collapse_directories(diff: LayerDiff) -> LayerDiff {
+#[must_use]
+pub fn collapse_directories(diff: LayerDiff) -> LayerDiff {
     let is_whole = |file: &&FileChange| file.change != ChangeKind::Changed;
     let whole_paths = diff.files.iter().filter(is_whole);
     let whole_paths: BTreeMap<&str, &FileChange> =
