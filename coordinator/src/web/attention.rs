@@ -36,10 +36,10 @@ pub(super) async fn load_section(
     pipelines: &[v1::Pipeline],
 ) -> Result<Markup, Status> {
     let is_urgent = |fleet: &&v1::Fleet| status_if_urgent(fleet.status.as_ref()).is_some();
-    let mut fleets: Vec<&v1::Fleet> = fleets.iter().filter(is_urgent).collect();
-    fleets.sort_by_key(|fleet| Reverse((is_critical(fleet.status.as_ref()), fleet.seq)));
+    let mut urgent: Vec<&v1::Fleet> = fleets.iter().filter(is_urgent).collect();
+    urgent.sort_by_key(|fleet| Reverse((is_critical(fleet.status.as_ref()), fleet.seq)));
     let mut items = Vec::new();
-    for fleet in &fleets {
+    for fleet in &urgent {
         let active = rollouts.iter().find(|one| one.id == fleet.active_rollout);
         let roll_back = match fleet.revoked.is_empty() {
             true => html! {},
@@ -54,7 +54,8 @@ pub(super) async fn load_section(
             run: branch.run.clone(),
         };
         match api.get_run(visitor.api_request(request)).await {
-            Ok(run) if is_shown_by_fleet(run.get_ref(), &fleets) => {}
+            Ok(run) if is_shown_by_fleet(run.get_ref(), &urgent) => {}
+            Ok(run) if was_deployed_later(run.get_ref(), fleets) => {}
             Ok(run) => items.push(failure_item(pipeline, branch, Some(run.get_ref()))),
             Err(status) if status.code() != Code::NotFound => return Err(status),
             // The run was pruned. Only a default branch stays broken for that long.
@@ -120,6 +121,18 @@ fn is_shown_by_fleet(run: &v1::Run, fleets: &[&v1::Fleet]) -> bool {
         .any(|fleet| fleet.active_rollout.is_empty() && run.rollouts.contains(&fleet.last_rollout))
 }
 
+/// Whether a run failed in a rollout, and all the fleets that it missed have since got its version.
+fn was_deployed_later(run: &v1::Run, fleets: &[v1::Fleet]) -> bool {
+    let has_version = |name: &str| {
+        let mut fleets = fleets.iter();
+        fleets.any(|fleet| fleet.name == name && fleet.good == run.version)
+    };
+    let mut missed = run.fleets.iter().filter(|one| one.result != "succeeded");
+    !run.version.is_empty()
+        && run.fleets.iter().any(|one| one.result == "failed")
+        && missed.all(|one| has_version(&one.fleet))
+}
+
 /// A fleet's status has the reasons of all its conditions, including that of its active rollout.
 fn fleet_item(
     visitor: &PageVisitor,
@@ -182,6 +195,32 @@ fn failure_item(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_rollout_needs_attention_until_every_missed_fleet_has_its_version() {
+        let results = [("dev", "succeeded"), ("qa", "failed"), ("live", "skipped")];
+        let results = results.map(|(fleet, result)| v1::RunFleet {
+            fleet: fleet.into(),
+            result: result.into(),
+            ..v1::RunFleet::default()
+        });
+        let mut run = v1::Run {
+            version: "web:2".into(),
+            fleets: results.into(),
+            ..v1::Run::default()
+        };
+        let fleets = |live: &str| {
+            [("qa", "web:2"), ("live", live)].map(|(name, good)| v1::Fleet {
+                name: name.into(),
+                good: good.into(),
+                ..v1::Fleet::default()
+            })
+        };
+        assert!(!was_deployed_later(&run, &fleets("web:1")));
+        assert!(was_deployed_later(&run, &fleets("web:2")));
+        run.fleets.clear();
+        assert!(!was_deployed_later(&run, &fleets("web:2")));
+    }
 
     #[test]
     fn failed_default_branches_come_first_and_then_the_newest() {
