@@ -11,7 +11,7 @@ use oast_attest::key::VerifyingKey;
 use oast_daemon::exit::ProcessExit;
 use oast_model::ledger::AuditRecord;
 use oast_model::ledger::audit_chain::{ChainVerifier, SealPayload};
-use oast_model::wording::reword_stored_text;
+use oast_model::wording::{describe_audited_action, reword_stored_text};
 use oast_proto::v1;
 
 use super::block_on;
@@ -347,7 +347,7 @@ fn describe_actor(change: &json::AuditRecord) -> String {
 }
 
 fn describe_change(change: &json::AuditRecord) -> String {
-    let mut what = format!("{} {}", change.what, change.object);
+    let mut what = describe_audited_action(&change.what, &change.object);
     if !change.refused.is_empty() {
         what = format!("refused: {what}");
     }

@@ -1,7 +1,7 @@
 //! `/activity`: who did what, newest first: runs, rollouts, versions, revocations.
 
 use maud::{Markup, html};
-use oast_model::wording::reword_stored_text;
+use oast_model::wording::{describe_audited_action, reword_stored_text};
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
@@ -67,10 +67,9 @@ pub(super) async fn load_page(
 
 fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
     let records = records.iter().filter(|record| {
-        list.matches(&format!(
-            "{} {} {} {}",
-            record.who, record.what, record.object, record.reason
-        ))
+        let action = describe_audited_action(&record.what, &record.object);
+        let reason = reword_stored_text(&record.reason);
+        list.matches(&format!("{} {action} {reason}", record.who))
     });
     html! {
         h2 { "Audit log" }
@@ -83,7 +82,7 @@ fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
                 (words::past_time(record.at_ms))
                 b { (record.who) }
                 div.what {
-                    (record.what) " " (record.object)
+                    (describe_audited_action(&record.what, &record.object))
                     @if denied { p.reason { "Denied: " (reword_stored_text(&record.refused)) } }
                     @if !record.reason.is_empty() { p.reason { (reword_stored_text(&record.reason)) } }
                 }

@@ -4,13 +4,17 @@
 //! writes cannot change in the ledger. The API, notifications, Git statuses and the displayed audit
 //! log pass them through [`reword_stored_text`] instead.
 
+mod audit;
+
+pub use audit::describe_audited_action;
+
 /// Each stored phrase and its replacement. A reason can quote a user's words, so a phrase must be
 /// specific enough not to occur in those.
 const PHRASES: &[(&str, &str)] = &[
     ("gate shut: ", "gate failed: "),
     (
         " runs everywhere it should",
-        " is deployed to all its fleets",
+        " is deployed to the pipeline's fleets",
     ),
     (
         // Stored text.
