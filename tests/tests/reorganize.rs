@@ -160,8 +160,14 @@ async fn play(farm: &Farm) -> Result<()> {
     ] {
         oast(&admin, line)?;
     }
-    oast(&new, "rollout rollback web-prod --yes")?;
+    oast(&new, "rollout rollback web-prod --reason drill --yes")?;
     serves(farm, "web:1").await?;
+    expect(
+        &new,
+        "fleet show web-prod",
+        true,
+        &["Rolled back to", ": drill"],
+    )?;
     ensure!(life(&new)? != second, "the rollback replaces the instance");
     Ok(())
 }

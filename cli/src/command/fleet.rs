@@ -4,6 +4,7 @@ mod adopt;
 pub(super) mod commands;
 mod delivery;
 mod exec;
+mod last_rollback;
 mod logs;
 mod promote;
 mod restart;
@@ -15,6 +16,7 @@ use std::io::IsTerminal;
 use oast_daemon::exit::ProcessExit;
 use oast_proto::{release, v1};
 
+pub(super) use self::last_rollback::fetch_last_rollback;
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
 use super::{block_on, evidence};
 use crate::browser::show_page;
@@ -179,8 +181,13 @@ pub async fn show_fleet(
     name: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let fleet = json::Fleet::from(fetch_fleet(&client, name).await?);
-    output.one(name, &fleet, || format_fleet_details(&fleet))?;
+    let fleet = fetch_fleet(&client, name).await?;
+    let rollback = match output.is_text() {
+        true => fetch_last_rollback(&client, &fleet).await?,
+        false => String::new(),
+    };
+    let fleet = json::Fleet::from(fleet);
+    output.one(name, &fleet, || format_fleet_details(&fleet, &rollback))?;
     Ok(ProcessExit::Ok)
 }
 
@@ -216,7 +223,7 @@ async fn watch_fleet(
             match event {
                 FollowEvent::Fleet(fleet) => {
                     let fleet = json::Fleet::from(fleet);
-                    let mut text = format_fleet_details(&fleet);
+                    let mut text = format_fleet_details(&fleet, "");
                     if text == last && output.is_text() {
                         return Ok(());
                     }
@@ -341,7 +348,8 @@ fn dash_if_empty(text: &str) -> String {
     }
 }
 
-fn format_fleet_details(fleet: &json::Fleet) -> String {
+/// `rollback` is the result of [`fetch_last_rollback`].
+fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
     let label = |version: &String, revision: u64| {
         let release = release::release_name(version, revision);
         match fleet.revoked.contains(version) {
@@ -392,6 +400,7 @@ fn format_fleet_details(fleet: &json::Fleet) -> String {
         ("Settings", unreleased_settings(fleet)),
         ("Secrets", outdated_secrets(fleet)),
         ("Rollout", rollout),
+        ("Rolled back to", rollback.to_owned()),
         ("Retry", retry_advice(fleet)),
         ("To deploy", first_rollout_advice(fleet)),
         ("Next", fleet.requested.clone()),
@@ -481,7 +490,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            format_fleet_details(&fleet.into()),
+            format_fleet_details(&fleet.into(), ""),
             "\
 Fleet    web-prod
 Healthy  1/2
@@ -518,7 +527,7 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             ..Default::default()
         });
         assert_eq!(rollout_state(&fleet), "ro-9 awaiting approval");
-        let text = format_fleet_details(&fleet);
+        let text = format_fleet_details(&fleet, "");
         for line in ["Status   revoked\n", "Healthy  0/1\n", "web:1 (revoked)\n"] {
             assert!(text.contains(line), "{line} in {text}");
         }
@@ -532,7 +541,7 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
 
     #[test]
     fn blocked_versions_and_settings_come_with_the_way_to_try_them_again() {
-        let text = format_fleet_details(&json::Fleet::from(v1::Fleet {
+        let fleet = json::Fleet::from(v1::Fleet {
             name: "stg".into(),
             good: "shop:1".into(),
             barred: vec!["shop:2".into()],
@@ -540,8 +549,10 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             last_rollout: "ro-9".into(),
             last_phase: "rolled_back".into(),
             ..v1::Fleet::default()
-        }));
+        });
+        let text = format_fleet_details(&fleet, "shop:1 by ann: slow");
         for part in [
+            "Rolled back to    shop:1 by ann: slow",
             "settings +3 (change them, or run `oast rollout start stg shop:1 --again`)",
             "oast rollout retry ro-9",
         ] {

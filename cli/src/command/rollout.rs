@@ -91,6 +91,9 @@ enum RolloutCommand {
         /// Compare only the recorded package lists, without downloading disks
         #[arg(long)]
         packages: bool,
+        /// Open the page in a browser
+        #[arg(long, conflicts_with = "packages")]
+        web: bool,
     },
     /// Follow a rollout until it ends
     Watch {
@@ -228,7 +231,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 }
                 follow_rollout(&client, &id, output, timeout.map(TimeSpan::duration)).await
             }
-            RolloutCommand::Diff { of, packages } => {
+            RolloutCommand::Diff { of, packages, web } => {
                 let client = connect.client()?;
                 let id = resolve_rollout_id(&client, of, false).await?;
                 let rollout = fetch_rollout(&client, &id).await?;
@@ -238,6 +241,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     );
                     let hint = format!("run `oast image show {}` to see its contents", rollout.to);
                     return Err(CliError::failed(message).hint(hint).into());
+                }
+                if *web {
+                    return show_page(connect, output, &comparison_path(&rollout));
                 }
                 for change in &rollout.settings {
                     print_note(format!("settings: {}", strip_control_sequences(change)));
@@ -259,6 +265,16 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::Rollback(args) => rollback::roll_back(connect, output, args).await,
         }
     })
+}
+
+/// The page that compares a rollout's old and new release.
+fn comparison_path(rollout: &v1::Rollout) -> String {
+    let query = [
+        ("from", &rollout.old_release()),
+        ("to", &rollout.new_release()),
+        ("fleet", &rollout.fleet),
+    ];
+    path_with_query("/compare", &query)
 }
 
 /// Resolves an argument to a rollout id: the given id, or a fleet's active or last rollout.

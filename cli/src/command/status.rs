@@ -97,13 +97,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         let versions = deployments::fetch_versions(&client, &fleets).await?;
         let (waiting, waiting_for_others) =
             waiting::find_pending_actions(&client, &team, &fleets).await?;
+        let mut deployments = match &commit {
+            Some(commit) => deployments::related_to(&fleets, &versions, &runs, |other| {
+                git::measure_distance(directory, &commit.id, other)
+            }),
+            None => deployments::of_all_fleets(&fleets, &versions),
+        };
+        deployments::add_rollbacks(&client, &fleets, &mut deployments).await?;
         let report = StatusReport {
-            deployments: match &commit {
-                Some(commit) => deployments::related_to(&fleets, &versions, &runs, |other| {
-                    git::measure_distance(directory, &commit.id, other)
-                }),
-                None => deployments::of_all_fleets(&fleets, &versions),
-            },
+            deployments,
             waiting,
             waiting_for_others,
             runs: runs.into_iter().map(json::Run::from).collect(),

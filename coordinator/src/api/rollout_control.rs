@@ -177,8 +177,12 @@ impl ApiService {
             true => self.last_rolled_back(&name, &version).await?,
             false => None,
         };
+        let record = view.versions().get(&version);
+        let is_revoked = record.is_some_and(|record| record.revoked.is_some());
         let blocker = match view.policy_verdict(fleet, &request, now) {
             PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before, params.again),
+            // Overriding the policy would not help.
+            _ if is_revoked => start_blocker(&view, fleet, &version, before, params.again),
             PolicyVerdict::Wait(wait) => match wait.until {
                 Some(until) => format!("{}; try again at {until}", wait.objection),
                 None => wait.objection.to_string(),
@@ -197,6 +201,11 @@ impl ApiService {
         }
         let problem = releases::list_obstacles(&all_obstacles);
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
+        if view.has_rejected(fleet, &version) && problem.is_empty() {
+            warnings.push(format!(
+                "{version} was rejected or rolled back on this fleet before"
+            ));
+        }
         let findings = observation.findings.iter().map(ToString::to_string);
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));
         warnings.extend(early_deletions(&fleet.spec, &plan, &observation));

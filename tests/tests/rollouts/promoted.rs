@@ -47,8 +47,8 @@ pub async fn play(stage: &Stage) -> Result<()> {
     stage.change("21", "broken")?;
     let run = stage.cli.run(&["run"])?;
     run.failed(1, &["web-trial failed, web-live skipped"])?;
-    let barred = stage.fleet(TRIAL).await?.barred;
-    let broken = barred.first().context("the rejected version")?;
+    let rejecting = stage.fleet(TRIAL).await?;
+    let broken = rejecting.barred.first().context("the rejected version")?;
     ensure!(stage.fleet(LIVE).await?.target == good);
     let plan = stage.cli.good(&["rollout", "plan", LIVE, broken])?;
     ensure!(plan.contains("`web-trial` rejected"), "{plan}");
@@ -71,6 +71,47 @@ pub async fn play(stage: &Stage) -> Result<()> {
     stage.all_run(LIVE, &proven).await?;
     let audit = stage.cli.good(&["audit", "-o", "json"])?;
     for part in ["rollout policy added", "uploaded files", "a drill"] {
+        ensure!(audit.contains(part), "`{part}` is not in {audit}");
+    }
+    a_rollback_is_remembered(stage, &good, &proven)?;
+    a_retry_meets_the_policy(stage, &rejecting.last_rollout).await?;
+
+    stage
+        .cli
+        .good(&["image", "revoke", broken, "--reason", "a flaw", "--yes"])?;
+    let start = stage.cli.run(&["rollout", "start", LIVE, broken])?;
+    start.failed(1, &["revoked"])
+}
+
+fn a_rollback_is_remembered(stage: &Stage, old: &str, new: &str) -> Result<()> {
+    stage
+        .cli
+        .good(&["rollout", "rollback", LIVE, "--reason", "too slow", "--yes"])?;
+    let status = stage.cli.good(&["status"])?;
+    let note = format!("{LIVE} was rolled back to {old} by ");
+    ensure!(
+        status.contains(&note) && status.contains("too slow"),
+        "{status}"
+    );
+    let plan = stage.cli.good(&["rollout", "plan", LIVE, new])?;
+    ensure!(plan.contains("rolled back on this fleet before"), "{plan}");
+    Ok(())
+}
+
+async fn a_retry_meets_the_policy(stage: &Stage, rollout: &str) -> Result<()> {
+    let policy =
+        format!("  rollout: {{ sources: {{ branches: [main] }}, strategy: {STRATEGY} }}\n");
+    declare(stage, TRIAL, PORTS[0], "candidate", &policy).await?;
+    let retry = ["rollout", "retry", rollout];
+    stage.cli.run(&retry)?.failed(4, &["upload"])?;
+    // The override leaves the pipeline's gate, which rejects the version again.
+    let overriding = [&retry[..], &["--override-policy", "a second try"]].concat();
+    stage.cli.run(&overriding)?.failed(1, &["rolled back"])?;
+    let audit = stage.cli.good(&["audit"])?;
+    for part in [
+        "overrode the policy and started a rollout of",
+        "a second try",
+    ] {
         ensure!(audit.contains(part), "`{part}` is not in {audit}");
     }
     Ok(())

@@ -3,6 +3,7 @@
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
+use super::fetch_fleet;
 use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
@@ -33,7 +34,11 @@ pub async fn run(
         days: args.days,
     };
     if args.web {
-        let query = [("days", &args.days.to_string()), ("filter", &request.fleet)];
+        let name = match &args.fleet {
+            Some(name) => fetch_fleet(&connect.client()?, name).await?.name,
+            None => String::new(),
+        };
+        let query = [("days", &args.days.to_string()), ("filter", &name)];
         return show_page(connect, output, &path_with_query("/delivery", &query));
     }
     let metrics = connect

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
+use tonic::{Code, Status};
 
 use super::reference::full_id;
 use crate::client::FarmClient;
@@ -65,6 +66,14 @@ pub async fn find_run(
         })
         .await?;
     let Some(run) = page.runs.into_iter().next() else {
+        if let Some(id) = find_including_run(client, &request.team, commit).await? {
+            print_note(format!(
+                "Using {}, which built commit {} as part of a push.",
+                strip_control_sequences(&id),
+                short_commit(commit)
+            ));
+            return Ok(id);
+        }
         let (message, hint) = match commit {
             "" => (
                 "there are no runs yet".to_owned(),
@@ -88,6 +97,27 @@ pub async fn find_run(
         ),
     });
     Ok(run.id)
+}
+
+/// The run whose version first contained a commit that was not the last of its push.
+async fn find_including_run(
+    client: &FarmClient,
+    team: &str,
+    commit: &str,
+) -> Result<Option<String>, Status> {
+    if commit.is_empty() {
+        return Ok(None);
+    }
+    let results = client.call(|member| {
+        let query = commit.to_owned();
+        async move { member.insights().search(v1::SearchRequest { query }).await }
+    });
+    let mut hits = match results.await {
+        Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+        results => results?.hits.into_iter(),
+    };
+    let run = hits.find(|hit| hit.kind == "run" && (team.is_empty() || hit.team == team));
+    Ok(run.map(|hit| hit.name))
 }
 
 #[cfg(test)]

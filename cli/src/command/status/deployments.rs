@@ -2,17 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use oast_proto::v1;
 use serde::Serialize;
 use tonic::{Code, Status};
 
 use super::git::CommitDistance;
 use crate::client::FarmClient;
+use crate::command::fleet::fetch_last_rollback;
 use crate::command::image;
-use crate::output::{format_count, format_table, or_dash, short_commit, state_or_phase};
+use crate::output::{
+    format_count, format_table, or_dash, prefixed_line, short_commit, state_or_phase,
+    strip_control_sequences,
+};
 
-/// Maximum number of versions that are requested at the same time.
+/// Maximum number of versions or rollouts that are requested at the same time.
 const CONCURRENT_REQUESTS: usize = 16;
 
 /// Image versions by their names.
@@ -34,6 +38,8 @@ pub struct FleetDeployment {
     is_upload: bool,
     /// Absent if the local repository does not have `commit`.
     distance: Option<CommitDistance>,
+    /// The version, user and reason, if the fleet's last rollout was a user's rollback.
+    rollback: String,
 }
 
 /// The versions on a fleet's instances with their counts, or else its stable version.
@@ -96,6 +102,7 @@ fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment
                 commit: version.map(|it| it.commit.clone()).unwrap_or_default(),
                 is_upload: version.is_some_and(|it| it.source == "upload"),
                 distance: None,
+                rollback: String::new(),
             }
         });
     deployments.collect()
@@ -134,6 +141,30 @@ pub fn related_to(
     }
     related.sort_by_key(|deployment| position(&deployment.fleet).unwrap_or(usize::MAX));
     related
+}
+
+/// Notes the last rollback of each fleet on its first deployment.
+pub async fn add_rollbacks(
+    client: &FarmClient,
+    fleets: &[v1::Fleet],
+    deployments: &mut [FleetDeployment],
+) -> Result<(), Status> {
+    let listed: BTreeSet<&str> = deployments.iter().map(|it| it.fleet.as_str()).collect();
+    let fleets = fleets.iter().filter(|it| listed.contains(it.name.as_str()));
+    let mut rollbacks: BTreeMap<&str, String> = stream::iter(fleets)
+        .map(|fleet| async move {
+            let rollback = fetch_last_rollback(client, fleet).await;
+            rollback.map(|details| (fleet.name.as_str(), details))
+        })
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .try_collect()
+        .await?;
+    for deployment in deployments {
+        deployment.rollback = rollbacks
+            .remove(deployment.fleet.as_str())
+            .unwrap_or_default();
+    }
+    Ok(())
 }
 
 /// The deployed versions that contain the user's commit, each once.
@@ -193,7 +224,17 @@ pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> 
         "COMMIT"
     };
     let headings = ["FLEET", "STATUS", "VERSION", "INSTANCES", last];
-    format_table(headings, rows)
+    let mut text = format_table(headings, rows);
+    for FleetDeployment {
+        fleet, rollback, ..
+    } in deployments
+    {
+        if !rollback.is_empty() {
+            let line = strip_control_sequences(&format!("{fleet} was rolled back to {rollback}"));
+            text.extend([prefixed_line("", &line).trim_end(), "\n"]);
+        }
+    }
+    text
 }
 
 #[cfg(test)]
@@ -239,7 +280,7 @@ mod tests {
             fleets: planned.into(),
             ..v1::Run::default()
         };
-        let deployments = related_to(&fleets, &versions.into(), &[run], |commit| {
+        let mut deployments = related_to(&fleets, &versions.into(), &[run], |commit| {
             let (behind, ahead) = match commit {
                 "of web:1" => (2, 0),
                 "of web:2" => (0, 0),
@@ -248,6 +289,7 @@ mod tests {
             };
             Some(CommitDistance { behind, ahead })
         });
+        deployments[4].rollback = "web:3 by ann: slow".into();
         let expected = "\
 FLEET    STATUS  VERSION  INSTANCES  HAS THIS COMMIT
 staging  -       web:4    1/3        unknown: run `git fetch`
@@ -255,6 +297,7 @@ prod     -       web:1    2/3        no, 2 commits behind
 prod     -       web:2    1/3        yes
 new      -       -        ?/3        no
 edge     -       web:3    ?/3        yes, 1 commit ahead
+edge was rolled back to web:3 by ann: slow
 ";
         assert_eq!(render_deployments(&deployments, true), expected);
         assert_eq!(versions_with_commit(&deployments), ["web:2", "web:3"]);
