@@ -87,6 +87,8 @@ async fn prepare(farm: &Farm) -> Result<()> {
         found.contains("shop:3") && found.contains("shop-staging"),
         "{found}"
     );
+    let run = farm.cli().good(&["run", "show", &inner_commit[..10]])?;
+    ensure!(run.contains("shop:3"), "{run}");
     Ok(())
 }
 
@@ -128,7 +130,7 @@ fn retry_and_revoke(farm: &Farm) -> Result<()> {
         "It crashes",
         "--yes",
     ])?;
-    cli.run(&retry)?.failed(1, &["search:3 is revoked"])?;
+    cli.run(&retry)?.failed(1, &["search:3 was revoked"])?;
     let found = cli.good(&["search", "search:3"])?;
     ensure!(found.contains("revoked"), "{found}");
     Ok(())

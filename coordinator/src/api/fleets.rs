@@ -275,8 +275,12 @@ impl Fleets for ApiService {
                     .clone(),
             ),
         };
-        let command = rollout_control::begin_command(&view, fleet, version, &params)?;
-        let write_result = self.write(&caller, id, command).await?;
+        let command = rollout_control::begin_command(&view, fleet, version.clone(), &params)?;
+        let write_result = self.write(&caller, id, command).await;
+        let write_result = write_result.map_err(|refusal| match &version {
+            Some(version) => rollout_control::prefer_revocation(&view, fleet, version, refusal),
+            None => refusal,
+        })?;
         if !matches!(
             write_result.answer,
             CommandReply::Rollout(_) | CommandReply::Done | CommandReply::Unchanged

@@ -99,13 +99,14 @@ impl ApiService {
             };
         caller.aim_at("fleet", format!("{name} to {version}"), team);
         let refusal = status::from_rejection(&CommandRejection::Policy(Box::new(objection)));
-        Err(match until {
+        let refusal = match until {
             Some(until) => {
                 let message = format!("{}; try again at {until}", refusal.message());
                 status::with_reason(refusal.code(), "POLICY", message)
             }
             None => refusal,
-        })
+        };
+        Err(prefer_revocation(&view, fleet, version, refusal))
     }
 
     /// Plans a rollout from the current state. Only the leader has instance state.
@@ -177,12 +178,11 @@ impl ApiService {
             true => self.last_rolled_back(&name, &version).await?,
             false => None,
         };
-        let record = view.versions().get(&version);
-        let is_revoked = record.is_some_and(|record| record.revoked.is_some());
         let blocker = match view.policy_verdict(fleet, &request, now) {
             PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before, params.again),
-            // Overriding the policy would not help.
-            _ if is_revoked => start_blocker(&view, fleet, &version, before, params.again),
+            _ if is_revoked(&view, &version) => {
+                start_blocker(&view, fleet, &version, before, params.again)
+            }
             PolicyVerdict::Wait(wait) => match wait.until {
                 Some(until) => format!("{}; try again at {until}", wait.objection),
                 None => wait.objection.to_string(),
@@ -242,6 +242,27 @@ impl ApiService {
             Ok::<_, ArchiveError>(None)
         });
         Ok(lookup.await??)
+    }
+}
+
+fn is_revoked(view: &Ledger, version: &VersionRef) -> bool {
+    let record = view.versions().get(version);
+    record.is_some_and(|record| record.revoked.is_some())
+}
+
+/// Replaces a policy's refusal of a revoked version, because overriding the policy would not help.
+pub(super) fn prefer_revocation(
+    view: &Ledger,
+    fleet: &FleetRecord,
+    version: &VersionRef,
+    refusal: Status,
+) -> Status {
+    let is_policy = oast_proto::fault::stable_reason(&refusal).as_deref() == Some("POLICY");
+    match view.rollout_blocker(fleet, version) {
+        Some(problem) if is_policy && is_revoked(view, version) => {
+            status::from_rejection(&CommandRejection::Forbidden(problem))
+        }
+        _ => refusal,
     }
 }
 

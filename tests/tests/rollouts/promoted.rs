@@ -79,8 +79,18 @@ pub async fn play(stage: &Stage) -> Result<()> {
     stage
         .cli
         .good(&["image", "revoke", broken, "--reason", "a flaw", "--yes"])?;
-    let start = stage.cli.run(&["rollout", "start", LIVE, broken])?;
-    start.failed(1, &["revoked"])
+    // Both policies exclude it too, but an override would not help.
+    for command in [
+        &["rollout", "start", LIVE, broken][..],
+        &["rollout", "start", LIVE, broken, "--yes"],
+        &["rollout", "retry", &rejecting.last_rollout],
+    ] {
+        stage
+            .cli
+            .run(command)?
+            .failed(1, &["was revoked", "a flaw"])?;
+    }
+    Ok(())
 }
 
 fn a_rollback_is_remembered(stage: &Stage, old: &str, new: &str) -> Result<()> {
@@ -93,7 +103,8 @@ fn a_rollback_is_remembered(stage: &Stage, old: &str, new: &str) -> Result<()> {
         status.contains(&note) && status.contains("too slow"),
         "{status}"
     );
-    let plan = stage.cli.good(&["rollout", "plan", LIVE, new])?;
+    let plan = ["rollout", "plan", LIVE, new, "--override-policy", "a drill"];
+    let plan = stage.cli.good(&plan)?;
     ensure!(plan.contains("rolled back on this fleet before"), "{plan}");
     Ok(())
 }

@@ -8,7 +8,6 @@ use super::mistakes::check_version;
 use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
 use crate::command::fleet::fetch_fleet as get_fleet;
-use crate::command::image::fetch_version_summary;
 use crate::command::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -374,16 +373,6 @@ pub async fn retry_rollout(
             "run `oast rollout list {} --phase rolled_back` to see the rollouts that you can retry",
             before.fleet
         );
-        return Err(CliError::failed(message).hint(hint).into());
-    }
-    // The farm checks the policy first, although no override could help a revoked version.
-    let version = fetch_version_summary(&client, &before.to).await;
-    if version.is_ok_and(|version| version.revoked.is_some()) {
-        let message = format!(
-            "{} is revoked, so rollout {id} cannot be retried",
-            before.to
-        );
-        let hint = format!("run `oast image show {}` to see why", before.to);
         return Err(CliError::failed(message).hint(hint).into());
     }
     let request = v1::BeginRolloutRequest {
