@@ -94,9 +94,14 @@ pub async fn play(stage: &Stage) -> Result<()> {
 }
 
 fn a_rollback_is_remembered(stage: &Stage, old: &str, new: &str) -> Result<()> {
-    stage
-        .cli
-        .good(&["rollout", "rollback", LIVE, "--reason", "too slow", "--yes"])?;
+    stage.cli.good(&[
+        "rollout",
+        "rollback",
+        LIVE,
+        "--reason",
+        "too\nslow",
+        "--yes",
+    ])?;
     let status = stage.cli.good(&["status"])?;
     let note = format!("{LIVE} was rolled back to {old} by ");
     ensure!(

@@ -15,9 +15,11 @@ pub async fn fetch_last_rollback(client: &FarmClient, fleet: &v1::Fleet) -> Resu
         return Ok(String::new());
     }
     match fetch_rollout(client, &fleet.last_rollout).await {
-        Ok(rollout) => Ok(rollback_details(&rollout.reason)
-            .unwrap_or_default()
-            .to_owned()),
+        Ok(rollout) => {
+            // A second line of the reason could pass for a row of the table above it.
+            let details = rollback_details(&rollout.reason).unwrap_or_default();
+            Ok(details.split_whitespace().collect::<Vec<_>>().join(" "))
+        }
         // The rollout was pruned, or belongs to the fleet's earlier team.
         Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {
             Ok(String::new())
