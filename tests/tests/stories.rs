@@ -97,7 +97,10 @@ async fn prepare_search(farm: &Farm) -> Result<()> {
     let search = create_service(farm, "search", &rollout).await?;
     stable(farm, "search-staging", "search:1").await?;
     let cli = farm.cli().limit(LONG);
-    cli.good(&["rollout", "start", "search-prod", "search:1", "--yes"])?;
+    let promote = ["fleet", "promote", "search-staging", "search-prod", "--yes"];
+    cli.good(&[&promote[..], &["--reason", "First release"]].concat())?;
+    let audit = cli.good(&["audit"])?;
+    ensure!(audit.contains("First release"), "{audit}");
     search.commit("Rank exact matches first", &[("app/index.html", "2")])?;
     search.push(farm, 1, "search")?;
     stable(farm, "search-staging", "search:2").await?;

@@ -20,6 +20,9 @@ pub struct PromoteFleetArgs {
     to: String,
     #[command(flatten)]
     policy: OverrideArgs,
+    /// Reason to record
+    #[arg(long, default_value = "")]
+    reason: String,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -58,6 +61,7 @@ pub async fn promote_fleet(
         version,
         plan: plan.id,
         override_reason: args.policy.reason(),
+        reason: args.reason.clone(),
         ..v1::BeginRolloutRequest::default()
     };
     start_and_follow(&client, output, request, args.detach).await
