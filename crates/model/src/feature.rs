@@ -278,4 +278,5 @@ features! {
         /// Team administrators change their members, and audit records say what changed.
         TeamMembers = "team-members",
     }
+    5 => {}
 }

@@ -22,8 +22,8 @@ fn names_are_unique_and_released_versions_are_closed() {
         assert_eq!(Feature::from_name(feature.name()), Some(*feature));
     }
     assert_eq!(FeatureSet::up_to(VERSION), FeatureSet::ALL);
-    let counts = [1, 2, 3].map(|version| FeatureSet::up_to(version).iter().count());
-    assert_eq!(counts, [0, 15, 45]);
+    let counts = [1, 2, 3, 4].map(|version| FeatureSet::up_to(version).iter().count());
+    assert_eq!(counts, [0, 15, 45, 104]);
 }
 
 #[test]

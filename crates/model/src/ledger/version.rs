@@ -21,11 +21,11 @@ use crate::ids::Seq;
 use crate::principal::{AccessVerb, Principal};
 
 /// The highest cluster version that this binary supports.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 
 /// The last command kind of each version, from version 1 on. The last entry follows
 /// [`Command::LAST_KIND`] until that version is released; then a new entry is added.
-const LAST_KINDS: [u32; VERSION as usize] = [26, 35, 44, Command::LAST_KIND];
+const LAST_KINDS: [u32; VERSION as usize] = [26, 35, 44, 72, Command::LAST_KIND];
 
 /// Numbers that were issued before a restore and are part of this farm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -342,8 +342,8 @@ mod tests {
         assert_eq!(Command::HoldVersion { held: true }.since(), 1);
         assert!(LAST_KINDS.is_sorted());
         assert_eq!(
-            LAST_KINDS[..3],
-            [26, 35, 44],
+            LAST_KINDS[..4],
+            [26, 35, 44, 72],
             "released versions are closed"
         );
         assert_eq!(LAST_KINDS.last(), Some(&Command::LAST_KIND));
