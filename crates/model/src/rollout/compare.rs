@@ -51,19 +51,48 @@ pub fn compare(old: SampleCounts, new: SampleCounts, floor: f64) -> CanaryCompar
     }
     let errors = old.errors + new.errors;
     // Pool both sides, once assuming equal rates and once assuming that the new version fails twice
-    // as often.
-    let equal = (errors / (old.requests + new.requests)).clamp(floor, 0.5);
-    let base = (errors / (old.requests + 2.0 * new.requests)).clamp(floor, 0.4);
+    // as often. The upper bounds keep the variances positive, so they win over a higher floor.
+    let equal = (errors / (old.requests + new.requests)).max(floor).min(0.5);
+    let base = (errors / (old.requests + 2.0 * new.requests))
+        .max(floor)
+        .min(0.4);
     let variance = |rate: f64, requests: f64| rate * (1.0 - rate) / requests;
     let spread = variance(equal, old.requests) + variance(equal, new.requests);
     let doubled = variance(base, old.requests) + variance(2.0 * base, new.requests);
     let sample_sufficiency = base * base / doubled / (POWER * POWER);
     let difference = (new.rate() - old.rate()) / spread.sqrt();
-    if difference * sample_sufficiency.min(1.0).sqrt() >= LIMIT {
+    if new.rate() > floor && difference * sample_sufficiency.min(1.0).sqrt() >= LIMIT {
         return CanaryComparison::Worse;
     }
     match sample_sufficiency >= 1.0 {
         true => CanaryComparison::Same,
         false => CanaryComparison::Unknown(sample_sufficiency),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failing(rate: f64) -> SampleCounts {
+        SampleCounts {
+            errors: rate * 1e6,
+            requests: 1e6,
+        }
+    }
+
+    #[test]
+    fn every_floor_passes_lower_error_rates_and_fails_higher_ones() {
+        for floor in [0.999, 0.9, 0.51, 0.5, 0.41, 0.4, 0.1, FLOOR] {
+            for (old, new, expected) in [
+                (0.0, 0.0, CanaryComparison::Same),
+                (1.0, 1.0, CanaryComparison::Same),
+                (0.0, 0.9 * floor, CanaryComparison::Same),
+                (0.0, (2.0 * floor).min(1.0), CanaryComparison::Worse),
+            ] {
+                let result = compare(failing(old), failing(new), floor);
+                assert_eq!(result, expected, "from {old} to {new} with floor {floor}");
+            }
+        }
     }
 }
