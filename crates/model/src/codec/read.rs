@@ -9,17 +9,23 @@
 //! is a third of this crate's code. Here one non-generic function reads a [`ValueToken`], and only
 //! the dispatch to the visitor is instantiated for each type. Extension types are not supported,
 //! because the farm writes none.
+//!
+//! Structs, names, lists and maps call only the visitor's methods for their own form. The others,
+//! such as the reading of a struct from a list, are large and are then never compiled.
 
 use std::fmt;
 
 use rmp::Marker;
 use serde::de::{
-    self, DeserializeSeed, EnumAccess, MapAccess, SeqAccess, Unexpected, VariantAccess, Visitor,
+    self, DeserializeSeed, EnumAccess, Expected, MapAccess, SeqAccess, Unexpected, VariantAccess,
+    Visitor,
 };
 use serde::forward_to_deserialize_any;
 
 /// Deepest nesting of lists and maps. The farm's own records have about ten levels.
 const DEEPEST: u16 = 1024;
+/// The encoded positions in the longest tuple that serde writes.
+static POSITIONS: [u8; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 
 /// The bytes are not a value of the expected type.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +71,24 @@ enum ValueToken<'de> {
     Bytes(&'de [u8]),
     List(u32),
     Map(u32),
+}
+
+impl ValueToken<'_> {
+    #[cold]
+    fn mismatch(self, expected: &dyn Expected) -> ValueReadError {
+        let found = match self {
+            ValueToken::Null => Unexpected::Unit,
+            ValueToken::Bool(value) => Unexpected::Bool(value),
+            ValueToken::Unsigned(value) => Unexpected::Unsigned(value),
+            ValueToken::Signed(value) => Unexpected::Signed(value),
+            ValueToken::Float(value) => Unexpected::Float(value),
+            ValueToken::Text(value) => Unexpected::Str(value),
+            ValueToken::Bytes(value) => Unexpected::Bytes(value),
+            ValueToken::List(_) => Unexpected::Seq,
+            ValueToken::Map(_) => Unexpected::Map,
+        };
+        de::Error::invalid_type(found, expected)
+    }
 }
 
 /// A cursor over the remaining bytes.
@@ -191,9 +215,45 @@ impl<'de> ValueReader<'de> {
         Ok(())
     }
 
-    fn descend(&mut self) -> Result<(), ValueReadError> {
+    fn descend(&mut self, length: u32) -> Result<EntryReader<'_, 'de>, ValueReadError> {
         self.depth = self.depth.checked_sub(1).ok_or(ValueReadError::Deep)?;
-        Ok(())
+        Ok(EntryReader {
+            reader: self,
+            length,
+            left: length,
+            is_positional: false,
+        })
+    }
+
+    fn begin_list(
+        &mut self,
+        expected: &dyn Expected,
+    ) -> Result<EntryReader<'_, 'de>, ValueReadError> {
+        match self.token()? {
+            ValueToken::List(length) => self.descend(length),
+            token => Err(token.mismatch(expected)),
+        }
+    }
+
+    /// Begins a map. A struct can also be a list of up to `fields` values, so that a stored tuple
+    /// can become a struct.
+    fn begin_map(
+        &mut self,
+        fields: Option<usize>,
+        expected: &dyn Expected,
+    ) -> Result<EntryReader<'_, 'de>, ValueReadError> {
+        match self.token()? {
+            ValueToken::Map(length) => self.descend(length),
+            ValueToken::List(length)
+                if fields.is_some_and(|fields| length as usize <= fields.min(POSITIONS.len())) =>
+            {
+                Ok(EntryReader {
+                    is_positional: true,
+                    ..self.descend(length)?
+                })
+            }
+            token => Err(token.mismatch(expected)),
+        }
     }
 
     fn visit<V: Visitor<'de>>(
@@ -212,12 +272,7 @@ impl<'de> ValueReader<'de> {
             ValueToken::List(length) => (length, false),
             ValueToken::Map(length) => (length, true),
         };
-        self.descend()?;
-        let mut entries = EntryReader {
-            reader: self,
-            length,
-            left: length,
-        };
+        let mut entries = self.descend(length)?;
         let value = match is_map {
             true => visitor.visit_map(&mut entries),
             false => visitor.visit_seq(&mut entries),
@@ -300,8 +355,48 @@ impl<'de> de::Deserializer<'de> for &mut ValueReader<'de> {
         visitor.visit_unit()
     }
 
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ValueReadError> {
+        let mut entries = self.begin_list(&visitor)?;
+        let value = visitor.visit_seq(&mut entries)?;
+        entries.end()?;
+        Ok(value)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(
+        self,
+        _: usize,
+        visitor: V,
+    ) -> Result<V::Value, ValueReadError> {
+        self.deserialize_seq(visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ValueReadError> {
+        self.begin_map(None, &visitor)?.visit_map(visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, ValueReadError> {
+        self.begin_map(Some(fields.len()), &visitor)?
+            .visit_map(visitor)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, ValueReadError> {
+        match self.token()? {
+            ValueToken::Text(name) => visitor.visit_str(name),
+            ValueToken::Unsigned(position) => visitor.visit_u64(position),
+            token => Err(token.mismatch(&"a name")),
+        }
+    }
+
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit seq tuple tuple_struct map struct identifier
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit tuple_struct
     }
 }
 
@@ -311,9 +406,22 @@ struct EntryReader<'a, 'de> {
     reader: &'a mut ValueReader<'de>,
     length: u32,
     left: u32,
+    /// Whether this is a list that is read as a map from positions to values.
+    is_positional: bool,
 }
 
-impl EntryReader<'_, '_> {
+impl<'de> EntryReader<'_, 'de> {
+    fn visit_map<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, ValueReadError> {
+        let value = visitor.visit_map(&mut self)?;
+        self.end()?;
+        Ok(value)
+    }
+
+    /// A reader of the current entry's position.
+    fn position(&self) -> ValueReader<'de> {
+        ValueReader::new(&POSITIONS[(self.length - self.left - 1) as usize..])
+    }
+
     fn next(&mut self) -> bool {
         let more = self.left > 0;
         self.left -= u32::from(more);
@@ -358,6 +466,7 @@ impl<'de> MapAccess<'de> for &mut EntryReader<'_, 'de> {
         seed: K,
     ) -> Result<Option<K::Value>, ValueReadError> {
         match self.next() {
+            true if self.is_positional => seed.deserialize(&mut self.position()).map(Some),
             true => seed.deserialize(&mut *self.reader).map(Some),
             false => Ok(None),
         }
@@ -427,16 +536,16 @@ impl<'de> VariantAccess<'de> for VariantReader<'_, 'de> {
         visitor: V,
     ) -> Result<V::Value, ValueReadError> {
         self.require_content("tuple variant")?;
-        de::Deserializer::deserialize_any(self.reader, visitor)
+        de::Deserializer::deserialize_seq(self.reader, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
         self,
-        _: &'static [&'static str],
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ValueReadError> {
         self.require_content("struct variant")?;
-        de::Deserializer::deserialize_any(self.reader, visitor)
+        de::Deserializer::deserialize_struct(self.reader, "", fields, visitor)
     }
 }
 
@@ -537,6 +646,19 @@ mod tests {
         };
         let read: Older = decode(&encode(&newer)).expect("readable");
         assert_eq!(read, Older::Fields { name: Empty });
+    }
+
+    #[test]
+    fn a_tuple_is_read_as_a_struct_of_its_fields() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct Size {
+            width: u8,
+            height: u8,
+        }
+        let size: Size = decode(&encode(&(3, 4))).expect("readable");
+        assert_eq!((size.width, size.height), (3, 4));
+        assert!(decode::<Size>(&encode(&(3,))).is_err());
+        assert!(decode::<Size>(&encode(&(3, 4, 5))).is_err());
     }
 
     #[test]
