@@ -19,6 +19,12 @@ use crate::store::{ArtifactStore, ChunkBatch, StoreError, StoreObject, UNASKED_B
 /// A block of zeros that chunks are compared with to detect holes.
 static ZEROS: [u8; 4096] = [0; 4096];
 
+/// Whether every byte is zero. It compares whole pages, which is fast even without optimization.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    let mut pieces = bytes.chunks(ZEROS.len());
+    pieces.all(|piece| piece == &ZEROS[..piece.len()])
+}
+
 /// Beyond this many threads, hashing is limited by page cache throughput.
 const MAX_THREADS: usize = 8;
 
@@ -304,8 +310,7 @@ impl ArtifactStore {
 
 /// Adds one chunk, `None` when it is a hole.
 fn add_chunk(batch: &ChunkBatch, raw: &[u8]) -> Result<Option<Digest>, StoreError> {
-    let mut pieces = raw.chunks(ZEROS.len());
-    if pieces.all(|piece| piece == &ZEROS[..piece.len()]) {
+    if is_zero(raw) {
         return Ok(None);
     }
     batch.add(raw).map(Some)

@@ -42,7 +42,7 @@ pub use backend::{
     MemoryBackend, MirrorBackend, ObjectInfo, ObjectVersion, PageVisitor, SplitLogs, StoreBackend,
     SyntheticBackend, WriteCondition,
 };
-pub use blob::{BlobReader, ReadAt, StoredBlob};
+pub use blob::{BlobReader, ReadAt, StoredBlob, is_zero};
 pub use contents::{ArtifactContents, ContentsError};
 pub use copy::{copy_object, same_object};
 pub use evidence::{EVIDENCE_BATCHES, EVIDENCE_PER_BATCH};

@@ -75,7 +75,7 @@ impl Write for SparseBuffer<'_> {
         self.fetch(place)?;
         let bytes = &bytes[..bytes.len().min(PIECE - within)];
         let piece = &mut self.pieces[place];
-        if piece.is_some() || bytes.iter().any(|byte| *byte != 0) {
+        if piece.is_some() || !oast_artifacts::is_zero(bytes) {
             let piece = piece.get_or_insert_with(|| Box::new([0; PIECE]));
             piece[within..within + bytes.len()].copy_from_slice(bytes);
         }

@@ -47,7 +47,7 @@ pub fn write_qcow2(raw: &File, len: u64, out: &File) -> io::Result<()> {
             piece.fill(0);
             raw.read_exact_at(&mut piece[..size], start)?;
             // The last cluster of one extent may be the first of the next.
-            if map[to_usize(cluster)] != 0 || piece.iter().all(|byte| *byte == 0) {
+            if map[to_usize(cluster)] != 0 || oast_artifacts::is_zero(&piece) {
                 continue;
             }
             out.write_all_at(&piece, next * CLUSTER)?;

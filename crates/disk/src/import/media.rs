@@ -215,7 +215,7 @@ impl RawTarget<'_> {
         while from < bytes.len() {
             let empty = |at: usize| {
                 let piece = &bytes[at..bytes.len().min(at + HOLE)];
-                piece.iter().all(|byte| *byte == 0)
+                oast_artifacts::is_zero(piece)
             };
             let mut to = from;
             while to < bytes.len() && !empty(to) {

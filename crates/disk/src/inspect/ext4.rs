@@ -457,7 +457,7 @@ impl Ext4Reader {
                 // Use the smallest block size, so that file systems with different block sizes are
                 // comparable.
                 for (place, piece) in buffer[..some].chunks(PIECE).enumerate() {
-                    if piece.iter().any(|byte| *byte != 0) {
+                    if !oast_artifacts::is_zero(piece) {
                         hasher.update(&(at + (place * PIECE) as u64).to_le_bytes());
                         hasher.update(piece);
                     }

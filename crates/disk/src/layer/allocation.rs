@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 
 use camino::Utf8Path;
-use oast_artifacts::data_extents;
+use oast_artifacts::{data_extents, is_zero};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 /// The block size of disks.
@@ -31,11 +31,6 @@ const CAPABILITY: &str = "security.capability";
 
 /// Sorted ranges of block numbers, with a gap between any two.
 pub type BlockRanges = Vec<Range<u64>>;
-
-pub(super) fn is_zero(block: &[u8]) -> bool {
-    static ZEROS: [u8; BLOCK] = [0; BLOCK];
-    block == &ZEROS[..block.len()]
-}
 
 /// At least the bytes in blocks of zeros, of a part of a file that starts at `offset`.
 pub(super) fn count_zeros(part: &[u8], offset: u64) -> u64 {

@@ -17,7 +17,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
 
-use super::allocation::{BLOCK_BYTES, is_zero};
+use super::allocation::BLOCK_BYTES;
 use super::index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_index};
 use super::{LayerDamage, LayerRecord, UnpackedLayer, verify};
 use crate::acl::{self, PosixAcl, is_acl};
@@ -349,7 +349,7 @@ fn write_around_holes(
     for (position, block) in part.chunks(BLOCK).enumerate() {
         let number = start / BLOCK_BYTES + position as u64;
         let run = allocated.get(allocated.partition_point(|run| run.end <= number));
-        if is_zero(block) && !run.is_some_and(|run| run.contains(&number)) {
+        if oast_artifacts::is_zero(block) && !run.is_some_and(|run| run.contains(&number)) {
             file.write_all_at(&part[pending..position * BLOCK], start + pending as u64)?;
             pending = position * BLOCK + block.len();
         }
