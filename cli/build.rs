@@ -70,7 +70,7 @@ fn fold_identical_code() {
         && is("CARGO_CFG_TARGET_ENV", "gnu");
     let chosen = std::env::var_os("RUSTC_LINKER").is_some()
         || std::env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
-    if brings_its_own && !chosen {
+    if brings_its_own && !chosen && is("PROFILE", "release") {
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
     }
 }

@@ -86,12 +86,12 @@ fn build_guest_binary(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
     let target = cargo_env_var("TARGET");
     let mut cargo = Command::new(cargo_env_var("CARGO"));
     cargo.current_dir(workspace);
-    cargo.args([
-        "build",
-        "--locked",
-        "--package=oast-guest",
-        "--profile=guest",
-    ]);
+    let (profile, folder) = match cargo_env_var("PROFILE").as_str() {
+        "release" => ("guest", "guest"),
+        _ => ("dev", "debug"),
+    };
+    cargo.args(["build", "--locked", "--package=oast-guest"]);
+    cargo.args(["--profile", profile]);
     // With a target, the flags do not apply to build scripts and macros, which cannot be static.
     cargo
         .arg(format!("--target={target}"))
@@ -115,7 +115,7 @@ fn build_guest_binary(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
         .output()
         .map_err(|error| format!("failed to run cargo: {error}"))?;
     if output.status.success() {
-        return Ok(directory.join(target).join("guest/oast-guest"));
+        return Ok(directory.join(target).join(folder).join("oast-guest"));
     }
     let log = String::from_utf8_lossy(&output.stderr);
     let lacks_library = [
@@ -136,7 +136,13 @@ fn build_guest_binary(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
 }
 
 fn rustc_flags() -> Vec<String> {
-    let mut flags = vec!["-Ctarget-feature=+crt-static".to_owned()];
+    let mut flags = [
+        "-Ctarget-feature=+crt-static",
+        "-Cpanic=abort",
+        "-Cstrip=symbols",
+    ]
+    .map(str::to_owned)
+    .to_vec();
     // Panic messages contain source paths, and images must not name the build host's directories.
     if let Ok(home) = env::var("CARGO_HOME") {
         flags.push(format!("--remap-path-prefix={home}=cargo"));

@@ -19,6 +19,7 @@ pub mod commits;
 pub mod fault;
 pub mod insights;
 pub mod release;
+mod unary;
 
 /// The protocol between the local provider and the local cloud.
 pub mod localcloud {
