@@ -49,7 +49,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         format!("wire_messages!({messages});"),
     )?;
     for package in packages {
-        share_unary_calls(&out.join(format!("{package}.rs")))?;
+        let file = out.join(format!("{package}.rs"));
+        let code = share_unary_calls(std::fs::read_to_string(&file)?);
+        let code = code.and_then(|code| use_native_futures(&code));
+        std::fs::write(
+            file,
+            code.ok_or("this tonic generates other code; adapt build.rs")?,
+        )?;
     }
     Ok(())
 }
@@ -59,19 +65,38 @@ fn rust_path(message: &str) -> String {
     message.replacen(".oast", "crate", 1).replace('.', "::")
 }
 
-/// Makes the unary calls of a generated file go through `src/unary.rs`.
-fn share_unary_calls(file: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let mut code = std::fs::read_to_string(file)?;
-    for (generated, shared) in UNARY_CALLS {
-        if !code.contains(generated) {
-            let file = file.display();
-            return Err(
-                format!("{file} lacks `{generated}`: adapt UNARY_CALLS to this tonic").into(),
-            );
-        }
-        code = code.replace(generated, shared);
+/// Makes the generated unary calls go through `src/unary.rs`.
+fn share_unary_calls(code: String) -> Option<String> {
+    UNARY_CALLS
+        .iter()
+        .try_fold(code, |code, (generated, shared)| {
+            code.contains(generated)
+                .then(|| code.replace(generated, shared))
+        })
+}
+
+/// Lets services implement the generated traits with plain `async fn`.
+///
+/// `async_trait` gives each method lifetime bounds of its own, which defeat the compiler's cache: it
+/// would prove again for every method that the whole ledger is `Send` and `Sync`.
+fn use_native_futures(code: &str) -> Option<String> {
+    let code = code.replace("#[async_trait]", "");
+    // The methods of clients are `pub`.
+    let mut parts = code.split("  async fn ");
+    let mut native = parts.next()?.to_owned();
+    for part in parts {
+        let (head, rest) = part.split_once(" -> ")?;
+        let (output, rest) = rest.split_once(';')?;
+        native.extend([
+            "  fn ",
+            head,
+            " -> impl Future<Output = ",
+            output,
+            "> + Send;",
+            rest,
+        ]);
     }
-    Ok(std::fs::write(file, code)?)
+    Some(native)
 }
 
 fn collect_proto_files(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {

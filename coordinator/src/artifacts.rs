@@ -279,7 +279,6 @@ fn parse_store_object(wire_object: &wire::Object) -> Result<StoreObject, Status>
     }
 }
 
-#[tonic::async_trait]
 impl Store for ArtifactService {
     async fn look(
         &self,

@@ -96,7 +96,6 @@ fn key_of(request_der: &[u8]) -> Result<PublicKey, Status> {
         .map_err(|err| status::invalid_field("request", err.to_string()))
 }
 
-#[tonic::async_trait]
 impl Certificates for CertificateService {
     async fn join(
         &self,

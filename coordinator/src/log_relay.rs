@@ -33,7 +33,6 @@ pub struct LogGrowthService {
     pub shutdown: CancellationToken,
 }
 
-#[tonic::async_trait]
 impl LogGrowth for LogGrowthService {
     type WatchLogGrowthStream = BoxStream<'static, Result<GrownLog, Status>>;
 

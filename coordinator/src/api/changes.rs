@@ -53,7 +53,6 @@ struct ChangeFilter {
     run: Option<RunId>,
 }
 
-#[tonic::async_trait]
 impl Changes for ApiService {
     type WatchStream = ResponseStream<v1::WatchResponse>;
 

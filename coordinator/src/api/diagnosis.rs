@@ -23,7 +23,6 @@ use super::auth::request_caller;
 use super::{ApiService, ResponseStream, status};
 pub(super) use evidence::RecentEvidence;
 
-#[tonic::async_trait]
 impl Diagnosis for ApiService {
     type TailFleetLogsStream = ResponseStream<v1::FleetLogLines>;
 

@@ -36,7 +36,6 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(15);
 /// Delay before a watch looks up the leader again.
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 
-#[tonic::async_trait]
 impl Fleets for ApiService {
     async fn list_fleets(
         &self,

@@ -27,7 +27,6 @@ const PART: usize = 1 << 20;
 /// Default number of versions per image in a list.
 const VERSIONS: usize = 20;
 
-#[tonic::async_trait]
 impl Images for ApiService {
     async fn list_images(
         &self,

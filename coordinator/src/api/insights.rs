@@ -26,7 +26,6 @@ const COMPARISONS_MAX: usize = 32;
 /// Maximum number of comparisons of files that run at the same time. Each holds two images' indexes.
 const COMPARING_MAX: usize = 2;
 
-#[tonic::async_trait]
 impl Insights for ApiService {
     async fn get_pipeline_history(
         &self,

@@ -18,7 +18,6 @@ use super::{ApiService, status};
 /// The default lifetime of a token.
 const TTL: Duration = Duration::from_secs(3_600);
 
-#[tonic::async_trait]
 impl WorkerTokens for ApiService {
     async fn create_worker_token(
         &self,

@@ -29,7 +29,6 @@ const MARKED: std::time::Duration = std::time::Duration::from_secs(12);
 /// Longest name of a token in bytes.
 const NAME_MAX: usize = 128;
 
-#[tonic::async_trait]
 impl Operator for ApiService {
     async fn who_am_i(
         &self,

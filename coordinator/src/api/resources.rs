@@ -34,7 +34,6 @@ const DOCUMENT: &str = "resource";
 /// How long the deletion of a fleet waits for its scale sets before it responds.
 const TEARDOWN_WAIT: Duration = Duration::from_secs(3);
 
-#[tonic::async_trait]
 impl Resources for ApiService {
     async fn apply_resource(
         &self,

@@ -30,7 +30,6 @@ const REASON_MAX: usize = 1024;
 /// Longest request id in bytes.
 const REQUEST_ID_MAX: usize = 128;
 
-#[tonic::async_trait]
 impl Runs for ApiService {
     async fn submit_run(
         &self,

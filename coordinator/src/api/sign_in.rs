@@ -50,7 +50,6 @@ impl SignInCounts {
     }
 }
 
-#[tonic::async_trait]
 impl SignIn for ApiService {
     async fn begin_sign_in(
         &self,

@@ -63,7 +63,6 @@ impl WorkerService {
     }
 }
 
-#[tonic::async_trait]
 impl Workers for WorkerService {
     type SessionStream = Pin<Box<dyn Stream<Item = Result<wire::ToWorker, Status>> + Send>>;
 

@@ -90,7 +90,6 @@ impl tonic::service::Interceptor for TokenGuard {
 
 type StateStream = Pin<Box<dyn Stream<Item = Result<wire::SetState, Status>> + Send>>;
 
-#[tonic::async_trait]
 impl LocalCloud for CloudApi {
     async fn put_set(
         &self,

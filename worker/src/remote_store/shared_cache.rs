@@ -52,7 +52,6 @@ impl SharedCache {
     }
 }
 
-#[tonic::async_trait]
 impl NearbyCache for SharedCache {
     async fn read_chunk(
         &self,

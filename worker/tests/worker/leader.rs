@@ -263,7 +263,6 @@ impl Leader {
     }
 }
 
-#[tonic::async_trait]
 impl Workers for Leader {
     type SessionStream = ReceiverStream<Result<wire::ToWorker, Status>>;
 

@@ -68,7 +68,6 @@ fn serve_error_status(error: &ServeError) -> Status {
     }
 }
 
-#[tonic::async_trait]
 impl<M: ReplyCodec> peer_server::Peer for PeerServer<M> {
     async fn deliver(
         &self,
