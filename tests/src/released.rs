@@ -10,6 +10,7 @@ use crate::need;
 use crate::small;
 
 pub mod renamed;
+pub mod service;
 pub mod users;
 
 /// A released version whose farm is recorded.
@@ -31,6 +32,11 @@ pub const V0_1_1: Release = Release {
     commit: "4a00c18",
     cluster_version: 3,
 };
+/// Release 0.2.0.
+pub const V0_2_0: Release = Release {
+    commit: "6baa054e",
+    cluster_version: 4,
+};
 
 impl Release {
     /// The path of its recording.
@@ -47,6 +53,15 @@ pub fn has_access_control(cluster_version: u32) -> bool {
     cluster_version >= V0_1_1.cluster_version
 }
 
+/// Whether a farm of this cluster version has settings, hooks, complete backups, and its secrets in
+/// the ledger.
+#[must_use]
+pub fn has_services(cluster_version: u32) -> bool {
+    cluster_version >= V0_2_0.cluster_version
+}
+
+/// The folder with a complete backup, in farms that have one.
+pub const BACKUP: &str = "backup";
 /// The export of the audit log, in farms that have one.
 pub const AUDIT_EXPORT: &str = "audit.jsonl";
 /// Who owns everything, see [`crate::documents::TEAM`].

@@ -22,15 +22,15 @@ use oast_replication::store::log::{LogMeta, LogStore as _, LogWrite};
 use oast_replication::store::state::tree::{TreeOptions, TreeRoot};
 use oast_replication::store::state::{StateRoot as _, StateStore as _};
 use oast_tests::api::call;
-use oast_tests::archive::unpack;
+use oast_tests::archive::{self, unpack};
 use oast_tests::farm::{Farm, Found, Plan, START};
 use oast_tests::git::Copy;
 use oast_tests::load::{ended, run_of};
 use oast_tests::need;
 use oast_tests::ports::Ports;
 use oast_tests::released::{
-    self, AUDIT_EXPORT, FLEET, IMAGE, Release, SAVED, SECRET, SHOWN, Shown, V0_1_0, V0_1_1, VIEWER,
-    pipeline, renamed, users,
+    self, AUDIT_EXPORT, BACKUP, FLEET, IMAGE, Release, SAVED, SECRET, SHOWN, Shown, V0_1_0, V0_1_1,
+    V0_2_0, VIEWER, pipeline, renamed, service, users,
 };
 use oast_tests::wait::{seen, until};
 use serde_json::Value;
@@ -56,6 +56,11 @@ fn the_log_of_a_0_1_0_farm_leads_to_the_states_that_its_members_had() -> Result<
 #[test]
 fn the_log_of_a_0_1_1_farm_leads_to_the_states_that_its_members_had() -> Result<()> {
     replay(V0_1_1)
+}
+
+#[test]
+fn the_log_of_a_0_2_0_farm_leads_to_the_states_that_its_members_had() -> Result<()> {
+    replay(V0_2_0)
 }
 
 /// Applies each member's log, and compares the digests with those that the release computed.
@@ -152,6 +157,12 @@ async fn a_0_1_1_farm_continues_with_this_binary() -> Result<()> {
     open(test, V0_1_1, |folder, ports| lay_out(V0_1_1, folder, ports)).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_0_2_0_farm_continues_with_this_binary() -> Result<()> {
+    let test = "a_0_2_0_farm_continues_with_this_binary";
+    open(test, V0_2_0, |folder, ports| lay_out(V0_2_0, folder, ports)).await
+}
+
 async fn open(test: &str, release: Release, lay_out: Found) -> Result<()> {
     let Some(oast) = need::oast(test) else {
         return Ok(());
@@ -161,7 +172,61 @@ async fn open(test: &str, release: Release, lay_out: Found) -> Result<()> {
     let farm = plan.worker(&everything).cloud().start().await?;
     let result = continue_farm(&farm, release).await;
     farm.explain(result)?;
+    if released::has_services(release.cluster_version) {
+        farm.explain(approve_waiting_rollout(&farm).await)?;
+        let plan = Plan::new(&oast).members(1).member_extra(KEEP);
+        let restored = plan.replacing(&farm).spawn().await?;
+        restored.explain(restore_backup(&restored, &farm.folder().join(BACKUP)).await)?;
+        restored.finish().await?;
+    }
     farm.finish().await
+}
+
+/// The service's rollout has waited through the upgrade, and an approval starts its hook.
+async fn approve_waiting_rollout(farm: &Farm) -> Result<()> {
+    let cli = farm.cli().env("OAST_TEAM", service::NAME);
+    let hooks = || -> Result<usize> {
+        let executions = cli.good(&["fleet", "commands", service::NAME])?;
+        Ok(executions
+            .lines()
+            .filter(|line| line.starts_with("cmd-"))
+            .count())
+    };
+    ensure!(hooks()? == 1, "only the first rollout has run the hook");
+    cli.good(&["rollout", "approve", service::NAME])?;
+    until("the hook starts", START, async || {
+        let count = hooks()?;
+        Ok(seen((count == 2).then_some(()), count))
+    })
+    .await
+}
+
+/// The release's complete backup makes a farm with its images, hosted repository and settings.
+async fn restore_backup(farm: &Farm, backup: &Path) -> Result<()> {
+    let (cli, backup) = (farm.cli(), backup.to_string_lossy());
+    let config = farm.folder().join("config/member-1.toml");
+    for verb in ["verify", "restore"] {
+        cli.good(&[
+            "operator",
+            "backup",
+            verb,
+            &backup,
+            "--config",
+            &config.to_string_lossy(),
+        ])?;
+    }
+    farm.resume().await?;
+    farm.store_is("ready").await?;
+    cli.good(&["image", "verify", "web:2"])?;
+    let copy = Copy::new()?;
+    copy.pull(farm, 1, IMAGE)?;
+    ensure!(copy.git(&["log", "--format=%s"])?.trim() == "two\none");
+    let fleet = cli.good(&["resource", "show", "fleet", service::NAME])?;
+    ensure!(
+        fleet.contains("GREETING") && fleet.contains("migrate"),
+        "{fleet}"
+    );
+    Ok(())
 }
 
 async fn continue_farm(farm: &Farm, release: Release) -> Result<()> {
@@ -263,6 +328,16 @@ fn access_control(farm: &Farm, release: Release) -> Result<()> {
     ensure!(cli.good(&["audit", "export"])?.starts_with(&records));
 
     let (name, value) = SECRET;
+    if released::has_services(release.cluster_version) {
+        let folder = farm.folder().join("member-1");
+        for file in archive::files(&folder)? {
+            // A running member removes files.
+            let bytes = fs::read(folder.join(&file)).unwrap_or_default();
+            let found = memchr::memmem::find(&bytes, value.as_bytes());
+            ensure!(found.is_none(), "{} has the secret", file.display());
+        }
+        return Ok(());
+    }
     let folder = farm.folder().join("store/secrets").join(released::TEAM);
     let stored = fs::read(folder.join(format!("{name}.sealed")))?;
     let is_readable = String::from_utf8_lossy(&stored).contains(value);

@@ -6,14 +6,18 @@
 //!   --> a push: image web:1, a finished rollout --> a failed run, a cancelled one --> a snapshot
 //!   --> a push: image web:2, a rollout paused after its canary --> a snapshot, the CLI's output
 //!   --> from cluster version 3: users, denials, an export of the audit log
+//!   --> from version 4: a complete backup; a service with settings, a hook and a waiting rollout
 //!   --> all processes shut down cleanly; the directory is archived
 //! ```
 //!
 //! The cluster version is held, so that the farm can be opened at the version that it had. The open
 //! rollout is paused because time goes on for a batch under way, and a farm is opened years later.
+//!
+//! The service needs Debian, which is too large to commit, so its image and instance are left out.
+//! `cargo xtask upgrade` continues a whole one.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use oast_proto::v1::{CancelRunRequest, GetRunRequest, Run, SteerRolloutRequest, SubmitRunRequest};
@@ -25,14 +29,14 @@ use oast_tests::farm::{Farm, Plan, START, TERM};
 use oast_tests::git::Copy;
 use oast_tests::load::{ended, run_of};
 use oast_tests::released::{
-    self, AUDIT_EXPORT, COUNT, FLEET, IMAGE, SAVED, SECRET, SHOWN, Shown, VIEWER, pipeline,
-    rollout, users,
+    self, AUDIT_EXPORT, BACKUP, COUNT, FLEET, IMAGE, SAVED, SECRET, SHOWN, Shown, VIEWER, pipeline,
+    rollout, service, users,
 };
 use oast_tests::small::{self, Small};
 use oast_tests::wait::{seen, until};
 
 /// Folders and files of a farm that are kept.
-const KEPT: [&str; 11] = [
+const KEPT: [&str; 12] = [
     "member-1/",
     "member-2/",
     "member-3/",
@@ -44,7 +48,10 @@ const KEPT: [&str; 11] = [
     SAVED[1],
     SHOWN,
     AUDIT_EXPORT,
+    BACKUP,
 ];
+/// Folders that are kept as they were before the service was deployed.
+const WITHOUT_SERVICE: [&str; 3] = ["store/chunks", "store/manifests", "cloud/sets"];
 /// Parts of those that are not: room that is set aside, locks, and what git puts into every
 /// repository.
 const LEFT: [&str; 4] = ["/reserve", "/lock", "/hooks/", "/tmp/"];
@@ -58,7 +65,7 @@ pub async fn record(old: &Path, oast: &Path, to: &Path) -> Result<()> {
     let plan = Plan::new(oast).older(old).worker(&everything).cloud();
     let farm = plan.start().await?;
     let lived = live(&farm, old).await;
-    farm.explain(lived)?;
+    let before_service = farm.explain(lived)?;
     for name in [
         "worker-1",
         "local-cloud",
@@ -70,7 +77,13 @@ pub async fn record(old: &Path, oast: &Path, to: &Path) -> Result<()> {
     }
     let folder = farm.folder();
     let mut files = archive::files(folder)?;
-    files.retain(|path| is_kept(path));
+    let is_of_service = |path: &PathBuf| {
+        WITHOUT_SERVICE
+            .iter()
+            .any(|folder| path.starts_with(folder))
+            && !before_service.contains(path)
+    };
+    files.retain(|path| is_kept(path) && !is_of_service(path));
     for (path, word) in archive::of_this_machine(folder, &files)? {
         // A log may name the folder of its worker, and nothing needs all of them.
         ensure!(
@@ -98,7 +111,8 @@ fn is_kept(path: &Path) -> bool {
     kept && !LEFT.iter().any(|part| path.contains(part))
 }
 
-async fn live(farm: &Farm, old: &Path) -> Result<()> {
+/// Returns the files that the farm had before the service was deployed.
+async fn live(farm: &Farm, old: &Path) -> Result<Vec<PathBuf>> {
     let cli = farm.cli_of(old).env("OAST_TEAM", released::TEAM);
     let version = farm.newest_version().await?;
     cli.good(&["operator", "version", "hold"])?;
@@ -138,6 +152,14 @@ async fn live(farm: &Farm, old: &Path) -> Result<()> {
 
     push(farm, &copy, "two", "3s").await?;
     let open = paused(farm).await?;
+    let before_service = archive::files(farm.folder())?;
+    let mut waiting = None;
+    if released::has_services(version) {
+        service::declare(farm, &cli).await?;
+        let backup = farm.folder().join(BACKUP).display().to_string();
+        cli.good(&["operator", "backup", "create", &backup])?;
+        waiting = Some(service::deploy(farm, &cli).await?);
+    }
     if has_access_control {
         users::check(farm, &cli)?;
         export_audit_log(farm, &cli).await?;
@@ -159,7 +181,21 @@ async fn live(farm: &Farm, old: &Path) -> Result<()> {
     ];
     let mut shown = Vec::new();
     let tokens: Option<&[&str]> = has_access_control.then_some(&["operator", "token", "list"]);
-    for words in show_commands.into_iter().chain(tokens) {
+    let of_service = waiting.iter().flat_map(|rollout| {
+        let commands: [&[&str]; 4] = [
+            &["rollout", "show", rollout],
+            &["resource", "show", "fleet", service::NAME],
+            &["fleet", "commands", service::NAME],
+            &["secret", "list"],
+        ];
+        commands.map(|words| [words, &["--team", service::NAME]].concat())
+    });
+    let of_service: Vec<Vec<&str>> = of_service.collect();
+    for words in show_commands
+        .into_iter()
+        .chain(tokens)
+        .chain(of_service.iter().map(Vec::as_slice))
+    {
         let said = cli.good(&[words, &["-o", "json"]].concat())?;
         let words = words.iter().map(|word| (*word).to_owned()).collect();
         let said = serde_json::from_str(&said)?;
@@ -167,7 +203,7 @@ async fn live(farm: &Farm, old: &Path) -> Result<()> {
     }
     let shown = serde_json::to_string_pretty(&shown)?;
     fs::write(farm.folder().join(SHOWN), shown + "\n")?;
-    Ok(())
+    Ok(before_service)
 }
 
 /// Exports the audit log once it has the events that members buffer: denials and secret deliveries.

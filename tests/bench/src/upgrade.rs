@@ -23,7 +23,7 @@ use oast_tests::documents::TEAM;
 use oast_tests::farm::{Farm, KILL, Plan, START, TERM};
 use oast_tests::git::Copy;
 use oast_tests::load::{Client, ended, run_of};
-use oast_tests::released::{self, FLEET, IMAGE, pipeline, rollout};
+use oast_tests::released::{self, FLEET, IMAGE, pipeline, rollout, service};
 use oast_tests::small::{self, Small};
 use oast_tests::traffic::Traffic;
 use oast_tests::wait::{seen, until};
@@ -96,6 +96,10 @@ async fn play(farm: &Farm, old: &Path, oast: &Path) -> Result<()> {
     };
     small.lay_out(pushes.copy.folder())?;
     let first = pushes.push(0).await?;
+    if released::has_services(before) {
+        service::declare(farm, &farm.cli_of(old)).await?;
+        service::deploy(farm, &farm.cli_of(old)).await?;
+    }
     println!(
         "upgrade: the old farm works at cluster version {before} ({:.0?})",
         began.elapsed()
@@ -138,6 +142,10 @@ async fn play(farm: &Farm, old: &Path, oast: &Path) -> Result<()> {
     println!("upgrade: cluster version {before} until `version finalize`, then {after}");
     let newest = pushed.last().context("a push")?.version.clone();
     cloud(farm, oast, &newest).await?;
+    if released::has_services(before) {
+        service::approve(farm).await?;
+        println!("upgrade: a waiting rollout ran its hook and delivered its settings and secret");
+    }
     released::renamed::rename(farm, &farm.cli_of(old)).await?;
     let last = pushes.push(pushed.len()).await?;
     farm.all_run(FLEET, &last.version).await?;
