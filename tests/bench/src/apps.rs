@@ -41,7 +41,7 @@ struct PushFigures {
 /// Runs the examples whose names are in `only`, or all, and prints their figures beside the targets.
 ///
 /// # Errors
-/// A run or a build of `buildah` failed.
+/// A run or a build of `buildah` failed, or a target was missed.
 pub async fn apps(oast: &Path, only: &[String], rounds: usize) -> Result<()> {
     for name in only {
         let is_known = Example::ALL.iter().any(|example| example.name() == name);
@@ -50,21 +50,25 @@ pub async fn apps(oast: &Path, only: &[String], rounds: usize) -> Result<()> {
     let builder = ContainerBuilder::start()?;
     let examples = ExampleFarm::start(ExampleFarm::plan(oast), "").await?;
     examples.publish_base().await?;
+    let mut missed = 0;
     for example in Example::ALL {
         if only.is_empty() || only.iter().any(|name| name == example.name()) {
             let measured = measure(&examples, &builder, example, rounds).await;
-            examples.farm.explain(measured)?;
+            missed += examples.farm.explain(measured)?;
         }
     }
-    examples.finish().await
+    examples.finish().await?;
+    ensure!(missed == 0, "missed targets: {missed}");
+    Ok(())
 }
 
+/// Prints the figures of an example, and returns the number of missed targets.
 async fn measure(
     examples: &ExampleFarm,
     builder: &ContainerBuilder,
     example: Example,
     rounds: usize,
-) -> Result<()> {
+) -> Result<usize> {
     let farm = &examples.farm;
     let deployed = examples
         .deploy(example, ExampleFleets::ProductionOnly)
@@ -86,6 +90,16 @@ async fn measure(
     let (rebuild, changed) = (of(&|push| push.rebuild), of(&|push| push.changed as f64));
     let most_written = pushes.iter().map(|push| push.written).max().unwrap_or(0);
     println!("\n{}: medians of {rounds} rounds", example.name());
+    let mut missed = 0;
+    let mut row = |title: &str, value: f64, target: Option<f64>| {
+        let verdict = target.map_or_else(String::new, |target| {
+            let is_met = value <= target;
+            missed += usize::from(!is_met);
+            let word = if is_met { "met" } else { "MISSED" };
+            format!("   target {target:>6.2}   {word}")
+        });
+        println!("{title:<36}{value:>8.2}{verdict}");
+    };
     row("push to fleet, s", of(&|push| push.total), Some(limit));
     row("  build steps", of(&|push| push.timeline.building), None);
     row("  boot test", of(&|push| push.timeline.testing), None);
@@ -114,15 +128,7 @@ async fn measure(
         most_written as f64 / MIB,
         Some(allowed),
     );
-    Ok(())
-}
-
-fn row(title: &str, value: f64, target: Option<f64>) {
-    let verdict = target.map_or_else(String::new, |target| {
-        let word = if value <= target { "met" } else { "MISSED" };
-        format!("   target {target:>6.2}   {word}")
-    });
-    println!("{title:<36}{value:>8.2}{verdict}");
+    Ok(missed)
 }
 
 async fn push(farm: &Farm, deployed: &DeployedExample<'_>, heading: &str) -> Result<PushFigures> {

@@ -223,7 +223,9 @@ pub fn run_script(client: &PageClient, script: &str, arguments: &[&str]) -> Resu
     let modules = std::env::var_os("OAST_TOOLS").map(PathBuf::from);
     let modules = modules.as_deref().and_then(Path::parent);
     let Some(modules) = modules.filter(|_| Path::new(CHROMIUM).exists()) else {
-        println!("MISSING: chromium, or npm's packages of tests/tests/tools: no page was opened");
+        println!(
+            "{script}: not checked: it needs chromium, and npm's packages of tests/tests/tools"
+        );
         return Ok(());
     };
     let script = need::workspace().join("tests/bench/src").join(script);

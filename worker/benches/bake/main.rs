@@ -125,6 +125,11 @@ async fn all(rounds: usize, wanted: impl Fn(&str) -> bool) -> Result<()> {
         Some(Bar::AtMost(200.0)),
     );
     table.print();
+    ensure!(
+        table.missed.is_empty(),
+        "missed: {}",
+        table.missed.join("; ")
+    );
     Ok(())
 }
 

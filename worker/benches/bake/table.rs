@@ -10,6 +10,8 @@ pub enum Bar {
 #[derive(Default)]
 pub struct Table {
     lines: Vec<String>,
+    /// The rows that missed their bars.
+    pub missed: Vec<String>,
 }
 
 impl Table {
@@ -19,6 +21,9 @@ impl Table {
                 Bar::AtMost(most) => (value <= most, format!("at most {most} {unit}")),
                 Bar::AtLeast(least) => (value >= least, format!("at least {least} {unit}")),
             };
+            if !good {
+                self.missed.push(name.trim().to_owned());
+            }
             format!("{}  {text}", if good { "ok  " } else { "MISS" })
         });
         let line = format!(
@@ -30,7 +35,7 @@ impl Table {
     }
 
     pub fn missing(&mut self, name: &str, needs: &str) {
-        let line = format!("  {name:<42} {:>9}      needs {needs}", "-");
+        let line = format!("  {name:<42} {:>9}      not checked: needs {needs}", "-");
         println!("{line}");
         self.lines.push(line);
     }
