@@ -11,16 +11,14 @@ impl Dice {
         Dice(seed)
     }
 
-    /// The seed of `variable`, or a new one; printed, so that a failure can be had again.
+    /// The seed of `variable`, or else 1; printed, so that a failure can be had again.
     ///
     /// # Panics
     /// The variable holds no number.
     #[must_use]
     pub fn from_env(variable: &str) -> Dice {
         let given = std::env::var(variable).ok();
-        let seed = given.map_or_else(oast_daemon::random::number, |seed| {
-            seed.parse().expect("the seed is a number")
-        });
+        let seed = given.map_or(1, |seed| seed.parse().expect("the seed is a number"));
         println!("{variable}={seed}");
         Dice(seed)
     }

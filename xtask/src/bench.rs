@@ -1,10 +1,10 @@
 //! `cargo xtask bench`: benchmarks with performance targets.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use crate::command::{cargo_command, display_command, run_to_completion};
 use crate::test;
-use crate::workspace::CargoWorkspace;
+use crate::workspace::{CargoProfile, CargoWorkspace};
 
 /// Measures the cost of a scheduling decision at the farm's design size.
 pub fn measure_scheduling(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
@@ -61,10 +61,7 @@ pub fn measure_memory(workspace: &CargoWorkspace) -> Result<bool> {
 /// Measures page load times in a real browser, and the cost of open pages to a member.
 pub fn measure_pages(workspace: &CargoWorkspace) -> Result<bool> {
     let mut bench = build_bench(workspace, "pages")?;
-    match test::browser_tools(workspace) {
-        Ok(tools) => drop(bench.env("OAST_TOOLS", tools)),
-        Err(error) => println!("bench: no browser: {error:#}"),
-    }
+    bench.env("OAST_TOOLS", test::browser_tools(workspace)?);
     run_to_completion(&mut bench)
 }
 
@@ -102,22 +99,10 @@ fn run_farm_bench(workspace: &CargoWorkspace, what: &str, args: &[&str]) -> Resu
     run_to_completion(build_bench(workspace, what)?.args(args))
 }
 
-/// Builds the benchmark, and `oast` as it is built for production. Builds the whole workspace, so
-/// that features match those of every other build.
+/// Builds the benchmark, and `oast` as it is built for production.
 fn build_bench(workspace: &CargoWorkspace, what: &str) -> Result<std::process::Command> {
-    for (profile, binary) in [("release", "oast-bench"), ("dist", "oast")] {
-        let mut build = cargo_command();
-        build
-            .args(["build", "--profile", profile, "--locked", "--workspace"])
-            .args(["--bin", binary])
-            .current_dir(&workspace.root);
-        println!("bench: {}", display_command(&build));
-        if !run_to_completion(&mut build)? {
-            bail!("`{}` failed", display_command(&build));
-        }
-    }
-    let mut bench = std::process::Command::new(workspace.target.join("release/oast-bench"));
-    bench.arg(what);
-    bench.arg("--oast").arg(workspace.target.join("dist/oast"));
+    let folder = workspace.build_binaries(CargoProfile::Release, &["oast", "oast-bench"])?;
+    let mut bench = std::process::Command::new(folder.join("oast-bench"));
+    bench.arg(what).arg("--oast").arg(folder.join("oast"));
     Ok(bench)
 }

@@ -17,10 +17,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::command::{
-    capture_stdout, cargo_command, display_command, is_installed, run_to_completion,
-};
-use crate::workspace::CargoWorkspace;
+use crate::command::{capture_stdout, is_installed};
+use crate::workspace::{CargoProfile, CargoWorkspace};
 
 /// The glibc version of Ubuntu 22.04.
 const GLIBC: (u32, u32) = (2, 35);
@@ -79,7 +77,9 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let is_release = binary.is_none();
     let binary = match binary {
         Some(binary) => fs::canonicalize(&binary).with_context(|| binary.display().to_string())?,
-        None => build_dist_binary(workspace)?,
+        None => workspace
+            .build_binaries(CargoProfile::Release, &["oast"])?
+            .join("oast"),
     };
     let out = workspace.target.join("packages");
     let _ = fs::remove_dir_all(&out);
@@ -104,19 +104,6 @@ pub fn latest_debian_package(workspace: &CargoWorkspace) -> Result<PathBuf> {
     let mut packages = packages.map(|entry| entry.path());
     let package = packages.find(|path| path.extension().is_some_and(|end| end == "deb"));
     package.context("there is no package")
-}
-
-fn build_dist_binary(workspace: &CargoWorkspace) -> Result<PathBuf> {
-    let mut build = cargo_command();
-    build
-        .args(["build", "--profile", "dist", "--locked", "--workspace"])
-        .args(["--bin", "oast"])
-        .current_dir(&workspace.root);
-    println!("dist: {}", display_command(&build));
-    if !run_to_completion(&mut build)? {
-        bail!("`{}` failed", display_command(&build));
-    }
-    Ok(workspace.target.join("dist/oast"))
 }
 
 /// The package contents, in their installed layout.

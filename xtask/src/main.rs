@@ -2,6 +2,7 @@
 //!
 //! - `check`: CI's static checks: format, clippy, tidy, dependencies.
 //! - `test`: the README's test command: prepares the machine, runs suites, prints totals.
+//! - `explore`: runs the random tests with new seeds.
 //! - `record`: regenerates the recorded log and files after a change to replicated state.
 //! - `upgrade`: upgrades a running farm of each release under load (see `upgrade.rs`).
 //! - `fuzz`: runs the fuzz targets for a limited time, with the stable toolchain.
@@ -30,6 +31,7 @@ mod check;
 mod command;
 mod dashboards;
 mod dist;
+mod explore;
 mod fuzz;
 mod pictures;
 mod problem;
@@ -43,15 +45,21 @@ mod workspace;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  check            format, clippy, tidy and dependency rules
-  test [SUITE..]   the suites of tier 1, or the named ones (tests/suites.toml)
-    --all          also tier 2 and the samples of tier 3; --rest leaves tier 1 out
-    --full         all tiers, or the named suites, with tier 3 at full length
+  check            format, clippy, workflows, tidy and dependency rules
+  test [NAME..]    the suites of tier 1 (tests/suites.toml), or the named suites, crates
+                   (such as oast-model) or tests; it builds only what they need
+    --tier N       the suites of that tier; CI runs tiers 1 and 2
+    --all          all tiers; --rest leaves tier 1 out
+    --full         all tiers, or the named suites, at full length instead of their samples
+    --seed N       replay one seed of the simulation, or of the named tests
+    --resume       do not repeat the suites that have passed on the same files
     --start-within SECONDS
-                   start no suite after this time, and name those that are left
+                   start no suite after this time; those that are left count as failed
   test --list      the suites with their tiers and expected seconds
   test --record-times
                    write the last measured seconds into tests/suites.toml
+  explore [--seeds N]
+                   the random tests with new seeds, N (1000) of them in the simulation
   record           regenerate the recorded log and files (CONTRIBUTING says when)
   record packer [--resume] [GROUP..]
                    run the provisioner cases with Packer in QEMU, record its files, and compare Oast's
@@ -95,6 +103,7 @@ fn main() -> ExitCode {
     let result = workspace::CargoWorkspace::find().and_then(|workspace| match words.as_slice() {
         ["check"] => check::run(&workspace),
         ["test", args @ ..] => test::run(&workspace, args),
+        ["explore", args @ ..] => explore::run(&workspace, args),
         ["record"] => record::run(&workspace),
         ["record", "farm", args @ ..] => upgrade::record_farm(&workspace, args),
         ["record", "packer", args @ ..] => record::record_packer_cases(&workspace, args),

@@ -31,7 +31,9 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     for (package, test) in TESTS {
         let mut command = cargo_command();
         command
-            .args(["test", "--locked", "--lib", "-p", package, test])
+            .args([
+                "test", "--locked", "--lib", "-p", "oast", "-p", package, test,
+            ])
             .env(ASK, "1")
             .current_dir(&workspace.root);
         println!("record: {}", display_command(&command));

@@ -6,27 +6,29 @@
 //!   -> run as many at once as the machine allows (schedule.rs) -> target/test-output, table, totals
 //! ```
 //!
-//! Everything is compiled in the release profile, so that dependencies are compiled once for the
-//! binary, for every suite and for the linter. With CI=true a skipped test fails the run.
+//! Everything is compiled in the `dev` profile, like the README's tour. With CI=true a skipped test
+//! fails the run.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::command::{in_ci, is_installed, run_to_completion};
+use crate::command::{in_ci, run_to_completion};
 use crate::workspace::CargoWorkspace;
 
 mod apt;
 pub mod compile;
 mod counts;
 mod judges;
+mod narrow;
 mod needs;
 mod process;
 mod quickstart;
 mod report;
+mod resume;
 mod schedule;
 mod selection;
 mod suites;
@@ -35,6 +37,7 @@ mod unpacked;
 
 use counts::TestCounts;
 use report::ResultRow;
+use resume::{PassRecord, tree_fingerprint};
 use schedule::SuiteQueue;
 use selection::TestOptions;
 use table::{SuiteTable, TestSuite};
@@ -55,20 +58,42 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
         _ => {}
     }
     let options = TestOptions::parse(args)?;
-    let suites = options.select(SuiteTable::with_unlisted_suites(workspace)?)?;
+    let table = SuiteTable::with_unlisted_suites(workspace)?;
+    let mut suites = options.select(&table, |names| {
+        narrow::narrow_suites(workspace, &table, names)
+    })?;
+    let fingerprint = match options.resumes {
+        true => Some(tree_fingerprint(workspace).context("--resume needs a Git checkout")?),
+        false => tree_fingerprint(workspace).ok(),
+    };
+    let mut rows = Vec::new();
+    if let Some(fingerprint) = fingerprint.filter(|_| options.resumes) {
+        suites.retain(|suite| {
+            let counts = PassRecord::new(&folder, suite, fingerprint).read();
+            rows.extend(counts.map(|counts| ResultRow {
+                is_resumed: true,
+                ..ResultRow::of_suite(suite, 0.0, counts)
+            }));
+            counts.is_none()
+        });
+    }
     let build = std::thread::scope(|scope| {
         scope.spawn(|| prepare(workspace, &suites));
         compile::for_suites(workspace, &suites, &folder)
     })?;
     let is_built = build.counts.failed == 0;
-    let mut rows = vec![build];
+    rows.push(build);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut queue = SuiteQueue::new(&suites, &selection::recent_changes(workspace), cores);
+    let mut queue = SuiteQueue::new(&suites, cores);
     if is_built {
         let deadline = options.start_within.map(|limit| began + limit);
-        rows.extend(run_queue(&mut queue, workspace, &folder, deadline));
+        let end = deadline.map(|deadline| deadline + DEADLINE_GRACE);
+        let run = |suite: &TestSuite| run_suite(suite, workspace, &folder, end, fingerprint);
+        rows.extend(run_queue(&mut queue, deadline, &run));
     }
-    report::save_times(&rows, &folder)?;
+    if options.has_fixed_seeds() {
+        report::save_times(&rows, &folder)?;
+    }
     let (text, has_passed) = report::summary(&rows, &queue.remaining(), began.elapsed(), in_ci());
     print!("{text}");
     Ok(has_passed)
@@ -90,12 +115,10 @@ fn prepare(workspace: &CargoWorkspace, suites: &[TestSuite]) {
 /// Starts suites until the queue is empty or the deadline has passed, and waits for their results.
 fn run_queue(
     queue: &mut SuiteQueue<'_>,
-    workspace: &CargoWorkspace,
-    folder: &Path,
     deadline: Option<Instant>,
+    run: &(impl Fn(&TestSuite) -> ResultRow + Sync),
 ) -> Vec<ResultRow> {
     let (sender, results) = channel();
-    let end = deadline.map(|deadline| deadline + DEADLINE_GRACE);
     let mut rows = Vec::new();
     std::thread::scope(|scope| {
         loop {
@@ -103,7 +126,7 @@ fn run_queue(
                 && let Some(suite) = queue.start_next()
             {
                 let sender = sender.clone();
-                scope.spawn(move || sender.send(run_suite(suite, workspace, folder, end)));
+                scope.spawn(move || sender.send(run(suite)));
             }
             if queue.is_idle() {
                 break;
@@ -122,6 +145,7 @@ fn run_suite(
     workspace: &CargoWorkspace,
     folder: &Path,
     end: Option<Instant>,
+    fingerprint: Option<u64>,
 ) -> ResultRow {
     println!("test: {}: {}", suite.name, suite.about);
     let began = Instant::now();
@@ -137,36 +161,17 @@ fn run_suite(
         df.arg("-h").arg(&workspace.target);
         let _ = run_to_completion(df.arg(std::env::temp_dir()));
     }
-    ResultRow {
-        name: suite.name.clone(),
-        seconds,
-        expected_seconds: Some(suite.seconds),
-        is_sample: suite.sample.is_some(),
-        counts,
+    // After an edit during the run, the result belongs to neither tree.
+    if let Some(fingerprint) = fingerprint
+        && tree_fingerprint(workspace).is_ok_and(|now| now == fingerprint)
+        && let Err(error) = PassRecord::new(folder, suite, fingerprint).write(counts)
+    {
+        println!(
+            "test: {}: the result cannot be saved: {error:#}",
+            suite.name
+        );
     }
-}
-
-/// Compiles everything, with the linter on tests and benches, and prints the findings. Returns true
-/// if there are none. In CI all suites follow, so their requirements are installed meanwhile.
-pub fn lint(workspace: &CargoWorkspace) -> Result<bool> {
-    // Without it, `.cargo/rustc` falls back to the plain compiler.
-    ensure!(
-        is_installed("clippy-driver"),
-        "clippy is not installed; run `rustup component add clippy`"
-    );
-    let folder = output_folder(workspace)?;
-    let suites = TestOptions::parse(&["--all"])?.select(SuiteTable::read(workspace)?)?;
-    let build = std::thread::scope(|scope| {
-        if in_ci() {
-            scope.spawn(|| prepare(workspace, &suites));
-        }
-        compile::everything(workspace, &folder)
-    })?;
-    let has_warnings = compile::has_warnings(&build);
-    if build.succeeded && has_warnings {
-        print!("{}", build.output);
-    }
-    Ok(build.succeeded && !has_warnings)
+    ResultRow::of_suite(suite, seconds, counts)
 }
 
 fn output_folder(workspace: &CargoWorkspace) -> Result<PathBuf> {
@@ -185,6 +190,11 @@ pub fn browser_tools(workspace: &CargoWorkspace) -> Result<PathBuf> {
 pub fn azurite(workspace: &CargoWorkspace) -> Result<PathBuf> {
     needs::provide(&[&needs::NPM])?;
     judges::provide(workspace, &judges::AZURITE)
+}
+
+/// The path of actionlint, which is installed if missing.
+pub fn actionlint(workspace: &CargoWorkspace) -> Result<PathBuf> {
+    Ok(judges::provide(workspace, &judges::ACTIONLINT)?.join("actionlint"))
 }
 
 /// The variables that name Packer's directories. It, Ansible and QEMU are installed if missing.

@@ -52,7 +52,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     let texts = read_text_files(&workspace.root, &paths)?;
     let mut problems = files::check_sizes(&workspace.root, &paths)?;
     problems.extend(files::check_names(&paths));
-    problems.extend(files::check_contents(&texts));
+    problems.extend(files::check_contents(&workspace.root, &texts));
     problems.extend(banned::find_banned_patterns(&texts));
     let types = names::declared_types(&texts);
     println!(
@@ -79,7 +79,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     problems.extend(dashboards::find_problems(workspace)?);
     problems.extend(reference::find_outdated_pages(workspace)?);
     problems.extend(skips::find_uncounted_skips(&texts));
-    let of_suites = table::problems(workspace, &paths)?.into_iter();
+    let of_suites = table::problems(workspace)?.into_iter();
     problems.extend(of_suites.map(|what| TidyProblem::new(table::PATH, what)));
     for problem in &problems {
         println!("tidy: {}: {}", problem.place, problem.what);

@@ -16,10 +16,10 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::command::{capture_stdout, cargo_command, display_command, run_to_completion};
-use crate::workspace::CargoWorkspace;
+use crate::workspace::{CargoProfile, CargoWorkspace};
 
 /// The commits of the releases with which every change must stay compatible, oldest first.
-const RELEASES: [&str; 2] = ["d927742", "4a00c18"];
+const RELEASES: [&str; 3] = ["d927742", "4a00c18", "6baa054e"];
 const NEWEST_RELEASE: &str = RELEASES[RELEASES.len() - 1];
 
 /// The flags that select an earlier version.
@@ -77,7 +77,12 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     for old in upgrade_sources(args)? {
         let binary = old.binary(workspace)?;
         println!("upgrade: from {} to this tree", binary.display());
-        passed &= run_to_completion(&mut scenario_command(workspace, "upgrade", &binary)?)?;
+        passed &= run_to_completion(&mut scenario_command(
+            workspace,
+            CargoProfile::Dev,
+            "upgrade",
+            &binary,
+        )?)?;
     }
     Ok(passed)
 }
@@ -89,14 +94,22 @@ pub fn compare_bakes(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> 
         _ => ("10", args),
     };
     let binary = OldVersion::parse(args)?.binary(workspace)?;
-    run_to_completion(scenario_command(workspace, "bakes", &binary)?.args(["--rounds", rounds]))
+    run_to_completion(
+        scenario_command(workspace, CargoProfile::Release, "bakes", &binary)?
+            .args(["--rounds", rounds]),
+    )
 }
 
 /// Records a farm; true when it is written.
 pub fn record_farm(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let old = OldVersion::parse(args)?;
     let archive = recording_path(&workspace.root, old.commit());
-    let mut command = scenario_command(workspace, "record", &old.binary(workspace)?)?;
+    let mut command = scenario_command(
+        workspace,
+        CargoProfile::Dev,
+        "record",
+        &old.binary(workspace)?,
+    )?;
     run_to_completion(command.arg("--to").arg(archive))
 }
 
@@ -166,17 +179,13 @@ fn check_out(workspace: &CargoWorkspace, commit: &str, source: &Path) -> Result<
 }
 
 /// Builds the program that drives both binaries, and returns its command.
-fn scenario_command(workspace: &CargoWorkspace, what: &str, old: &Path) -> Result<Command> {
-    let mut build = cargo_command();
-    build
-        // Build the whole workspace, so that features match those of every other build.
-        .args(["build", "--release", "--locked", "--workspace"])
-        .args(["--bin", "oast", "--bin", "oast-bench"])
-        .current_dir(&workspace.root);
-    if !run_to_completion(&mut build)? {
-        bail!("`{}` failed", display_command(&build));
-    }
-    let built = workspace.target.join("release");
+fn scenario_command(
+    workspace: &CargoWorkspace,
+    profile: CargoProfile,
+    what: &str,
+    old: &Path,
+) -> Result<Command> {
+    let built = workspace.build_binaries(profile, &["oast", "oast-bench"])?;
     let mut scenario = Command::new(built.join("oast-bench"));
     scenario.arg(what).arg("--old").arg(old);
     scenario.arg("--oast").arg(built.join("oast"));

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use crate::command::{capture_stdout, cargo_command};
+use crate::command::{capture_stdout, cargo_command, display_command, run_to_completion};
 
 /// The workspace this program was built from.
 #[derive(Debug)]
@@ -17,6 +17,13 @@ pub struct CargoWorkspace {
     pub target: PathBuf,
     /// Every package of the resolved graph, ours and others'.
     pub packages: Vec<CargoPackage>,
+}
+
+/// The profile of a build.
+#[derive(Clone, Copy, Debug)]
+pub enum CargoProfile {
+    Dev,
+    Release,
 }
 
 /// One package, as `cargo metadata` reports it.
@@ -30,6 +37,30 @@ pub struct CargoPackage {
     pub manifest_path: PathBuf,
     pub dependencies: Vec<CargoDependency>,
     pub targets: Vec<CargoTarget>,
+}
+
+impl CargoPackage {
+    /// The folder of its manifest.
+    pub fn folder(&self) -> &Path {
+        self.manifest_path.parent().unwrap_or(&self.manifest_path)
+    }
+
+    /// Names of the test targets with `harness = false`. Such a program is the
+    /// process from which namespaces are created, and nextest cannot run it.
+    pub fn programs_without_harness(&self) -> Vec<String> {
+        let text = std::fs::read_to_string(&self.manifest_path).unwrap_or_default();
+        text.split("[[test]]")
+            .skip(1)
+            .map(|section| section.split("\n[").next().unwrap_or(section))
+            .filter(|section| section.lines().any(|line| line.trim() == "harness = false"))
+            .filter_map(|section| {
+                let line = section
+                    .lines()
+                    .find_map(|line| line.trim().strip_prefix("name = "))?;
+                Some(line.trim_matches('"').to_owned())
+            })
+            .collect()
+    }
 }
 
 /// A dependency as a manifest declares it.
@@ -46,6 +77,7 @@ pub struct CargoDependency {
 pub struct CargoTarget {
     pub name: String,
     pub kind: Vec<String>,
+    pub src_path: PathBuf,
 }
 
 #[derive(Deserialize)]
@@ -82,6 +114,31 @@ impl CargoWorkspace {
         self.packages
             .iter()
             .filter(|package| package.source.is_none())
+    }
+
+    /// Builds binaries, and returns their folder. The whole workspace is selected, so that features
+    /// match those of every other build.
+    pub fn build_binaries(&self, profile: CargoProfile, names: &[&str]) -> Result<PathBuf> {
+        let (profile, folder) = match profile {
+            CargoProfile::Dev => ("dev", "debug"),
+            CargoProfile::Release => ("release", "release"),
+        };
+        let mut build = cargo_command();
+        build
+            .args(["build", "--locked", "--workspace", "--profile", profile])
+            .args(names.iter().flat_map(|name| ["--bin", name]))
+            .current_dir(&self.root);
+        ensure!(
+            run_to_completion(&mut build)?,
+            "`{}` failed",
+            display_command(&build)
+        );
+        Ok(self.target.join(folder))
+    }
+
+    /// Our package of this name.
+    pub fn member(&self, name: &str) -> Option<&CargoPackage> {
+        self.members().find(|package| package.name == name)
     }
 
     /// Every file that is or could be committed, relative to the root, in order.

@@ -50,7 +50,7 @@ fn why(farm: &Farm, run: oast_model::ids::RunId) -> WaitReason {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     /// Whatever ends when: each team holds its share, rounded down or up.
     #[test]

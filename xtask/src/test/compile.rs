@@ -1,10 +1,5 @@
 //! Compiles what the suites run, in as few cargo invocations as possible, so that every core stays
 //! busy to the end.
-//!
-//! ```text
-//! libraries, oast, oast-sim    as users run them
-//! every test and bench         not optimized, under the linter (.cargo/rustc)
-//! ```
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::counts::TestCounts;
-use super::process::{self, CpuPriority, ProcessResult};
+use super::process::{self, CpuPriority};
 use super::report::ResultRow;
 use super::table::{SuiteKind, TestSuite};
 use crate::command::cargo_command;
@@ -27,42 +22,62 @@ const LIMIT: Duration = Duration::from_secs(60 * 60);
 /// same features.
 pub fn cargo_for_tests(command: &[&str]) -> Command {
     let mut of_tests = cargo_command();
-    of_tests
-        .args(command)
-        .args(["--release", "--locked", "--workspace"]);
+    of_tests.args(command).args(["--locked", "--workspace"]);
     of_tests
 }
 
-/// Compiles the binaries, every test and every bench. Its output includes the linter's findings.
-/// `oast-bench` is only linted, because optimizing it takes as long as the farm itself.
-pub fn everything(workspace: &CargoWorkspace, folder: &Path) -> Result<ProcessResult> {
-    let args = "build --tests --benches --bin oast --bin oast-sim";
-    build(workspace, &args.split(' ').collect::<Vec<_>>(), folder)
-}
-
-fn build(workspace: &CargoWorkspace, args: &[&str], folder: &Path) -> Result<ProcessResult> {
-    let mut command = cargo_for_tests(args);
-    command.current_dir(&workspace.root);
-    process::run(
-        &mut command,
-        &folder.join("build.log"),
-        LIMIT,
-        CpuPriority::Normal,
-    )
+/// Cargo's arguments for the unit tests of one package, or of all.
+pub(super) fn unit_targets<'a>(workspace: &'a CargoWorkspace, suite: &TestSuite) -> Vec<&'a str> {
+    let Some(package) = suite
+        .package
+        .as_ref()
+        .and_then(|name| workspace.member(name))
+    else {
+        return vec!["--workspace", "--lib", "--bins"];
+    };
+    let is_library = |kind: &String| kind == "lib" || kind == "proc-macro";
+    match package
+        .targets
+        .iter()
+        .flat_map(|target| &target.kind)
+        .any(is_library)
+    {
+        // `oast` has no library. Naming it gives the dependencies the features that they have in the
+        // binary, so that none is compiled again.
+        true => vec!["--package", "oast", "--package", &package.name, "--lib"],
+        false => vec!["--workspace", "--bin", &package.name],
+    }
 }
 
 /// The cargo commands that compile exactly what the suites run. Only `cargo test` can select unit
 /// tests alone, and only `cargo build` can select binaries.
-fn build_commands(suites: &[TestSuite]) -> Vec<Vec<&str>> {
-    let runs = |kind: SuiteKind| suites.iter().any(|suite| suite.runs == kind);
-    let mut programs = vec!["build", "--bin", "oast"];
-    if runs(SuiteKind::Simulation) {
-        programs.extend(["--bin", "oast-sim"]);
+pub(super) fn build_commands<'a>(
+    workspace: &'a CargoWorkspace,
+    suites: &'a [TestSuite],
+) -> Vec<Vec<&'a str>> {
+    let (mut programs, mut commands) = (BTreeSet::new(), BTreeSet::new());
+    for suite in suites {
+        programs.extend(suite.programs().into_iter().map(|name| ["--test", name]));
+        match suite.runs {
+            SuiteKind::Scenario | SuiteKind::Quickstart => programs.extend([["--bin", "oast"]]),
+            SuiteKind::Simulation => programs.extend([["--bin", "oast-sim"]]),
+            SuiteKind::Unit => {
+                commands
+                    .insert([vec!["test", "--no-run"], unit_targets(workspace, suite)].concat());
+            }
+            SuiteKind::Programs(_) | SuiteKind::Doc => {}
+        }
     }
-    let names: BTreeSet<&str> = suites.iter().flat_map(TestSuite::programs).collect();
-    programs.extend(names.into_iter().flat_map(|name| ["--test", name]));
-    let unit_tests = runs(SuiteKind::Unit).then(|| vec!["test", "--no-run", "--lib", "--bins"]);
-    [programs].into_iter().chain(unit_tests).collect()
+    if !programs.is_empty() {
+        let targets = programs.into_iter().flatten();
+        commands.insert(
+            ["build", "--workspace"]
+                .into_iter()
+                .chain(targets)
+                .collect(),
+        );
+    }
+    commands.into_iter().collect()
 }
 
 /// Compiles what the suites run, and returns the result as a table row.
@@ -71,14 +86,17 @@ pub(super) fn for_suites(
     suites: &[TestSuite],
     folder: &Path,
 ) -> Result<ResultRow> {
-    println!(
-        "test: build: the binary and the tests of {} suites",
-        suites.len()
-    );
     let began = Instant::now();
     let mut counts = TestCounts::default();
-    for args in build_commands(suites) {
-        if !build(workspace, &args, folder)?.succeeded {
+    for args in build_commands(workspace, suites) {
+        println!("test: build: cargo {}", args.join(" "));
+        let mut command = cargo_command();
+        command
+            .args(args)
+            .arg("--locked")
+            .current_dir(&workspace.root);
+        let log = folder.join("build.log");
+        if !process::run(&mut command, &log, LIMIT, CpuPriority::Normal)?.succeeded {
             counts = TestCounts::FAILED;
             break;
         }
@@ -88,12 +106,7 @@ pub(super) fn for_suites(
         seconds: began.elapsed().as_secs_f64(),
         expected_seconds: None,
         is_sample: false,
+        is_resumed: false,
         counts,
     })
-}
-
-/// Whether the compiler or the linter reported a warning, including earlier ones, which cargo
-/// replays.
-pub fn has_warnings(build: &ProcessResult) -> bool {
-    build.output.lines().any(|line| line.starts_with("warning"))
 }

@@ -144,6 +144,14 @@ pub const GRPC: ExternalChecker = ExternalChecker {
     variable: "OAST_GRPC",
 };
 
+/// Checks the GitHub workflows.
+pub const ACTIONLINT: ExternalChecker = ExternalChecker {
+    requirements: ".ci/packages.txt",
+    installer: PackageInstaller::Conda,
+    folder: "actionlint",
+    variable: "OAST_ACTIONLINT",
+};
+
 /// The checker with this name.
 pub fn checker(name: &str) -> Option<&'static ExternalChecker> {
     let all = [

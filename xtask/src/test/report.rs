@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::counts::TestCounts;
-use super::table::{self, SuiteTable};
+use super::table::{self, SuiteTable, TestSuite};
 use crate::workspace::CargoWorkspace;
 
 /// A suite has overrun if it takes this factor of its expected time, plus [`OVERRUN_SECONDS`].
@@ -20,13 +20,27 @@ const TIME_KEYS: [&str; 2] = ["seconds", "sample.seconds"];
 pub struct ResultRow {
     pub name: String,
     pub seconds: f64,
-    /// `None` for the build.
+    /// `None` for the build, and for a part of a suite.
     pub expected_seconds: Option<u64>,
     pub is_sample: bool,
+    /// Whether the counts are those of an earlier run on the same files.
+    pub is_resumed: bool,
     pub counts: TestCounts,
 }
 
 impl ResultRow {
+    pub fn of_suite(suite: &TestSuite, seconds: f64, counts: TestCounts) -> ResultRow {
+        let is_whole = suite.package.is_none() && suite.test_name.is_none();
+        ResultRow {
+            name: suite.name.clone(),
+            seconds,
+            expected_seconds: is_whole.then_some(suite.seconds),
+            is_sample: suite.sample.is_some(),
+            is_resumed: false,
+            counts,
+        }
+    }
+
     fn has_overrun(&self) -> bool {
         let limit = |expected: u64| expected as f64 * OVERRUN_FACTOR + OVERRUN_SECONDS;
         self.expected_seconds
@@ -71,12 +85,17 @@ pub fn summary(
         let expected = row.expected_seconds.map(|seconds| seconds.to_string());
         let _ = writeln!(
             text,
-            "{name:24} {seconds:>8.1} {:>8} {:>7} {:>7} {:>8}{}{}",
+            "{name:24} {seconds:>8.1} {:>8} {:>7} {:>7} {:>8}{}{}{}",
             expected.unwrap_or_default(),
             counts.passed,
             counts.failed,
             counts.skipped,
             if row.is_sample { "  sample" } else { "" },
+            if row.is_resumed {
+                "  passed earlier"
+            } else {
+                ""
+            },
             if row.has_overrun() { "  OVERRUN" } else { "" },
         );
         total = total + counts;
@@ -90,9 +109,10 @@ pub fn summary(
         );
     }
     if !not_started.is_empty() {
+        total.failed += not_started.len() as u64;
         let _ = writeln!(
             text,
-            "These suites were not started: {}",
+            "These suites count as failed, because they were not started: {}",
             not_started.join(" ")
         );
     }
@@ -112,7 +132,7 @@ fn time_file(folder: &Path, suite: &str, key: &str) -> PathBuf {
 pub fn save_times(rows: &[ResultRow], folder: &Path) -> Result<()> {
     for row in rows
         .iter()
-        .filter(|row| row.counts.failed + row.counts.skipped == 0)
+        .filter(|row| !row.is_resumed && row.counts.failed + row.counts.skipped == 0)
     {
         let file = time_file(folder, &row.name, TIME_KEYS[usize::from(row.is_sample)]);
         std::fs::write(file, row.seconds.ceil().to_string())?;
@@ -164,6 +184,7 @@ mod tests {
             seconds,
             expected_seconds: Some(20),
             is_sample: false,
+            is_resumed: false,
             counts: TestCounts {
                 skipped,
                 ..TestCounts::PASSED
@@ -184,9 +205,19 @@ mod tests {
     }
 
     #[test]
-    fn overruns_and_suites_that_did_not_start_are_reported_without_failing() {
-        let (text, has_passed) = summary(&[row(41.0, 0)], &["boot", "git"], Duration::ZERO, true);
-        assert!(text.contains("OVERRUN") && text.contains("not started: boot git\n"));
+    fn a_suite_that_did_not_start_fails_the_run() {
+        let (text, has_passed) = summary(&[row(1.0, 0)], &["boot", "git"], Duration::ZERO, false);
+        assert!(
+            text.ends_with("not started: boot git\n1 passed, 2 failed\n"),
+            "{text}"
+        );
+        assert!(!has_passed);
+    }
+
+    #[test]
+    fn an_overrun_is_reported_without_failing() {
+        let (text, has_passed) = summary(&[row(41.0, 0)], &[], Duration::ZERO, true);
+        assert!(text.contains("OVERRUN"));
         assert!(
             has_passed && text.ends_with("\n1 passed, 0 failed\n"),
             "{text}"

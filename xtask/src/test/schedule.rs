@@ -1,10 +1,9 @@
 //! Decides which suite starts next.
 //!
-//! Suites that recent changes affect come first. Among equals, timed suites start early, while
-//! background suites can use the CPU time that they leave. The others start longest first.
+//! Timed suites start early, while background suites can use the CPU time that they leave. The
+//! others start longest first.
 
 use std::cmp::Reverse;
-use std::path::PathBuf;
 
 use super::table::{SuiteLoad, TestSuite};
 
@@ -30,23 +29,13 @@ fn slots_of(load: SuiteLoad) -> usize {
     }
 }
 
-fn is_affected(suite: &TestSuite, changes: &[PathBuf]) -> bool {
-    let is_changed = |path: &String| changes.iter().any(|file| file.starts_with(path));
-    let is_own_source = |file: &PathBuf| {
-        let path = file.with_extension("");
-        let mut parts = path.iter().skip_while(|part| *part != "tests");
-        parts.any(|part| part == &*suite.name || suite.programs().iter().any(|name| part == *name))
-    };
-    suite.affected_by.iter().any(is_changed) || changes.iter().any(is_own_source)
-}
-
 impl<'a> SuiteQueue<'a> {
-    /// Orders the suites. `changes` are the recently changed files.
-    pub fn new(suites: &'a [TestSuite], changes: &[PathBuf], cores: usize) -> SuiteQueue<'a> {
+    /// Orders the suites.
+    pub fn new(suites: &'a [TestSuite], cores: usize) -> SuiteQueue<'a> {
         let mut waiting: Vec<&TestSuite> = suites.iter().collect();
         waiting.sort_by_cached_key(|suite| {
             let starts_early = matches!(suite.load, SuiteLoad::Timed | SuiteLoad::Background);
-            Reverse((is_affected(suite, changes), starts_early, suite.seconds))
+            Reverse((starts_early, suite.seconds))
         });
         SuiteQueue {
             waiting,
@@ -64,18 +53,14 @@ impl<'a> SuiteQueue<'a> {
                 .count()
         };
         let used: usize = self.running.iter().map(|suite| slots_of(suite.load)).sum();
-        let (is_timed, is_busy) = (count(SuiteLoad::Timed) > 0, count(SuiteLoad::Busy) > 0);
-        // Later suites must not overtake a timed suite that waits for busy ones to end.
-        let mut is_draining = false;
+        let is_timed = count(SuiteLoad::Timed) > 0;
         let position = self.waiting.iter().position(|suite| {
             let has_room = used + slots_of(suite.load) <= self.slots;
             match suite.load {
-                SuiteLoad::Timed => {
-                    is_draining |= is_busy;
-                    !is_timed && !is_busy
-                }
-                SuiteLoad::Busy => has_room && !is_timed && !is_draining,
-                SuiteLoad::Light => has_room && !is_draining,
+                // No busy suite runs yet, because the timed ones are first in the queue.
+                SuiteLoad::Timed => !is_timed,
+                SuiteLoad::Busy => has_room && !is_timed,
+                SuiteLoad::Light => has_room,
                 SuiteLoad::Background => has_room && count(suite.load) < BACKGROUND_MAX,
             }
         })?;
@@ -113,7 +98,6 @@ mod tests {
             name: name.to_owned(),
             load,
             seconds,
-            affected_by: vec![format!("crates/{name}")],
             ..TestSuite::default()
         }
     }
@@ -123,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn affected_suites_come_first_and_then_the_longest() {
+    fn the_longest_suites_start_first() {
         let suites = [
             ("disk", 1),
             ("tls", 2),
@@ -132,14 +116,9 @@ mod tests {
             ("power", 5),
         ];
         let suites = suites.map(|(name, seconds)| suite(name, Busy, seconds));
-        let changes = [
-            "crates/disk/src/lib.rs".into(),
-            "tests/tests/tls.rs".into(),
-            "crates/github/src/git.rs".into(),
-        ];
-        let mut queue = SuiteQueue::new(&suites, &changes, 2);
-        assert_eq!(start_all(&mut queue), ["tls", "disk", "boot"]);
-        assert_eq!(queue.remaining(), ["power", "git"]);
+        let mut queue = SuiteQueue::new(&suites, 2);
+        assert_eq!(start_all(&mut queue), ["boot", "power", "git"]);
+        assert_eq!(queue.remaining(), ["tls", "disk"]);
     }
 
     #[test]
@@ -151,7 +130,7 @@ mod tests {
             suite("failover", Timed, 1),
             suite("steps", Background, 3),
         ];
-        let mut queue = SuiteQueue::new(&suites, &[], 2);
+        let mut queue = SuiteQueue::new(&suites, 2);
         assert_eq!(start_all(&mut queue), ["steps", "faults", "tls"]);
         queue.finish("faults");
         assert_eq!(start_all(&mut queue), ["failover"]);
@@ -160,23 +139,10 @@ mod tests {
     }
 
     #[test]
-    fn a_timed_suite_is_not_overtaken_while_it_waits() {
-        let suites = [
-            suite("install", Busy, 1),
-            suite("faults", Timed, 1),
-            suite("boot", Busy, 9),
-        ];
-        let mut queue = SuiteQueue::new(&suites, &["crates/install/a".into()], 2);
-        assert_eq!(start_all(&mut queue), ["install"]);
-        queue.finish("install");
-        assert_eq!(start_all(&mut queue), ["faults"]);
-    }
-
-    #[test]
     fn a_single_core_runs_every_kind_of_suite() {
         for load in [Light, Busy, Timed, Background] {
             let suites = [suite("only", load, 1)];
-            assert_eq!(start_all(&mut SuiteQueue::new(&suites, &[], 1)), ["only"]);
+            assert_eq!(start_all(&mut SuiteQueue::new(&suites, 1)), ["only"]);
         }
     }
 }

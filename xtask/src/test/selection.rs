@@ -1,47 +1,64 @@
-//! The arguments of `cargo xtask test`, the suites that they select, and recent changes.
+//! The arguments of `cargo xtask test`, and the suites that they select.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
-use std::process::Command;
+use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::table::{LONG_TIER, SuiteTable, TestSuite};
-use crate::command::capture_stdout;
-use crate::workspace::CargoWorkspace;
+use super::table::{LONG_TIER, SuiteKind, SuiteTable, TestSuite};
 
-/// The number of commits whose changes decide which suites run first.
-const RECENT_COMMITS: &str = "20";
+/// The suite that `--seed` runs if nothing else is named.
+const SIMULATION: &str = "simulation";
+/// The variables from which random tests other than the simulation take their seeds.
+const SEED_VARIABLES: [&str; 5] = [
+    "PROPTEST_RNG_SEED",
+    "OAST_DISTURBED_SEED",
+    "OAST_FAULT_SEED",
+    "OAST_FUZZ_SEED",
+    "OAST_POWER_SEED",
+];
 
 /// What a test run is asked to do.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TestOptions {
-    tiers: RangeInclusive<u8>,
+    tiers: Option<RangeInclusive<u8>>,
     /// Whether long suites run in full, instead of as samples.
     is_full: bool,
-    /// If there are any, these suites run instead of the tiers.
+    /// Suites, crates or tests. If there are any, they run instead of the tiers.
     names: Vec<String>,
+    seed: Option<u64>,
+    /// Whether suites that have passed on the same files are counted without running again.
+    pub resumes: bool,
     /// No suite starts after this time.
     pub start_within: Option<Duration>,
 }
 
+fn parse_number<T: FromStr>(flag: &str, value: Option<&&str>) -> Result<T> {
+    let number = value.and_then(|value| value.parse().ok());
+    number.with_context(|| format!("{flag} takes a number"))
+}
+
 impl TestOptions {
     pub fn parse(args: &[&str]) -> Result<TestOptions> {
-        let mut options = TestOptions {
-            tiers: 1..=1,
-            is_full: args.contains(&"--full"),
-            names: Vec::new(),
-            start_within: None,
-        };
+        let mut options = TestOptions::default();
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             match *arg {
-                "--all" | "--full" => options.tiers = *options.tiers.start()..=LONG_TIER,
-                "--rest" => options.tiers = 2..=LONG_TIER,
+                "--all" | "--full" => {
+                    options.is_full |= *arg == "--full";
+                    options.tiers.get_or_insert(1..=LONG_TIER);
+                }
+                "--rest" => options.tiers = Some(2..=LONG_TIER),
+                "--tier" => {
+                    let tier = parse_number(arg, args.next())?;
+                    ensure!((1..=LONG_TIER).contains(&tier), "there is no tier {tier}");
+                    options.tiers = Some(tier..=tier);
+                }
+                "--resume" => options.resumes = true,
+                "--seed" => options.seed = Some(parse_number(arg, args.next())?),
                 "--start-within" => {
-                    let seconds = args.next().and_then(|seconds| seconds.parse().ok());
-                    let seconds = seconds.context("--start-within takes a number of seconds")?;
+                    let seconds = parse_number(arg, args.next())?;
                     options.start_within = Some(Duration::from_secs(seconds));
                 }
                 flag if flag.starts_with('-') => {
@@ -50,46 +67,59 @@ impl TestOptions {
                 name => options.names.push(name.to_owned()),
             }
         }
+        if options.seed.is_some() && options.names.is_empty() && options.tiers.is_none() {
+            options.names.push(SIMULATION.to_owned());
+        }
         Ok(options)
     }
 
-    /// The suites to run, each in the form in which it runs.
-    pub fn select(&self, table: SuiteTable) -> Result<Vec<TestSuite>> {
-        for name in &self.names {
-            ensure!(
-                table.suites.iter().any(|suite| suite.name == *name),
-                "there is no suite {name}; `cargo xtask test --list` names them"
-            );
-        }
-        let is_selected = |suite: &TestSuite| match self.names.is_empty() {
-            true => self.tiers.contains(&suite.tier),
+    /// The suites to run, each in the form in which it runs. `narrow` is given the names that are
+    /// not those of suites, and returns the parts of the table that they mean.
+    pub fn select(
+        &self,
+        table: &SuiteTable,
+        narrow: impl FnOnce(&[&str]) -> Result<Vec<TestSuite>>,
+    ) -> Result<Vec<TestSuite>> {
+        let is_selected = |suite: &&TestSuite| match self.names.is_empty() {
+            true => self
+                .tiers
+                .as_ref()
+                .unwrap_or(&(1..=1))
+                .contains(&suite.tier),
             false => self.names.contains(&suite.name),
         };
-        let suites = table.suites.into_iter().filter(is_selected);
-        let suites = suites.map(|mut suite| {
+        let mut suites: Vec<TestSuite> = table.suites.iter().filter(is_selected).cloned().collect();
+        let mut others: Vec<&str> = self.names.iter().map(String::as_str).collect();
+        others.retain(|name| !suites.iter().any(|suite| suite.name == *name));
+        if !others.is_empty() {
+            suites.extend(narrow(&others)?);
+        }
+        let suites = suites.into_iter().map(|mut suite| {
             suite.sample.take_if(|_| self.is_full);
             let mut suite = suite.into_sample();
             suite.needs.extend(table.needs.iter().cloned());
             super::needs::expand(&mut suite.needs);
+            if let Some(seed) = self.seed {
+                set_seed(&mut suite, seed);
+            }
             suite
         });
         Ok(suites.collect())
     }
+
+    /// Whether the suites run as the table has them, so that their times are worth recording.
+    pub fn has_fixed_seeds(&self) -> bool {
+        self.seed.is_none()
+    }
 }
 
-/// The files that the newest commits or the working tree change. Without Git history there are
-/// none, which affects only the order of suites.
-pub fn recent_changes(workspace: &CargoWorkspace) -> Vec<PathBuf> {
-    let commands: [&[&str]; 2] = [
-        &["log", "--name-only", "--format=", "-n", RECENT_COMMITS],
-        &["diff", "--name-only", "HEAD"],
-    ];
-    let mut files = Vec::new();
-    for args in commands {
-        let names = capture_stdout(Command::new("git").args(args).current_dir(&workspace.root));
-        files.extend(names.unwrap_or_default().lines().map(PathBuf::from));
+fn set_seed(suite: &mut TestSuite, seed: u64) {
+    if suite.runs == SuiteKind::Simulation && suite.args.iter().any(|arg| arg == "--seeds") {
+        suite.about = format!("the simulated farm with seed {seed}");
+        suite.args = vec!["--seed".to_owned(), seed.to_string()];
     }
-    files
+    let variables = SEED_VARIABLES.map(|name| (name.to_owned(), seed.to_string()));
+    suite.env.extend(variables);
 }
 
 #[cfg(test)]
@@ -98,7 +128,7 @@ mod tests {
     use crate::test::table::tests::EXAMPLE;
 
     fn select(args: &[&str]) -> Result<Vec<TestSuite>> {
-        TestOptions::parse(args)?.select(toml::from_str(EXAMPLE)?)
+        TestOptions::parse(args)?.select(&toml::from_str(EXAMPLE)?, |names| bail!("no {names:?}"))
     }
 
     #[test]
@@ -107,6 +137,7 @@ mod tests {
             (&[][..], "formats 10"),
             (&["--all"], "formats 10, tls 20, faults 5"),
             (&["--rest", "--start-within", "60"], "tls 20, faults 5"),
+            (&["--tier", "2"], "tls 20"),
             (&["--full"], "formats 10, tls 20, faults 300"),
             (&["faults"], "faults 5"),
             (&["--full", "faults"], "faults 300"),
@@ -115,9 +146,26 @@ mod tests {
             let suites: Vec<String> = select(args).unwrap().iter().map(describe).collect();
             assert_eq!(suites.join(", "), expected, "{args:?}");
         }
-        for args in [&["fault"], &["--al"], &["--start-within"]] {
+        for args in [
+            &["fault"][..],
+            &["--al"],
+            &["--start-within"],
+            &["--tier", "4"],
+            &["--seed", "x"],
+        ] {
             assert!(select(args).is_err(), "{args:?}");
         }
+    }
+
+    #[test]
+    fn a_seed_goes_to_the_named_suites_or_else_to_the_simulation() {
+        let faults = &select(&["faults", "--seed", "7"]).unwrap()[0];
+        assert_eq!(faults.env["OAST_FAULT_SEED"], "7");
+        let table = toml::from_str(include_str!("../../../tests/suites.toml")).unwrap();
+        let options = TestOptions::parse(&["--seed", "7"]).unwrap();
+        let suites = options.select(&table, |_| bail!("no other names")).unwrap();
+        let args: Vec<String> = suites.iter().map(|suite| suite.args.join(" ")).collect();
+        assert_eq!(args, ["--seed 7"]);
     }
 
     #[test]

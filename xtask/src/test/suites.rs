@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::compile::cargo_for_tests;
+use super::compile::{cargo_for_tests, unit_targets};
 use super::counts::TestCounts;
 use super::process::{self, CpuPriority};
 use super::table::{SuiteKind, SuiteLoad, TestSuite};
 use super::unpacked;
 use super::{judges, needs, quickstart};
 use crate::command::{capture_stdout, cargo_command};
-use crate::workspace::CargoWorkspace;
+use crate::workspace::{CargoPackage, CargoWorkspace};
 use crate::{dist, sim};
 
 /// Longest time for one suite.
@@ -78,16 +78,18 @@ impl TestSuite {
         let skip_log = folder.join(format!("{}.skipped", self.name));
         std::fs::write(&skip_log, "")?;
         let oast = std::env::var_os("OAST_BIN")
-            .map_or_else(|| workspace.target.join("release/oast"), PathBuf::from);
+            .map_or_else(|| workspace.target.join("debug/oast"), PathBuf::from);
         let mut command = match &self.runs {
-            SuiteKind::Unit => self.test_command(workspace, &["--lib", "--bins"]),
-            SuiteKind::Programs(_) | SuiteKind::Scenario => self.test_command(workspace, &[]),
+            SuiteKind::Unit => self.test_command(workspace, &unit_targets(workspace, self)),
+            SuiteKind::Programs(_) | SuiteKind::Scenario => {
+                self.test_command(workspace, &["--workspace"])
+            }
             SuiteKind::Doc => cargo_for_tests(&["test", "--doc"]),
             SuiteKind::Simulation => sim::in_tests(workspace, &self.args),
             SuiteKind::Quickstart => return quickstart::run(&oast, &log),
         };
         if self.needs.iter().any(|name| name == OWN_PACKAGE) {
-            // The size limit applies to the `dist` profile, which packages are built with.
+            // The size limit applies to the `release` profile, which packages are built with.
             let binary = oast.display().to_string();
             dist::run(workspace, &["--binary", &binary, "--any-size"])?;
             command.env("OAST_PACKAGE", dist::latest_debian_package(workspace)?);
@@ -131,42 +133,28 @@ impl TestSuite {
         let programs = self.programs();
         let own_mains: Vec<String> = workspace
             .members()
-            .flat_map(|package| without_harness(&package.manifest_path))
+            .flat_map(CargoPackage::programs_without_harness)
             .collect();
         let uses_nextest = !own_mains
             .iter()
             .any(|name| programs.contains(&name.as_str()))
             && capture_stdout(cargo_command().args(["nextest", "--version"])).is_ok();
-        let mut command = match uses_nextest {
-            true => cargo_for_tests(&["nextest", "run", "--no-tests=pass"]),
-            false => cargo_for_tests(&["test"]),
+        let mut command = cargo_command();
+        match uses_nextest {
+            true => command.args(["nextest", "run", "--no-tests=pass"]),
+            false => command.arg("test"),
         };
-        command.arg("--no-fail-fast").args(targets);
+        command.args(["--locked", "--no-fail-fast"]).args(targets);
         for program in programs {
             command.args(["--test", program]);
         }
         command.arg("--");
-        if self.runs == SuiteKind::Scenario {
+        if let Some(name) = &self.test_name {
+            command.arg(name);
+        } else if self.runs == SuiteKind::Scenario {
             command.arg(format!("{}::", self.name));
         }
         command.args(&self.args);
         command
     }
-}
-
-/// Names of the test targets that a manifest declares with `harness = false`. Such a program is the
-/// process from which namespaces are created, and nextest cannot run it.
-fn without_harness(manifest: &Path) -> Vec<String> {
-    let text = std::fs::read_to_string(manifest).unwrap_or_default();
-    text.split("[[test]]")
-        .skip(1)
-        .map(|section| section.split("\n[").next().unwrap_or(section))
-        .filter(|section| section.lines().any(|line| line.trim() == "harness = false"))
-        .filter_map(|section| {
-            let line = section
-                .lines()
-                .find_map(|line| line.trim().strip_prefix("name = "))?;
-            Some(line.trim_matches('"').to_owned())
-        })
-        .collect()
 }

@@ -1,7 +1,6 @@
 //! The committed table of suites, and the rules that `cargo xtask tidy` checks for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
@@ -13,8 +12,8 @@ use crate::workspace::CargoWorkspace;
 pub const PATH: &str = "tests/suites.toml";
 /// The test program whose modules are the scenario suites.
 pub const SCENARIO_PROGRAM: &str = "scenarios";
-const SCENARIO_FOLDER: &str = "tests/tests";
-/// The tier whose suites CI runs only as samples.
+pub const SCENARIO_FOLDER: &str = "tests/tests";
+/// The tier that CI does not run.
 pub const LONG_TIER: u8 = 3;
 
 /// All suites, and their time budgets.
@@ -23,7 +22,7 @@ pub const LONG_TIER: u8 = 3;
 pub struct SuiteTable {
     /// Requirements of every suite.
     pub needs: Vec<String>,
-    /// The limit for the sum of expected seconds in each tier. Samples count toward tier 2.
+    /// The limit for the sum of expected seconds in each tier. A suite with a sample counts as that.
     budgets: [u64; LONG_TIER as usize],
     #[serde(rename = "suite")]
     pub suites: Vec<TestSuite>,
@@ -45,9 +44,14 @@ pub struct TestSuite {
     pub env: BTreeMap<String, String>,
     #[serde(default)]
     pub needs: Vec<String>,
-    pub affected_by: Vec<String>,
     /// In a selected suite, this is set only if the sample runs.
     pub sample: Option<SuiteSample>,
+    /// The Cargo package to which the command line limits the suite.
+    #[serde(skip)]
+    pub package: Option<String>,
+    /// The part of a test's name to which the command line limits the suite.
+    #[serde(skip)]
+    pub test_name: Option<String>,
 }
 
 /// The short form of a long suite. Its keys replace those of the suite.
@@ -95,7 +99,7 @@ pub enum SuiteKind {
 }
 
 impl TestSuite {
-    /// The suite as CI runs it: its sample, if it has one.
+    /// The suite as it runs without `--full`: its sample, if it has one.
     pub fn into_sample(self) -> TestSuite {
         let Some(sample) = self.sample.clone() else {
             return self;
@@ -131,15 +135,10 @@ impl TestSuite {
         }
     }
 
-    fn problems(&self, sources: &BTreeSet<TestSource>, files: &[PathBuf]) -> Vec<String> {
+    fn problems(&self, sources: &BTreeSet<TestSource>) -> Vec<String> {
         let mut problems = Vec::new();
         if !(1..=LONG_TIER).contains(&self.tier) {
             problems.push(format!("there is no tier {}", self.tier));
-        }
-        if self.sample.is_some() != (self.tier == LONG_TIER) {
-            problems.push(format!(
-                "suites of tier {LONG_TIER}, and no others, have a sample"
-            ));
         }
         let sample_needs = self
             .sample
@@ -153,9 +152,6 @@ impl TestSuite {
             .into_iter()
             .filter(|source| !sources.contains(source));
         problems.extend(missing.map(|source| format!("there is no {source}")));
-        let matches_no_file = |path: &&String| !files.iter().any(|file| file.starts_with(path));
-        let stale_paths = self.affected_by.iter().filter(matches_no_file);
-        problems.extend(stale_paths.map(|path| format!("affected_by: there is no {path}")));
         problems
     }
 }
@@ -234,16 +230,13 @@ impl SuiteTable {
     /// Each tier with the sum of its expected seconds, and its budget.
     pub fn tier_totals(&self) -> impl Iterator<Item = (u8, u64, u64)> {
         (1..).zip(self.budgets).map(|(tier, budget)| {
-            let seconds = self.suites.iter().map(|suite| match &suite.sample {
-                _ if suite.tier == tier => suite.seconds,
-                Some(sample) if tier == 2 => sample.seconds,
-                _ => 0,
-            });
+            let suites = self.suites.iter().filter(|suite| suite.tier == tier);
+            let seconds = suites.map(|suite| suite.clone().into_sample().seconds);
             (tier, seconds.sum(), budget)
         })
     }
 
-    fn problems(&self, sources: &BTreeSet<TestSource>, files: &[PathBuf]) -> Vec<String> {
+    fn problems(&self, sources: &BTreeSet<TestSource>) -> Vec<String> {
         let mut problems = Vec::new();
         for source in self.unlisted(sources) {
             problems.push(format!("no suite runs the {source}; add it to the table"));
@@ -254,7 +247,7 @@ impl SuiteTable {
             if !names.insert(name) {
                 problems.push(format!("{name}: two suites have this name"));
             }
-            let of_suite = suite.problems(sources, files).into_iter();
+            let of_suite = suite.problems(sources).into_iter();
             problems.extend(of_suite.map(|problem| format!("{name}: {problem}")));
         }
         for (tier, seconds, budget) in self.tier_totals() {
@@ -268,9 +261,9 @@ impl SuiteTable {
     }
 }
 
-/// Everything that is wrong with the table. `files` are the repository's files.
-pub fn problems(workspace: &CargoWorkspace, files: &[PathBuf]) -> Result<Vec<String>> {
-    Ok(SuiteTable::read(workspace)?.problems(&TestSource::find_all(workspace)?, files))
+/// Everything that is wrong with the table.
+pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<String>> {
+    Ok(SuiteTable::read(workspace)?.problems(&TestSource::find_all(workspace)?))
 }
 
 #[cfg(test)]
@@ -280,7 +273,7 @@ pub mod tests {
     /// One suite of each tier, which fill the budgets exactly.
     pub const EXAMPLE: &str = r#"
 needs = ["git"]
-budgets = [10, 25, 300]
+budgets = [10, 20, 5]
 
 [[suite]]
 name = "formats"
@@ -289,7 +282,6 @@ tier = 1
 seconds = 10
 load = "busy"
 runs.programs = ["schema"]
-affected_by = ["crates/model"]
 
 [[suite]]
 name = "tls"
@@ -298,7 +290,6 @@ tier = 2
 seconds = 20
 load = "light"
 runs = "scenario"
-affected_by = []
 
 [[suite]]
 name = "faults"
@@ -308,7 +299,6 @@ seconds = 300
 load = "timed"
 runs = "scenario"
 needs = ["nftables"]
-affected_by = []
 sample.seconds = 5
 sample.env.ROUNDS = "2"
 "#;
@@ -317,10 +307,7 @@ sample.env.ROUNDS = "2"
         let scenarios = ["tls", "faults"].map(|name| TestSource::Scenario(name.to_owned()));
         let sources = scenarios.into_iter().chain([TestSource::program("schema")]);
         let table: SuiteTable = toml::from_str(text).unwrap();
-        table.problems(
-            &sources.chain(more).collect(),
-            &["crates/model/src/lib.rs".into()],
-        )
+        table.problems(&sources.chain(more).collect())
     }
 
     #[test]
@@ -339,13 +326,11 @@ sample.env.ROUNDS = "2"
             (
                 "sample.seconds = 5",
                 "sample.seconds = 6",
-                "tier 2 takes 26 s",
+                "tier 3 takes 6 s",
             ),
             ("tier = 2", "tier = 4", "tls: there is no tier 4"),
-            ("tier = 1", "tier = 3", "formats: suites of tier 3"),
             ("\"nftables\"", "\"nft\"", "faults: the requirement nft"),
             ("\"schema\"", "\"schema\", \"old\"", "no test program old"),
-            ("crates/model", "model", "affected_by: there is no model"),
             ("\"formats\"", "\"tls\"", "tls: two suites"),
         ] {
             let problems = problems_of(&EXAMPLE.replace(right, wrong), None).join("\n");

@@ -19,9 +19,8 @@ const EMPTY_STEMS: [&str; 9] = [
     "mod", "util", "utils", "helper", "helpers", "common", "misc", "manager", "impl",
 ];
 
-/// Strings that are specific to a particular machine or to one of our mirrors. They are split so
-/// that this file does not contain them.
-const MACHINE: [(&str, &str); 3] = [("/tmp", "/wt"), ("/work", "/shared"), ("/work", "/main")];
+/// Folders in which every machine installs programs and keeps their data.
+const SYSTEM_FOLDERS: [&str; 5] = ["/mnt/", "/opt/", "/srv/", "/usr/", "/var/lib/"];
 
 /// Distribution hosts: which mirror is used is configuration, never compiled in.
 const HOSTS: [&str; 4] = [
@@ -84,8 +83,23 @@ pub fn check_names(paths: &[PathBuf]) -> Vec<TidyProblem> {
         .collect()
 }
 
-/// Lines that do not belong in a repository.
-pub fn check_contents(texts: &[TextFile]) -> Vec<TidyProblem> {
+/// Whether a line has the checkout's location, or a path below it. A checkout such as `/src` or
+/// `/var/lib/oast` is not searched for, because images and the manual have such paths too.
+fn names_checkout(line: &str, checkout: &str) -> bool {
+    let is_name = |c: char| c.is_alphanumeric() || "-_".contains(c);
+    line.contains(checkout)
+        && checkout.matches('/').count() > 1
+        && !SYSTEM_FOLDERS
+            .iter()
+            .any(|folder| checkout.starts_with(folder))
+        && line.match_indices(checkout).any(|(at, _)| {
+            !line[..at].ends_with(is_name) && !line[at + checkout.len()..].starts_with(is_name)
+        })
+}
+
+/// Lines that do not belong in a repository. `root` is the checkout's location.
+pub fn check_contents(root: &Path, texts: &[TextFile]) -> Vec<TidyProblem> {
+    let checkout = root.to_string_lossy();
     let mut problems = Vec::new();
     for file in texts {
         let path = file.path.to_string_lossy();
@@ -101,10 +115,7 @@ pub fn check_contents(texts: &[TextFile]) -> Vec<TidyProblem> {
         };
         for (number, line) in file.text.lines().enumerate() {
             let place = || file.place(number + 1);
-            if MACHINE
-                .iter()
-                .any(|(a, b)| line.contains(&[*a, *b].concat()))
-            {
+            if names_checkout(line, &checkout) {
                 problems.push(TidyProblem::new(place(), "a path of one machine"));
             }
             if line.starts_with("<<<<<<< ") || line.starts_with(">>>>>>> ") {
@@ -143,4 +154,21 @@ pub fn check_lengths(texts: &[TextFile]) -> Vec<TidyProblem> {
         )
     };
     long.into_iter().map(note).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_checkouts_own_location_is_a_path_of_one_machine() {
+        assert!(names_checkout("cd /some/clone", "/some/clone"));
+        assert!(names_checkout("\"/some/clone/target\"", "/some/clone"));
+        assert!(!names_checkout(
+            "/some/clones and host/some/clone",
+            "/some/clone"
+        ));
+        assert!(!names_checkout("COPY . /src/", "/src"));
+        assert!(!names_checkout("store_dir = /srv/oast/store", "/srv/oast"));
+    }
 }
