@@ -48,8 +48,7 @@ pub struct Args {
     /// How the repository is built [default: the first that is detected]
     #[arg(long, value_enum, value_name = "KIND", conflicts_with = "from_packer")]
     project: Option<ProjectKind>,
-    /// Base image; workers must be able to download its packages [default: debian-13 on a Debian 13
-    /// host, otherwise debian-12]
+    /// Base image [default: debian-12]
     #[arg(long, value_enum, conflicts_with = "from_packer")]
     base: Option<DebianRelease>,
     /// The address of the fleet's load balancer
@@ -134,7 +133,7 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
         name: &name,
         team: team.as_str(),
         has_master_branch: branch.trim() == "ref: refs/heads/master",
-        release: args.base.unwrap_or_else(DebianRelease::of_host),
+        release: args.base.unwrap_or(DebianRelease::Debian12),
         listen: args.listen,
     };
     let own_path = format!("{prefix}{PIPELINE_PATH}");

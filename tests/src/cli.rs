@@ -88,6 +88,7 @@ impl Cli {
         command
             .args(words)
             .env_clear()
+            .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
             .envs(&self.env)
             .current_dir(&self.folder)
             .stdin(Stdio::null());

@@ -168,6 +168,8 @@ impl Hosts {
                 container.arg(format!("--bind={}:/var/lib/oast/shared", share.display()));
             }
             let container = container
+                // An argument of systemd, which passes it to every unit.
+                .arg(format!("systemd.setenv={}", no_public_archives()))
                 .stdin(Stdio::null())
                 .stdout(log.try_clone()?)
                 .stderr(log)
@@ -306,6 +308,8 @@ impl Hosts {
         ];
         let mut words = vec!["-t", &init, "-a", "/usr/bin/env", "-i"];
         words.extend(environment);
+        let forbidden = no_public_archives();
+        words.push(&forbidden);
         words.extend(["/bin/bash", "-o", "pipefail", "-ec", script]);
         run("nsenter", &words)
     }
@@ -360,4 +364,9 @@ async fn pass_on(listener: TcpListener) {
             }
         });
     }
+}
+
+fn no_public_archives() -> String {
+    let (name, value) = oast_daemon::testing::NO_PUBLIC_ARCHIVES;
+    format!("{name}={value}")
 }

@@ -38,6 +38,7 @@ pub mod need;
 pub mod ports;
 pub mod power;
 pub mod prometheus;
+pub mod public_archive;
 pub mod quickstart;
 pub mod released;
 pub mod small;

@@ -54,6 +54,7 @@ impl Quickstart {
             .arg(folder.path().join("data"))
             .args(["--port-base", &ports.base().to_string()])
             .args(options)
+            .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
             .current_dir(folder.path())
             .env("HOME", folder.path())
             .stdin(Stdio::null())

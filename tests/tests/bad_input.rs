@@ -286,6 +286,7 @@ fn no_half_made(folder: &Path) -> Result<()> {
 fn within(words: &[&str]) -> Command {
     let mut command = Command::new("timeout");
     command.arg("60").args(words);
+    command.envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES]);
     command
 }
 

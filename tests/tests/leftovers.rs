@@ -168,6 +168,7 @@ impl Stage {
             .filter_map(|key| Some((key, std::env::var(key).ok()?)));
         command
             .env_clear()
+            .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
             .envs(kept)
             .env("HOME", self.folder.path())
             .env("TMPDIR", &self.marks.temporary)

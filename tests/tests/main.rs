@@ -6,6 +6,7 @@ mod azure_apps;
 mod azure_fleet;
 mod backups;
 mod bad_input;
+mod bases;
 mod boot;
 mod clients;
 mod cluster;

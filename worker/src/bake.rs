@@ -11,6 +11,7 @@
 
 mod active;
 pub mod app;
+pub mod archives;
 pub mod backend;
 pub mod cache;
 pub mod cloud;

@@ -8,7 +8,10 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_daemon::config::{ByteSize, ConfigProblems, EnvKey, EnvKind, TimeSpan, Validate};
+use oast_daemon::config::{
+    ByteSize, ConfigError, ConfigProblems, EnvKey, EnvKind, EnvLookup, TimeSpan, Validate,
+    parse_config,
+};
 use oast_daemon::telemetry::LogConfig;
 use oast_model::document::reader::suggest_valid_name;
 use oast_model::document::text;
@@ -20,6 +23,7 @@ use serde::de::{Deserializer, Error as _};
 
 use crate::address::{MemberAddress, MemberAddresses};
 
+mod mirror;
 mod registry;
 
 pub use registry::RegistryConfig;
@@ -36,8 +40,30 @@ const STEP_MEMORY_MIN: u64 = 64 << 20;
 /// Memory reserved for the worker and its machine, in addition to a step.
 const MACHINE_MEMORY: u64 = 512 << 20;
 
+/// The variables that select package sources. Quickstart passes them on to its workers.
+pub const ARCHIVE_ENV: [EnvKey; 3] = [
+    EnvKey {
+        var: "OAST_WORKER_MIRRORS",
+        field: "bake.mirrors",
+        kind: EnvKind::List,
+    },
+    EnvKey {
+        var: "OAST_WORKER_PUBLIC_ARCHIVES",
+        field: "bake.public_archives",
+        kind: EnvKind::Toml,
+    },
+    EnvKey {
+        var: "OAST_WORKER_KEYRINGS",
+        field: "bake.keyrings",
+        kind: EnvKind::List,
+    },
+];
+
 /// Environment variables of `oast worker`.
-pub const ENV: [EnvKey; 6] = [
+pub const ENV: [EnvKey; 9] = [
+    ARCHIVE_ENV[0],
+    ARCHIVE_ENV[1],
+    ARCHIVE_ENV[2],
     EnvKey {
         var: "OAST_LOG",
         field: "log.filter",
@@ -163,10 +189,17 @@ pub struct LocalCloudAccess {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BakeConfig {
-    /// Package mirrors, tried in order.
+    /// Package mirrors, as URLs or tables, tried in order. Variable: `OAST_WORKER_MIRRORS`.
+    #[serde(deserialize_with = "mirror::deserialize_mirrors")]
     pub mirrors: Vec<MirrorConfig>,
-    /// The host's apt configuration, tried last. Default /etc/apt.
+    /// The host's apt configuration, tried next. Default /etc/apt.
     pub apt_root: Utf8PathBuf,
+    /// Whether a distribution's public archive is tried last. Default true. Variable:
+    /// `OAST_WORKER_PUBLIC_ARCHIVES`.
+    pub public_archives: bool,
+    /// Keyring files that replace the built-in keys of Debian and Ubuntu. Variable:
+    /// `OAST_WORKER_KEYRINGS`.
+    pub keyrings: Vec<Utf8PathBuf>,
     /// HTTP proxy for package downloads. Default: taken from the environment.
     pub http_proxy: Option<String>,
     /// Otherwise blocked hosts (`host:port`) that steps may reach through the sandbox proxy, such
@@ -210,7 +243,39 @@ pub struct BakeConfig {
     pub failure_lines: u32,
 }
 
+/// A configuration with no table but `[bake]`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BakeOnlyConfig {
+    bake: BakeConfig,
+}
+
+impl Validate for BakeOnlyConfig {
+    fn validate(&self, problems: &mut ConfigProblems) {
+        self.bake.validate_keyrings(problems);
+    }
+}
+
 impl BakeConfig {
+    /// The defaults, with the package sources that [`ARCHIVE_ENV`] selects.
+    ///
+    /// # Errors
+    /// A variable has an invalid value.
+    pub fn from_env(env: EnvLookup<'_>) -> Result<BakeConfig, ConfigError> {
+        parse_config("", "defaults", &ARCHIVE_ENV, env).map(|config: BakeOnlyConfig| config.bake)
+    }
+
+    fn validate_keyrings(&self, problems: &mut ConfigProblems) {
+        for file in &self.keyrings {
+            // gpgv would look for a plain name in its own home directory.
+            problems.require(
+                file.is_absolute(),
+                "bake.keyrings",
+                format!("{file} must be an absolute path"),
+            );
+        }
+    }
+
     /// Memory that one step may use, in bytes.
     pub fn step_memory(&self) -> u64 {
         let machine = rustix::system::sysinfo();
@@ -225,6 +290,8 @@ impl Default for BakeConfig {
         BakeConfig {
             mirrors: Vec::new(),
             apt_root: Utf8PathBuf::from("/etc/apt"),
+            public_archives: true,
+            keyrings: Vec::new(),
             http_proxy: None,
             proxy_allow: Vec::new(),
             proxy_deny: Vec::new(),
@@ -257,7 +324,8 @@ pub struct MirrorConfig {
     /// Components to use; empty means the distribution's defaults.
     #[serde(default)]
     pub components: Vec<String>,
-    /// Keyring files with the mirror's signing keys.
+    /// Keyring files with the mirror's signing keys. Default: the distribution's keys.
+    #[serde(default)]
     pub keyrings: Vec<Utf8PathBuf>,
     /// Whether an expired release file is an error. Default true.
     #[serde(default = "default_true")]
@@ -446,13 +514,7 @@ impl Validate for WorkerConfig {
             "bake.step_memory",
             "must be at least 64MiB to run a package manager",
         );
-        for mirror in &self.bake.mirrors {
-            problems.require(
-                !mirror.keyrings.is_empty(),
-                "bake.mirrors",
-                format!("{} needs keyrings to verify its signatures", mirror.url),
-            );
-        }
+        self.bake.validate_keyrings(problems);
         registry::validate_registries(&self.bake.registries, self.azure.is_some(), problems);
         self.limits.validate(problems);
     }
@@ -522,8 +584,8 @@ coordinators = ["127.0.0.1:7443"]
 token_file = "/etc/oast/w1.token"
 "#;
 
-    fn parse(text: &str) -> Result<WorkerConfig, oast_daemon::config::ConfigError> {
-        oast_daemon::config::parse_config(text, "worker.toml", &ENV, &|_| None)
+    fn parse(text: &str) -> Result<WorkerConfig, ConfigError> {
+        parse_config(text, "worker.toml", &ENV, &|_| None)
     }
 
     #[test]
@@ -532,6 +594,37 @@ token_file = "/etc/oast/w1.token"
         assert_eq!(config.slots, 2);
         assert_eq!(config.capabilities, CAPABILITIES);
         assert!(!config.source.allow_file);
+    }
+
+    #[test]
+    fn package_sources_come_from_the_file_or_from_variables() {
+        let mirrors =
+            r#"mirrors = ["http://a.test", { url = "http://b.test", suites = ["noble"] }]"#;
+        let text = format!("{GOOD}[bake]\n{mirrors}\n");
+        let bake = parse(&text).unwrap().bake;
+        assert!(bake.public_archives && bake.mirrors[0].check_valid_until);
+        assert_eq!(bake.mirrors[1].suites, ["noble"]);
+        let error = parse(&text.replace("suites", "suits")).unwrap_err();
+        assert!(error.to_string().contains("`suits`"), "{error}");
+
+        let with = |(variable, value): (&str, &str)| {
+            BakeConfig::from_env(&|name| (name == variable).then(|| value.to_owned()))
+        };
+        assert!(
+            !with(oast_daemon::testing::NO_PUBLIC_ARCHIVES)
+                .unwrap()
+                .public_archives
+        );
+        let bake = with(("OAST_WORKER_MIRRORS", "http://a.test, http://b.test")).unwrap();
+        assert_eq!(bake.mirrors[1].url, "http://b.test");
+        assert_eq!(
+            with(("OAST_WORKER_KEYRINGS", "/k.gpg")).unwrap().keyrings,
+            ["/k.gpg"]
+        );
+        for key in ARCHIVE_ENV {
+            let error = with((key.var, "word")).unwrap_err().to_string();
+            assert!(error.contains(key.var), "{error}");
+        }
     }
 
     #[test]
@@ -557,8 +650,7 @@ token_file = "/etc/oast/w1.token"
         let env = |name: &str| {
             (name == "OAST_WORKER_COORDINATORS").then(|| "127.0.0.1:1, 127.0.0.1:2".to_owned())
         };
-        let config: WorkerConfig =
-            oast_daemon::config::parse_config(GOOD, "worker.toml", &ENV, &env).unwrap();
+        let config: WorkerConfig = parse_config(GOOD, "worker.toml", &ENV, &env).unwrap();
         assert_eq!(config.coordinators.len(), 2);
     }
 

@@ -68,6 +68,11 @@ pub enum AttemptError {
         /// A one-sentence reason.
         reason: String,
     },
+    /// An error in the worker's configuration or host, which a retry would repeat.
+    Misconfigured {
+        /// The cause and its fix.
+        reason: String,
+    },
     /// The commit has no pipeline file.
     NoFile {
         /// A one-sentence reason.
@@ -427,9 +432,7 @@ impl TaskRunner {
         let log = match self.begin_log(&key, secrets, policy.needs_store).await {
             Ok(log) => log,
             Err(cause) => {
-                return AttemptOutcome::Errored {
-                    reason: format!("cannot open the log: {cause}"),
-                };
+                return AttemptOutcome::errored(format!("cannot open the log: {cause}"));
             }
         };
         if !policy.logs_steps {
@@ -480,9 +483,10 @@ impl TaskRunner {
             let mut outcome = match job.value().await {
                 Ok(Ok(output)) => AttemptOutcome::Succeeded(Box::new(output)),
                 Ok(Err(halt)) => log_attempt_error(&log, halt),
-                Err(lost) => AttemptOutcome::Errored {
-                    reason: format!("internal error in the worker: {}", error_chain(&lost)),
-                },
+                Err(lost) => AttemptOutcome::errored(format!(
+                    "internal error in the worker: {}",
+                    error_chain(&lost)
+                )),
             };
             if let AttemptOutcome::Failed { commit, .. } = &mut outcome {
                 *commit = fetched.get().cloned();
@@ -573,7 +577,15 @@ fn log_attempt_error(log: &TaskLog, halt: AttemptError) -> AttemptOutcome {
         AttemptError::Errored { reason } => {
             let reason = log.masked(&reason);
             log.end(format!("errored: {reason}"));
-            AttemptOutcome::Errored { reason }
+            AttemptOutcome::errored(reason)
+        }
+        AttemptError::Misconfigured { reason } => {
+            let reason = log.masked(&reason);
+            log.end(format!("errored: {reason}"));
+            AttemptOutcome::Errored {
+                reason,
+                is_permanent: true,
+            }
         }
         AttemptError::Skipped { reason, starts } => {
             log.end(format!("skipped: {reason}"));

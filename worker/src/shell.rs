@@ -116,6 +116,7 @@ impl ShellService {
                 Err(
                     AttemptError::Failed { reason, .. }
                     | AttemptError::Errored { reason }
+                    | AttemptError::Misconfigured { reason }
                     | AttemptError::NoFile { reason }
                     | AttemptError::Skipped { reason, .. },
                 ) => Up::Failed(reason),

@@ -17,15 +17,6 @@ pub(super) enum DebianRelease {
 }
 
 impl DebianRelease {
-    /// The release whose packages a worker on this host finds in its apt sources.
-    pub(super) fn of_host() -> DebianRelease {
-        let description = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
-        match description.contains("VERSION_CODENAME=trixie") {
-            true => DebianRelease::Debian13,
-            false => DebianRelease::Debian12,
-        }
-    }
-
     pub(super) fn name(self) -> &'static str {
         self.pick("debian-12", "debian-13")
     }

@@ -453,6 +453,9 @@ fn kept_variables(verb: &str) -> Vec<&'static str> {
                 .map(|key| key.var),
         );
     }
+    if verb == "worker" {
+        names.extend(oast_worker::config::ARCHIVE_ENV.map(|key| key.var));
+    }
     names
 }
 
@@ -466,6 +469,13 @@ mod tests {
     fn only_members_inherit_the_mail_server() {
         assert!(kept_variables("coordinator").contains(&"OAST_MAIL_SERVER"));
         assert!(!kept_variables("worker").contains(&"OAST_MAIL_SERVER"));
+    }
+
+    #[test]
+    fn workers_inherit_the_package_sources() {
+        for name in ["OAST_WORKER_MIRRORS", "OAST_WORKER_PUBLIC_ARCHIVES"] {
+            assert!(kept_variables("worker").contains(&name));
+        }
     }
 
     #[test]

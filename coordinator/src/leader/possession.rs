@@ -47,7 +47,7 @@ impl LeaderService {
             "the reserved worker {worker} did not prove that it has the artifacts that it \
              reported: upgrade it, or see the leader's log"
         );
-        report.replace_outcome(AttemptOutcome::Errored { reason });
+        report.replace_outcome(AttemptOutcome::errored(reason));
     }
 }
 

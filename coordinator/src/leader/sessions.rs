@@ -498,7 +498,7 @@ impl LeaderService {
                         worker_id = %worker, lease_token = %token, reason,
                         "Failed to sign an image."
                     );
-                    return AttemptOutcome::Errored { reason };
+                    return AttemptOutcome::errored(reason);
                 }
             }
         }

@@ -18,6 +18,10 @@ use std::task::Poll;
 
 use crate::config::process_env;
 
+/// The variable and value that keep a worker from falling back to a public package archive. Every
+/// test and benchmark sets it for the processes that it starts.
+pub const NO_PUBLIC_ARCHIVES: (&str, &str) = ("OAST_WORKER_PUBLIC_ARCHIVES", "false");
+
 /// The number of lines of each failure that the summary repeats.
 const SUMMARY_LINES: usize = 12;
 

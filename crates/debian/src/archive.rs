@@ -36,6 +36,15 @@ const KEPT_MAX: usize = 64;
 /// The indices are unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum AptArchiveError {
+    #[error("cannot get the packages of {distribution}: {}", reasons.join("; "))]
+    NoArchive {
+        distribution: &'static str,
+        /// Why each source is unusable.
+        reasons: Vec<String>,
+        /// The errors of the fallbacks, in the order in which they were tried.
+        failures: Vec<AptArchiveError>,
+        is_public_forbidden: bool,
+    },
     #[error(transparent)]
     Release(#[from] ReleaseError),
     #[error(transparent)]
@@ -185,6 +194,13 @@ impl VerifiedArchives {
             notes: unused,
             folder: folder.to_owned(),
         })
+    }
+
+    /// The release files of one suite.
+    pub fn releases_of(&self, suite: &str) -> impl Iterator<Item = &ReleaseFile> {
+        self.releases
+            .iter()
+            .filter(move |file| file.source.suite == suite)
     }
 
     /// Whether the indices contain a base system, not only add-on packages. The result is cached

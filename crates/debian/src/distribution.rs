@@ -1,14 +1,39 @@
 //! The distributions that the engine knows by name, as data.
 //!
-//! The host names below are what an *image* of the distribution has in its own package sources: the
-//! standard public Debian and Ubuntu archives. They are never used to fetch anything for a bake;
-//! where packages come from is decided in [`super::source`].
+//! The host names below are the public Debian and Ubuntu archives. An image has them in its own
+//! package sources, and a bake falls back to them ([`super::locate`]).
+
+/// A distribution, whatever its release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DistributionFamily {
+    Debian,
+    Ubuntu,
+}
+
+impl DistributionFamily {
+    /// The name in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Debian => "debian",
+            Self::Ubuntu => "ubuntu",
+        }
+    }
+
+    /// The archive's public keys as a binary keyring. `keys/README.md` explains how to update them.
+    pub fn archive_keys(self) -> &'static [u8] {
+        match self {
+            Self::Debian => include_bytes!("../keys/debian-archive-keyring.gpg"),
+            Self::Ubuntu => include_bytes!("../keys/ubuntu-archive-keyring.gpg"),
+        }
+    }
+}
 
 /// A distribution release that a pipeline can name in `from:`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DistributionRelease {
     /// What the pipeline writes, e.g. `debian-12`.
     pub name: &'static str,
+    pub family: DistributionFamily,
     /// The suite that everything is taken from, e.g. `bookworm`.
     pub suite: &'static str,
     /// Additional suites, used if a source carries them.
@@ -80,6 +105,7 @@ const UBUNTU_KERNELS: &[(&str, &str)] = &[
 static DISTRIBUTIONS: &[DistributionRelease] = &[
     DistributionRelease {
         name: "debian-12",
+        family: DistributionFamily::Debian,
         suite: "bookworm",
         overlays: &["bookworm-updates", "bookworm-security"],
         components: &["main"],
@@ -104,6 +130,7 @@ static DISTRIBUTIONS: &[DistributionRelease] = &[
     },
     DistributionRelease {
         name: "debian-13",
+        family: DistributionFamily::Debian,
         suite: "trixie",
         overlays: &["trixie-updates", "trixie-security"],
         components: &["main"],
@@ -128,6 +155,7 @@ static DISTRIBUTIONS: &[DistributionRelease] = &[
     },
     DistributionRelease {
         name: "ubuntu-22.04",
+        family: DistributionFamily::Ubuntu,
         suite: "jammy",
         overlays: &["jammy-updates", "jammy-security"],
         components: &["main", "universe"],
@@ -144,6 +172,7 @@ static DISTRIBUTIONS: &[DistributionRelease] = &[
     },
     DistributionRelease {
         name: "ubuntu-24.04",
+        family: DistributionFamily::Ubuntu,
         suite: "noble",
         overlays: &["noble-updates", "noble-security"],
         components: &["main", "universe"],

@@ -4,19 +4,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use oast_daemon::secret::redact_urls;
 use oast_daemon::staging::StagedPath;
 use oast_sandbox::root_tree::RootTree;
 
-use super::apt_auth::AptLogins;
 use super::archive::{AptArchiveError, InstallPlan, VerifiedArchives};
 use super::distribution::DistributionRelease;
-use super::fetch::{ArchiveAccess, CachingFetcher};
+use super::fetch::CachingFetcher;
+use super::locate::ArchiveLocator;
 use super::release::FreshnessPolicy;
-use super::source::{SourceOrigin, SuiteSource};
 use super::unpack::DebUnpacker;
 use super::{
-    BaseContext, BaseError, BaseRequest, BootstrapEvent, BootstrapStage, UnpackedBase, apt_conf,
-    configure, database, describe_plan, distribution, lists, solve, source, unpack,
+    BaseContext, BaseError, BaseRequest, BootstrapEvent, BootstrapStage, UnpackedBase, configure,
+    database, describe_plan, distribution, lists, solve, unpack,
 };
 
 /// One request in progress on a blocking thread.
@@ -25,7 +25,7 @@ pub(super) struct BootstrapJob<'a> {
     pub(super) context: &'a BaseContext,
     pub(super) distribution: &'static DistributionRelease,
     pub(super) fetcher: CachingFetcher,
-    sources: Vec<SuiteSource>,
+    locator: ArchiveLocator,
 }
 
 impl<'a> BootstrapJob<'a> {
@@ -33,12 +33,6 @@ impl<'a> BootstrapJob<'a> {
         request: &'a BaseRequest,
         context: &'a BaseContext,
     ) -> Result<Self, BaseError> {
-        let distribution = DistributionRelease::find(&request.distribution).ok_or_else(|| {
-            BaseError::Distribution {
-                name: request.distribution.clone(),
-                known: DistributionRelease::names().collect::<Vec<_>>().join(", "),
-            }
-        })?;
         let native = distribution::native_architecture();
         if request.architecture != native {
             return Err(BaseError::Architecture {
@@ -46,61 +40,26 @@ impl<'a> BootstrapJob<'a> {
                 native,
             });
         }
-        let sources = source::find_suite_sources(
-            &source::SuiteQuery {
-                suite: distribution.suite,
-                overlays: distribution.overlays,
-                components: distribution.components,
-                architecture: &request.architecture,
-            },
-            &source::SourceLocations {
-                mirror: request.mirror.as_ref(),
-                configured: &context.mirrors,
-                apt_root: &context.apt_root,
-            },
+        let locator = ArchiveLocator::new(
+            &request.distribution,
+            request.mirror.as_ref(),
+            &context.archives,
+            &context.cache_dir,
         )?;
-        let mut options = context.fetch.clone();
-        let mut access = ArchiveAccess::default();
-        if options.proxy.is_none() {
-            access.proxies = apt_conf::read_proxies(&context.apt_root);
-            options.proxy = access.proxies.general().map(str::to_owned);
-        }
-        // A pipeline names any URL, and must not get the host's logins for it.
-        if request.mirror.is_none() {
-            access.logins = AptLogins::read(&context.apt_root);
-        }
-        for source in &sources {
-            access.add_mirrors(&source.url, &source.fallbacks);
-        }
-        let fetcher = CachingFetcher::new(&context.cache_dir, options, context.cancel.clone())?
-            .with_access(access);
         Ok(Self {
             request,
             context,
-            distribution,
-            fetcher,
-            sources,
+            distribution: locator.release,
+            fetcher: locator.fetcher(context.fetch.clone(), context.cancel.clone())?,
+            locator,
         })
     }
 
     /// Opens the archives, without those of vendors, and logs the ignored sources.
     pub(super) fn open(&self, max_age: Duration) -> Result<VerifiedArchives, AptArchiveError> {
-        let archives = self.open_without_notes(max_age)?;
+        let archives = self.open_without_notes(max_age, false)?;
         self.log_notes(&archives);
         Ok(archives)
-    }
-
-    fn open_without_notes(&self, max_age: Duration) -> Result<VerifiedArchives, AptArchiveError> {
-        let beneath = |source: &&SuiteSource| source.standing == SourceOrigin::Beneath;
-        let own_sources = self.sources.iter().filter(|source| !beneath(source));
-        let archives = self.open_sources(&own_sources.cloned().collect::<Vec<_>>(), max_age)?;
-        // An operator may configure an archive that only has add-on packages.
-        let is_whole = !self.sources.iter().any(|source| beneath(&source))
-            || archives.has_system(&self.fetcher)?;
-        match is_whole {
-            true => Ok(archives),
-            false => self.open_sources(&self.sources, max_age),
-        }
     }
 
     /// Repeats `solve` with the vendor archives added, if there are any. Its error is only logged, so
@@ -130,28 +89,21 @@ impl<'a> BootstrapJob<'a> {
 
     fn log_notes(&self, archives: &VerifiedArchives) {
         for note in &archives.notes {
-            self.context.progress.note(note);
+            self.context.progress.note(&redact_urls(note));
         }
     }
 
-    fn open_sources(
+    fn open_without_notes(
         &self,
-        sources: &[SuiteSource],
         max_age: Duration,
+        needs_system: bool,
     ) -> Result<VerifiedArchives, AptArchiveError> {
         let freshness = FreshnessPolicy {
             now: i64::try_from(self.context.clock.wall().0 / 1000).unwrap_or(i64::MAX),
             max_age_seconds: i64::try_from(max_age.as_secs()).unwrap_or(i64::MAX),
             trusted: &self.context.trusted,
         };
-        VerifiedArchives::open(
-            &self.fetcher,
-            sources,
-            self.distribution.name,
-            &self.request.architecture,
-            &self.context.cache_dir,
-            freshness,
-        )
+        self.locator.open(&self.fetcher, freshness, needs_system)
     }
 
     /// Opens the archives and selects packages. Retries once if an archive is updated between
@@ -176,7 +128,7 @@ impl<'a> BootstrapJob<'a> {
             archives.plan(&self.fetcher, architecture, &request, soon.as_ref())
         };
         let attempt = |max_age| {
-            let archives = self.open_without_notes(max_age)?;
+            let archives = self.open_without_notes(max_age, system)?;
             let plan = solve(&archives);
             // The engine's own tools never come from a vendor.
             if system

@@ -1,7 +1,7 @@
 //! Bootstraps a Debian or Ubuntu root file system from packages, as `debootstrap` does.
 //!
 //! ```text
-//! source     chooses a mirror for each suite: from the pipeline, the worker or the host's apt
+//! locate     chooses the archives: declared ones (source), or else a fallback
 //! release    fetches InRelease and verifies its signature and date
 //! archive    reads the indices and resolves dependencies (index, solve)
 //! fetch      downloads packages by digest, in parallel and resumably
@@ -30,6 +30,7 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::task::with_held_resources;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub mod advice;
 pub mod apt;
 pub mod apt_auth;
 pub mod apt_conf;
@@ -39,10 +40,12 @@ pub mod confine;
 pub mod database;
 pub mod deb;
 pub mod distribution;
+mod fallback;
 pub mod fetch;
 pub mod index;
 mod job;
 pub mod lists;
+pub mod locate;
 pub mod noise;
 pub mod origin;
 mod preinst;
@@ -57,6 +60,8 @@ use archive::{AptArchiveError, InstallPlan};
 use configure::{ConfigureError, ConfigureJob, ConfinedRunner};
 use fetch::{FetchError, FetchOptions};
 use job::{BootstrapJob, run_stage};
+use locate::{ArchiveLocator, ArchiveSettings};
+use release::FreshnessPolicy;
 use source::{ArchiveMirror, SourceError};
 use trusted::VerificationCache;
 use unpack::DebUnpackError;
@@ -85,10 +90,7 @@ pub struct BaseRequest {
 pub struct BaseContext {
     /// Holds fetched packages, indices and plans. Private to one worker.
     pub cache_dir: Utf8PathBuf,
-    /// Root of the machine's apt configuration, usually `/etc/apt`.
-    pub apt_root: Utf8PathBuf,
-    /// Mirrors of the worker's configuration.
-    pub mirrors: Vec<ArchiveMirror>,
+    pub archives: ArchiveSettings,
     pub fetch: FetchOptions,
     /// An archive is not queried again within this time.
     pub index_max_age: Duration,
@@ -214,8 +216,39 @@ pub enum BaseError {
         #[source]
         source: std::io::Error,
     },
+    #[error("cannot create a temporary directory; check TMPDIR")]
+    Temporary(#[source] std::io::Error),
     #[error("cannot build the base: the operation was cancelled")]
     Cancelled,
+}
+
+/// Selects a distribution's archives as a bake does, and returns the URL of the largest. It verifies
+/// their release files and keeps nothing.
+pub async fn find_archive(
+    distribution: &str,
+    settings: ArchiveSettings,
+    options: FetchOptions,
+    clock: SharedClock,
+) -> Result<String, BaseError> {
+    let distribution = distribution.to_owned();
+    run_cancellable(CancellationToken::new(), move |cancel| {
+        let folder = tempfile::tempdir().map_err(BaseError::Temporary)?;
+        let path = <&Utf8Path>::try_from(folder.path())
+            .map_err(|error| BaseError::Temporary(error.into_io_error()))?;
+        let locator = ArchiveLocator::new(&distribution, None, &settings, path)?;
+        let freshness = FreshnessPolicy {
+            now: i64::try_from(clock.wall().0 / 1000).unwrap_or(i64::MAX),
+            // The folder starts empty, so this only avoids asking twice.
+            max_age_seconds: i64::MAX,
+            trusted: &VerificationCache::default(),
+        };
+        let archives = locator.open(&locator.fetcher(options, cancel)?, freshness, true)?;
+        let files = archives.releases_of(locator.release.suite);
+        let largest = files.max_by_key(|file| file.size(distribution::native_architecture()));
+        let largest = largest.expect("a base system comes from the main suite");
+        Ok(largest.source.url.clone())
+    })
+    .await
 }
 
 /// Resolves the packages of a base without building it.
@@ -345,14 +378,22 @@ async fn run_blocking<T: Send + 'static>(
     context: BaseContext,
     work: impl FnOnce(&BaseContext) -> Result<T, BaseError> + Send + 'static,
 ) -> Result<T, BaseError> {
-    let cancel = context.cancel.child_token();
+    run_cancellable(context.cancel.child_token(), move |cancel| {
+        work(&BaseContext { cancel, ..context })
+    })
+    .await
+}
+
+async fn run_cancellable<T: Send + 'static>(
+    cancel: CancellationToken,
+    work: impl FnOnce(CancellationToken) -> Result<T, BaseError> + Send + 'static,
+) -> Result<T, BaseError> {
     let guard: DropGuard = cancel.clone().drop_guard();
-    let context = BaseContext { cancel, ..context };
     #[expect(
         clippy::disallowed_methods,
         reason = "the caller's own task waits for it and carries its name"
     )]
-    let result = tokio::task::spawn_blocking(with_held_resources(move || work(&context))).await;
+    let result = tokio::task::spawn_blocking(with_held_resources(move || work(cancel))).await;
     drop(guard);
     match result {
         Ok(result) => result,

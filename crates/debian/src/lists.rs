@@ -59,11 +59,7 @@ pub fn write_sources_and_lists(
             entries
         }
         None => {
-            let family = distribution
-                .name
-                .split('-')
-                .next()
-                .unwrap_or(distribution.name);
+            let family = distribution.family.name();
             let path = format!("etc/apt/sources.list.d/{family}.sources");
             writer.file(
                 &path,

@@ -51,6 +51,12 @@ pub fn select_archives(
             source.url, source.suite, source.named_by
         );
         match (own, release) {
+            (_, Err(ReleaseError::Fetch { source: error, .. }))
+                if source.is_assumed && error.is_not_found() =>
+            {
+                let note = format!("the mirror {} does not have {}", source.url, source.suite);
+                selection.unused.push(note);
+            }
             (Some(own), Ok(Some(release))) if declared_origin(&release) != own.maker => {
                 selection.unused.push(format!(
                     "{place}: they are from {}, not {}; list the archive under [[bake.mirrors]] to use them",

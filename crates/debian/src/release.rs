@@ -581,6 +581,7 @@ mod tests {
             keyring: ArchiveKeyring::Files(Vec::new()),
             check_valid_until: true,
             optional: false,
+            is_assumed: false,
             standing: SourceOrigin::Named,
             named_by: "test".to_owned(),
         }

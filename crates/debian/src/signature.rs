@@ -1,8 +1,8 @@
 //! Checks OpenPGP signatures of release files with `gpgv`.
 //!
 //! An in-process library (the `pgp` crate without its default features) added a measured 128 CPU
-//! seconds to a release build. GnuPG's verifier is used instead; every Debian and Ubuntu host has
-//! it because apt uses it. gpgv trusts only the keyrings passed to it, and none of the user's.
+//! seconds to a release build. GnuPG's verifier is used instead. gpgv trusts only the keyrings
+//! passed to it, and none of the user's.
 //!
 //! Only the signed text that gpgv outputs is returned, because a second parser here could disagree
 //! with gpgv about what the signature covers.
@@ -18,10 +18,7 @@ use super::source::ArchiveKeyring;
 /// A signature is invalid or cannot be checked.
 #[derive(Debug, thiserror::Error)]
 pub enum SignatureError {
-    #[error(
-        "cannot check the signature of {what}: the program `gpgv` is not installed; install it \
-         with `apt-get install gpgv`"
-    )]
+    #[error("cannot check the signature of {what}: the program `gpgv` is not installed")]
     NoGpgv { what: String },
     #[error("cannot check the signature of {what}: {path}")]
     Io {
@@ -43,6 +40,8 @@ pub enum SignatureError {
         keyring: String,
         detail: String,
     },
+    #[error("cannot trust {what}: its signing key in {keyring} has expired")]
+    ExpiredKey { what: String, keyring: String },
     #[error(
         "cannot trust {what}: its signature is bad ({detail}); the text was changed after signing"
     )]
@@ -174,6 +173,9 @@ impl<'a> GpgHome<'a> {
             Ok::<_, SignatureError>(())
         };
         match keyring {
+            ArchiveKeyring::BuiltIn(family) => {
+                files.push(self.write("built-in.gpg", family.archive_keys())?.into())
+            }
             ArchiveKeyring::Inline(text) => add("in the configuration", text.as_bytes(), None)?,
             ArchiveKeyring::Files(list) | ArchiveKeyring::Fingerprints { files: list, .. } => {
                 for file in list {
@@ -217,6 +219,12 @@ impl GpgVerdict {
                 Some(&"VALIDSIG") if good && keyring.admits(&line) => return Ok(()),
                 _ => {}
             }
+        }
+        if lines().any(|line| line.first() == Some(&"EXPKEYSIG")) {
+            return Err(SignatureError::ExpiredKey {
+                what: what.to_owned(),
+                keyring: keyring.describe(),
+            });
         }
         Err(SignatureError::Untrusted {
             what: what.to_owned(),
@@ -263,6 +271,7 @@ impl ArchiveKeyring {
     /// Names the keyring for a message.
     pub fn describe(&self) -> String {
         match self {
+            Self::BuiltIn(family) => format!("the built-in {} keyring", family.name()),
             Self::Inline(_) => "the key in the configuration".to_owned(),
             Self::Files(files) | Self::Fingerprints { files, .. } => files
                 .iter()
@@ -343,7 +352,7 @@ mod tests {
         let expired = "[GNUPG:] EXPKEYSIG A x\n[GNUPG:] VALIDSIG AA11 2026 1 0 4 0 1 10 01 BB22\n";
         assert!(matches!(
             judge(expired, &keyring),
-            Err(SignatureError::Untrusted { .. })
+            Err(SignatureError::ExpiredKey { .. })
         ));
         assert!(matches!(
             judge("", &keyring),

@@ -1,16 +1,15 @@
-//! Chooses the mirrors for a suite.
+//! Lists the sources that are declared for a suite.
 //!
-//! Three sources are tried in this order: the pipeline's own `mirror:`, the worker's configuration,
-//! and the host's apt configuration if it carries the suite. No host name is compiled in, so a
-//! suite that none of them carries is an error that explains what to configure. All archives
-//! configured for a suite are used, so that one can add packages to another. The package sources of
-//! the *image* are separate; see [`super::distribution`].
+//! They come from the pipeline's own `mirror:`, or else from the worker's configuration and the
+//! host's apt configuration. All archives configured for a suite are used, so that one can add
+//! packages to another. [`super::locate`] looks further if none of them has a base system.
 
 use std::collections::BTreeSet;
 
 use camino::{Utf8Path, Utf8PathBuf};
 
 use super::apt_conf;
+use super::distribution::DistributionFamily;
 use super::index::{ControlStanza, ControlStanzas};
 
 /// An archive that the pipeline or the operator names.
@@ -22,9 +21,8 @@ pub struct ArchiveMirror {
     pub suites: Vec<String>,
     /// Components to use; empty means the distribution's defaults.
     pub components: Vec<String>,
-    /// The keyring that must sign its release files. If the file list is empty, the keyring comes
-    /// from the next source that carries the suite: the worker's configuration, then the host's
-    /// apt.
+    /// The keyring that must sign its release files. An empty file list means the distribution's
+    /// keys; a pipeline's mirror prefers those of the worker's or the host's source for the suite.
     pub keyring: ArchiveKeyring,
     /// Whether an expired `Valid-Until` is an error. Only archive snapshots need `false`. A
     /// pipeline's mirror is treated as a snapshot if its URL ends with a timestamp.
@@ -34,6 +32,8 @@ pub struct ArchiveMirror {
 /// What a release file must be signed with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ArchiveKeyring {
+    /// The distribution's keys in this program.
+    BuiltIn(DistributionFamily),
     /// Keyring files, binary (`.gpg`) or armoured (`.asc`). Any of their keys is accepted.
     Files(Vec<Utf8PathBuf>),
     /// An armoured key written into the configuration itself.
@@ -59,6 +59,8 @@ pub struct SuiteSource {
     /// If set, an archive without this suite is skipped: `-updates` and `-security` need not exist
     /// on every mirror.
     pub optional: bool,
+    /// The mirror lists no suites, so another source may supply this one if it is missing.
+    pub is_assumed: bool,
     /// Determines whether the source is used unconditionally.
     pub standing: SourceOrigin,
     /// Where this source was configured, for messages.
@@ -75,6 +77,8 @@ pub enum SourceOrigin {
     /// Like `Machine`, but the operator has configured other archives. It is used only if those
     /// lack a base system.
     Beneath,
+    /// The host's mirror of another release, or the public archive.
+    Fallback,
 }
 
 /// The places to search for sources.
@@ -95,27 +99,14 @@ pub struct SuiteQuery<'a> {
     pub overlays: &'a [&'a str],
     pub components: &'a [&'a str],
     pub architecture: &'a str,
+    /// The distribution's keys, for mirrors that name none.
+    pub keyring: &'a ArchiveKeyring,
 }
 
 /// A suite is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    #[error(
-        "cannot find packages for suite {suite} ({architecture}): no package source is configured. \
-         Add `mirror: {{ url: ..., keyring: ... }}` under `bake:` in the pipeline, or a \
-         `[[bake.mirrors]]` entry with `suites = [\"{suite}\"]` in the worker's configuration, or \
-         give this machine an apt source for {suite} under {apt_root}"
-    )]
-    Nowhere {
-        suite: String,
-        architecture: String,
-        apt_root: Utf8PathBuf,
-    },
-    #[error(
-        "cannot find packages for suite {suite}: {named_by} has no keyring to verify its \
-         signature. Specify one (`keyring:` in the pipeline or worker configuration, `Signed-By:` \
-         in an apt source)"
-    )]
+    #[error("cannot verify suite {suite}: its source in {named_by} has no keyring")]
     NoKeyring { suite: String, named_by: String },
     #[error("cannot read the package sources in {path}")]
     Read {
@@ -125,7 +116,7 @@ pub enum SourceError {
     },
 }
 
-/// Finds a source for the suite and for those of its overlays that are carried anywhere.
+/// Finds the declared sources of the suite and its overlays. There may be none.
 pub fn find_suite_sources(
     query: &SuiteQuery<'_>,
     places: &SourceLocations<'_>,
@@ -137,15 +128,7 @@ pub fn find_suite_sources(
         .enumerate()
     {
         let optional = position > 0;
-        let sources = find_suite(suite, optional, query, places, &apt);
-        if sources.is_empty() && !optional {
-            return Err(SourceError::Nowhere {
-                suite: (*suite).to_owned(),
-                architecture: query.architecture.to_owned(),
-                apt_root: places.apt_root.to_owned(),
-            });
-        }
-        suite_sources.extend(sources);
+        suite_sources.extend(find_suite(suite, optional, query, places, &apt));
     }
     // Unsigned sources count as third-party if a signed one exists.
     let signed: BTreeSet<String> = suite_sources
@@ -190,13 +173,14 @@ fn find_suite(
         } else {
             mirror.components.clone()
         },
-        keyring: if mirror.keyring.is_empty() {
-            known_keyring(query.suite, suite, places, apt)
-        } else {
-            mirror.keyring.clone()
+        keyring: match (mirror.keyring.is_empty(), places.mirror) {
+            (false, _) => mirror.keyring.clone(),
+            (true, Some(_)) => known_keyring(query, suite, places, apt),
+            (true, None) => query.keyring.clone(),
         },
         check_valid_until: mirror.check_valid_until,
         optional,
+        is_assumed: false,
         standing: SourceOrigin::Named,
         named_by: named_by.to_owned(),
     };
@@ -220,6 +204,7 @@ fn find_suite(
         sources.push(SuiteSource {
             // A mirror without a suite list may lack this suite if another mirror has it.
             optional: optional || (mirror.suites.is_empty() && !sources.is_empty()),
+            is_assumed: mirror.suites.is_empty(),
             ..source
         });
     }
@@ -250,7 +235,7 @@ fn adjust_for_snapshot(source: SuiteSource) -> SuiteSource {
     if moment.len() != 16 || !moment.bytes().enumerate().all(has_form) {
         return source;
     }
-    let is_apart = source.suite.ends_with("-security") && archive.ends_with("/debian");
+    let is_apart = is_security_suite(&source.suite) && archive.ends_with("/debian");
     let url = match is_apart {
         true => format!("{archive}-security/{moment}"),
         false => source.url,
@@ -263,14 +248,14 @@ fn adjust_for_snapshot(source: SuiteSource) -> SuiteSource {
 }
 
 /// The keyring that the worker or the machine would check this suite with. An overlay that they
-/// do not carry is checked with the keyring of its base.
+/// do not carry is checked with the keyring of its base, and any other suite with the distribution's.
 fn known_keyring(
-    base: &str,
+    query: &SuiteQuery<'_>,
     suite: &str,
     places: &SourceLocations<'_>,
     apt: &[SuiteSource],
 ) -> ArchiveKeyring {
-    for suite in [suite, base] {
+    for suite in [suite, query.suite] {
         let configured = places
             .configured
             .iter()
@@ -287,7 +272,18 @@ fn known_keyring(
             return keyring.clone();
         }
     }
-    ArchiveKeyring::Files(Vec::new())
+    query.keyring.clone()
+}
+
+pub(super) fn is_security_suite(suite: &str) -> bool {
+    suite.ends_with("-security")
+}
+
+impl SuiteSource {
+    /// Whether it has the component with the distribution's base system.
+    pub(super) fn has_main_component(&self) -> bool {
+        self.components.iter().any(|name| name == "main")
+    }
 }
 
 impl ArchiveMirror {
@@ -299,6 +295,7 @@ impl ArchiveMirror {
 impl ArchiveKeyring {
     fn is_empty(&self) -> bool {
         match self {
+            Self::BuiltIn(_) => false,
             Self::Files(files) => files.is_empty(),
             Self::Inline(text) => text.trim().is_empty(),
             Self::Fingerprints {
@@ -536,6 +533,7 @@ impl SourcesReader<'_> {
             check_valid_until: source.check_valid_until,
             // The host's apt requires every source that its configuration lists.
             optional: false,
+            is_assumed: false,
             standing: SourceOrigin::Machine,
             named_by: source.path.to_string(),
         });

@@ -278,5 +278,8 @@ features! {
         /// Team administrators change their members, and audit records say what changed.
         TeamMembers = "team-members",
     }
-    5 => {}
+    5 => {
+        /// A task is not retried after an error in its worker's configuration.
+        PermanentErrors = "permanent-errors",
+    }
 }

@@ -453,10 +453,14 @@ pub enum AttemptOutcome {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         commit: Option<CommitSummary>,
     },
-    /// An infrastructure error; the task is retried.
+    /// An infrastructure error.
     Errored {
         /// The reason, in one sentence.
         reason: String,
+        /// Only an operator can fix it, so the task is not retried. Ignored before
+        /// [`crate::feature::Feature::PermanentErrors`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_permanent: bool,
     },
     /// There is nothing to do.
     Skipped {
@@ -474,6 +478,16 @@ pub enum AttemptOutcome {
         /// The features that the worker lacks.
         missing: FeatureSet,
     },
+}
+
+impl AttemptOutcome {
+    /// An infrastructure error after which the task is retried.
+    pub fn errored(reason: String) -> AttemptOutcome {
+        AttemptOutcome::Errored {
+            reason,
+            is_permanent: false,
+        }
+    }
 }
 
 /// Describes a commit for users.

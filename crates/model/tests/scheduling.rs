@@ -461,9 +461,7 @@ fn an_errored_task_becomes_ready_after_its_backoff_without_a_command() {
     farm.worker("w", 2);
     let run = farm.submit("a", None);
     let (token, _) = farm.turn()[0].clone();
-    let outcome = AttemptOutcome::Errored {
-        reason: "the disk is full".into(),
-    };
+    let outcome = AttemptOutcome::errored("the disk is full".into());
     farm.report(token, TaskReport::Finished(outcome))
         .expect("live");
     assert!(farm.wanted().is_empty());

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use oast_daemon::testing::NO_PUBLIC_ARCHIVES;
 use oast_proto::v1::CreateWorkerTokenRequest;
 use oast_sandbox::isolate::ChildSpec;
 
@@ -79,6 +80,7 @@ impl Farm {
             .into_iter()
             .filter_map(|key| Some((key, std::env::var(key).ok()?)))
             .chain([("HOME", self.path("home"))])
+            .chain([(NO_PUBLIC_ARCHIVES.0, NO_PUBLIC_ARCHIVES.1.to_owned())])
             .map(|(key, value)| (key.to_owned(), value))
             .chain(faults)
             .chain(self.plan.env.clone())

@@ -67,6 +67,7 @@ fn the_tutorial_leads_to_production() -> Result<()> {
     let output = Command::new("bash")
         .args(["-ec", &format!("exec 2>&1\n{script}")])
         .env_clear()
+        .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
         .env("PATH", format!("{programs}:{}", std::env::var("PATH")?))
         .env("HOME", farm.folder())
         .envs(["GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"].map(|name| (name, "you")))

@@ -16,16 +16,15 @@ use oast_artifacts::{ArtifactStore, Digest};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::staging::ScratchFolder;
 use oast_daemon::task::{JobHandle, TaskRegistry, run_holding};
-use oast_debian::archive::AptArchiveError;
 use oast_debian::confine::SandboxedRunner;
-use oast_debian::solve::SolveError;
 use oast_debian::trusted::VerificationCache;
-use oast_debian::{BaseContext, BaseError, BaseRequest, fetch, source};
+use oast_debian::{BaseContext, BaseRequest, fetch, source};
 use oast_disk::layer::UnpackedLayer;
 use oast_model::bake::{BakedImage, CachedLayer, too_many_layers};
 use oast_model::pipeline::{BaseImage, OsFamily};
 use tokio_util::sync::CancellationToken;
 
+use super::archives::archive_settings;
 use super::backend::{BackendProfile, BakeBackend, BaseIdentity, BuiltLayer};
 use super::cache::{CacheError, LayerCache};
 use super::cloud::CloudBaker;
@@ -184,24 +183,12 @@ impl DiskEngine {
         let host_base = launcher.idmap().host_base();
         let runtime = tokio::runtime::Handle::current();
         let confined = SandboxedRunner::new(launcher, runtime);
-        let mirrors = self
-            .config
-            .mirrors
-            .iter()
-            .map(|mirror| source::ArchiveMirror {
-                url: mirror.url.clone(),
-                suites: mirror.suites.clone(),
-                components: mirror.components.clone(),
-                keyring: source::ArchiveKeyring::Files(mirror.keyrings.clone()),
-                check_valid_until: mirror.check_valid_until,
-            });
         BaseContext {
             cache_dir: match bake.attempt.is_pull_request {
                 true => self.base_folder.join(PULL_REQUEST_PACKAGES),
                 false => self.base_folder.clone(),
             },
-            apt_root: self.config.apt_root.clone(),
-            mirrors: mirrors.collect(),
+            archives: archive_settings(&self.config),
             fetch: fetch::FetchOptions {
                 proxy: self.config.http_proxy.clone(),
                 cache_bytes_max: self.config.package_cache.bytes(),
@@ -227,25 +214,6 @@ impl DiskEngine {
 fn allow_traversal(path: &std::path::Path) -> std::io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o711))
-}
-
-fn base_attempt_error(err: &BaseError) -> AttemptError {
-    let text = oast_daemon::telemetry::error_chain(err).to_string();
-    match err {
-        BaseError::Distribution { .. }
-        | BaseError::Architecture { .. }
-        | BaseError::Kernel { .. }
-        | BaseError::Configure(_) => AttemptError::failed(text),
-        // An archive without essential packages is not a distribution's, which only an operator can
-        // fix.
-        BaseError::Archive(AptArchiveError::Solve(SolveError::NoEssential)) => {
-            AttemptError::errored(text)
-        }
-        // A resolution failure is more often a wrong package name than a broken archive.
-        BaseError::Archive(AptArchiveError::Solve(_)) => AttemptError::failed(text),
-        // This machine has no archive for the distribution, but another one may.
-        _ => AttemptError::errored(text),
-    }
 }
 
 #[tonic::async_trait]

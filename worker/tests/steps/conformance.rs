@@ -115,7 +115,10 @@ pub fn disk_engine(root: &Utf8Path) -> Result<DiskEngine> {
     )?;
     let caches = StepCaches::open(root.join("step-caches"), MIB, idmap.host_base())?;
     Ok(DiskEngine {
-        config: BakeConfig::default(),
+        config: BakeConfig {
+            public_archives: false,
+            ..BakeConfig::default()
+        },
         base_folder: folder("base")?,
         download_folder: folder("downloads")?,
         blob_folder: folder("blobs")?,

@@ -128,6 +128,7 @@ impl Farm {
         )?;
         let child = Command::new(std::env::current_exe()?)
             .args(["worker", config.as_str()])
+            .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
             .stdin(Stdio::null())
             .spawn()?;
         Ok(Running(child))

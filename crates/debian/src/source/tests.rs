@@ -13,12 +13,15 @@ fn apt_root(files: &[(&str, &str)]) -> (tempfile::TempDir, Utf8PathBuf) {
     (folder, root)
 }
 
+static BUILT_IN: ArchiveKeyring = ArchiveKeyring::BuiltIn(DistributionFamily::Debian);
+
 fn wanted() -> SuiteQuery<'static> {
     SuiteQuery {
         suite: "bookworm",
         overlays: &["bookworm-updates", "bookworm-security"],
         components: &["main"],
         architecture: "amd64",
+        keyring: &BUILT_IN,
     }
 }
 
@@ -208,23 +211,6 @@ fn the_pipelines_mirror_comes_first_and_alone() {
 }
 
 #[test]
-fn a_suite_that_nothing_carries_says_what_to_write() {
-    let (_folder, root) = apt_root(&[("sources.list.d/debian.sources", DEB822)]);
-    let error = find_suite_sources(
-        &SuiteQuery {
-            suite: "noble",
-            ..wanted()
-        },
-        &places(&root),
-    )
-    .unwrap_err();
-    let text = error.to_string();
-    for part in ["noble", "mirror:", "[[bake.mirrors]]", root.as_str()] {
-        assert!(text.contains(part), "{text}");
-    }
-}
-
-#[test]
 fn a_source_without_any_key_is_refused() {
     let (_folder, root) = apt_root(&[(
         "sources.list",
@@ -256,16 +242,16 @@ fn a_mirror_without_a_keyring_takes_the_one_that_is_known_for_the_suite() {
             .all(|s| s.keyring == ArchiveKeyring::Files(vec!["/keys/debian.gpg".into()])),
         "{found:#?}"
     );
-    let error = find_suite_sources(
+    let found = find_suite_sources(
         &SuiteQuery {
-            suite: "noble",
+            suite: "trixie",
             overlays: &[],
             ..wanted()
         },
         &places,
     )
-    .unwrap_err();
-    assert!(matches!(error, SourceError::NoKeyring { .. }), "{error}");
+    .unwrap();
+    assert_eq!(found[0].keyring, BUILT_IN);
 }
 
 #[test]

@@ -229,28 +229,40 @@ pub fn compress(bytes: &[u8], kind: &str) -> Result<Vec<u8>> {
 /// A signing key in a folder of its own.
 pub struct Signer {
     home: tempfile::TempDir,
+    /// Options for every call of gpg.
+    options: &'static [&'static str],
 }
 
 impl Signer {
     pub fn new() -> Result<Self> {
+        Self::generate(&[], "0")
+    }
+
+    /// A key that signs on the only day on which it was valid.
+    pub fn expired() -> Result<Self> {
+        Self::generate(&["--faked-system-time", "20200101T000000!"], "1d")
+    }
+
+    fn generate(options: &'static [&'static str], lifetime: &str) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("oast-gnupg-").tempdir()?;
-        let signer = Self { home };
+        let signer = Self { home, options };
         signer.gpg(&[
             "--quick-generate-key",
             "Test <test@example.org>",
             "ed25519",
             "sign",
-            "0",
+            lifetime,
         ])?;
         Ok(signer)
     }
 
-    fn gpg(&self, args: &[&str]) -> Result<Vec<u8>> {
+    pub fn gpg(&self, args: &[&str]) -> Result<Vec<u8>> {
         let output = Command::new("gpg")
             .arg("--homedir")
             .arg(self.home.path())
             .args(["--batch", "--yes", "--quiet", "--pinentry-mode", "loopback"])
             .args(["--passphrase", ""])
+            .args(self.options)
             .args(args)
             .output()
             .context("run gpg (apt-get install gnupg)")?;
@@ -325,7 +337,10 @@ impl Publish<'_> {
         if let Some(until) = self.valid_until {
             let _ = writeln!(release, "Valid-Until: {until}");
         }
-        release.push_str("Acquire-By-Hash: yes\nComponents: main\nSHA256:\n");
+        release.push_str("Acquire-By-Hash: yes\nComponents: main universe\nSHA256:\n");
+        let universe = path.replacen("main", "universe", 1);
+        let _ = writeln!(release, " {} 1 {universe}", to_hex(&Sha256::digest("\n")));
+        write(&folder.join(universe), b"\n")?;
         for (suffix, bytes) in [
             ("", index.clone().into_bytes()),
             (".gz", compress(index.as_bytes(), "gz")?),

@@ -10,6 +10,7 @@ use oast_daemon::clock::SystemClock;
 use oast_debian::configure::{ConfineError, ConfinedCommand, ConfinedOutput, ConfinedRunner};
 use oast_debian::confine::SandboxedRunner;
 use oast_debian::fetch::FetchOptions;
+use oast_debian::locate::ArchiveSettings;
 use oast_debian::source::{ArchiveKeyring, ArchiveMirror};
 use oast_debian::trusted::VerificationCache;
 use oast_debian::{BaseContext, BaseError, BaseRequest, distribution};
@@ -119,8 +120,12 @@ impl Bench {
         };
         BaseContext {
             cache_dir: self.path(cache),
-            apt_root: self.path("no-apt"),
-            mirrors: Vec::new(),
+            archives: ArchiveSettings {
+                mirrors: Vec::new(),
+                apt_root: self.path("no-apt"),
+                allows_public: false,
+                keyrings: Vec::new(),
+            },
             fetch: FetchOptions {
                 attempts: 2,
                 backoff: Duration::from_millis(1),

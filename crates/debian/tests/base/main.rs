@@ -14,6 +14,7 @@
 mod archive;
 mod bench;
 mod cancellation;
+mod fallback;
 mod server;
 
 use std::future::Future;
@@ -34,6 +35,14 @@ use oast_debian::{BaseError, BootstrapEvent, BootstrapProgress, distribution};
 use archive::{Entry, Package, Publish, Signer};
 use bench::{Bench, DATE, dummy, system};
 use cancellation::{a_cancelled_build_leaves_nothing_half_made, a_dropped_build_ends_its_scripts};
+use fallback::{
+    a_forbidden_public_archive_is_not_asked, add_on_archives_get_the_public_archive_beneath_them,
+    an_outage_is_transient_and_replaces_no_declared_source,
+    configured_mirrors_precede_the_hosts_mirror_of_another_release,
+    every_base_falls_back_to_its_public_archive,
+    expired_and_unknown_keys_are_refused_until_they_are_replaced,
+    the_built_in_keyrings_have_the_signing_keys_of_every_base,
+};
 use server::Fault;
 
 type Test = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = Result<()>> + 'a>>;
@@ -59,6 +68,13 @@ const TESTS: &[(&str, Test)] = tests![
     packages_that_ship_the_same_file_are_refused,
     vendor_archives_in_apt_sources_are_used_only_for_missing_packages,
     a_package_that_the_mirror_has_replaced_is_taken_in_its_new_version,
+    every_base_falls_back_to_its_public_archive,
+    configured_mirrors_precede_the_hosts_mirror_of_another_release,
+    add_on_archives_get_the_public_archive_beneath_them,
+    a_forbidden_public_archive_is_not_asked,
+    an_outage_is_transient_and_replaces_no_declared_source,
+    expired_and_unknown_keys_are_refused_until_they_are_replaced,
+    the_built_in_keyrings_have_the_signing_keys_of_every_base,
 ];
 
 const ROOT_TESTS: &[(&str, Test)] = tests![
@@ -430,9 +446,9 @@ async fn vendor_archives_in_apt_sources_are_used_only_for_missing_packages(
         )?;
         let notes = Arc::new(Notes::default());
         let mut context = bench.context(name);
-        context.apt_root = apt;
+        context.archives.apt_root = apt;
         context.progress = notes.clone();
-        context.mirrors = named
+        context.archives.mirrors = named
             .iter()
             .map(|archive| ArchiveMirror {
                 url: url(archive),

@@ -105,7 +105,8 @@ fn serve(connection: TcpStream, folder: &std::path::Path, state: &Mutex<State>) 
             write!(out, "HTTP/1.1 {status} Broken\r\nContent-Length: 0\r\n\r\n").ok()?;
             continue;
         }
-        let file = decoded(path.trim_start_matches('/'));
+        // As a proxy, it serves each host from the folder of that name.
+        let file = decoded(path.trim_start_matches("http://").trim_start_matches('/'));
         let Ok(mut body) = std::fs::read(folder.join(file)) else {
             write!(out, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").ok()?;
             continue;

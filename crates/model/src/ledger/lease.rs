@@ -407,13 +407,19 @@ fn finish_attempt(
             task.needs = task.needs.union(missing);
             requeue_or_give_up(ledger, cx, id, reason.stable_text());
         }
-        AttemptOutcome::Errored { reason } => {
+        AttemptOutcome::Errored {
+            reason,
+            is_permanent,
+        } => {
             end_lease(ledger, cx, token, reason.as_str());
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             if let Some(attempt) = task.attempts.last_mut() {
                 attempt.errored = true;
             }
-            requeue_or_give_up(ledger, cx, id, &reason);
+            match is_permanent && ledger.has(Feature::PermanentErrors) {
+                true => give_up(ledger, cx, id, EndStatus::Errored, reason, Vec::new()),
+                false => requeue_or_give_up(ledger, cx, id, &reason),
+            }
         }
         AttemptOutcome::Succeeded(output) => {
             end_lease(ledger, cx, token, "succeeded");

@@ -129,7 +129,7 @@ impl Life {
             }
             Step::Error(which) => {
                 let reason = "no disk".to_owned();
-                self.finish(&which, AttemptOutcome::Errored { reason });
+                self.finish(&which, AttemptOutcome::errored(reason));
             }
             Step::Release(which) => self.finish(&which, AttemptOutcome::Released),
             Step::Expire(which) => {

@@ -140,9 +140,7 @@ impl World {
             return None;
         }
         Some(match !self.healing && self.rng.chance(60) {
-            true => AttemptOutcome::Errored {
-                reason: "the answer was lost".to_owned(),
-            },
+            true => AttemptOutcome::errored("the answer was lost".to_owned()),
             false => AttemptOutcome::Succeeded(Box::new(WorkOutput::Command(end))),
         })
     }

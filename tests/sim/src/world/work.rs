@@ -274,9 +274,7 @@ impl World {
             return None;
         }
         if self.rng.chance(30) {
-            return Some(AttemptOutcome::Errored {
-                reason: "a machine was at fault".to_owned(),
-            });
+            return Some(AttemptOutcome::errored("a machine was at fault".to_owned()));
         }
         self.rng.chance(8).then(|| AttemptOutcome::Failed {
             reason: "the recipe is wrong".to_owned(),
@@ -362,9 +360,7 @@ impl World {
             }
             WorkOrder::Unpublish { .. } => WorkOutput::Published,
             WorkOrder::Bake { .. } | WorkOrder::Batch { .. } | WorkOrder::Command(_) => {
-                return AttemptOutcome::Errored {
-                    reason: "this is no plain work".to_owned(),
-                };
+                return AttemptOutcome::errored("this is no plain work".to_owned());
             }
         };
         AttemptOutcome::Succeeded(Box::new(output))
@@ -577,9 +573,7 @@ impl World {
                 let output = AttemptOutcome::Succeeded(Box::new(WorkOutput::Batch(output)));
                 self.finish_work(worker, token, output);
             }
-            Some(Err(reason)) => {
-                self.finish_work(worker, token, AttemptOutcome::Errored { reason })
-            }
+            Some(Err(reason)) => self.finish_work(worker, token, AttemptOutcome::errored(reason)),
             None => {
                 let work = Job::Batch {
                     job,

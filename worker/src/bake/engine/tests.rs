@@ -334,7 +334,10 @@ fn disk_engine(
     let disks = DiskCache::open(disks, store.clone(), lru).unwrap();
     let caches = StepCaches::open(root.join("kept"), MIB, idmap.host_base()).unwrap();
     DiskEngine {
-        config: BakeConfig::default(),
+        config: BakeConfig {
+            public_archives: false,
+            ..BakeConfig::default()
+        },
         base_folder: folder("base"),
         download_folder: folder("downloads"),
         blob_folder: folder("blobs"),

@@ -1,4 +1,4 @@
-//! Attributes archive errors to the pipeline: unresolvable base packages, and a wrong `mirror`.
+//! Attributes archive errors to the pipeline, the worker's configuration or a passing fault.
 
 use oast_artifacts::{EntryKind, SourceTree};
 use oast_daemon::telemetry::error_chain;
@@ -8,10 +8,10 @@ use oast_debian::fetch::FetchError;
 use oast_debian::release::ReleaseError;
 use oast_debian::signature::SignatureError;
 use oast_debian::solve::SolveError;
-use oast_debian::source::SourceError;
 use oast_model::document::{YamlValue, yaml};
 
-use super::{SandboxBackend, base_attempt_error};
+use super::SandboxBackend;
+use crate::bake::archives::{UnavailableBase, redacted_chain};
 use crate::runner::AttemptError;
 
 /// Maximum size of a pipeline file.
@@ -23,9 +23,22 @@ impl SandboxBackend<'_> {
     /// Classifies an error of the archives. A pipeline's mirror replaces all of the worker's
     /// archives, so another worker would fail the same way.
     pub(super) fn base_error(&self, err: &BaseError) -> AttemptError {
-        match self.request.bake.mirror.is_some() && is_wrong_archive(err) {
-            true => AttemptError::failed(format!("bake.mirror: {}", error_chain(err))),
-            false => base_attempt_error(err),
+        let text = redacted_chain(err);
+        let has_mirror = self.request.bake.mirror.is_some();
+        if has_mirror && is_wrong_archive(err) {
+            return AttemptError::failed(format!(
+                "bake.mirror: {text}; check its `url`, `components` and `keyring`"
+            ));
+        }
+        match UnavailableBase::explain(err) {
+            // The advice is about the worker's mirrors, which this bake does not use.
+            Some(problem) if problem.is_transient && has_mirror => AttemptError::errored(text),
+            Some(problem) if problem.is_transient => AttemptError::errored(problem.to_string()),
+            Some(problem) => AttemptError::Misconfigured {
+                reason: problem.to_string(),
+            },
+            None if is_recipe_error(err) => AttemptError::failed(text),
+            None => AttemptError::errored(text),
         }
     }
 
@@ -56,11 +69,22 @@ impl SandboxBackend<'_> {
     }
 }
 
+/// A resolution failure counts, because it is more often a wrong package name than a broken archive.
+fn is_recipe_error(err: &BaseError) -> bool {
+    matches!(
+        err,
+        BaseError::Distribution { .. }
+            | BaseError::Architecture { .. }
+            | BaseError::Kernel { .. }
+            | BaseError::Configure(_)
+            | BaseError::Archive(AptArchiveError::Solve(_))
+    )
+}
+
 /// Whether the URL, keyring or components of an archive are wrong, so that no retry can help.
 fn is_wrong_archive(err: &BaseError) -> bool {
     match err {
-        BaseError::Source(SourceError::NoKeyring { .. })
-        | BaseError::Archive(AptArchiveError::Solve(SolveError::NoEssential)) => true,
+        BaseError::Archive(AptArchiveError::Solve(SolveError::NoEssential)) => true,
         BaseError::Archive(AptArchiveError::Release(release)) => match release {
             ReleaseError::Signature { source } => !matches!(
                 source,

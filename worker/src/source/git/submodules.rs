@@ -162,6 +162,7 @@ impl GitFetcher {
 fn unavailable_gap(path: String, error: &AttemptError) -> TreeGap {
     let (AttemptError::Failed { reason, .. }
     | AttemptError::Errored { reason }
+    | AttemptError::Misconfigured { reason }
     | AttemptError::NoFile { reason }
     | AttemptError::Skipped { reason, .. }) = error;
     TreeGap {

@@ -307,7 +307,7 @@ fn a_version_is_not_barred_because_its_provider_does_not_answer() {
                 panic!("no lease")
             };
             let reason = "the provider of fleet web-prod does not answer".to_owned();
-            let errored = TaskReport::Finished(AttemptOutcome::Errored { reason });
+            let errored = TaskReport::Finished(AttemptOutcome::errored(reason));
             world.worker(token, errored).expect("a live lease");
         }
         world.settle();

@@ -269,7 +269,7 @@ fn a_deletion_in_the_gallery_is_retried_until_it_succeeds() {
             panic!("no lease")
         };
         let reason = "ScopeLocked".to_owned();
-        let report = TaskReport::Finished(AttemptOutcome::Errored { reason });
+        let report = TaskReport::Finished(AttemptOutcome::errored(reason));
         world.worker(token, report.clone()).expect("a live lease");
         assert!(world.worker(token, report).is_err());
         assert_eq!(pending(&world).2.as_deref(), Some("ScopeLocked"));

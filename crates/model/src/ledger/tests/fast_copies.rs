@@ -69,7 +69,7 @@ fn error_out(world: &mut World, task: TaskId) {
         world.now += Duration::from_secs(120);
         let (token, _) = lease(world, task);
         let reason = "Azure said no".to_owned();
-        report(world, token, AttemptOutcome::Errored { reason });
+        report(world, token, AttemptOutcome::errored(reason));
     }
 }
 
@@ -194,7 +194,7 @@ fn a_publish_task_that_has_errored_leaves_the_fast_route() {
     let task = open_task(&world, is_publish).expect("a publish task");
     let (token, _) = lease(&mut world, task);
     let reason = "the test VM was refused".to_owned();
-    report(&mut world, token, AttemptOutcome::Errored { reason });
+    report(&mut world, token, AttemptOutcome::errored(reason));
     world.now += Duration::from_secs(120);
     assert_eq!(advance(&mut world, is_replica), [None]);
     assert_eq!(channel(&world), Some(2));

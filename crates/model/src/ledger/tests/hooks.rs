@@ -213,7 +213,7 @@ fn exhaust(world: &mut World, stage: CommandStage) {
         world.now += Duration::from_secs(10);
         let (_, token) = lease_stage(world, stage);
         let reason = "no quota".to_owned();
-        let report = TaskReport::Finished(AttemptOutcome::Errored { reason });
+        let report = TaskReport::Finished(AttemptOutcome::errored(reason));
         world.worker(token, report).expect("accepted");
     }
 }

@@ -6,7 +6,7 @@ use super::{World, name, submission};
 use crate::fleet::{InstanceState, InstanceView};
 use crate::ledger::*;
 use crate::resource::TeamRole;
-use crate::task::{AttemptOutcome, BatchAction, TaskReport};
+use crate::task::{AttemptOutcome, BatchAction, EndStatus, TaskReport};
 
 #[test]
 fn a_push_is_rolled_out_and_a_bad_one_is_rolled_back() {
@@ -155,9 +155,7 @@ fn infrastructure_errors_are_retried_up_to_a_limit() {
         let CommandReply::Lease(token) = world.farm(grant.clone()) else {
             panic!("no lease")
         };
-        let outcome = AttemptOutcome::Errored {
-            reason: "the disk is full".into(),
-        };
+        let outcome = AttemptOutcome::errored("the disk is full".into());
         world
             .worker(token, TaskReport::Finished(outcome))
             .expect("taken");
@@ -169,6 +167,35 @@ fn infrastructure_errors_are_retried_up_to_a_limit() {
         }
     }
     assert!(world.ledger.runs().is_empty(), "given up and in history");
+}
+
+#[test]
+fn a_permanent_error_ends_the_run_at_once_from_cluster_version_5() {
+    for (to, expected) in [(4, None), (5, Some(EndStatus::Errored))] {
+        let mut world = World::new(1);
+        world.farm(Command::RaiseVersion { to });
+        let run = world.push("c1");
+        let task = world.ledger.runs().get(&run).expect("open").tasks[0];
+        let CommandReply::Lease(token) = world.farm(Command::GrantLease {
+            task,
+            worker: name("w1"),
+            incarnation: 1,
+        }) else {
+            panic!("no lease")
+        };
+        let outcome = AttemptOutcome::Errored {
+            reason: "no mirror".into(),
+            is_permanent: true,
+        };
+        world
+            .worker(token, TaskReport::Finished(outcome))
+            .expect("taken");
+        let history = world.ledger.drain().history;
+        let ended = history.iter().find(|record| record.kind == RUN);
+        let ended =
+            ended.map(|record| crate::codec::decode::<RunRecord>(&record.bytes).expect("a run"));
+        assert_eq!(ended.and_then(|record| record.run.ending), expected);
+    }
 }
 
 #[test]
