@@ -144,7 +144,7 @@ impl ArchiveLocator {
             is_whole = self.has_system(&archives, fetcher)?;
         }
         if !is_whole {
-            match self.open_fallback(&archives, &open) {
+            match self.open_fallback(fetcher, &archives, &open) {
                 Ok(whole) => archives = whole,
                 Err(error) if needs_system || archives.releases.is_empty() => return Err(error),
                 Err(error) => archives.notes.push(error_chain(&error).to_string()),
@@ -179,6 +179,7 @@ impl ArchiveLocator {
     /// Opens the first fallback that works, together with the declared sources.
     fn open_fallback(
         &self,
+        fetcher: &CachingFetcher,
         declared: &VerifiedArchives,
         open: &dyn Fn(&[SuiteSource]) -> Result<VerifiedArchives, AptArchiveError>,
     ) -> Result<VerifiedArchives, AptArchiveError> {
@@ -186,6 +187,8 @@ impl ArchiveLocator {
         for suites in self.host_mirrors.iter().chain(&self.public) {
             // Alone, so that its failure is not excused as a vendor's.
             let mut archives = match open(suites) {
+                // The operator's keyrings may also hold a vendor's key.
+                Ok(archives) if !self.has_system(&archives, fetcher)? => continue,
                 Ok(archives) if self.declared.is_empty() => archives,
                 // The image's apt gets the lists of the first archive of each suite.
                 Ok(_) => open(&[&suites[..], &self.declared].concat())?,
