@@ -93,10 +93,18 @@ pub enum Bug {
     InheritedSecrets,
     /// A fleet's secret is decrypted for the team that has it now, so it is lost in a rename or move.
     UnreadableAfterMove,
+    /// A version expires although the leader observes it on an instance.
+    IgnoredInstances,
+    /// The newest version with a full replica expires once no channel points to it.
+    ExpiredNewest,
+    /// The removal of surplus instances also deletes the fleet's own.
+    ExcessRemoval,
+    /// Instances that are added during a rollout get its version instead of the good one.
+    UnprovenScaleOut,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 40] = [
+pub const ALL: [Bug; 44] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -137,6 +145,10 @@ pub const ALL: [Bug; 40] = [
     Bug::FalseRegion,
     Bug::InheritedSecrets,
     Bug::UnreadableAfterMove,
+    Bug::IgnoredInstances,
+    Bug::ExpiredNewest,
+    Bug::ExcessRemoval,
+    Bug::UnprovenScaleOut,
 ];
 
 impl Bug {
@@ -183,6 +195,10 @@ impl Bug {
             Bug::FalseRegion => "false-region",
             Bug::InheritedSecrets => "inherited-secrets",
             Bug::UnreadableAfterMove => "unreadable-after-move",
+            Bug::IgnoredInstances => "ignored-instances",
+            Bug::ExpiredNewest => "expired-newest",
+            Bug::ExcessRemoval => "excess-removal",
+            Bug::UnprovenScaleOut => "unproven-scale-out",
         }
     }
 
@@ -197,7 +213,9 @@ impl Bug {
                 plan.late_calls >= 150 && plan.late_by >= lease_ttl + SECOND
             }
             Bug::CalendarOutlivesFile => plan.starts_current(),
-            Bug::ExpiredRevertTarget => plan.expires() && plan.starts_current(),
+            Bug::ExpiredRevertTarget | Bug::IgnoredInstances | Bug::ExpiredNewest => {
+                plan.expires() && plan.starts_current()
+            }
             Bug::UnfinishedReplica => plan.is_on_azure(),
             Bug::RepeatedCommand => plan.runs_commands(),
             Bug::NewestSecrets | Bug::FleetlessSecrets => plan.has_releases(),
@@ -209,8 +227,20 @@ impl Bug {
             Bug::InheritedSecrets => plan.reorganizes(),
             Bug::UnreadableAfterMove => plan.reorganizes() && plan.has_releases(),
             Bug::TeamlessFleets => plan.shares_names,
-            Bug::ApplyResetsSize => plan.scales(),
+            Bug::ApplyResetsSize | Bug::UnprovenScaleOut => plan.scales(),
             Bug::UnorderedFleets | Bug::UncheckedPromotion | Bug::RemovedGate => plan.promotes,
+            _ => true,
+        }
+    }
+
+    /// Whether a violation counts as finding the bug. A bug that guards one rule of a checker must be
+    /// found by that rule.
+    pub fn is_shown_by(self, violation: &str) -> bool {
+        match self {
+            Bug::IgnoredInstances => violation.contains("expired, although instance"),
+            Bug::ExpiredNewest => violation.contains("expired, although the image's rule"),
+            Bug::ExcessRemoval => violation.contains("out of service after a removal"),
+            Bug::UnprovenScaleOut => violation.contains("creates the added instance"),
             _ => true,
         }
     }

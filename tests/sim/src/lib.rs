@@ -31,6 +31,7 @@ pub mod remote;
 pub mod request;
 pub mod rng;
 mod seed;
+pub mod seed_files;
 pub mod stream;
 pub mod trace;
 pub mod worker;

@@ -156,6 +156,17 @@ impl SimMachine {
                 keep_copies: false,
             };
         }
+        if planted(Bug::ExpiredNewest)
+            && let Command::ExpireVersions { image, numbers } = &request.command
+            && let Some(&number) = numbers.last()
+        {
+            // A deletion respects channels and fleets, but not the image's rule.
+            let image = image.clone();
+            request.command = Command::DeleteVersion {
+                version: VersionRef { image, number },
+                keep_copies: false,
+            };
+        }
         if planted(Bug::ApplyResetsSize)
             && let Command::ApplyResource { resource, .. } = &request.command
             && let Resource::Fleet(fleet) = &**resource

@@ -6,15 +6,16 @@
 )]
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::process::{Command, ExitCode};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use oast_daemon::clock::{Clock as _, SystemClock};
 use oast_sim::bugs::{self, Bug};
 use oast_sim::coverage::Coverage;
 use oast_sim::plan::Plan;
-use oast_sim::rng::mix;
+use oast_sim::seed_files::SeedFiles;
 use oast_sim::{Report, run};
 
 /// A seed performs millions of small allocations, on two threads.
@@ -23,25 +24,28 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "usage: oast-sim [OPTIONS]
 
-  --seeds N      how many seeds (1000); the first half counts from --from, the other half
-                 comes from --commit
-  --from SEED    first seed (1)
-  --commit HEX   commit that the other half of the seeds is derived from
+  --seeds N      how many seeds (1000)
+  --from SEED    first seed (1); a run from 1 also includes those in tests/sim/seeds.txt
+  --explore      random seeds instead; those that fail are added to that file
   --threads N    seeds at a time (2)
   --seed SEED    one seed; with --trace everything that happens in it
-  --bugs         each planted bug until it is found, at most --seeds seeds each (200), counted
-                 from --from
+  --bugs         each planted bug until it is found: by its seed in tests/sim/bug-seeds.txt, or
+                 else within --seeds seeds (200); with --from, only the search
+  --record       with --bugs: write the seeds that found them to that file
   --bug NAME     plant this one";
 
 /// The number of seeds in a full run. With fewer, a gap in coverage is not a failure.
 const FULL: u64 = 1000;
+/// The number of seeds within which a planted bug must be found.
+const BUG_SEEDS: u64 = 200;
 /// Maximum violations printed.
 const SHOWN: usize = 10;
 
 struct Options {
     seeds: Option<u64>,
     from: u64,
-    commit: Option<String>,
+    explore: bool,
+    record: bool,
     threads: usize,
     seed: Option<u64>,
     trace: bool,
@@ -53,7 +57,8 @@ fn parse(args: &[String]) -> Option<Options> {
     let mut options = Options {
         seeds: None,
         from: 1,
-        commit: None,
+        explore: false,
+        record: false,
         threads: 2,
         seed: None,
         trace: false,
@@ -65,7 +70,8 @@ fn parse(args: &[String]) -> Option<Options> {
         match arg.as_str() {
             "--seeds" => options.seeds = Some(args.next()?.parse().ok()?),
             "--from" => options.from = args.next()?.parse().ok()?,
-            "--commit" => options.commit = Some(args.next()?.clone()),
+            "--explore" => options.explore = true,
+            "--record" => options.record = true,
             "--threads" => options.threads = args.next()?.parse().ok()?,
             "--seed" => options.seed = Some(args.next()?.parse().ok()?),
             "--trace" => options.trace = true,
@@ -74,7 +80,10 @@ fn parse(args: &[String]) -> Option<Options> {
             _ => return None,
         }
     }
-    Some(options)
+    // A planted bug's failures must not join the list.
+    let is_plain =
+        options.seed.is_none() && !options.bugs && options.bug.is_none() && options.from == 1;
+    ((is_plain || !options.explore) && (options.bugs || !options.record)).then_some(options)
 }
 
 fn main() -> ExitCode {
@@ -87,13 +96,17 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let good = match (options.seed, options.bugs) {
-        (Some(seed), _) => run_one_seed(seed, &options),
+        (Some(seed), _) => Ok(run_one_seed(seed, &options)),
         (None, true) => plant_all(&options),
         (None, false) => run_many_seeds(&options),
     };
     match good {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(2)
+        }
     }
 }
 
@@ -102,11 +115,15 @@ fn run_one_seed(seed: u64, options: &Options) -> bool {
     for line in &report.lines {
         println!("{line}");
     }
-    for violation in &report.violations {
-        println!("VIOLATION {violation}");
-    }
-    println!(
-        "seed {seed}: trace {:016x}, {} events, {}.{:03} s simulated, {} commands, {} terms, {} submissions, {} register operations, {} violations",
+    print!("{}", format_result(&report));
+    report.violations.is_empty()
+}
+
+/// The violations and the summary of one seed.
+fn format_result(report: &Report) -> String {
+    let seed = report.seed;
+    let summary = format!(
+        "seed {seed}: trace {:016x}, {} events, {}.{:03} s simulated, {} commands, {} terms, {} submissions, {} register operations, {} violations\n",
         report.hash,
         report.events,
         report.simulated / 1_000_000,
@@ -117,43 +134,35 @@ fn run_one_seed(seed: u64, options: &Options) -> bool {
         report.operations,
         report.violations.len()
     );
-    report.violations.is_empty()
+    let violations = report
+        .violations
+        .iter()
+        .map(|text| format!("VIOLATION {text}\n"));
+    violations.chain([summary]).collect()
 }
 
-/// The seeds of a run: half counted, half derived from the commit.
-fn seeds(options: &Options, count: u64) -> Vec<u64> {
-    let Some(commit) = &options.commit else {
-        return (options.from..).take(count as usize).collect();
-    };
-    let base = commit
-        .bytes()
-        .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
-    let counted = count / 2;
-    // `--from` moves both halves, so that a second run can continue the first.
-    let base = base.wrapping_add(options.from).wrapping_sub(1);
-    let derived = (0..count - counted).map(|place| mix(base.wrapping_add(place)) >> 16);
-    (options.from..)
-        .take(counted as usize)
-        .chain(derived)
-        .collect()
+/// Seeds that differ in every process. They have 48 bits, to stay readable.
+fn random_seeds(count: u64) -> Vec<u64> {
+    let keys = RandomState::new();
+    (0..count).map(|place| keys.hash_one(place) >> 16).collect()
 }
 
-/// Whether a seed produces the same world in every process. If not, no seed is reproducible.
-fn is_deterministic(seed: u64) -> bool {
+/// Whether a seed produces the same world in another process. If not, no seed is reproducible.
+fn is_deterministic(report: &Report, bug: Option<Bug>) -> bool {
     let elsewhere = || {
         let mut again = Command::new(std::env::current_exe().ok()?);
-        let output = again.args(["--seed", &seed.to_string()]).output().ok()?;
-        (!output.stdout.is_empty()).then_some(output.stdout)
+        again.args(["--seed", &report.seed.to_string()]);
+        again.args(bug.iter().flat_map(|bug| ["--bug", bug.name()]));
+        again.output().ok()
     };
-    elsewhere().is_some_and(|first| elsewhere() == Some(first))
+    elsewhere().is_some_and(|output| output.stdout == format_result(report).as_bytes())
 }
 
-/// Runs seeds in parallel until all are done or the callback asks to stop.
-fn run_in_parallel(
-    seeds: &[u64],
+/// Handles items in parallel until all are done or `handle` returns true.
+fn run_in_parallel<T: Copy + Sync>(
+    items: &[T],
     threads: usize,
-    bug: Option<Bug>,
-    take: &(dyn Fn(Report) -> bool + Sync),
+    handle: &(dyn Fn(T) -> bool + Sync),
 ) {
     let next = AtomicU64::new(0);
     let enough = AtomicBool::new(false);
@@ -162,8 +171,8 @@ fn run_in_parallel(
             scope.spawn(|| {
                 while !enough.load(Ordering::Relaxed) {
                     let place = next.fetch_add(1, Ordering::Relaxed) as usize;
-                    let Some(seed) = seeds.get(place) else { return };
-                    if take(run(*seed, bug, false)) {
+                    let Some(item) = items.get(place) else { return };
+                    if handle(*item) {
                         enough.store(true, Ordering::Relaxed);
                     }
                 }
@@ -192,16 +201,25 @@ struct Total {
     violations: BTreeMap<u64, Vec<String>>,
 }
 
-fn run_many_seeds(options: &Options) -> bool {
+fn run_many_seeds(options: &Options) -> Result<bool, String> {
     silence_panics();
     let began = SystemClock.monotonic();
     let count = options.seeds.unwrap_or(FULL);
-    let seeds = seeds(options, count);
+    let files = SeedFiles::committed();
+    let seeds = match options.explore {
+        true => random_seeds(count),
+        false => files.fixed_seeds(options.from, count)?,
+    };
+    let repeats = AtomicBool::new(false);
     let total = Mutex::new(Total {
         shortest: u64::MAX,
         ..Total::default()
     });
-    run_in_parallel(&seeds, options.threads, options.bug, &|report| {
+    run_in_parallel(&seeds, options.threads, &|seed| {
+        let report = run(seed, options.bug, false);
+        if seed == seeds[0] {
+            repeats.store(is_deterministic(&report, options.bug), Ordering::Relaxed);
+        }
         let mut total = total.lock().expect("nobody panics while counting");
         total.seeds += 1;
         total.events += report.events;
@@ -216,11 +234,17 @@ fn run_many_seeds(options: &Options) -> bool {
         } else {
             let first = &report.violations[0];
             println!("seed {}: VIOLATION {first}", report.seed);
+            // At once, so that an interrupted search keeps its findings.
+            if options.explore
+                && let Err(error) = files.append_failed(seed)
+            {
+                eprintln!("{error}");
+            }
             total.violations.insert(report.seed, report.violations);
         }
         if total.seeds.is_multiple_of(100) {
             let seconds = (SystemClock.monotonic() - began).as_secs_f64();
-            println!("{} of {count} seeds in {seconds:.1} s", total.seeds);
+            println!("{} of {} seeds in {seconds:.1} s", total.seeds, seeds.len());
         }
         false
     });
@@ -233,7 +257,7 @@ fn run_many_seeds(options: &Options) -> bool {
             println!("  {violation}");
         }
     }
-    let repeats = seeds.first().is_none_or(|first| is_deterministic(*first));
+    let repeats = repeats.into_inner();
     println!(
         "{} the same seed is the same world in another process",
         if repeats { "ok" } else { "NOT" }
@@ -257,57 +281,90 @@ fn run_many_seeds(options: &Options) -> bool {
         total.operations,
         total.violations.len()
     );
-    good
+    Ok(good)
 }
 
-/// Plants one bug after the other; each must be found.
-fn plant_all(options: &Options) -> bool {
-    silence_panics();
-    let budget = options.seeds.unwrap_or(200);
-    let mut all = true;
-    println!(
-        "   {:<28} {:>5} {:>8}  found by",
-        "planted bug", "seeds", "seconds"
-    );
-    for bug in bugs::ALL {
-        if options.bug.is_some_and(|only| only != bug) {
-            continue;
-        }
-        // Do not derive these from the commit: whether a bug is found must not depend on it.
-        let seeds: Vec<u64> = (options.from..)
-            .filter(|seed| bug.suits(&Plan::from_seed(*seed)))
-            .take(budget as usize)
-            .collect();
-        let began = SystemClock.monotonic();
-        let found: Mutex<(u64, Option<Report>)> = Mutex::new((0, None));
-        run_in_parallel(&seeds, options.threads, Some(bug), &|report| {
-            // A violation that also occurs without the bug does not count as finding it.
-            let is_found = !report.violations.is_empty()
-                && run(report.seed, None, false).violations.is_empty();
-            let mut found = found.lock().expect("nobody panics while counting");
-            if found.1.is_some() {
-                return true;
-            }
-            found.0 += 1;
-            if is_found {
-                found.1 = Some(report);
-            }
-            is_found
+/// Tries seeds on planted bugs.
+#[derive(Default)]
+struct BugSearch {
+    /// Whether each seed passes without a bug. Many bugs share a seed, which then runs once.
+    controls: Mutex<BTreeMap<u64, Arc<OnceLock<bool>>>>,
+    found: Mutex<BTreeMap<Bug, u64>>,
+}
+
+impl BugSearch {
+    /// Whether the seed finds the bug. Prints the first finding, with `how` it was chosen.
+    fn try_seed(&self, bug: Bug, seed: u64, how: &str) -> bool {
+        let report = run(seed, Some(bug), false);
+        let violation = report.violations.iter().find(|text| bug.is_shown_by(text));
+        // A violation that also occurs without the bug does not count as finding it.
+        let Some(violation) = violation.filter(|_| self.passes_without_bug(seed)) else {
+            return false;
+        };
+        let mut found = self.found.lock().expect("nobody panics while counting");
+        found.entry(bug).or_insert_with(|| {
+            println!("ok {:<28} {how} seed {seed}: {violation}", bug.name());
+            seed
         });
-        let (tried, found) = found.into_inner().expect("nobody panics while counting");
-        let seconds = (SystemClock.monotonic() - began).as_secs_f64();
-        match found {
-            Some(report) => println!(
-                "ok {:<28} {tried:>5} {seconds:>8.1}  seed {}: {}",
-                bug.name(),
-                report.seed,
-                report.violations[0]
-            ),
-            None => {
-                all = false;
-                println!("   {:<28} {tried:>5} {seconds:>8.1}  NOT FOUND", bug.name());
-            }
+        true
+    }
+
+    fn passes_without_bug(&self, seed: u64) -> bool {
+        let mut controls = self.controls.lock().expect("nobody panics while counting");
+        let control = controls.entry(seed).or_default().clone();
+        drop(controls);
+        *control.get_or_init(|| run(seed, None, false).violations.is_empty())
+    }
+
+    fn has_found(&self, bug: Bug) -> bool {
+        let found = self.found.lock().expect("nobody panics while counting");
+        found.contains_key(&bug)
+    }
+}
+
+/// Plants each bug; all must be found.
+fn plant_all(options: &Options) -> Result<bool, String> {
+    silence_panics();
+    let files = SeedFiles::committed();
+    let mut recorded = files.bug_seeds()?;
+    let mut open: Vec<Bug> = options
+        .bug
+        .map_or_else(|| bugs::ALL.to_vec(), |only| vec![only]);
+    let search = BugSearch::default();
+    run_in_parallel(&open, options.threads, &|bug| {
+        if let Some(seed) = recorded.get(&bug).filter(|_| options.from == 1) {
+            search.try_seed(bug, *seed, "recorded");
+        }
+        false
+    });
+    open.retain(|bug| !search.has_found(*bug));
+    let budget = options.seeds.unwrap_or(BUG_SEEDS);
+    for &bug in &open {
+        let suitable = (options.from..).filter(|seed| bug.suits(&Plan::from_seed(*seed)));
+        let seeds: Vec<u64> = suitable.take(budget as usize).collect();
+        run_in_parallel(&seeds, options.threads, &|seed| {
+            search.try_seed(bug, seed, "searched")
+        });
+        if !search.has_found(bug) {
+            println!("   {:<28} NOT FOUND in {budget} seeds", bug.name());
+        } else if options.record {
+            // After each bug, so that an interrupted search keeps its findings.
+            recorded.extend(
+                search
+                    .found
+                    .lock()
+                    .expect("nobody panics while counting")
+                    .iter(),
+            );
+            files.write_bug_seeds(&recorded)?;
         }
     }
-    all
+    let all = open.iter().all(|bug| search.has_found(*bug));
+    if !options.record && !open.is_empty() {
+        println!(
+            "{} bugs needed a search; --bugs --record saves their seeds",
+            open.len()
+        );
+    }
+    Ok(all)
 }

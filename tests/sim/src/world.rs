@@ -8,6 +8,7 @@ mod drive;
 mod ending;
 mod fault;
 mod keeping;
+mod leader_bugs;
 mod operator;
 mod oracle;
 mod outbox;
@@ -166,6 +167,8 @@ impl World {
 
     /// Runs the simulation to its end.
     pub fn run(&mut self) {
+        // One violation shows a planted bug.
+        let enough = World::planted().map_or(ENOUGH, |_| 1);
         for id in 1..=self.plan.members {
             self.start_member(id);
         }
@@ -182,7 +185,7 @@ impl World {
         {
             self.now = at;
             self.handle_event(event);
-            if self.violations.len() >= ENOUGH {
+            if self.violations.len() >= enough {
                 break;
             }
         }

@@ -1,12 +1,12 @@
 //! No version expires while it is in use, or among the newest that its image keeps.
 //!
 //! An instance that got its version from a call that arrived after its lease had ended does not
-//! count: the leader cannot know of it until the next observation.
+//! count for an expiry that was decided before a leader observed it with that version.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::fleet::VersionRef;
-use oast_model::ledger::{ImageVersion, Ledger};
+use oast_model::fleet::{ObservedFleet, VersionRef};
+use oast_model::ledger::{Command, ImageVersion, Ledger};
 use oast_model::names::{FleetName, ImageName, InstanceName};
 
 use super::Wrong;
@@ -15,18 +15,71 @@ use crate::queue::Micros;
 
 /// The instances whose version comes from a late call.
 #[derive(Debug, Default)]
-pub struct LateInstances(BTreeSet<(FleetName, InstanceName)>);
+pub struct LateInstances {
+    instances: BTreeMap<(FleetName, InstanceName), LateInstance>,
+    /// Versions whose expiry a leader has proposed.
+    expiring: BTreeSet<VersionRef>,
+}
+
+#[derive(Debug)]
+struct LateInstance {
+    version: VersionRef,
+    is_observed: bool,
+    /// The latest proposal to expire its version preceded the observation, and may still be applied.
+    has_earlier_expiry: bool,
+}
 
 impl LateInstances {
     /// Observes a call that changed something.
     pub fn accepted(&mut self, ledger: &Ledger, call: &Call) {
-        if matches!(call.verb, Verb::Create(..) | Verb::Reimage(..)) {
+        if let Verb::Create(version, ..) | Verb::Reimage(version, ..) = &call.verb {
             let key = (call.fleet.clone(), call.instance.clone());
+            let late = LateInstance {
+                version: version.clone(),
+                is_observed: false,
+                has_earlier_expiry: self.expiring.contains(version),
+            };
             match ledger.leases().contains(&call.token) {
-                true => self.0.remove(&key),
-                false => self.0.insert(key),
+                true => self.instances.remove(&key),
+                false => self.instances.insert(key, late),
             };
         }
+    }
+
+    /// Notes the observation that a leader holds.
+    pub fn observed(&mut self, fleet: &FleetName, seen: &ObservedFleet) {
+        for ((of, name), late) in &mut self.instances {
+            let mut instances = seen.instances.iter();
+            late.is_observed |= of == fleet
+                && instances
+                    .any(|one| one.name == *name && one.version.as_ref() == Some(&late.version));
+        }
+    }
+
+    /// Notes a leader's decision, at the time when it is made.
+    pub fn decided(&mut self, command: &Command) {
+        let Command::ExpireVersions { image, numbers } = command else {
+            return;
+        };
+        for &number in numbers {
+            let version = VersionRef {
+                image: image.clone(),
+                number,
+            };
+            for late in self
+                .instances
+                .values_mut()
+                .filter(|late| late.version == version)
+            {
+                late.has_earlier_expiry = !late.is_observed;
+            }
+            self.expiring.insert(version);
+        }
+    }
+
+    fn is_exempt(&self, fleet: &FleetName, instance: &InstanceName) -> bool {
+        let late = self.instances.get(&(fleet.clone(), instance.clone()));
+        late.is_some_and(|late| !late.is_observed || late.has_earlier_expiry)
     }
 }
 
@@ -45,10 +98,6 @@ impl Protected {
     ) -> Protected {
         let mut used: Vec<(VersionRef, String)> = Vec::new();
         if let Some(record) = ledger.images().get(image) {
-            for (channel, &number) in record.channels.iter().chain(&record.before) {
-                let image = image.clone();
-                used.push((VersionRef { image, number }, format!("channel {channel}")));
-            }
             // A version without its full replica does not count among the newest.
             let counted = ledger.versions().keys().rev().filter(|version| {
                 let record = ledger.versions().get(*version);
@@ -57,6 +106,10 @@ impl Protected {
             let count = record.keep.as_ref().map(|rule| rule.count as usize);
             let newest = counted.take(count.unwrap_or(usize::MAX));
             used.extend(newest.map(|version| (version.clone(), "the image's rule".to_owned())));
+            for (channel, &number) in record.channels.iter().chain(&record.before) {
+                let image = image.clone();
+                used.push((VersionRef { image, number }, format!("channel {channel}")));
+            }
         }
         for (name, fleet) in ledger.fleets().iter() {
             let mut versions: Vec<VersionRef> = fleet.good.iter().cloned().collect();
@@ -66,7 +119,7 @@ impl Protected {
             let by_fleet = |version| (version, format!("fleet {name}"));
             used.extend(versions.into_iter().map(by_fleet));
             for seen in cloud.observe(name, now) {
-                if late.0.contains(&(name.clone(), seen.name.clone())) {
+                if late.is_exempt(name, &seen.name) {
                     continue;
                 }
                 used.push((seen.version, format!("instance {} of {name}", seen.name)));
@@ -95,5 +148,79 @@ impl Protected {
         let mut used = self.0.iter();
         let (version, user) = used.find(|(version, _)| !ledger.versions().contains(version))?;
         Some(format!("{version} expired, although {user} needs it"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oast_model::fleet::{InstanceState, InstanceView};
+    use oast_model::ids::TaskId;
+
+    use super::*;
+    use crate::cloud::Quality;
+    use crate::recipe::name;
+
+    fn version(number: u32) -> VersionRef {
+        VersionRef {
+            image: name("web"),
+            number,
+        }
+    }
+
+    fn observation_of(number: u32) -> ObservedFleet {
+        let instance = InstanceView {
+            name: name("a-0"),
+            version: Some(version(number)),
+            state: InstanceState::Running,
+            healthy: true,
+            in_rotation: true,
+            direct: None,
+            replaced: 0,
+            note: String::new(),
+            zone: None,
+            protected: None,
+            logs: Default::default(),
+            guest: None,
+        };
+        ObservedFleet {
+            instances: vec![instance],
+            ..ObservedFleet::default()
+        }
+    }
+
+    #[test]
+    fn a_late_instance_is_exempt_only_from_expiries_decided_before_its_observation() {
+        let ledger = Ledger::new();
+        let call = Call {
+            operation: String::new(),
+            token: ledger.seq(),
+            task: TaskId {
+                seq: ledger.seq(),
+                ordinal: 0,
+            },
+            fleet: name("web"),
+            instance: name("a-0"),
+            if_match: None,
+            verb: Verb::Reimage(version(2), Quality::Good),
+        };
+        let is_exempt = |late: &LateInstances| late.is_exempt(&call.fleet, &call.instance);
+        let mut late = LateInstances::default();
+        late.accepted(&ledger, &call);
+        late.observed(&call.fleet, &observation_of(1));
+        late.observed(&name("other"), &observation_of(2));
+        assert!(is_exempt(&late));
+        late.observed(&call.fleet, &observation_of(2));
+        assert!(!is_exempt(&late));
+
+        let expiry = Command::ExpireVersions {
+            image: name("web"),
+            numbers: [2].into(),
+        };
+        late.accepted(&ledger, &call);
+        late.decided(&expiry);
+        late.observed(&call.fleet, &observation_of(2));
+        assert!(is_exempt(&late));
+        late.decided(&expiry);
+        assert!(!is_exempt(&late));
     }
 }

@@ -114,8 +114,9 @@ impl Service {
         };
         let wrong = ledger.has(Feature::RolloutSteering) && out.len() > budget + extra;
         wrong.then(|| {
+let cause = if *removes { " after a removal" } else { "" };
             format!(
-                "{} by {}: {out:?} of {} are out of service, {budget} may be beside {extra} extra ones",
+                "{} by {}: {out:?} of {} are out of service{cause}, {budget} may be beside {extra} extra ones",
                 call.operation, call.token, call.fleet
             )
         })

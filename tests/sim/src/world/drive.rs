@@ -33,7 +33,7 @@ use crate::queue::{MS, Micros};
 use crate::request::{Ask, Question, Reply};
 use crate::stream::Down;
 use crate::world::keeping::{LOOK, uses_disk_space};
-use crate::world::{World, chain, work};
+use crate::world::{World, chain, leader_bugs, work};
 
 /// Capacity of a member's input queue; excess inputs are lost.
 const QUEUE: usize = 4096;
@@ -683,7 +683,9 @@ impl World {
     pub fn perform(&mut self, node: &mut Node) {
         for act in node.reconciler.take_actions() {
             match act {
-                LeaderAction::Propose { key, command } => {
+                LeaderAction::Propose { key, mut command } => {
+                    leader_bugs::alter_decision(&node.view, &mut command);
+                    self.checks.late.decided(&command);
                     let request = CommandRequest {
                         principal: Principal::farm(),
                         request_id: None,

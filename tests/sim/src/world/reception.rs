@@ -218,7 +218,23 @@ impl World {
                     node.beats.push((stream, number));
                 }
                 Up::Observation(fleet, seen) => {
-                    node.reconciler.observe(session, fleet, *seen);
+                    node.reconciler.observe(session, fleet.clone(), *seen);
+                    // The leader ignores an observation from a worker that no longer watches the fleet.
+                    if let Some(seen) = node.reconciler.term_state().observation(&fleet) {
+                        self.checks.late.observed(&fleet, seen);
+                        if let Some(command) =
+                            super::leader_bugs::extra_decision(&node.view, &fleet, seen)
+                        {
+                            self.checks.late.decided(&command);
+                            let request = CommandRequest {
+                                principal: Principal::farm(),
+                                request_id: None,
+                                command,
+                            };
+                            proposals
+                                .push((node.ticket(Waiter::Nobody), SimMachine::encode(&request)));
+                        }
+                    }
                     node.look = true;
                 }
                 Up::Report(report) => {

@@ -58,6 +58,7 @@ pub fn with_secrets(ledger: &Ledger, mut assignment: TaskAssignment) -> TaskAssi
         });
         assignment.secrets.extend(value);
     }
+    super::leader_bugs::alter_order(&mut assignment.work);
     releases::add_secrets(ledger, &mut assignment);
     if planted(Bug::UnsharedBase) {
         super::sharing::ignore_grants(ledger, &mut assignment);
