@@ -75,7 +75,7 @@ shapes! {
         started_by: String, started_at_ms: u64, ended_at_ms: u64, phase: String, ended: bool,
         reason: String, details: Vec<String>, tasks: Vec<Task>, version: String,
         rollouts: Vec<String>, priority: String, retry_of: String, trace: String,
-        waiting: String, fleets: Vec<RunFleet>,
+        waiting: String, fleets: Vec<RunFleet>, warnings: Vec<String>,
         status: Option<StatusSummary>, tag: String, pull_request: Option<RunPullRequest>,
     }
     RunPullRequest {
@@ -183,7 +183,7 @@ shapes! {
         revoked: Vec<String>,
         target_revision: u64, good_revision: u64, previous_revision: u64,
         blocked_revisions: Vec<u64>, unreleased_settings: Vec<String>, settings_queued: bool,
-        outdated_secrets: Vec<String>,
+        outdated_secrets: Vec<String>, warnings: Vec<String>,
     }
     FleetScaling {
         min_count: u32, max_count: u32, demand: Option<u32>, reason: String,
@@ -468,7 +468,7 @@ mod tests {
         let json = serde_json::to_string(&Run::from(run)).expect("json");
         assert_eq!(
             json,
-            r#"{"id":"r-7","seq":9,"team":"demo","pipeline":"","repository":"","branch":"","commit":"","subject":"","author":"","dirty":false,"cause":"","startedBy":"","startedAtMs":0,"endedAtMs":0,"phase":"baking","ended":false,"reason":"","details":[],"tasks":[{"id":"t-8-0","kind":"bake","name":"","phase":"","waiting":"","reason":"","createdAtMs":0,"endedAtMs":0,"attempts":[],"steps":[{"title":"run: true","phase":"pending","cached":false,"tookMs":0,"sinceMs":0,"token":0,"layer":"","reason":"","stage":"","place":"","isSetting":false}]}],"version":"","rollouts":[],"priority":"","retryOf":"","trace":"","waiting":"","fleets":[],"status":null,"tag":"","pullRequest":null}"#
+            r#"{"id":"r-7","seq":9,"team":"demo","pipeline":"","repository":"","branch":"","commit":"","subject":"","author":"","dirty":false,"cause":"","startedBy":"","startedAtMs":0,"endedAtMs":0,"phase":"baking","ended":false,"reason":"","details":[],"tasks":[{"id":"t-8-0","kind":"bake","name":"","phase":"","waiting":"","reason":"","createdAtMs":0,"endedAtMs":0,"attempts":[],"steps":[{"title":"run: true","phase":"pending","cached":false,"tookMs":0,"sinceMs":0,"token":0,"layer":"","reason":"","stage":"","place":"","isSetting":false}]}],"version":"","rollouts":[],"priority":"","retryOf":"","trace":"","waiting":"","fleets":[],"warnings":[],"status":null,"tag":"","pullRequest":null}"#
         );
     }
 
@@ -486,7 +486,7 @@ mod tests {
         let json = serde_json::to_string(&Fleet::from(fleet)).expect("json");
         assert_eq!(
             json,
-            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[]}"#
+            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[],"warnings":[]}"#
         );
     }
 

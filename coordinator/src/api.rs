@@ -22,6 +22,7 @@ pub(crate) mod commits;
 mod connect;
 mod convert;
 mod diagnosis;
+mod examination;
 mod expiry;
 mod exports;
 mod filter;

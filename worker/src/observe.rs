@@ -427,6 +427,7 @@ impl FleetWatcher {
         let findings = self.examiner.findings();
         self.publish(ObservedFleet {
             examining: findings.is_none(),
+            examined: Some(self.examiner.key),
             findings: findings.unwrap_or_default(),
             readings: readings.to_vec(),
             probed: probe.map(|probe| (probe.rollout, probe.batch)),

@@ -25,6 +25,7 @@ use crate::output::{
 };
 
 mod directory;
+mod examination;
 mod files;
 mod prune;
 mod trial;
@@ -133,6 +134,7 @@ async fn confirm_and_apply(
     let is_settled = open == 0 && undeclared.is_empty();
     if is_settled {
         print_note("Nothing to change.");
+        examination::print_fleet_warnings(&client, &previews).await;
         return wait_and_print_results(args, &client, previews, undeclared).await;
     }
     let mut would_fail = false;
@@ -211,6 +213,7 @@ async fn confirm_and_apply(
         }
     }
     let pruned = prune::delete_undeclared(&client, &mut undeclared).await?;
+    examination::print_fleet_warnings(&client, &responses).await;
     revoke_departing(args, &client, &responses).await?;
     let exit = wait_and_print_results(args, &client, responses, undeclared).await?;
     Ok(if exit == ProcessExit::Ok {

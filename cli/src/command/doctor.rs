@@ -362,12 +362,27 @@ async fn check_deliveries(client: &FarmClient) -> Vec<PreflightFinding> {
     findings
 }
 
-/// Finds the defaults that an upgrade changed for a fleet.
+/// Finds the defaults that an upgrade changed for a fleet, and what its cloud would refuse.
 async fn check_fleets(client: &FarmClient) -> Vec<PreflightFinding> {
+    let declared = list_resources(client, "Fleet").await.into_iter();
+    let mut warnings: Vec<(String, Vec<String>)> =
+        declared.map(|fleet| (fleet.name, fleet.warnings)).collect();
+    let call = client.call(|member| async move {
+        member
+            .fleets()
+            .list_fleets(v1::ListFleetsRequest::default())
+            .await
+    });
+    let observed = call.await.map(|list| list.fleets).unwrap_or_default();
+    warnings.extend(
+        observed
+            .into_iter()
+            .map(|fleet| (fleet.name, fleet.warnings)),
+    );
     let mut findings = Vec::new();
-    for fleet in list_resources(client, "Fleet").await {
-        findings.extend(fleet.warnings.iter().map(|text| {
-            let text = format!("{}: {}", fleet.name, strip_control_sequences(text));
+    for (name, texts) in warnings {
+        findings.extend(texts.iter().map(|text| {
+            let text = format!("{name}: {}", strip_control_sequences(text));
             new_finding("fleet", PreflightOutcome::Limited, text, None)
         }));
     }

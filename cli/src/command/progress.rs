@@ -24,6 +24,7 @@ pub struct ProgressPrinter {
     readings: BTreeSet<(String, String)>,
     /// The instances and times of the evidence.
     evidence: BTreeSet<(String, u64)>,
+    warnings: BTreeSet<String>,
     quiet_logs: bool,
 }
 
@@ -47,6 +48,11 @@ impl ProgressPrinter {
         if self.headline != headline {
             print_note(&headline);
             self.headline = headline;
+        }
+        for warning in &run.warnings {
+            if self.warnings.insert(warning.clone()) {
+                print_note(format!("warning: {}", strip_control_sequences(warning)));
+            }
         }
         if !run.ended && self.changed(&run.id, &run.phase) {
             print_note(format_phase(&run.phase));

@@ -620,6 +620,9 @@ fn format_run_details(run: &v1::Run) -> String {
     for line in &run.details {
         let _ = writeln!(text, "  {}", output_lines(line).replace('\n', "\n  "));
     }
+    for warning in &run.warnings {
+        let _ = writeln!(text, "warning: {}", strip_control_sequences(warning));
+    }
     text.push_str(&fleet_results(run));
     for task in &run.tasks {
         let _ = write!(

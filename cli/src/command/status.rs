@@ -18,7 +18,7 @@ use self::deployments::FleetDeployment;
 use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
-use super::run::run_note;
+use super::run::{fetch_run, run_note};
 use crate::browser::{path_with_query, show_page};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
@@ -131,7 +131,11 @@ async fn list_commit_runs(
         };
         async move { member.runs().list_runs(request).await }
     });
-    Ok(page.await?.runs)
+    let mut runs = page.await?.runs;
+    for run in runs.iter_mut().filter(|run| !run.ended) {
+        run.warnings = fetch_run(client, &run.id).await?.warnings;
+    }
+    Ok(runs)
 }
 
 fn render_report(report: &StatusReport) -> String {
@@ -226,7 +230,11 @@ fn render_runs(runs: &[json::Run]) -> String {
         ]
     });
     let headings = ["RUN", "STATUS", "PIPELINE", "VERSION", "STARTED", "NOTE"];
-    table_with(rules, headings, rows)
+    let mut text = table_with(rules, headings, rows);
+    for warning in runs.iter().flat_map(|run| &run.warnings) {
+        let _ = writeln!(text, "warning: {}", strip_control_sequences(warning));
+    }
+    text
 }
 
 #[cfg(test)]

@@ -398,6 +398,8 @@ pub(super) fn fleet_to_proto(
         promotable: string_or_empty(ledger.promotable(fleet)),
         dropped: string_or_empty(fleet.track.dropped.as_ref()),
         scaling: super::scaling::of_fleet(fleet, None),
+        warnings: Vec::new(),
+        examining: false,
         serving: status.serving(),
         revoked: status.revoked.iter().map(ToString::to_string).collect(),
         rollout_status: status.rollout.map(status_to_proto),

@@ -82,7 +82,10 @@ impl Fleets for ApiService {
         let name: FleetName = parse_required_field("fleet", &params.fleet)?;
         let view = self.read_ledger(&caller).await?;
         let fleet = find_fleet(&view, &name, &caller)?;
-        Ok(Response::new(self.fleet(fleet)))
+        Ok(Response::new(v1::Fleet {
+            examining: self.awaits_examination(&view, fleet),
+            ..self.fleet(fleet)
+        }))
     }
 
     type WatchFleetStream = ResponseStream<v1::Fleet>;
@@ -405,6 +408,9 @@ impl ApiService {
         let note = self.live_state.note(name);
         let mut message = convert::fleet_to_proto(&view, fleet, observation.as_ref(), note, status);
         message.scaling = super::scaling::of_fleet(fleet, self.live_state.scaling(name));
+        if let Some(observation) = &observation {
+            message.warnings = super::examination::fleet_warnings(&view, fleet, observation);
+        }
         // A farm-wide freeze also applies to the fleet.
         if message.frozen.is_none() {
             message.frozen = view.frozen(name).map(convert::stamp_to_proto);

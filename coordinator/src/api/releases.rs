@@ -71,7 +71,7 @@ impl ApiService {
         let frozen = view
             .frozen(name)
             .map(|frozen| format!("it will wait while the fleet is frozen {frozen}"));
-        let findings = observation.findings.iter().map(ToString::to_string);
+        let findings = observation.findings_for(view.has_daemon(&request.version));
         let warnings = frozen.into_iter().chain(findings).collect();
         let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
         Some(with_settings(plan, &settings))

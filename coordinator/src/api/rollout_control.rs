@@ -206,7 +206,7 @@ impl ApiService {
                 "{version} was rejected or rolled back on this fleet before"
             ));
         }
-        let findings = observation.findings.iter().map(ToString::to_string);
+        let findings = observation.findings_for(view.has_daemon(&version));
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));
         warnings.extend(early_deletions(&fleet.spec, &plan, &observation));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();

@@ -76,6 +76,10 @@ impl Runs for ApiService {
             // Omit the tasks' wait reasons, which would need a request to the leader.
             self.run_to_proto(&look.view, &record)
         };
+        run.warnings = match caller.patience == ReadConsistency::Linearizable {
+            true => self.run_warnings(&look.view, &record.run, &caller).await,
+            false => self.local_run_warnings(&look.view, &record.run),
+        };
         run.inputs = record.run.inputs.clone().into_iter().collect();
         Ok(Response::new(run))
     }
@@ -216,9 +220,20 @@ impl Runs for ApiService {
                 let mut sent = after_seq;
                 // A resumed watch does not resend what the client has already seen.
                 let mut waiting = None;
+                let mut warnings: Option<Vec<String>> = None;
                 loop {
                     changes.mark_unchanged();
-                    let (run_message, queued) = api.run_in_local_view(id, &caller).await?;
+                    let (mut run_message, queued) = api.run_in_local_view(id, &caller).await?;
+                    // Only once, because this loop turns with every command of the farm.
+                    if warnings.is_none() && !run_message.pipeline.is_empty() {
+                        let view = api.farm.view();
+                        if let Some(run) = view.runs().get(&id) {
+                            warnings = Some(api.run_warnings(&view, run, &caller).await);
+                        }
+                    }
+                    if !run_message.ended {
+                        run_message.warnings = warnings.clone().unwrap_or_default();
+                    }
                     let why = match queued {
                         true => wait_reasons(&run_message),
                         false => String::new(),

@@ -96,6 +96,7 @@ fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
         @if !run.reason.is_empty() {
             p.(if run.phase == "succeeded" { "quiet" } else { "problem" }) { (words::render_message(&run.reason)) }
         }
+        @for warning in &run.warnings { p.note { "Warning: " (words::render_message(warning)) } }
         @if !run.details.is_empty() {
             pre.details.log tabindex="0" { @for line in &run.details { (ansi::render_coloured_line(line.as_bytes())) "\n" } }
         }

@@ -318,10 +318,14 @@ impl LocalCloud for CloudApi {
         let spec = convert::set_spec(request.into_inner().spec);
         let spec = spec.map_err(|err| status::error_to_status(err.into()))?;
         let findings = self.cloud.examine(&spec).into_iter();
-        let obstacles =
-            findings.map(|SetObstacle { problem, fix }| wire::Obstacle { problem, fix });
-        let obstacles = obstacles.collect();
-        Ok(Response::new(wire::ExamineSetResponse { obstacles }))
+        let to_wire = |SetObstacle { problem, fix }| wire::Obstacle { problem, fix };
+        let address = self.cloud.address_obstacle(spec).await;
+        let address = address.map_err(status::error_to_status)?;
+        Ok(Response::new(wire::ExamineSetResponse {
+            obstacles: findings.map(to_wire).collect(),
+            daemon_obstacle: self.cloud.daemon_obstacle().map(to_wire),
+            address_obstacle: address.map(to_wire),
+        }))
     }
 
     async fn check_proof(

@@ -226,6 +226,13 @@ pub struct BalancerBindError {
     err: io::Error,
 }
 
+impl BalancerBindError {
+    /// The likely cause and its fix.
+    pub(crate) fn hint(&self) -> &'static str {
+        bind_error_hint(&self.err)
+    }
+}
+
 fn bind_error_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::AddrInUse => {

@@ -141,6 +141,10 @@ pub struct InstanceCall {
 type ReplySender<T> = oneshot::Sender<Result<T, CloudError>>;
 
 enum CloudEvent {
+    ExamineAddress {
+        spec: Box<LocalSetSpec>,
+        answer: ReplySender<Option<SetObstacle>>,
+    },
     PutSet {
         operation_id: String,
         if_match: String,
@@ -272,6 +276,29 @@ impl CloudHandle {
     pub fn examine(&self, spec: &LocalSetSpec) -> Vec<SetObstacle> {
         let memory_problem = self.runtime.memory_problem();
         examine::set_obstacles(&self.permits, spec, memory_problem.as_deref())
+    }
+
+    /// Why no image with the guest daemon can run in this cloud.
+    #[must_use]
+    pub fn daemon_obstacle(&self) -> Option<SetObstacle> {
+        self.runtime
+            .init_obstacle()
+            .as_ref()
+            .map(examine::of_daemon)
+    }
+
+    /// Why a set could not listen now. The owner task tries the address, so the trial never collides
+    /// with a balancer that is starting.
+    ///
+    /// # Errors
+    /// The cloud is stopping.
+    pub async fn address_obstacle(
+        &self,
+        spec: LocalSetSpec,
+    ) -> Result<Option<SetObstacle>, CloudError> {
+        let spec = Box::new(spec);
+        self.send_request(|answer| CloudEvent::ExamineAddress { spec, answer })
+            .await
     }
 
     async fn send_request<T>(
@@ -462,6 +489,9 @@ impl LocalCloud {
             }
             CloudEvent::Instance { call, answer } => {
                 let _ = answer.send(self.instance(*call).await);
+            }
+            CloudEvent::ExamineAddress { spec, answer } => {
+                let _ = answer.send(Ok(self.balancers.address_obstacle(&spec).await));
             }
             CloudEvent::Sets { answer } => {
                 let _ = answer.send(Ok(self.sets.values().map(CloudSet::view).collect()));

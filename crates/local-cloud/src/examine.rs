@@ -1,5 +1,6 @@
 //! Finds the settings of a set that this cloud does not permit or cannot provide.
 
+use std::fmt;
 use std::net::SocketAddr;
 
 use super::guest::{DAEMON_PORT, HEALTH_PORT};
@@ -13,6 +14,24 @@ pub struct SetObstacle {
     pub problem: String,
     /// What to do.
     pub fix: String,
+}
+
+impl fmt::Display for SetObstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.problem, self.fix)
+    }
+}
+
+/// What an obstacle to images' own init means for those with the guest daemon.
+#[must_use]
+pub fn of_daemon(init: &SetObstacle) -> SetObstacle {
+    SetObstacle {
+        problem: format!(
+            "an image with `app` requires its own systemd, which cannot run here: {}",
+            init.problem
+        ),
+        fix: init.fix.clone(),
+    }
 }
 
 /// The obstacle to listening on an address, if any.

@@ -36,6 +36,7 @@ use tokio_util::sync::DropGuard;
 use super::BootPolicy;
 use super::agents;
 use super::backend::Dial;
+use super::examine::{self, SetObstacle};
 use super::guest;
 use super::runtime::{
     BootError, BootMode, BootSpec, InstanceRuntime, LayerSource, PreparedBoot, RunningBoot,
@@ -99,7 +100,7 @@ struct RuntimeHost {
     clock: SharedClock,
     tasks: TaskRegistry,
     /// Why no image's init can run here.
-    init_problem: Option<String>,
+    init_problem: Option<SetObstacle>,
     /// Under `auto`: an init was tried on this host and exited, or this process has no more than a
     /// delegated control group.
     init_failed: AtomicBool,
@@ -145,13 +146,16 @@ impl SandboxRuntime {
         let create_result = std::fs::create_dir_all(&folder);
         create_result.map_err(|err| BootError::system(format!("create {folder}"), err))?;
         let init_problem = match (boot, &groups) {
-            (BootPolicy::Units, _) => Some(
-                "the local cloud is configured with `boot = \"units\"`; set `boot = \"auto\"`"
+            (BootPolicy::Units, _) => Some(SetObstacle {
+                problem: "the local cloud is configured with `boot = \"units\"`".to_owned(),
+                fix: "set `boot = \"auto\"`".to_owned(),
+            }),
+            (_, Err(fault)) => Some(SetObstacle {
+                problem: format!("this host provides no control groups for instances ({fault})"),
+                fix: "start quickstart with sudo, or run the local cloud as root, under its \
+                      systemd unit, or with `systemd-run --user --scope -p Delegate=yes`"
                     .to_owned(),
-            ),
-            (_, Err(fault)) => Some(format!(
-                "this host provides no control groups for instances ({fault}); run Oast as root, under its systemd units, or with `systemd-run --user --scope -p Delegate=yes`"
-            )),
+            }),
             (_, Ok(())) => None,
         };
         let host = RuntimeHost {
@@ -212,9 +216,15 @@ impl InstanceRuntime for SandboxRuntime {
         })
     }
 
+    fn init_obstacle(&self) -> Option<SetObstacle> {
+        self.host.init_problem.clone()
+    }
+
     fn memory_problem(&self) -> Option<String> {
         let of_controller = || cgroup::can_limit_memory().err().map(|f| f.to_string());
-        self.host.init_problem.clone().or_else(of_controller)
+        self.init_obstacle()
+            .map(|cause| cause.to_string())
+            .or_else(of_controller)
     }
 
     fn prefetch<'a>(&'a self, image: &'a InstanceImage) -> BoxFuture<'a, Result<(), BootError>> {
@@ -249,9 +259,7 @@ impl RuntimeHost {
     /// Whether an image has the guest daemon. Refuses one that does if its init cannot run here.
     fn require_init_for_daemon(&self, tree: &ImageTree) -> Result<bool, BootError> {
         match (guest::is_installed(tree), &self.init_problem) {
-            (true, Some(cause)) => Err(BootError::Refused(format!(
-                "an image with `app` requires its own systemd, which cannot run here: {cause}"
-            ))),
+            (true, Some(cause)) => Err(BootError::Refused(examine::of_daemon(cause).to_string())),
             (has_daemon, _) => Ok(has_daemon),
         }
     }
@@ -312,8 +320,8 @@ impl ReadySandbox {
         let has_daemon = host.require_init_for_daemon(&tree)?;
         let has_limit = spec.options.memory.is_some();
         if has_limit && (!has_init || host.init_problem.is_some()) {
-            let cause = host.init_problem.as_deref();
-            let cause = cause.unwrap_or("the image has no /sbin/init");
+            let cause = host.init_problem.as_ref().map(ToString::to_string);
+            let cause = cause.as_deref().unwrap_or("the image has no /sbin/init");
             let reason = format!("`local.memory` requires the image's own init: {cause}");
             return Err(BootError::Refused(reason));
         }

@@ -12,6 +12,7 @@ use camino::Utf8PathBuf;
 use futures_util::future::BoxFuture;
 
 use super::backend::Dial;
+use super::examine::SetObstacle;
 use super::guest::GuestCredentials;
 use super::spec::InstanceImage;
 
@@ -101,6 +102,11 @@ pub trait LayerSource: fmt::Debug + Send + Sync + 'static {
 pub trait InstanceRuntime: fmt::Debug + Send + Sync + 'static {
     /// Prepares a boot while the current one keeps running.
     fn prepare(&self, spec: BootSpec) -> BoxFuture<'_, Result<Box<dyn PreparedBoot>, BootError>>;
+
+    /// Why an image's own init cannot run here, if it cannot.
+    fn init_obstacle(&self) -> Option<SetObstacle> {
+        None
+    }
 
     /// Why [`BootOptions::memory`] cannot be enforced here, if it cannot.
     fn memory_problem(&self) -> Option<String> {

@@ -225,6 +225,9 @@ pub struct ObservedFleet {
     /// The first examination of the current settings is in progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub examining: bool,
+    /// The [`examination_key`] of the settings that `findings` are about. Older workers omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub examined: Option<Digest>,
     /// Versions that the fleet needs besides those of `instances`: the models of Uniform sets, and
     /// what runs in sets that it does not declare.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -237,11 +240,19 @@ pub struct ObservedFleet {
     pub releases: Vec<ReleaseFigures>,
 }
 
+/// Identifies the settings that a watcher has examined.
+pub fn examination_key(fleet: &resource::FleetSpec) -> Digest {
+    Digest::of(&crate::codec::encode(fleet))
+}
+
 /// A conflict between a fleet's settings and its cloud, or a check that could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetFinding {
     /// Whether it keeps new rollouts from beginning. Rollbacks, restarts and repairs ignore it.
     pub blocks: bool,
+    /// Whether it concerns only images with the guest daemon.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_with_daemon: bool,
     /// What is wrong.
     pub problem: String,
     /// What to do, with the key to change.
@@ -261,6 +272,7 @@ impl FleetFinding {
     pub fn warning(problem: impl Into<String>, fix: impl Into<String>) -> FleetFinding {
         FleetFinding {
             blocks: false,
+            only_with_daemon: false,
             problem: problem.into(),
             fix: fix.into(),
         }
@@ -285,6 +297,21 @@ pub struct RegionHeadroom {
 }
 
 impl ObservedFleet {
+    /// The findings that concern an image with or without the guest daemon, each with its fix.
+    pub fn findings_for(&self, has_daemon: bool) -> impl Iterator<Item = String> {
+        let findings = self.findings.iter();
+        let relevant = findings.filter(move |finding| has_daemon || !finding.only_with_daemon);
+        relevant.map(ToString::to_string)
+    }
+
+    /// Whether findings about these settings are still to come.
+    pub fn awaits_examination(&self, fleet: &resource::FleetSpec) -> bool {
+        self.examining
+            || self
+                .examined
+                .is_some_and(|key| key != examination_key(fleet))
+    }
+
     /// The instance of that name.
     pub fn instance(&self, name: &InstanceName) -> Option<&InstanceView> {
         self.instances

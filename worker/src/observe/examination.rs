@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use oast_daemon::clock::SharedClock;
-use oast_model::fleet::FleetFinding;
+use oast_model::digest::Digest;
+use oast_model::fleet::{FleetFinding, examination_key};
 use oast_model::resource::FleetSpec;
 use tracing::warn;
 
@@ -15,6 +16,8 @@ use crate::provider::FleetProvider;
 /// The examinations of one definition of a fleet. Clones share the result.
 #[derive(Clone, Debug)]
 pub(super) struct Examiner {
+    /// Tells the leader which definition the findings are about.
+    pub(super) key: Digest,
     fleet: Arc<FleetSpec>,
     last: Arc<Mutex<LastExamination>>,
 }
@@ -30,6 +33,7 @@ struct LastExamination {
 impl Examiner {
     pub(super) fn new(fleet: &FleetSpec) -> Examiner {
         Examiner {
+            key: examination_key(fleet),
             fleet: Arc::new(fleet.clone()),
             last: Arc::default(),
         }

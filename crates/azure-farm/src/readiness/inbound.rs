@@ -245,6 +245,7 @@ impl ReadinessChecks {
         if let Some((problem, fix)) = daemon.filter(|_| set.daemon != DaemonUse::Unknown) {
             findings.push(FleetFinding {
                 blocks: set.daemon == DaemonUse::Required,
+                only_with_daemon: false,
                 problem: format!(
                     "workers cannot reach the guest daemon, which starts the services of Linux instances, because {problem}"
                 ),

@@ -139,6 +139,7 @@ impl RegionQuotas {
         }
         (machines < desired_count).then(|| FleetFinding {
             blocks: creates && machines < needed,
+            only_with_daemon: false,
             problem: format!(
                 "the quota allows only {machines} of {desired_count} instances ({limit})"
             ),

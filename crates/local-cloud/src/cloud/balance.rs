@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::CloudError;
 use crate::balancer::{self, BackendPool};
-use crate::examine;
+use crate::examine::{self, SetObstacle};
 use crate::permit::AddressPermits;
 use crate::spec::{InvalidSpec, LocalSetSpec};
 
@@ -79,8 +79,7 @@ impl LoadBalancers {
         address: SocketAddr,
     ) -> Result<BalancerSlot, CloudError> {
         if let Some(obstacle) = examine::of_listener(&self.permits, address) {
-            let why = format!("{}; {}", obstacle.problem, obstacle.fix);
-            return Err(InvalidSpec::new("listen", why).into());
+            return Err(InvalidSpec::new("listen", obstacle.to_string()).into());
         }
         if let Some(balancer) = self.by_address.get_mut(&address) {
             if balancer.fleet != spec.fleet {
@@ -116,6 +115,24 @@ impl LoadBalancers {
         };
         self.by_address.insert(address, entry);
         Ok(BalancerSlot { address, pool })
+    }
+
+    /// Why the set could not listen on its permitted address now.
+    pub(super) async fn address_obstacle(&self, spec: &LocalSetSpec) -> Option<SetObstacle> {
+        let address = spec
+            .listen
+            .filter(|address| self.permits.allows_listener(*address))?;
+        let mut balancers = self.by_address.iter();
+        if balancers
+            .any(|(at, balancer)| at.port() == address.port() && balancer.fleet == spec.fleet)
+        {
+            return None;
+        }
+        let error = balancer::bind(address).await.err()?;
+        Some(SetObstacle {
+            problem: format!("cannot listen on {address}"),
+            fix: error.hint().to_owned(),
+        })
     }
 
     /// Releases one set's share. Releasing the last one stops the balancer.

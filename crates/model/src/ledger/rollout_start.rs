@@ -153,25 +153,9 @@ pub(super) fn request_rollout(
             rollout_request.version
         )));
     }
-    if ledger.has(Feature::RolloutPreconditions)
-        && let Some(problem) = ledger.rollout_blocker(fleet, &rollout_request.version)
-    {
-        return Err(CommandRejection::Forbidden(problem));
-    }
-    if ledger.has(Feature::InstanceLogs)
-        && rollout_request.run.is_some()
-        && let Some(problem) = fleet.spec.unmeasurable_gate(&rollout_request.gates)
-    {
-        return Err(CommandRejection::Forbidden(problem));
-    }
-    if let Some(problem) = unmeasured_version(ledger, fleet, &rollout_request) {
-        return Err(CommandRejection::Forbidden(problem));
-    }
-    // Manual rollouts use the last run's policy, which may be older than the fleet's declaration.
-    if ledger.has(Feature::WaveChecks)
-        && rollout_request.run.is_some()
-        && fleet.policy().is_none()
-        && let Some(problem) = unmatched_wave(&fleet.spec, &rollout_request.strategy)
+    if let Some(problem) = request_mismatches(ledger, fleet, &rollout_request)
+        .into_iter()
+        .next()
     {
         return Err(CommandRejection::Forbidden(problem));
     }
@@ -190,6 +174,28 @@ pub(super) fn request_rollout(
         replace_queued(ledger, cx, name, None);
     }
     Ok(Some(id))
+}
+
+/// Every way in which a request's version, gates and waves do not fit the fleet. A refusal stores the
+/// first, so their order is fixed.
+pub(super) fn request_mismatches(
+    ledger: &Ledger,
+    fleet: &FleetRecord,
+    request: &RolloutRequest,
+) -> Vec<String> {
+    let mut problems = Vec::new();
+    if ledger.has(Feature::RolloutPreconditions) {
+        problems.extend(ledger.rollout_blocker(fleet, &request.version));
+    }
+    if ledger.has(Feature::InstanceLogs) && request.run.is_some() {
+        problems.extend(fleet.spec.unmeasurable_gate(&request.gates));
+    }
+    problems.extend(unmeasured_version(ledger, fleet, request));
+    // Manual rollouts use the last run's policy, which may be older than the fleet's declaration.
+    if ledger.has(Feature::WaveChecks) && request.run.is_some() && fleet.policy().is_none() {
+        problems.extend(unmatched_wave(&fleet.spec, &request.strategy));
+    }
+    problems
 }
 
 /// Why a run's version gives the gate `compare: {}` nothing to measure.

@@ -2,6 +2,7 @@
 //!
 //! A run is a list of [`stage`]s, and [`progress`] moves it through them.
 
+mod examination;
 mod fleets;
 mod progress;
 mod source;

@@ -16,13 +16,14 @@ use super::source::{bake_steps, source_done};
 use super::stage::{self, StageKind, StageOutput, StageState};
 use super::{Run, conclude, stored};
 use crate::feature::{Feature, FeatureSet, UsesFeatures};
+use crate::fleet::VersionRef;
 use crate::ids::{RunId, TaskId};
 use crate::ledger::{
     ApplyContext, CommandRejection, Ledger, ReplicaState, RolloutRequest, ancestry, dependency,
     image, lease, replica, rollout_start,
 };
 use crate::names::{FleetName, RegionName};
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Pipeline, RolloutSpec};
 use crate::reason::{EndReason, FleetOutcome, ReasonCode};
 use crate::task::{EndStatus, StepRecord, Task, TaskKind, TaskOwner, TaskPhase, WorkOutput};
 
@@ -152,13 +153,13 @@ fn add_task(
     task
 }
 
-fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &FleetName) {
-    let run = ledger.runs.get(&id).expect("the caller holds an open run");
-    let mut rollouts = pipeline_of(run).rollout.iter();
-    let spec = rollouts.find(|spec| spec.fleet == *fleet);
-    let spec = spec.expect("the stage was planned for a rollout of the pipeline");
-    let version = run.version().expect("a rollout follows the publish stage");
-    let request = RolloutRequest {
+/// What a run asks of one of its pipeline's fleets.
+pub(super) fn pipeline_request(
+    id: RunId,
+    spec: &RolloutSpec,
+    version: &VersionRef,
+) -> RolloutRequest {
+    RolloutRequest {
         run: Some(id),
         version: version.clone(),
         strategy: spec.strategy.clone(),
@@ -167,7 +168,16 @@ fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &Fl
         requested_by: "farm".into(),
         overridden: None,
         settings: Default::default(),
-    };
+    }
+}
+
+fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &FleetName) {
+    let run = ledger.runs.get(&id).expect("the caller holds an open run");
+    let mut rollouts = pipeline_of(run).rollout.iter();
+    let spec = rollouts.find(|spec| spec.fleet == *fleet);
+    let spec = spec.expect("the stage was planned for a rollout of the pipeline");
+    let version = run.version().expect("a rollout follows the publish stage");
+    let request = pipeline_request(id, spec, version);
     if let Err(rejection) = rollout_start::request_rollout(ledger, cx, fleet, request.clone()) {
         crate::ledger::policy::audit_refusal(ledger, cx, &request, &rejection);
         end_rollout_stage(ledger, cx, id, fleet, Err(rejection.into()));

@@ -121,7 +121,8 @@ async fn forbidden_addresses_are_found_beforehand_and_stay_closed() {
     let (_keep, dir) = dir();
     let farm = farm(&dir).await;
     let provider = &farm.provider;
-    assert_eq!(provider.examine(&fleet("serve: { port: 80 }")).await, None);
+    let plain = provider.examine(&fleet("serve: { port: 80 }")).await;
+    assert_eq!(plain.unwrap().findings, []);
     let exposed = fleet("listen: '192.0.2.9:80', serve: { port: 80 }");
     let findings = provider.examine(&exposed).await.unwrap().findings;
     assert!(findings[0].blocks && findings[0].fix.contains("`permit.listen`"));
