@@ -336,12 +336,12 @@ const HERE: &str = "quickstart";
 /// Saves the context of a farm started on this machine. Another farm that still responds keeps its
 /// name and stays the current one.
 pub fn save_local_context(
+    path: &Path,
     addresses: &[String],
     token: &Secret<String>,
     team: &str,
 ) -> anyhow::Result<LocalContext> {
-    let path = contexts_file_path()?;
-    let mut file = read_contexts_file(&path)?;
+    let mut file = read_contexts_file(path)?;
     let here = choose_context_name(&file, addresses, is_listening);
     let entry = ContextEntry {
         addresses: addresses.to_vec(),
@@ -353,21 +353,23 @@ pub fn save_local_context(
     if here.current {
         file.current = Some(here.name.clone());
     }
-    write_contexts_file(&path, &file)?;
+    write_contexts_file(path, &file)?;
     Ok(here)
 }
 
 /// Removes the contexts that use this token, and returns their names.
-pub fn remove_contexts_with_token(token: &Secret<String>) -> anyhow::Result<Vec<String>> {
-    let path = contexts_file_path()?;
-    let mut file = read_contexts_file(&path)?;
+pub fn remove_contexts_with_token(
+    path: &Path,
+    token: &Secret<String>,
+) -> anyhow::Result<Vec<String>> {
+    let mut file = read_contexts_file(path)?;
     let of = |entry: &ContextEntry| entry.token.as_ref() == Some(token.expose());
     let names = file.contexts.iter().filter(|(_, entry)| of(entry));
     let names: Vec<String> = names.map(|(name, _)| name.clone()).collect();
     if !names.is_empty() {
         file.contexts.retain(|name, _| !names.contains(name));
         file.current = file.current.filter(|name| !names.contains(name));
-        write_contexts_file(&path, &file)?;
+        write_contexts_file(path, &file)?;
     }
     Ok(names)
 }
@@ -473,11 +475,16 @@ pub fn set_current_context(name: &str) -> anyhow::Result<bool> {
 
 /// The path of the contexts file.
 pub fn contexts_file_path() -> anyhow::Result<PathBuf> {
+    contexts_file_in(process_env("HOME").as_deref())
+}
+
+/// The file of saved contexts for a user with this home directory.
+pub fn contexts_file_in(home: Option<&str>) -> anyhow::Result<PathBuf> {
     if let Some(folder) = process_env("XDG_CONFIG_HOME").filter(|folder| !folder.is_empty()) {
         return Ok(Path::new(&folder).join("oast/config.toml"));
     }
-    match process_env("HOME").filter(|home| !home.is_empty()) {
-        Some(home) => Ok(Path::new(&home).join(".config/oast/config.toml")),
+    match home.filter(|home| !home.is_empty()) {
+        Some(home) => Ok(Path::new(home).join(".config/oast/config.toml")),
         None => {
             bail!("neither HOME nor XDG_CONFIG_HOME is set: use --addr and OAST_TOKEN instead")
         }

@@ -13,6 +13,7 @@ mod context;
 mod daemons;
 mod fail;
 mod help;
+mod host;
 mod init;
 mod json;
 mod output;

@@ -5,6 +5,7 @@
 //! ordinary client with a Git repository.
 
 mod demo;
+mod examination;
 mod example;
 mod layout;
 mod load;
@@ -12,6 +13,7 @@ mod mirror;
 mod observer;
 mod report;
 mod repository;
+mod sudo;
 mod supervisor;
 mod tour;
 mod ui;
@@ -31,8 +33,8 @@ use oast_model::units::ByteSize;
 use oast_proto::v1::{
     ApplyResourceRequest, CreateTokenRequest, InitFarmRequest, ListPeersRequest, WhoAmIRequest,
 };
+use oast_sandbox::cgroup;
 use oast_sandbox::isolate::{FarmEvent, FarmEvents, FarmNamespace, FarmSpec};
-use oast_sandbox::preflight::{self, PreflightOutcome};
 use tokio_util::sync::CancellationToken;
 
 use self::demo::{DemoContext, follow_fleet};
@@ -41,18 +43,19 @@ use self::load::LoadGenerator;
 use self::observer::{StepCounter, VersionObserver};
 use self::report::DemoReport;
 use self::repository::DemoRepository;
+use self::sudo::{SudoCaller, change_contexts};
 use self::supervisor::{HeldProcesses, ProcessSupervisor};
 use self::ui::DemoUi;
 use crate::client::FarmClient;
 use crate::context;
+use crate::host::ports::PORT_BASE;
+use crate::host::programs::offer_installation;
 use crate::output::print_note;
 
 /// How long the farm may take to elect a leader and to connect its workers.
 const START_DEADLINE: Duration = Duration::from_secs(30);
 /// Deadline for the processes' graceful shutdown.
 const GRACE: Duration = Duration::from_secs(5);
-/// Disk space that a farm needs for four pushes of the example.
-const DISK_NEEDED: u64 = 6 << 30;
 /// Polling interval while the farm starts.
 const LOOK: Duration = Duration::from_millis(50);
 /// How long the sign-in link works: as long as a session.
@@ -73,7 +76,7 @@ pub struct QuickstartArgs {
     data: PathBuf,
     /// First loopback port for members, local cloud and workers; the fleet listens on this
     /// port + 637.
-    #[arg(long, value_name = "PORT", default_value_t = 7443)]
+    #[arg(long, value_name = "PORT", default_value_t = PORT_BASE)]
     port_base: u16,
     /// Disk limit for the workers' caches, such as 8GiB; published images are not counted.
     #[arg(long, value_name = "SIZE", default_value_t = CACHE, value_parser = parse_cache_size)]
@@ -101,8 +104,17 @@ pub struct QuickstartArgs {
 /// Runs the demo and returns whether it succeeded.
 pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
     let exe = std::env::current_exe().context("cannot find the path of this program")?;
+    let caller = SudoCaller::find();
     if args.clean {
-        return remove_data_directory(args, &exe).map(|()| true);
+        return remove_data_directory(args, &exe, caller.as_ref()).map(|()| true);
+    }
+    cgroup::restart_in_user_scope(&exe)?;
+    offer_installation(rustix::process::geteuid().is_root() && caller.is_none())?;
+    if let Some(caller) = &caller {
+        let cause = caller.restart_as_user(&exe, &args.data)?;
+        print_note(format!(
+            "Continuing as root, so later starts and --clean need sudo too. The cause: {cause}"
+        ));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -111,7 +123,7 @@ pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
         let stop = CancellationToken::new();
         let tasks = TaskRegistry::new(SystemClock::shared(), stop.clone());
         shutdown::on_signals(&tasks)?;
-        let result = run_quickstart(args, exe, &tasks).await;
+        let result = run_quickstart(args, exe, caller.as_ref(), &tasks).await;
         stop.cancel();
         let finish_result = tasks.finish(GRACE).await;
         let good = result?;
@@ -122,7 +134,11 @@ pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
 
 /// Removes the data, including files owned by mapped users, which only root in the farm's namespace
 /// can delete.
-fn remove_data_directory(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
+fn remove_data_directory(
+    args: &QuickstartArgs,
+    exe: &std::path::Path,
+    caller: Option<&SudoCaller>,
+) -> anyhow::Result<()> {
     if !args.data.exists() {
         print_note(format!(
             "There is no quickstart data at {}.",
@@ -130,6 +146,7 @@ fn remove_data_directory(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow
         ));
         return Ok(());
     }
+    examination::require_own_data(exe, &args.data)?;
     let root = args.data.canonicalize()?;
     let _lock = DirLock::acquire(&root, "quickstart", &SystemClock)?;
     let token = QuickstartLayout::new(root.clone(), exe.to_owned(), args.port_base, args.cache)
@@ -143,9 +160,14 @@ fn remove_data_directory(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow
         bail!("{} could not be removed completely", root.display());
     }
     print_note(format!("Removed {}.", root.display()));
+    if let Some(caller) = caller {
+        caller.give_parent(&root)?;
+    }
     // A farm that never started has no token.
     if let Ok(token) = token {
-        for name in context::remove_contexts_with_token(&token)? {
+        for name in change_contexts(caller, |file| {
+            context::remove_contexts_with_token(file, &token)
+        })? {
             print_note(format!("Removed its context, {name}."));
         }
     }
@@ -155,44 +177,18 @@ fn remove_data_directory(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow
 async fn run_quickstart(
     args: &QuickstartArgs,
     exe: PathBuf,
+    caller: Option<&SudoCaller>,
     tasks: &TaskRegistry,
 ) -> anyhow::Result<bool> {
     let ui = DemoUi::new(args.verbose);
     let clock = SystemClock;
     let started_at = clock.monotonic();
+    examination::examine_start(args, &exe, &ui).await?;
     std::fs::create_dir_all(&args.data)
         .with_context(|| format!("cannot create {}", args.data.display()))?;
     let root = args.data.canonicalize()?;
-    // Overlay options are separated by commas and colons.
-    if root.display().to_string().contains([',', ':', '\\', '"']) {
-        bail!(
-            "{} contains a character that overlay mounts do not allow: use another --data-dir",
-            root.display()
-        );
-    }
     let _lock = DirLock::acquire(&root, "quickstart", &clock)?;
     let layout = QuickstartLayout::new(root, exe.clone(), args.port_base, args.cache);
-    layout.check_ports()?;
-    layout.check_permits(&args.permit)?;
-    let waiting = ui.wait("checking this machine");
-    let request = preflight::PreflightRequest {
-        data: layout.root().to_owned(),
-        free_bytes: DISK_NEEDED,
-    };
-    let findings = preflight::run(&exe, request).await?;
-    drop(waiting);
-    for finding in findings
-        .iter()
-        .filter(|finding| finding.outcome == PreflightOutcome::Failed)
-    {
-        ui.print_line(format!("✖ {}: {}", finding.name, finding.call));
-        if let Some(fix) = &finding.fix {
-            ui.print_line(format!("  {}", fix.replace('\n', "\n  ")));
-        }
-    }
-    if !preflight::can_run_farm(&findings) {
-        bail!("this machine cannot run the farm; run `oast doctor` for details");
-    }
     let counter = StepCounter::start(tasks)
         .await
         .context("cannot listen for the demo steps' requests")?;
@@ -219,8 +215,14 @@ async fn run_quickstart(
             drop(waiting);
             up.store(true, Ordering::Relaxed);
             let started = clock.monotonic() - started_at;
-            let context =
-                context::save_local_context(client.addresses(), &layout.token("you")?, "demo")?;
+            if let Some(caller) = caller {
+                caller.give_file(&layout.token_path("you"))?;
+                caller.give_parent(layout.root())?;
+            }
+            let (addresses, token) = (client.addresses(), layout.token("you")?);
+            let context = change_contexts(caller, |file| {
+                context::save_local_context(file, addresses, &token, "demo")
+            })?;
             // A token must not end up in a log, so only a terminal gets the link.
             let link_token = match ui.is_terminal() && !args.exit {
                 true => create_browser_token(&client).await.ok(),

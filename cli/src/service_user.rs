@@ -1,4 +1,4 @@
-//! The user that the package's services run as, for commands that root runs on their behalf.
+//! The user that a farm's services run as, for commands that root runs on their behalf.
 
 use std::io;
 use std::process::Command;
@@ -6,10 +6,10 @@ use std::process::Command;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// The user's name.
+/// The name of the package's user.
 pub const SERVICE_USER: &str = "oast";
 
-/// The ids of [`SERVICE_USER`].
+/// The ids of the user that runs a farm's services.
 #[derive(Debug)]
 pub struct ServiceUser {
     /// User id.
@@ -20,16 +20,18 @@ pub struct ServiceUser {
 }
 
 impl ServiceUser {
-    /// None unless the caller is root and the user exists.
+    /// The package's user. None unless the caller is root and the user exists.
     pub fn of_root() -> Option<ServiceUser> {
+        ServiceUser::named(SERVICE_USER)
+    }
+
+    /// None unless the caller is root and the user exists.
+    pub fn named(name: &str) -> Option<ServiceUser> {
         if !geteuid().is_root() {
             return None;
         }
         let ids = |flag: &str| -> Option<Vec<u32>> {
-            let output = Command::new("id")
-                .args([flag, SERVICE_USER])
-                .output()
-                .ok()?;
+            let output = Command::new("id").args([flag, "--", name]).output().ok()?;
             let text = String::from_utf8(output.stdout).ok()?;
             text.split_whitespace().map(|id| id.parse().ok()).collect()
         };
@@ -40,15 +42,21 @@ impl ServiceUser {
         })
     }
 
-    /// Runs `work` with the user's permissions. Only a temporary thread changes its ids.
-    pub fn run<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    /// Gives the calling thread the user's ids, for good.
+    pub fn switch_thread(&self) -> io::Result<()> {
         let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
         let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
+        set_thread_groups(&groups)?;
+        set_thread_res_gid(gid, gid, gid)?;
+        set_thread_res_uid(uid, uid, uid)?;
+        Ok(())
+    }
+
+    /// Runs `work` with the user's permissions. Only a temporary thread changes its ids.
+    pub fn run<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
-                set_thread_groups(&groups)?;
-                set_thread_res_gid(gid, gid, gid)?;
-                set_thread_res_uid(uid, uid, uid)?;
+                self.switch_thread()?;
                 work()
             });
             thread

@@ -1,8 +1,5 @@
 //! `oast doctor`: checks that this machine can run a farm and connect to one, and suggests a fix
 //! for each problem.
-//!
-//! The farm's requirements are tested by exercising them ([`oast_sandbox::preflight`]); the rest is
-//! looked up.
 
 mod backup;
 mod boot;
@@ -13,38 +10,23 @@ mod keys;
 mod store;
 
 use std::fmt::Write as _;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::{load, process_env};
 use oast_daemon::exit::ProcessExit;
 use oast_model::resource::{self, RepositorySpec, Resource, owner_of_hosted};
 use oast_proto::v1;
-use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome, PreflightRequest};
+use oast_sandbox::cgroup;
+use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome};
 use oast_worker::WorkerConfig;
 
 use super::block_on;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, saved_contexts};
+use crate::host::ports::{PORT_BASE, check_ports};
+use crate::host::{examine_host, new_finding};
 use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
-
-/// Disk space that a farm with a few images needs.
-const DISK_NEEDED: u64 = 6 << 30;
-/// Programs that a farm runs, and the packages that provide them.
-const PROGRAMS: [(&str, &str); 8] = [
-    ("git", "git"),
-    ("gpgv", "gpgv"),
-    ("mke2fs", "e2fsprogs"),
-    ("debugfs", "e2fsprogs"),
-    ("e2fsck", "e2fsprogs"),
-    ("resize2fs", "e2fsprogs"),
-    ("newuidmap", "uidmap"),
-    ("newgidmap", "uidmap"),
-];
-/// Directories of administrative programs, which an ordinary user's PATH lacks.
-const ADMIN_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 
 /// Check this machine's prerequisites and suggest fixes
 #[derive(Debug, clap::Args)]
@@ -74,6 +56,10 @@ pub struct Args {
 /// Runs `oast doctor`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let exe = std::env::current_exe()?;
+    if args.azure.is_none() && args.config.is_none() {
+        // Quickstart does the same, so both find the same control groups.
+        cgroup::restart_in_user_scope(&exe)?;
+    }
     let fleets = args.check.fleets()?;
     let mut findings = block_on(async {
         if let Some(config) = &args.azure {
@@ -82,13 +68,21 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         if let Some(config) = &args.config {
             return host::check_host(&exe, config).await;
         }
-        let mut findings = check_machine(&exe, &args.data).await?;
-        findings.extend(
-            PROGRAMS
-                .iter()
-                .map(|(name, package)| check_program(name, package)),
-        );
-        findings.extend(check_farm(&args.connect).await);
+        let farm = check_farm(&args.connect).await;
+        // The user of a running farm is not about to start one, and it may be what holds the ports.
+        let has_farm = farm
+            .first()
+            .is_some_and(|finding| finding.outcome == PreflightOutcome::Passed);
+        let mut findings = examine_host(&exe, &args.data, !has_farm).await?;
+        if !has_farm && let Err(taken) = check_ports(PORT_BASE) {
+            findings.push(new_finding(
+                "ports",
+                PreflightOutcome::Limited,
+                taken.to_string(),
+                None,
+            ));
+        }
+        findings.extend(farm);
         Ok(findings)
     })?;
     if let Some(config) = &args.azure
@@ -103,7 +97,11 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let bad = !preflight::can_run_farm(&findings);
     // Machine-readable output is a single value, even with `-o name`.
     if args.output.is_text() {
+        let is_limited = findings
+            .iter()
+            .any(|finding| finding.outcome == PreflightOutcome::Limited);
         let good = match (&args.azure, &args.config) {
+            (None, None) if is_limited => "This machine can run a farm, within the limits above.",
             (None, None) => "This machine can run a farm. To start one: oast quickstart",
             (Some(_), _) => "A worker with this configuration can use Azure.",
             (None, Some(_)) => "This host meets the requirements of its configuration.",
@@ -146,109 +144,6 @@ async fn check_azure_access(
         findings.extend(oast_azure_farm::doctor::examine_fleets(table, fleets, &clock).await?);
     }
     Ok(findings)
-}
-
-async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
-    let created_dirs = create_missing_dirs(data);
-    if let Err((at, err)) = &created_dirs {
-        let fix = "choose a writable directory with --data-dir DIR";
-        return Ok(vec![new_finding(
-            "data folder",
-            PreflightOutcome::Failed,
-            format!("mkdir {}: {err}", at.display()),
-            Some(fix),
-        )]);
-    }
-    let data = data.canonicalize()?;
-    let report = preflight::run(
-        exe,
-        PreflightRequest {
-            data: data.clone(),
-            free_bytes: DISK_NEEDED,
-        },
-    )
-    .await;
-    for folder in created_dirs.unwrap_or_default().iter().rev() {
-        // Remove only the directories created here. Those that are no longer empty stay.
-        let _ = std::fs::remove_dir(folder);
-    }
-    Ok(report?)
-}
-
-/// Creates the directory and returns the directories that did not exist before, outermost first.
-fn create_missing_dirs(folder: &Path) -> Result<Vec<PathBuf>, (PathBuf, io::Error)> {
-    let missing: Vec<PathBuf> = folder
-        .ancestors()
-        .filter(|part| !part.as_os_str().is_empty())
-        .take_while(|part| !part.exists())
-        .map(Path::to_owned)
-        .collect();
-    let mut created_dirs = Vec::new();
-    for part in missing.into_iter().rev() {
-        std::fs::create_dir(&part).map_err(|err| (part.clone(), err))?;
-        created_dirs.push(part);
-    }
-    Ok(created_dirs)
-}
-
-/// The packages that provide the worker's missing programs.
-pub fn missing_programs() -> Vec<&'static str> {
-    let missing = PROGRAMS
-        .iter()
-        .filter(|(name, package)| check_program(name, package).outcome == PreflightOutcome::Failed);
-    let mut packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
-    packages.dedup();
-    packages
-}
-
-fn check_program(name: &str, package: &str) -> PreflightFinding {
-    let path = process_env("PATH").unwrap_or_default();
-    let folders = path
-        .split(':')
-        .filter(|folder| !folder.is_empty())
-        .chain(ADMIN_PATH);
-    let program_path = folders
-        .map(|folder| Path::new(folder).join(name))
-        .find(|file| file.is_file());
-    let root = rustix::process::geteuid().is_root();
-    match program_path {
-        Some(file) => {
-            let version = if name == "git" {
-                version_of(&file)
-            } else {
-                file.display().to_string()
-            };
-            new_finding(name, PreflightOutcome::Passed, version, None)
-        }
-        None if package == "uidmap" && root => new_finding(
-            name,
-            PreflightOutcome::Passed,
-            "not needed when running as root".to_owned(),
-            None,
-        ),
-        None => {
-            let fix = format!("sudo apt install {package}");
-            new_finding(
-                name,
-                PreflightOutcome::Failed,
-                "not found in PATH".to_owned(),
-                Some(&fix),
-            )
-        }
-    }
-}
-
-fn version_of(file: &Path) -> String {
-    let output = Command::new(file)
-        .arg("--version")
-        .stdin(Stdio::null())
-        .output();
-    match output {
-        Ok(output) if output.status.success() => {
-            String::from_utf8_lossy(&output.stdout).trim().to_owned()
-        }
-        _ => file.display().to_string(),
-    }
 }
 
 /// Checks the farm that commands would connect to, if one is configured.
@@ -449,21 +344,6 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
     findings
 }
 
-fn new_finding(
-    name: &str,
-    outcome: PreflightOutcome,
-    call: String,
-    fix: Option<&str>,
-) -> PreflightFinding {
-    PreflightFinding {
-        name: name.to_owned(),
-        outcome,
-        call,
-        errno: 0,
-        fix: fix.map(str::to_owned),
-    }
-}
-
 fn format_findings(findings: &[PreflightFinding], good: &str) -> String {
     let width = findings
         .iter()
@@ -528,18 +408,6 @@ mod tests {
         assert_eq!(
             strip_control_sequences(&format_findings(&findings, "")),
             "ok       git        git version 2\nFAILED   newuidmap  not found in PATH\n         fix: sudo apt install uidmap\n\n1 check failed. See the fix above.\n"
-        );
-    }
-
-    #[test]
-    fn create_missing_dirs_returns_the_directories_that_it_created() {
-        let root = tempfile::tempdir().expect("a folder");
-        let made = create_missing_dirs(&root.path().join("a/b")).expect("made");
-        assert_eq!(made, [root.path().join("a"), root.path().join("a/b")]);
-        assert!(
-            create_missing_dirs(&root.path().join("a/b"))
-                .expect("there")
-                .is_empty()
         );
     }
 }

@@ -14,7 +14,7 @@ use oast_proto::v1;
 use tonic::Code;
 
 use crate::client::FarmClient;
-use crate::context::{ConnectArgs, remember_job, remove_contexts_with_token};
+use crate::context::{ConnectArgs, contexts_file_path, remember_job, remove_contexts_with_token};
 use crate::fail::CliError;
 use crate::output::{format_duration_ms, now_ms, print_note};
 use crate::sanitize::strip_control_sequences;
@@ -179,7 +179,7 @@ pub fn run_logout(args: &OutArgs) -> anyhow::Result<ProcessExit> {
             Err(status) if !client.outlives(&status) => return Err(status.into()),
             _ => {}
         }
-        let contexts = remove_contexts_with_token(&token)?;
+        let contexts = remove_contexts_with_token(&contexts_file_path()?, &token)?;
         print_note(match contexts.is_empty() {
             true => "Signed out.".to_owned(),
             false => format!("Signed out and removed context {}.", contexts.join(", ")),

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,7 @@ use oast_tls::{
 };
 
 use super::mirror::{RegistryMirror, worker_entries};
+use crate::host::ports::{FLEET_PORT_OFFSET, PROCESS_PORTS};
 
 /// Number of members.
 pub const MEMBERS: u16 = 3;
@@ -34,8 +35,7 @@ pub const WORKERS: u16 = 2;
 pub const LEASE_TTL: &str = "3s";
 /// Time between two heartbeats of a worker.
 const HEARTBEAT: &str = "500ms";
-/// Default offset of the fleet's port from the first member's.
-const FLEET_PORT_OFFSET: u16 = 637;
+const _: () = assert!(2 * MEMBERS + WORKERS + 1 == PROCESS_PORTS);
 /// The farm's name.
 const FARM: &str = "quickstart";
 /// The farm's CA with its private key, stored here because everything runs on one machine.
@@ -73,15 +73,6 @@ pub fn parse_cache_size(text: &str) -> Result<ByteSize, String> {
 /// Parses a value of `--permit`.
 pub fn parse_permit(text: &str) -> Result<String, String> {
     text.parse::<TargetRule>().map(|_| text.to_owned())
-}
-
-/// A port that is already in use, found before anything was started.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "port {port} on 127.0.0.1 is in use: stop the program that uses it, or choose other ports with --port-base"
-)]
-pub struct PortTaken {
-    port: u16,
 }
 
 impl QuickstartLayout {
@@ -179,18 +170,6 @@ impl QuickstartLayout {
         Ok(())
     }
 
-    /// Checks that every port is free.
-    pub fn check_ports(&self) -> Result<(), PortTaken> {
-        for address in self.own_addresses().into_iter().chain([self.fleet()]) {
-            if TcpListener::bind(address).is_err() {
-                return Err(PortTaken {
-                    port: address.port(),
-                });
-            }
-        }
-        Ok(())
-    }
-
     /// Creates directories, tokens, certificates and configuration files. Existing tokens and the
     /// CA are kept.
     pub fn prepare(
@@ -272,7 +251,8 @@ impl QuickstartLayout {
         self.root.join("tls").join(name)
     }
 
-    fn token_path(&self, name: &str) -> PathBuf {
+    /// The file of a token.
+    pub fn token_path(&self, name: &str) -> PathBuf {
         self.root.join("tokens").join(name)
     }
 

@@ -39,10 +39,7 @@ pub fn welcome_text(
     format_facts(&[
         ("Web UI", url),
         ("Sign in", sign_in),
-        (
-            "Token",
-            layout.root().join("tokens/you").display().to_string(),
-        ),
+        ("Token", layout.token_path("you").display().to_string()),
         ("CLI", layout.exe().display().to_string()),
         ("Context", selection),
     ])

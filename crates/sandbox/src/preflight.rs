@@ -16,8 +16,11 @@ use tokio::io::AsyncReadExt;
 use crate::isolate::SyscallError;
 
 mod fix;
+mod packages;
 mod probe;
 
+pub use fix::shell_word;
+pub use packages::{HostPackage, install_advice, install_command};
 pub use probe::preflight_main;
 
 /// The findings of one preflight are a few lines. More output would be a bug.
@@ -40,7 +43,7 @@ pub enum PreflightOutcome {
     /// The farm can run, with limitations.
     Limited,
     Failed,
-    /// Not reached, because an earlier one failed.
+    /// Not made, because an earlier one failed or there is nothing to check.
     Skipped,
 }
 
@@ -103,14 +106,11 @@ impl PreflightFinding {
     }
 }
 
-/// Whether the findings allow a farm to run.
+/// Whether the findings allow a farm to run: no check has failed.
 pub fn can_run_farm(findings: &[PreflightFinding]) -> bool {
-    findings.iter().all(|finding| {
-        matches!(
-            finding.outcome,
-            PreflightOutcome::Passed | PreflightOutcome::Limited
-        )
-    })
+    findings
+        .iter()
+        .all(|finding| finding.outcome != PreflightOutcome::Failed)
 }
 
 /// Runs the helper.

@@ -12,11 +12,13 @@ use oast_daemon::clock::{Clock as _, SystemClock};
 use oast_daemon::config::{load, process_env};
 use oast_model::document::text;
 use oast_replication::store::identity::MemberIdentity;
-use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
+use oast_sandbox::preflight::{HostPackage, PreflightFinding, PreflightOutcome};
 use oast_tls::{IDENTITY_FILE, PemBundle};
 use oast_worker::WorkerConfig;
 
-use super::{PROGRAMS, check_machine, check_program, connectivity, new_finding, store};
+use super::{connectivity, new_finding, store};
+use crate::host::programs::{check_program, check_programs};
+use crate::host::{check_archive, check_machine};
 use crate::service_user::{SERVICE_USER, ServiceUser};
 
 /// Subordinate ids that a worker's user needs.
@@ -57,7 +59,7 @@ async fn check_member_host(config: &CoordinatorConfig) -> Vec<PreflightFinding> 
         account.unwrap_or_else(|| check_directory("store", &config.store_dir, reserve)),
         check_readable("members' secret", &config.peer_token_file),
         super::keys::check_configured_keys(config),
-        check_program("git", "git"),
+        check_program("git", HostPackage::Git),
     ];
     findings.extend(
         config
@@ -112,11 +114,9 @@ async fn check_worker_host(
     }
     let data = config.data_dir.as_std_path();
     let mut findings = check_machine(exe, data).await?;
-    findings.extend(
-        PROGRAMS
-            .iter()
-            .map(|(name, package)| check_program(name, package)),
-    );
+    findings.extend(check_programs());
+    // Its pipelines may use other bases.
+    findings.push(check_archive(&config.bake, PreflightOutcome::Limited).await);
     findings.push(super::boot::of_worker(config, &findings));
     findings.push(check_directory("worker folder", data, 0));
     findings.extend(service_ids(data));

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
+use oast_sandbox::preflight::{HostPackage, install_advice};
 use oast_worker::source::git::pointer::LfsPointer;
 
 use crate::fail::CliError;
@@ -443,7 +444,7 @@ impl LocalGit {
             Ok(output) => output,
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 return Err(CliError::failed("Git is not installed")
-                    .hint("sudo apt install git")
+                    .hint(install_advice(&[HostPackage::Git]))
                     .into());
             }
             Err(err) => return Err(err).context("cannot run git"),

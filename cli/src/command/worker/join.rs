@@ -17,8 +17,8 @@ use oast_worker::address::MemberAddress;
 use oast_worker::join::JoinOptions;
 
 use super::read_join_token;
-use crate::command::doctor::missing_programs;
 use crate::fail::CliError;
+use crate::host::programs::require_programs;
 use crate::output::print_note;
 use crate::service_user::{SERVICE_USER, ServiceUser};
 
@@ -46,13 +46,7 @@ pub struct Args {
 /// resulting files.
 pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     // Run all local checks before the token is consumed.
-    let missing = missing_programs();
-    if !missing.is_empty() {
-        let message = format!("required programs are missing: {}", missing.join(", "));
-        return Err(CliError::failed(message)
-            .hint(format!("sudo apt install {}", missing.join(" ")))
-            .into());
-    }
+    require_programs()?;
     let name = worker_name(args)?;
     let is_new = !args.config.exists();
     if !is_new {

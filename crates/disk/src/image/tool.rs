@@ -14,6 +14,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use oast_sandbox::preflight::{HostPackage, install_advice};
 
 use super::FIXED_TIME;
 
@@ -25,7 +26,7 @@ const MAX_QUOTED_BYTES: usize = 2000;
 /// Why a tool failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
-    #[error("{tool} was not found; install it (Debian and Ubuntu: apt-get install e2fsprogs)")]
+    #[error("{tool} was not found: {}", install_advice(&[HostPackage::E2fsprogs]))]
     Missing { tool: &'static str },
     #[error("cannot run {tool}")]
     Run {

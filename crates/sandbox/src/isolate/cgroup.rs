@@ -17,8 +17,10 @@ use serde::{Deserialize, Serialize};
 use super::fault::{SyscallContext, SyscallError};
 use super::idmap::IdMap;
 
+mod delegation;
 mod memory;
 
+pub use delegation::{delegate_to_user, restart_in_user_scope};
 pub use memory::can_limit_memory;
 use memory::v1_memory_folder;
 
@@ -130,7 +132,11 @@ pub fn create_group(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), Syscal
     remove_group(group)?;
     make_folder(&folder)?;
     memory::apply_limit(group, &folder, pid)?;
-    let root = Some(idmap.host_id(0));
+    hand_over(&folder, idmap.host_id(0), idmap.host_id(0), pid)
+}
+
+/// Lets a user manage what is below a group, and moves a process into it.
+fn hand_over(folder: &Path, uid: u32, gid: u32, pid: i32) -> Result<(), SyscallError> {
     for name in [
         "",
         "cgroup.procs",
@@ -138,11 +144,11 @@ pub fn create_group(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), Syscal
         "cgroup.subtree_control",
     ] {
         let path = if name.is_empty() {
-            folder.clone()
+            folder.to_owned()
         } else {
             folder.join(name)
         };
-        match std::os::unix::fs::chown(&path, root, root) {
+        match std::os::unix::fs::chown(&path, Some(uid), Some(gid)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.at("chown", &path)?,
         }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use super::packages::{HostPackage, install_advice};
 use crate::isolate::SyscallError;
 
 const APPARMOR: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
@@ -21,6 +22,10 @@ pub struct HostFacts {
     pub userns_clone_off: bool,
     pub no_user_namespaces: bool,
     pub file_system: String,
+    /// How this host installs `newuidmap`.
+    pub uidmap_advice: String,
+    /// The text of `/etc/subuid` and `/etc/subgid`.
+    pub subordinate_ids: String,
 }
 
 impl HostFacts {
@@ -40,6 +45,10 @@ impl HostFacts {
             userns_clone_off: is(USERNS_CLONE, "0"),
             no_user_namespaces: is(MAX_USERNS, "0"),
             file_system: file_system(data),
+            uidmap_advice: install_advice(&[HostPackage::Uidmap]),
+            subordinate_ids: ["/etc/subuid", "/etc/subgid"]
+                .map(|file| fs::read_to_string(file).unwrap_or_default())
+                .join("\n"),
         }
     }
 }
@@ -54,9 +63,10 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
         return "sudo sysctl -w kernel.unprivileged_userns_clone=1".into();
     }
     match check {
-        "newuidmap" => "sudo apt install uidmap".into(),
+        "newuidmap" => machine.uidmap_advice.clone(),
         "subordinate ids" => {
-            format!("sudo usermod --add-subuids 100000-165535 --add-subgids 100000-165535 {}", machine.user)
+            let (range, user) = (free_id_range(&machine.subordinate_ids), &machine.user);
+            format!("sudo usermod --add-subuids {range} --add-subgids {range} {user}")
         }
         "data folder" => "choose a writable directory with --data-dir DIR".into(),
         "disk" => "free up space there, or choose another file system with --data-dir DIR".into(),
@@ -66,35 +76,59 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
             machine.file_system
         ),
         _ if machine.container => container_fix(machine.root),
-        _ if denied && machine.apparmor_restricts && !machine.root => apparmor_fix(&machine.exe),
+        // `newuidmap` reports a denial only as text.
+        _ if (denied || check == "id map") && machine.apparmor_restricts && !machine.root => {
+            apparmor_fix(&machine.exe)
+        }
         "id map" if machine.root => {
             "give the container or user namespace 65,536 IDs (for example podman run \
-             --userns=host)".into()
+             --userns=host)"
+                .into()
         }
-        "id map" => "check that newuidmap and newgidmap are setuid root: sudo apt install --reinstall uidmap".into(),
+        "id map" => "newuidmap and newgidmap must be setuid root: reinstall their package".into(),
         _ if machine.root => "run Oast outside this restricted environment (see the failing call \
-            above)".into(),
-        _ => format!("run as root: sudo {} quickstart (you will still own the files)", machine.exe),
+            above)"
+            .into(),
+        _ => format!("run as root: sudo {} quickstart", shell_word(&machine.exe)),
+    }
+}
+
+/// The fix for a host on which this process cannot create control groups.
+pub fn control_group_fix(machine: &HostFacts) -> String {
+    match machine.root {
+        true => "mount a writable cgroup2 hierarchy on /sys/fs/cgroup".into(),
+        false => format!("sudo {} quickstart", shell_word(&machine.exe)),
     }
 }
 
 /// On Ubuntu 24.04 and later, the user namespaces of unconfined programs have no capabilities. A
 /// profile grants them to this binary only.
 fn apparmor_fix(exe: &str) -> String {
+    let profile = format!("abi <abi/4.0>, profile oast \"{exe}\" flags=(unconfined) {{ userns, }}");
     format!(
-        "AppArmor blocks user namespaces for programs without a profile. Either run\n  \
-         sudo {exe} quickstart\n\
-         or allow this binary:\n  \
-         sudo tee /etc/apparmor.d/oast >/dev/null <<'END'\n\
-         abi <abi/4.0>,\n\
-         include <tunables/global>\n\
-         profile oast \"{exe}\" flags=(unconfined) {{\n  \
-         userns,\n  \
-         include if exists <local/oast>\n\
-         }}\n\
-         END\n  \
-         sudo apparmor_parser -r /etc/apparmor.d/oast"
+        "AppArmor blocks user namespaces for programs without a profile. Allow this binary:\n\
+         echo {} | sudo tee /etc/apparmor.d/oast | sudo apparmor_parser -r",
+        shell_word(&profile)
     )
+}
+
+/// Quotes a word of a suggested command, if a shell would otherwise change it.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+/// 65,536 subordinate IDs above those of all other users.
+fn free_id_range(assigned: &str) -> String {
+    let ends = assigned.lines().filter_map(|line| {
+        let mut numbers = line.split(':').skip(1).map(str::parse::<u32>);
+        Some(u64::from(numbers.next()?.ok()?) + u64::from(numbers.next()?.ok()?))
+    });
+    let first = ends.fold(100_000, u64::max);
+    format!("{first}-{}", first + 65_535)
 }
 
 fn container_fix(root: bool) -> String {
@@ -146,6 +180,7 @@ mod tests {
         HostFacts {
             exe: "/opt/oast".into(),
             user: "ana".into(),
+            uidmap_advice: "sudo apt install uidmap".into(),
             ..HostFacts::default()
         }
     }
@@ -180,7 +215,7 @@ mod tests {
         };
         let text = suggest_fix(&ubuntu, "root", &fault(libc::EACCES));
         assert!(
-            text.contains("profile oast \"/opt/oast\" flags=(unconfined) {\n  userns,"),
+            text.contains("profile oast \"/opt/oast\" flags=(unconfined) { userns, }' | sudo"),
             "{text}"
         );
         let root = HostFacts {
@@ -188,6 +223,16 @@ mod tests {
             ..ubuntu
         };
         assert!(!suggest_fix(&root, "root", &fault(libc::EACCES)).contains("AppArmor"));
+    }
+
+    #[test]
+    fn suggested_ids_belong_to_no_other_user() {
+        assert_eq!(free_id_range("bo:100000:65536\n\n"), "165536-231071");
+    }
+
+    #[test]
+    fn a_path_stays_one_word_of_a_command() {
+        assert_eq!(shell_word("/ana's code/oast"), r"'/ana'\''s code/oast'");
     }
 
     #[test]

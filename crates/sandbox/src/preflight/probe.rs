@@ -10,7 +10,7 @@ use rustix::fs::{CWD, Gid, Mode, OFlags, Uid};
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use rustix::thread::UnshareFlags;
 
-use super::fix::{HostFacts, suggest_fix};
+use super::fix::{HostFacts, control_group_fix, suggest_fix};
 use super::{PreflightFinding, PreflightOutcome, PreflightRequest};
 use crate::isolate::enter::{self, CallerIds, EnterOutcome};
 use crate::isolate::proc::{self, ForkSide};
@@ -76,7 +76,7 @@ fn collect_findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
         Err(SyscallError::refused(
             "use control groups",
             "/sys/fs/cgroup",
-            "needs root",
+            "no systemd has delegated one to this user",
         ))
     };
     let folder = request
@@ -114,13 +114,8 @@ fn collect_findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
                 Ok(()) => PreflightFinding::passed(name, *passes),
                 Err(fault) => PreflightFinding::limited(
                     name,
-                    format!(
-                        "{fault}: instances run their enabled units instead of the image's own init"
-                    ),
-                    format!(
-                        "to use the image's own init, run: sudo {} quickstart",
-                        machine.exe
-                    ),
+                    format!("{fault}, so images with `app` cannot run"),
+                    control_group_fix(&machine),
                 ),
             },
             _ => PreflightFinding::passed(name, *passes),

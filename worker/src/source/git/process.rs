@@ -11,6 +11,7 @@ use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::credentials::memory_file;
 use oast_daemon::git::explain_failure;
 use oast_daemon::task::hold_until;
+use oast_sandbox::preflight::{HostPackage, install_advice};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
@@ -21,7 +22,7 @@ const COMPLAINT_MAX: usize = 8 << 10;
 /// Why a git process failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProcessError {
-    #[error("cannot start {program}; is git installed? (apt install git)")]
+    #[error("cannot start {program}; is git installed? ({})", install_advice(&[HostPackage::Git]))]
     Start {
         program: Utf8PathBuf,
         #[source]

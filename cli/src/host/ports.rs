@@ -1,0 +1,27 @@
+//! The loopback ports that a quickstart farm needs.
+
+use std::net::{Ipv4Addr, TcpListener};
+
+/// The default of `--port-base`.
+pub const PORT_BASE: u16 = 7443;
+/// The number of consecutive ports of its processes.
+pub const PROCESS_PORTS: u16 = 9;
+/// Default offset of the fleet's port from the first member's.
+pub const FLEET_PORT_OFFSET: u16 = 637;
+
+/// A port that is already in use, found before anything was started.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "port {port} on 127.0.0.1 is in use: stop the program that uses it, or choose other ports with --port-base"
+)]
+pub struct PortTaken {
+    port: u16,
+}
+
+/// Checks that every port is free.
+pub fn check_ports(base: u16) -> Result<(), PortTaken> {
+    let offsets = (0..PROCESS_PORTS).chain([FLEET_PORT_OFFSET]);
+    let mut ports = offsets.map(|offset| base.saturating_add(offset));
+    let taken = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err());
+    taken.map_or(Ok(()), |port| Err(PortTaken { port }))
+}

@@ -1,0 +1,90 @@
+//! Reports every obstacle of this machine before quickstart creates anything.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use oast_daemon::clock::SystemClock;
+use oast_daemon::lock::DirLock;
+use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome, shell_word};
+
+use super::QuickstartArgs;
+use super::layout::QuickstartLayout;
+use super::ui::DemoUi;
+use crate::fail::CliError;
+use crate::host::{check_data_owner, examine_host, ports, programs};
+
+/// Refuses root's farm before anything in it is changed.
+pub(super) fn require_own_data(exe: &Path, data: &Path) -> Result<(), CliError> {
+    match check_data_owner(exe, data) {
+        Some(finding) => Err(CliError::failed(finding.call).hint(finding.fix.unwrap_or_default())),
+        None => Ok(()),
+    }
+}
+
+/// Prints the limits of this machine, and fails if it cannot run the farm.
+pub(super) async fn examine_start(
+    args: &QuickstartArgs,
+    exe: &Path,
+    ui: &DemoUi,
+) -> anyhow::Result<()> {
+    let root = resolve_path(&args.data)?;
+    // Overlay options are separated by commas and colons.
+    if root.display().to_string().contains([',', ':', '\\', '"']) {
+        bail!(
+            "{} contains a character that overlay mounts do not allow: use another --data-dir",
+            root.display()
+        );
+    }
+    require_own_data(exe, &args.data)?;
+    // A farm that is already running explains busy ports better than they do.
+    if root.join("lock").exists() {
+        DirLock::acquire(&root, "quickstart", &SystemClock)?;
+    }
+    let layout = QuickstartLayout::new(root, exe.to_owned(), args.port_base, args.cache);
+    ports::check_ports(args.port_base)?;
+    layout.check_permits(&args.permit)?;
+    programs::require_programs()?;
+    let waiting = ui.wait("checking this machine");
+    let findings = examine_host(exe, &args.data, !args.no_demo).await?;
+    drop(waiting);
+    if !preflight::can_run_farm(&findings) {
+        print_findings(ui, &findings, PreflightOutcome::Failed, "✖");
+        bail!("this machine cannot run the farm; run `oast doctor` for details");
+    }
+    print_findings(ui, &findings, PreflightOutcome::Limited, "warning:");
+    Ok(())
+}
+
+/// The canonical form of a path whose last parts need not exist.
+fn resolve_path(path: &Path) -> std::io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let resolve = |start: &Path| {
+        Some(
+            start
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(start).ok()?),
+        )
+    };
+    let resolved = path.ancestors().find_map(resolve);
+    Ok(resolved.unwrap_or(path).components().collect())
+}
+
+fn print_findings(
+    ui: &DemoUi,
+    findings: &[PreflightFinding],
+    outcome: PreflightOutcome,
+    mark: &str,
+) {
+    for finding in findings.iter().filter(|finding| finding.outcome == outcome) {
+        ui.print_line(format!("{mark} {}: {}", finding.name, finding.call));
+        let Some(fix) = &finding.fix else { continue };
+        let mut words = vec![fix.replace('\n', "\n  ")];
+        // A fix that repeats this command must start the same farm.
+        if fix.ends_with(" quickstart") {
+            let options = std::env::args_os().skip(2);
+            words.extend(options.map(|option| shell_word(&option.to_string_lossy())));
+        }
+        ui.print_line(format!("  fix: {}", words.join(" ")));
+    }
+}
