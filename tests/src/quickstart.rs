@@ -57,6 +57,7 @@ impl Quickstart {
             .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
             .current_dir(folder.path())
             .env("HOME", folder.path())
+            .env_remove("SUDO_USER")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -146,6 +147,7 @@ impl Quickstart {
         let cleaned = Command::new(&self.oast)
             .args(["quickstart", "--clean", "--data"])
             .arg(self.folder().join("data"))
+            .env_remove("SUDO_USER")
             .output()?;
         ensure!(cleaned.status.success(), "not cleaned: {cleaned:?}");
         Ok(())

@@ -33,6 +33,7 @@ mod operations;
 mod packages;
 mod placement;
 mod power;
+mod readme;
 mod released;
 mod reorganize;
 mod rollouts;

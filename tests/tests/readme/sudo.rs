@@ -1,0 +1,66 @@
+//! Quickstart on a host without a systemd for the user, and under sudo.
+
+use anyhow::{Result, ensure};
+
+use super::ReadmeText;
+use super::host::{BRIEF_START, CLEAN, UserHost, advised_command, expect_texts};
+
+const START: &str = "target/debug/oast quickstart --no-demo";
+
+pub(super) fn without_a_session_the_advised_command_works(
+    host: &UserHost,
+    readme: &ReadmeText,
+) -> Result<()> {
+    host.as_root("systemctl mask --now user@1500.service")?;
+    let output = host.start_farm(START)?;
+    expect_texts(
+        &output,
+        &["images with `app` cannot run", "fix: sudo", "Web UI"],
+    )?;
+    let warning = "warning: fleet `app-staging`: an image with `app` requires its own systemd";
+    let watched = readme.push_page(host, "refused", "! oast watch --exit-status")?;
+    expect_texts(&watched, &[warning, "HEAD -> main", warning, "failed"])?;
+    host.stop_farm()?;
+
+    let output = host.with_sudo(|| host.start_farm(advised_command(&output)))?;
+    ensure!(
+        !output.contains("warning") && !output.contains("as root"),
+        "{output}"
+    );
+    readme.deploy_page(host, "sudo")?;
+    host.stop_farm()?;
+    let of_root = host.as_root("find ~ana -uid 0")?;
+    ensure!(of_root.is_empty(), "{of_root}");
+    host.as_user(BRIEF_START)?;
+    host.start_over()
+}
+
+pub(super) fn a_farm_of_root_is_usable_and_never_half_removed(
+    host: &UserHost,
+    readme: &ReadmeText,
+) -> Result<()> {
+    // Without subordinate IDs, only root can run a farm.
+    host.as_root("rmdir ~ana/clone/.oast; mv /etc/subuid /root")?;
+    let output = host.with_sudo(|| host.start_farm(&format!("sudo {START}")))?;
+    expect_texts(&output, &["Continuing as root", "subordinate IDs"])?;
+    readme.in_repository(host, "oast status; OAST_TOKEN=$TOKEN oast whoami")?;
+    host.stop_farm()?;
+    host.as_root("mv /root/subuid /etc")?;
+    let output = host.with_sudo(|| host.as_user(&format!("sudo {BRIEF_START}")))?;
+    expect_texts(&output, &["Continuing as root", "belongs to root"])?;
+
+    let list_files = || host.as_root("find ~ana/clone/.oast | sort");
+    let before = list_files()?;
+    for command in [BRIEF_START, "target/debug/oast doctor"] {
+        host.fails(command, &["belongs to root"])?;
+    }
+    let output = host.fails(CLEAN, &["belongs to root"])?;
+    ensure!(
+        list_files()? == before,
+        "a refused command changed the farm"
+    );
+    let output = host.with_sudo(|| host.as_user(advised_command(&output)))?;
+    expect_texts(&output, &["Removed its context"])?;
+    host.as_user(BRIEF_START)?;
+    host.start_over()
+}
