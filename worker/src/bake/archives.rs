@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::SystemClock;
+use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseError;
@@ -86,7 +86,7 @@ pub async fn check_base(config: &BakeConfig, base: &str) -> Result<String, Unava
         options,
         SystemClock::shared(),
     );
-    match tokio::time::timeout(CHECK_TIMEOUT, search).await {
+    match with_timeout(&SystemClock, CHECK_TIMEOUT, search).await {
         Ok(Ok(url)) => Ok(redact_urls(&url).into_owned()),
         Ok(Err(error)) => {
             Err(

@@ -304,7 +304,6 @@ pub async fn expired_and_unknown_keys_are_refused_until_they_are_replaced(
     Ok(())
 }
 
-#[expect(clippy::unused_async, reason = "the table of tests holds futures")]
 pub async fn the_built_in_keyrings_have_the_signing_keys_of_every_base(
     bench: &Bench,
 ) -> Result<()> {

@@ -190,7 +190,12 @@ fn a_permanent_error_ends_the_run_at_once_from_cluster_version_5() {
         world
             .worker(token, TaskReport::Finished(outcome))
             .expect("taken");
-        let history = world.ledger.drain().history;
+        // The world discards the history, so its log is applied again.
+        let mut ledger = Ledger::new();
+        for (now, request) in world.log {
+            ledger.apply(now, request);
+        }
+        let history = ledger.drain().history;
         let ended = history.iter().find(|record| record.kind == RUN);
         let ended =
             ended.map(|record| crate::codec::decode::<RunRecord>(&record.bytes).expect("a run"));
