@@ -23,8 +23,9 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
 }
 
 /// The command for a suite of the test run.
-pub fn in_tests(workspace: &CargoWorkspace, args: &[String]) -> Command {
-    let mut command = Command::new(workspace.target.join("debug/oast-sim"));
+pub fn in_tests(workspace: &CargoWorkspace, args: &[String], is_optimized: bool) -> Command {
+    let folder = if is_optimized { "release" } else { "debug" };
+    let mut command = Command::new(workspace.target.join(folder).join("oast-sim"));
     command.args(args);
     // The last `--seeds` wins.
     if let (Ok(count), true) = (

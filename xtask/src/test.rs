@@ -6,8 +6,8 @@
 //!   -> run as many at once as the machine allows (schedule.rs) -> target/test-output, table, totals
 //! ```
 //!
-//! Everything is compiled in the `dev` profile, like the README's tour. With CI=true a skipped test
-//! fails the run.
+//! All but the long simulations is compiled in the `dev` profile, like the README's tour. With
+//! CI=true a skipped test fails the run.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

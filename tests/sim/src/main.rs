@@ -122,8 +122,13 @@ fn run_one_seed(seed: u64, options: &Options) -> bool {
 /// The violations and the summary of one seed.
 fn format_result(report: &Report) -> String {
     let seed = report.seed;
+    let verdict = if report.violations.is_empty() {
+        "ok "
+    } else {
+        ""
+    };
     let summary = format!(
-        "seed {seed}: trace {:016x}, {} events, {}.{:03} s simulated, {} commands, {} terms, {} submissions, {} register operations, {} violations\n",
+        "{verdict}seed {seed}: trace {:016x}, {} events, {}.{:03} s simulated, {} commands, {} terms, {} submissions, {} register operations, {} violations\n",
         report.hash,
         report.events,
         report.simulated / 1_000_000,

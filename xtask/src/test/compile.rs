@@ -60,6 +60,15 @@ pub(super) fn build_commands<'a>(
         programs.extend(suite.programs().into_iter().map(|name| ["--test", name]));
         match suite.runs {
             SuiteKind::Scenario | SuiteKind::Quickstart => programs.extend([["--bin", "oast"]]),
+            SuiteKind::Simulation if suite.is_optimized() => {
+                commands.insert(vec![
+                    "build",
+                    "--release",
+                    "--workspace",
+                    "--bin",
+                    "oast-sim",
+                ]);
+            }
             SuiteKind::Simulation => programs.extend([["--bin", "oast-sim"]]),
             SuiteKind::Unit => {
                 commands

@@ -38,6 +38,7 @@ pub fn run(oast: &Path, log: &Path) -> Result<TestCounts> {
     let home = format!("HOME={}", stage.folder.display());
     let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     words.extend(["env", "-i", &home, path, "LANG=C.UTF-8"]);
+    words.push("OAST_WORKER_PUBLIC_ARCHIVES=false");
     let mut command = Command::new(words[0]);
     command.args(&words[1..]);
     // Pass on proxy settings, because a mirror behind a proxy is a property of the machine, not a

@@ -85,7 +85,7 @@ impl TestSuite {
                 self.test_command(workspace, &["--workspace"])
             }
             SuiteKind::Doc => cargo_for_tests(&["test", "--doc"]),
-            SuiteKind::Simulation => sim::in_tests(workspace, &self.args),
+            SuiteKind::Simulation => sim::in_tests(workspace, &self.args, self.is_optimized()),
             SuiteKind::Quickstart => return quickstart::run(&oast, &log),
         };
         if self.needs.iter().any(|name| name == OWN_PACKAGE) {

@@ -113,6 +113,11 @@ impl TestSuite {
         }
     }
 
+    /// Whether it is a simulation of so many seeds that an optimized build pays off.
+    pub fn is_optimized(&self) -> bool {
+        self.runs == SuiteKind::Simulation && self.tier == LONG_TIER
+    }
+
     /// The Cargo test targets that it runs.
     pub fn programs(&self) -> Vec<&str> {
         match &self.runs {

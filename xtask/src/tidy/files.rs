@@ -30,8 +30,7 @@ const HOSTS: [&str; 4] = [
     "ports.ubuntu.com",
 ];
 
-/// The file that may name a distribution's public archive, because an image's own sources.list
-/// needs a default. The build machine never fetches from there.
+/// The one file that names the distributions' public archives.
 const NAMES_ARCHIVES: &str = "crates/debian/src/distribution.rs";
 
 /// Crates whose code may name no host.
