@@ -147,6 +147,7 @@ fn remove_data_directory(
         return Ok(());
     }
     examination::require_own_data(exe, &args.data)?;
+    examination::require_only_farm_data(&args.data)?;
     let root = args.data.canonicalize()?;
     let _lock = DirLock::acquire(&root, "quickstart", &SystemClock)?;
     let token = QuickstartLayout::new(root.clone(), exe.to_owned(), args.port_base, args.cache)

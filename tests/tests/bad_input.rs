@@ -91,6 +91,29 @@ fn quickstart_names_the_port_that_is_taken_and_starts_nothing() -> Result<()> {
 }
 
 #[test]
+fn quickstart_does_not_clean_a_folder_with_the_users_files() -> Result<()> {
+    let Some(oast) = need::oast("quickstart_does_not_clean_a_folder_with_the_users_files") else {
+        return Ok(());
+    };
+    for names in [&["notes.txt"][..], &["config"], &["notes.txt", "lock"]] {
+        let (home, data) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        for name in names {
+            fs::write(data.path().join(name), "")?;
+        }
+        let words = [
+            "quickstart",
+            "--clean",
+            "--data-dir",
+            &data.path().to_string_lossy(),
+        ];
+        let done = Cli::new(&oast, home.path()).run(&words)?;
+        done.failed(1, &["nothing was removed", names[0]])?;
+        ensure!(data.path().read_dir()?.count() == names.len());
+    }
+    Ok(())
+}
+
+#[test]
 fn a_full_disk_is_found_before_anything_starts() -> Result<()> {
     let test = "a_full_disk_is_found_before_anything_starts";
     let Some(oast) = need::oast(test) else {

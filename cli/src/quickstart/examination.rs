@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::lock::DirLock;
 use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome, shell_word};
@@ -12,6 +12,48 @@ use super::layout::QuickstartLayout;
 use super::ui::DemoUi;
 use crate::fail::CliError;
 use crate::host::{check_data_owner, examine_host, ports, programs};
+
+/// The entries of a data directory that show that quickstart has used it.
+const TELLING_ENTRIES: [&str; 4] = ["cloud", "lock", "members", "workers"];
+/// Its other entries.
+const OTHER_ENTRIES: [&str; 9] = [
+    "config",
+    "incarnation",
+    "incarnation.new",
+    "logs",
+    "repository",
+    "secrets",
+    "store",
+    "tls",
+    "tokens",
+];
+
+/// Refuses to delete a directory with anything that quickstart has not created.
+pub(super) fn require_only_farm_data(data: &Path) -> anyhow::Result<()> {
+    let is_farm = TELLING_ENTRIES.iter().any(|name| data.join(name).exists());
+    for entry in data
+        .read_dir()
+        .with_context(|| format!("cannot read {}", data.display()))?
+    {
+        let name = entry?.file_name();
+        let is_known = TELLING_ENTRIES
+            .iter()
+            .chain(&OTHER_ENTRIES)
+            .any(|known| name == *known);
+        // A killed examination leaves its folder.
+        let is_own = (is_farm && is_known) || name.to_string_lossy().starts_with(".preflight-");
+        if !is_own {
+            let message = format!(
+                "nothing was removed, because quickstart did not create {}",
+                data.join(name).display()
+            );
+            return Err(CliError::failed(message)
+                .hint("check --data-dir, or move your files out of it")
+                .into());
+        }
+    }
+    Ok(())
+}
 
 /// Refuses root's farm before anything in it is changed.
 pub(super) fn require_own_data(exe: &Path, data: &Path) -> Result<(), CliError> {
