@@ -30,7 +30,7 @@ use crate::operations::inspect::inspect_backup;
 use crate::state_machine::LedgerMachine;
 
 /// Recordings, oldest first; old ones stay.
-const RECORDINGS: [u32; 3] = [1, 2, 3];
+const RECORDINGS: [u32; 4] = [1, 2, 3, 4];
 /// Commands of one entry in a recording.
 const COMMANDS: usize = 3;
 

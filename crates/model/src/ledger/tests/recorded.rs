@@ -21,7 +21,7 @@ use crate::codec;
 use crate::principal::TeamRole;
 
 /// Recordings, oldest first. Each release closes one, and the last belongs to this version.
-const RECORDINGS: [u32; 3] = [1, 2, 3];
+const RECORDINGS: [u32; 4] = [1, 2, 3, 4];
 /// A digest is recorded every so many commands.
 const STRIDE: usize = 20;
 
@@ -579,6 +579,7 @@ fn everything() -> World {
     hosted::record(&mut world);
     members::record(&mut world);
     reorganize::record(&mut world);
+    world.farm(Command::RaiseVersion { to: 5 });
     world
 }
 
