@@ -24,6 +24,8 @@ pub struct SuiteTable {
     pub needs: Vec<String>,
     /// The limit for the sum of expected seconds in each tier. A suite with a sample counts as that.
     budgets: [u64; LONG_TIER as usize],
+    /// The limit for the suites that have samples, at full length.
+    full_budget: u64,
     #[serde(rename = "suite")]
     pub suites: Vec<TestSuite>,
 }
@@ -255,6 +257,11 @@ impl SuiteTable {
             let of_suite = suite.problems(sources).into_iter();
             problems.extend(of_suite.map(|problem| format!("{name}: {problem}")));
         }
+        let long_suites = self.suites.iter().filter(|suite| suite.sample.is_some());
+        let seconds: u64 = long_suites.map(|suite| suite.seconds).sum();
+        if seconds > self.full_budget {
+            problems.push(format!("the suites with samples take {seconds} s in full, over `full_budget`; make one faster"));
+        }
         for (tier, seconds, budget) in self.tier_totals() {
             if seconds > budget {
                 problems.push(format!(
@@ -279,6 +286,7 @@ pub mod tests {
     pub const EXAMPLE: &str = r#"
 needs = ["git"]
 budgets = [10, 20, 5]
+full_budget = 300
 
 [[suite]]
 name = "formats"
@@ -333,6 +341,7 @@ sample.env.ROUNDS = "2"
                 "sample.seconds = 6",
                 "tier 3 takes 6 s",
             ),
+            ("seconds = 300", "seconds = 301", "take 301 s in full"),
             ("tier = 2", "tier = 4", "tls: there is no tier 4"),
             ("\"nftables\"", "\"nft\"", "faults: the requirement nft"),
             ("\"schema\"", "\"schema\", \"old\"", "no test program old"),
