@@ -146,7 +146,11 @@ pub async fn fetch_packages(
         let work = BootstrapJob::new(&request, context)?;
         let archives = work.open(context.index_max_age)?;
         let mut mirrors: Vec<&str> = Vec::new();
-        for release in &archives.releases {
+        // Vendors come last, because some answer 403 for a file that they lack.
+        let family = work.distribution.family.name();
+        let mut releases: Vec<_> = archives.releases.iter().collect();
+        releases.sort_by_key(|release| !release.origin.eq_ignore_ascii_case(family));
+        for release in releases {
             let url = release.source.url.as_str();
             if !mirrors.contains(&url) {
                 mirrors.push(url);

@@ -5,6 +5,7 @@
 //! as the base. They are named after the image's sources. An archive signs its contents, not its
 //! URL, so a mirror's copy is equally valid.
 
+use std::cmp::Reverse;
 use std::io;
 
 use oast_sandbox::root_tree::{EntryAttributes, RootTree};
@@ -12,6 +13,7 @@ use oast_sandbox::root_tree::{EntryAttributes, RootTree};
 use super::archive::{AptArchiveError, VerifiedArchives};
 use super::distribution::{DistributionRelease, ImageSource};
 use super::fetch::CachingFetcher;
+use super::release::ReleaseFile;
 
 /// Sources or lists that cannot be written.
 #[derive(Debug, thiserror::Error)]
@@ -70,41 +72,63 @@ pub fn write_sources_and_lists(
         }
     };
     for entry in &entries {
-        for (position, release) in archives.releases.iter().enumerate() {
-            if release.source.suite != entry.suite {
+        let Some((position, release)) = archive_for(entry, archives, architecture) else {
+            continue;
+        };
+        let base = file_name(&format!("{}/dists/{}", entry.uri, entry.suite));
+        let base = format!("var/lib/apt/lists/{base}");
+        match &release.detached {
+            None => writer.file(&format!("{base}_InRelease"), &release.signed, release.date)?,
+            Some(signature) => {
+                writer.file(&format!("{base}_Release"), &release.signed, release.date)?;
+                writer.file(&format!("{base}_Release.gpg"), signature, release.date)?;
+            }
+        }
+        // Further archives of the suite have no source in the image, so they join its first list.
+        let mut additions = String::new();
+        for ((of, index), extract) in archives.indices.iter().zip(extracts.unwrap_or_default()) {
+            let other = &archives.releases[*of];
+            let is_wanted =
+                other.origin != release.origin || entry.components.contains(&index.component);
+            if *of != position && other.source.suite == entry.suite && is_wanted {
+                additions.push_str(extract);
+            }
+        }
+        for (place, (of, index)) in archives.indices.iter().enumerate() {
+            if *of != position || !entry.components.contains(&index.component) {
                 continue;
             }
-            let base = file_name(&format!("{}/dists/{}", entry.uri, entry.suite));
-            let folder = "var/lib/apt/lists";
-            match &release.detached {
-                None => writer.file(
-                    &format!("{folder}/{base}_InRelease"),
-                    &release.signed,
-                    release.date,
-                )?,
-                Some(signature) => {
-                    let name = format!("{folder}/{base}_Release");
-                    writer.file(&name, &release.signed, release.date)?;
-                    writer.file(&format!("{name}.gpg"), signature, release.date)?;
-                }
+            let component = file_name(&index.component);
+            let name = format!("{base}_{component}_binary-{architecture}_Packages");
+            if let Some(extracts) = extracts {
+                let list = extracts[place].clone() + &std::mem::take(&mut additions);
+                writer.file(&name, list.as_bytes(), release.date)?;
+                continue;
             }
-            for (place, (of, index)) in archives.indices.iter().enumerate() {
-                if *of != position || !entry.components.contains(&index.component) {
-                    continue;
-                }
-                let component = file_name(&index.component);
-                let name = format!("{folder}/{base}_{component}_binary-{architecture}_Packages");
-                if let Some(extracts) = extracts {
-                    writer.file(&name, extracts[place].as_bytes(), release.date)?;
-                    continue;
-                }
-                let bytes = archives.compressed(fetcher, release, index)?;
-                writer.file(&format!("{name}.zst"), &bytes, release.date)?;
-            }
-            break;
+            let bytes = archives.compressed(fetcher, release, index)?;
+            writer.file(&format!("{name}.zst"), &bytes, release.date)?;
         }
     }
     Ok(())
+}
+
+/// The archive that stands for a source of the image, and its position. Vendors use the
+/// distribution's suite names too, so it is the one at that address, or else the largest that has
+/// one of the source's components.
+fn archive_for<'a>(
+    entry: &SuiteEntry,
+    archives: &'a VerifiedArchives,
+    architecture: &str,
+) -> Option<(usize, &'a ReleaseFile)> {
+    let indices = archives.indices.iter();
+    indices
+        .filter(|(_, index)| entry.components.contains(&index.component))
+        .map(|(position, _)| (*position, &archives.releases[*position]))
+        .filter(|(_, release)| release.source.suite == entry.suite)
+        .min_by_key(|(_, release)| {
+            let is_elsewhere = release.source.url != entry.uri;
+            (is_elsewhere, Reverse(release.size(architecture)))
+        })
 }
 
 struct ListsWriter<'a> {

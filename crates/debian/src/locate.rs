@@ -190,7 +190,6 @@ impl ArchiveLocator {
                 // The operator's keyrings may also hold a vendor's key.
                 Ok(archives) if !self.has_system(&archives, fetcher)? => continue,
                 Ok(archives) if self.declared.is_empty() => archives,
-                // The image's apt gets the lists of the first archive of each suite.
                 Ok(_) => open(&[&suites[..], &self.declared].concat())?,
                 Err(error) => {
                     failures.push(error);

@@ -224,6 +224,36 @@ pub async fn add_on_archives_get_the_public_archive_beneath_them(bench: &Bench) 
     Ok(())
 }
 
+pub async fn a_packages_step_sees_both_the_distribution_and_a_configured_vendor(
+    bench: &Bench,
+) -> Result<()> {
+    publish_public(bench, "debian-13")?;
+    publish(bench, &bench.signer, "http://own.test", "trixie", "1")?;
+    publish(bench, &bench.signer, "http://vendor.test", "trixie", "99")?;
+    let request = BaseRequest {
+        distribution: "debian-13".to_owned(),
+        mirror: None,
+        ..bench.request("")
+    };
+    for (name, sources) in [("debian", &["http://own.test trixie"][..]), ("other", &[])] {
+        let mut context = worker_on(bench, name, sources)?;
+        context.archives.mirrors = vec![mirror_at("http://vendor.test")];
+        let folder = bench.path(&format!("{name}-lists"));
+        oast_debian::apt::prepare_lists(&request, &context, &folder, vec!["apt".into()]).await?;
+        let suite = folder.join("var/lib/apt/lists/deb.debian.org_debian_dists_trixie");
+        let release = std::fs::read_to_string(format!("{suite}_InRelease"))?;
+        ensure!(release.contains("Origin: Debian"), "{name}: {release}");
+        let list = format!("{suite}_main_binary-{}_Packages", request.architecture);
+        let list = std::fs::read_to_string(list)?;
+        let versions = list.split("\n\n").filter_map(|package| {
+            let mut lines = package.lines();
+            lines.find_map(|line| line.strip_prefix("Version: "))
+        });
+        ensure!(versions.eq(["1", "99"]), "{name}: {list}");
+    }
+    Ok(())
+}
+
 pub async fn a_forbidden_public_archive_is_not_asked(bench: &Bench) -> Result<()> {
     let mut context = worker_on(bench, "forbidden", &[])?;
     context.archives.allows_public = false;

@@ -36,7 +36,9 @@ use archive::{Entry, Package, Publish, Signer};
 use bench::{Bench, DATE, dummy, system};
 use cancellation::{a_cancelled_build_leaves_nothing_half_made, a_dropped_build_ends_its_scripts};
 use fallback::{
-    a_forbidden_public_archive_is_not_asked, add_on_archives_get_the_public_archive_beneath_them,
+    a_forbidden_public_archive_is_not_asked,
+    a_packages_step_sees_both_the_distribution_and_a_configured_vendor,
+    add_on_archives_get_the_public_archive_beneath_them,
     an_outage_is_transient_and_replaces_no_declared_source,
     configured_mirrors_precede_the_hosts_mirror_of_another_release,
     every_base_falls_back_to_its_public_archive,
@@ -78,6 +80,7 @@ const TESTS: &[(&str, Test)] = tests![
 ];
 
 const ROOT_TESTS: &[(&str, Test)] = tests![
+    a_packages_step_sees_both_the_distribution_and_a_configured_vendor,
     a_base_is_configured_and_left_clean,
     a_failing_script_is_shown_and_leaves_no_changes,
     a_preinst_script_finds_its_pre_dependencies_configured,
