@@ -87,7 +87,7 @@ pub struct QuickstartArgs {
     /// Use this URL as a mirror of Docker Hub, or of the registry HOST (repeatable).
     #[arg(long, value_name = "[HOST=]URL", value_parser = mirror::RegistryMirror::parse)]
     registry_mirror: Vec<mirror::RegistryMirror>,
-    /// Skip the demo, and start an empty farm with the team `demo`.
+    /// Skip the demo; a new farm then has only the team `demo`.
     #[arg(long)]
     no_demo: bool,
     /// Print every step of the demo, and all of its measurements.
@@ -152,6 +152,7 @@ fn remove_data_directory(
     let _lock = DirLock::acquire(&root, "quickstart", &SystemClock)?;
     let token = QuickstartLayout::new(root.clone(), exe.to_owned(), args.port_base, args.cache)
         .token("you");
+    print_note("Removing the farm, which can take a few minutes.");
     let status = std::process::Command::new(exe)
         .args(["internal", "farm-remove"])
         .arg(&root)
@@ -189,6 +190,10 @@ async fn run_quickstart(
         .with_context(|| format!("cannot create {}", args.data.display()))?;
     let root = args.data.canonicalize()?;
     let _lock = DirLock::acquire(&root, "quickstart", &clock)?;
+    let without_demo = match root.join("members").exists() {
+        true => tour::RESUMED_FARM,
+        false => tour::EMPTY_FARM,
+    };
     let layout = QuickstartLayout::new(root, exe.clone(), args.port_base, args.cache);
     let counter = StepCounter::start(tasks)
         .await
@@ -231,7 +236,7 @@ async fn run_quickstart(
             };
             ui.print_line(tour::welcome_text(&layout, &context, link_token.as_ref()));
             if args.no_demo {
-                ui.print_line(tour::EMPTY_FARM);
+                ui.print_line(without_demo);
                 return Ok(true);
             }
             let stage =

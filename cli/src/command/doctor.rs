@@ -25,7 +25,7 @@ use super::block_on;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, saved_contexts};
 use crate::host::ports::{PORT_BASE, check_ports};
-use crate::host::{examine_host, new_finding};
+use crate::host::{check_data_owner, examine_host, new_finding};
 use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
 
 /// Check this machine's prerequisites and suggest fixes
@@ -74,7 +74,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             .first()
             .is_some_and(|finding| finding.outcome == PreflightOutcome::Passed);
         let mut findings = examine_host(&exe, &args.data, !has_farm).await?;
-        if !has_farm && let Err(taken) = check_ports(PORT_BASE) {
+        if has_farm {
+            relate_to_running_farm(&mut findings, &exe, &args.data);
+        } else if let Err(taken) = check_ports(PORT_BASE) {
             findings.push(new_finding(
                 "ports",
                 PreflightOutcome::Limited,
@@ -83,6 +85,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             ));
         }
         findings.extend(farm);
+        if let Ok(client) = args.connect.client()
+            && client
+                .addresses()
+                .iter()
+                .all(|at| at.starts_with("127.0.0.1:"))
+        {
+            boot::credit_local_farm(&mut findings);
+        }
         Ok(findings)
     })?;
     if let Some(config) = &args.azure
@@ -117,6 +127,18 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     } else {
         ProcessExit::Ok
     })
+}
+
+/// The host's findings concern a farm that this terminal would start, not the one that runs.
+fn relate_to_running_farm(findings: &mut [PreflightFinding], exe: &Path, data: &Path) {
+    let foreign = check_data_owner(exe, data).map(|finding| finding.name);
+    for finding in findings {
+        if finding.name == "package archive" {
+            finding.call += " (with this terminal's settings; the farm's workers were not checked)";
+        } else if Some(&finding.name) == foreign.as_ref() {
+            finding.outcome = PreflightOutcome::Limited;
+        }
+    }
 }
 
 /// Checks a worker's Azure access.

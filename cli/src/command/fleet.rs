@@ -419,6 +419,7 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
             }),
         ),
         ("Note", note.to_owned()),
+        ("Warning", fleet.warnings.join("; ")),
     ]);
     text.push('\n');
     text.push_str(&scaling::size_change_table(fleet));

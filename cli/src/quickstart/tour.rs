@@ -10,6 +10,9 @@ use crate::output::{format_facts, strip_control_sequences};
 /// The next step on a farm without the demo.
 pub const EMPTY_FARM: &str =
     "The farm is empty. In another terminal, run `oast init` in your repository.";
+/// The same on a later start.
+pub const RESUMED_FARM: &str =
+    "The farm continues with its earlier data. In another terminal, try `oast status`.";
 /// The last line, unless the farm stops after the demo.
 pub const KEEPS_RUNNING: &str = "The farm is still running. Press Ctrl-C to stop it.";
 

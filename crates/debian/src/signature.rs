@@ -43,7 +43,7 @@ pub enum SignatureError {
     #[error("cannot trust {what}: its signing key in {keyring} has expired")]
     ExpiredKey { what: String, keyring: String },
     #[error(
-        "cannot trust {what}: its signature is bad ({detail}); the text was changed after signing"
+        "cannot trust {what}: its signature is bad ({detail}); the file was changed or replaced after signing"
     )]
     Bad { what: String, detail: String },
 }

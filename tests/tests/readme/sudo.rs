@@ -27,11 +27,16 @@ pub(super) fn without_a_session_the_advised_command_works(
         !output.contains("warning") && !output.contains("as root"),
         "{output}"
     );
+    expect_texts(&output, &["continues with its earlier data"])?;
     readme.deploy_page(host, "sudo")?;
+    let doctor = readme.in_repository(host, "oast doctor")?;
+    ensure!(!doctor.contains("sudo"), "{doctor}");
     host.stop_farm()?;
     let of_root = host.as_root("find ~ana -uid 0")?;
     ensure!(of_root.is_empty(), "{of_root}");
-    host.as_user(BRIEF_START)?;
+    host.start_farm(START)?;
+    host.wait_for("target/debug/oast fleet show app-staging | grep '^Warning .*requires its own'")?;
+    host.stop_farm()?;
     host.start_over()
 }
 
@@ -44,8 +49,10 @@ pub(super) fn a_farm_of_root_is_usable_and_never_half_removed(
     let output = host.with_sudo(|| host.start_farm(&format!("sudo {START}")))?;
     expect_texts(&output, &["Continuing as root", "subordinate IDs"])?;
     readme.in_repository(host, "oast status; OAST_TOKEN=$TOKEN oast whoami")?;
-    host.stop_farm()?;
     host.as_root("mv /root/subuid /etc")?;
+    let doctor = host.as_user("target/debug/oast doctor")?;
+    expect_texts(&doctor, &["belongs to root", "workers were not checked"])?;
+    host.stop_farm()?;
     let output = host.with_sudo(|| host.as_user(&format!("sudo {BRIEF_START}")))?;
     expect_texts(&output, &["Continuing as root", "belongs to root"])?;
 

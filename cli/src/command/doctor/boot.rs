@@ -44,11 +44,27 @@ pub(super) async fn of_farm(client: &FarmClient) -> Option<PreflightFinding> {
         }
         false => {
             let detail = format!("no connected worker can boot images, so {STAND_INS}");
-            let fix = "upgrade a worker and allow it to create control groups; check its log to \
-             see what is missing";
+            let fix = "allow a worker to create control groups, and upgrade it if it is older than \
+             0.2.0; its log says what is missing";
             new_finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
         }
     })
+}
+
+/// A farm on this machine that can boot images has control groups, as after `sudo oast quickstart`.
+/// That this terminal has none then limits nothing.
+pub(super) fn credit_local_farm(findings: &mut [PreflightFinding]) {
+    let can_boot =
+        |one: &PreflightFinding| one.name == NAME && one.outcome == PreflightOutcome::Passed;
+    if !findings.iter().any(can_boot) {
+        return;
+    }
+    for finding in findings {
+        if finding.name == "control groups" && finding.outcome == PreflightOutcome::Limited {
+            let detail = "the running farm has its own".to_owned();
+            *finding = new_finding(&finding.name, PreflightOutcome::Passed, detail, None);
+        }
+    }
 }
 
 async fn has_worker(client: &FarmClient, capability: &str) -> Option<bool> {

@@ -89,7 +89,10 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
         _ if machine.root => "run Oast outside this restricted environment (see the failing call \
             above)"
             .into(),
-        _ => format!("run as root: sudo {} quickstart", shell_word(&machine.exe)),
+        _ => format!(
+            "run as root: sudo -E {} quickstart",
+            shell_word(&machine.exe)
+        ),
     }
 }
 
@@ -97,7 +100,7 @@ pub fn suggest_fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> St
 pub fn control_group_fix(machine: &HostFacts) -> String {
     match machine.root {
         true => "mount a writable cgroup2 hierarchy on /sys/fs/cgroup".into(),
-        false => format!("sudo {} quickstart", shell_word(&machine.exe)),
+        false => format!("sudo -E {} quickstart", shell_word(&machine.exe)),
     }
 }
 
@@ -198,7 +201,7 @@ mod tests {
         );
         assert!(
             suggest_fix(&plain, "namespaces", &fault(libc::EPERM))
-                .contains("sudo /opt/oast quickstart")
+                .contains("sudo -E /opt/oast quickstart")
         );
         let fat = HostFacts {
             file_system: "vfat".into(),

@@ -71,13 +71,9 @@ fn collect_findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
     let machine = HostFacts::read(user, uid.is_root(), &request.data);
     // Check this first, because inside our own farm namespace the result would be too optimistic.
     let groups = if uid.is_root() || cgroup::is_delegated() {
-        cgroup::check_available()
+        cgroup::check_available().map_err(|fault| fault.to_string())
     } else {
-        Err(SyscallError::refused(
-            "use control groups",
-            "/sys/fs/cgroup",
-            "no systemd has delegated one to this user",
-        ))
+        Err("this user has no systemd session that provides one".to_owned())
     };
     let folder = request
         .data
@@ -114,7 +110,9 @@ fn collect_findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
                 Ok(()) => PreflightFinding::passed(name, *passes),
                 Err(fault) => PreflightFinding::limited(
                     name,
-                    format!("{fault}, so images with `app` cannot run"),
+                    format!(
+                        "{fault}, so images with `app` cannot run, such as those of `oast init`"
+                    ),
                     control_group_fix(&machine),
                 ),
             },
