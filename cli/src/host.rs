@@ -5,6 +5,7 @@
 
 pub mod ports;
 pub mod programs;
+pub mod sudo_command;
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -25,6 +25,7 @@ use super::block_on;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, saved_contexts};
 use crate::host::ports::{PORT_BASE, check_ports};
+use crate::host::sudo_command::complete_fix;
 use crate::host::{check_data_owner, examine_host, new_finding};
 use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
 
@@ -74,6 +75,12 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             .first()
             .is_some_and(|finding| finding.outcome == PreflightOutcome::Passed);
         let mut findings = examine_host(&exe, &args.data, !has_farm).await?;
+        let options = ["--data-dir".to_owned(), args.data.display().to_string()];
+        for finding in &mut findings {
+            if let Some(fix) = &mut finding.fix {
+                *fix = complete_fix(fix, finding.outcome, options.to_vec(), &process_env);
+            }
+        }
         if has_farm {
             relate_to_running_farm(&mut findings, &exe, &args.data);
         } else if let Err(taken) = check_ports(PORT_BASE) {

@@ -6,13 +6,13 @@ use anyhow::{Context, bail};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::process_env;
 use oast_daemon::lock::DirLock;
-use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome, shell_word};
-use oast_worker::config::ARCHIVE_ENV;
+use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome};
 
 use super::QuickstartArgs;
 use super::layout::QuickstartLayout;
 use super::ui::DemoUi;
 use crate::fail::CliError;
+use crate::host::sudo_command::complete_fix;
 use crate::host::{check_data_owner, examine_host, ports, programs};
 
 /// The entries of a data directory that show that quickstart has used it.
@@ -127,57 +127,5 @@ fn print_findings(
         let options = options.map(|option| option.to_string_lossy().into_owned());
         let fix = complete_fix(fix, outcome, options.collect(), &process_env);
         ui.print_line(format!("  fix: {}", fix.replace('\n', "\n  ")));
-    }
-}
-
-/// Makes a fix that repeats this command under sudo start the same farm.
-fn complete_fix(
-    fix: &str,
-    outcome: PreflightOutcome,
-    mut options: Vec<String>,
-    env: &dyn Fn(&str) -> Option<String>,
-) -> String {
-    let parts = fix.split_once("sudo -E ");
-    let Some((lead, command)) = parts.filter(|_| fix.ends_with(" quickstart")) else {
-        return fix.to_owned();
-    };
-    // Despite a limit, this start goes on to show the tour.
-    if outcome == PreflightOutcome::Limited {
-        options.retain(|option| !["--verbose", "--no-demo"].contains(&option.as_str()));
-        options.push("--no-demo".to_owned());
-    }
-    let mut words = vec![format!("{lead}sudo -E")];
-    // `-E` misses variables that were set only for this command. A login must not be printed.
-    for name in ARCHIVE_ENV.map(|key| key.var) {
-        let value = env(name).filter(|value| !value.contains('@'));
-        words.extend(value.map(|value| format!("{name}={}", shell_word(&value))));
-    }
-    words.push(command.to_owned());
-    words.extend(options.iter().map(|option| shell_word(option)));
-    words.join(" ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_sudo_command_keeps_options_and_package_sources_but_prints_no_login() {
-        let env = |name: &str| match name {
-            "OAST_WORKER_PUBLIC_ARCHIVES" => Some("false".to_owned()),
-            "OAST_WORKER_MIRRORS" => Some("http://ana:secret@mirror.test".to_owned()),
-            _ => None,
-        };
-        let options = || ["--verbose", "--data-dir", "a b"].map(str::to_owned).into();
-        for (outcome, expected) in [
-            (PreflightOutcome::Failed, "--verbose --data-dir 'a b'"),
-            (PreflightOutcome::Limited, "--data-dir 'a b' --no-demo"),
-        ] {
-            assert_eq!(
-                complete_fix("sudo -E /oast quickstart", outcome, options(), &env),
-                format!("sudo -E OAST_WORKER_PUBLIC_ARCHIVES=false /oast quickstart {expected}")
-            );
-            assert_eq!(complete_fix("wait", outcome, options(), &env), "wait");
-        }
     }
 }

@@ -40,6 +40,23 @@ pub struct FleetDeployment {
     distance: Option<CommitDistance>,
     /// The version, user and reason, if the fleet's last rollout was a user's rollback.
     rollback: String,
+    /// Why instances that have the version may not be serving it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+/// The reason of an outage, and the known obstacles of a fleet that has a version.
+fn fleet_warnings(fleet: &v1::Fleet) -> Vec<String> {
+    let outage = fleet
+        .status
+        .iter()
+        .filter(|status| ["down", "degraded"].contains(&&*status.state));
+    let obstacles = fleet.warnings.iter().filter(|_| !fleet.good.is_empty());
+    outage
+        .map(|status| &status.reason)
+        .chain(obstacles)
+        .cloned()
+        .collect()
 }
 
 /// The versions on a fleet's instances with their counts, or else its stable version.
@@ -103,6 +120,7 @@ fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment
                 is_upload: version.is_some_and(|it| it.source == "upload"),
                 distance: None,
                 rollback: String::new(),
+                warnings: fleet_warnings(fleet),
             }
         });
     deployments.collect()
@@ -225,6 +243,13 @@ pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> 
     };
     let headings = ["FLEET", "STATUS", "VERSION", "INSTANCES", last];
     let mut text = format_table(headings, rows);
+    for rows in deployments.chunk_by(|one, next| one.fleet == next.fleet) {
+        for warning in &rows[0].warnings {
+            let line = format!("warning: fleet `{}`: {warning}", rows[0].fleet);
+            text += &strip_control_sequences(&line);
+            text.push('\n');
+        }
+    }
     for FleetDeployment {
         fleet, rollback, ..
     } in deployments
