@@ -199,6 +199,11 @@ async fn run_quickstart(
         .await
         .context("cannot listen for the demo steps' requests")?;
     layout.prepare(counter.address(), &args.permit, &args.registry_mirror)?;
+    if let Err(fault) = cgroup::prepare_memory_limits() {
+        ui.print_line(format!(
+            "warning: fleets cannot use `local.memory`: {fault}"
+        ));
+    }
     let waiting = ui.wait("starting three members, the local cloud and two workers");
     let (farm, events) = FarmNamespace::start(FarmSpec {
         exe,

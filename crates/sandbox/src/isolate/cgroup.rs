@@ -21,8 +21,8 @@ mod delegation;
 mod memory;
 
 pub use delegation::{delegate_to_user, restart_in_user_scope};
-pub use memory::can_limit_memory;
 use memory::v1_memory_folder;
+pub use memory::{can_limit_memory, prepare_memory_limits};
 
 /// The child of a delegated group to which its processes move when it enables a controller.
 const DAEMON_GROUP: &str = "oast.daemon";

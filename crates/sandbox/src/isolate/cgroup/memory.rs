@@ -25,6 +25,19 @@ pub fn can_limit_memory() -> Result<(), SyscallError> {
     ))
 }
 
+/// Moves this process out of the way of later limits. Call it before starting a farm in a PID
+/// namespace, whose processes cannot see this one and so cannot move it.
+pub fn prepare_memory_limits() -> Result<(), SyscallError> {
+    match parent_folder() {
+        Ok(parent) if super::is_delegated() && has_controller(&parent) => {
+            let child = parent.join(DAEMON_GROUP);
+            super::make_folder(&child)?;
+            write_control_file(&child, "cgroup.procs", &std::process::id().to_string())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The v1 group that holds a group's limit. `None` without a limit, and with cgroup v2.
 pub(super) fn v1_memory_folder(group: &Cgroup) -> Option<PathBuf> {
     group.memory?;
