@@ -13,6 +13,7 @@ mod container;
 mod host;
 mod obstacles;
 mod sudo;
+mod vm;
 
 /// The README's commands.
 struct ReadmeText {

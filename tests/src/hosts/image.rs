@@ -44,7 +44,15 @@ impl HostImage {
     /// The bake failed, or the disk cannot be mounted.
     pub async fn provide(oast: &Path) -> Result<HostImage> {
         let base = std::env::var("OAST_HOSTS_BASE").unwrap_or_else(|_| "debian-12".into());
-        let pipeline = include_str!("oast.yaml").replace("debian-12", &base);
+        HostImage::provide_from(oast, &base).await
+    }
+
+    /// The same for one base.
+    ///
+    /// # Errors
+    /// The bake failed, or the disk cannot be mounted.
+    pub async fn provide_from(oast: &Path, base: &str) -> Result<HostImage> {
+        let pipeline = include_str!("oast.yaml").replace("debian-12", base);
         let key = Digest::of(format!("{pipeline}{EXTRACT}").as_bytes()).to_string();
         let folder = need::cache().join(format!("hosts-{}", &key[..12]));
         let _baking = lock("image")?;

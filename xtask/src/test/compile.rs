@@ -59,6 +59,9 @@ pub(super) fn build_commands<'a>(
     for suite in suites {
         programs.extend(suite.programs().into_iter().map(|name| ["--test", name]));
         match suite.runs {
+            SuiteKind::Scenario if suite.is_optimized() => {
+                commands.insert(vec!["build", "--release", "--workspace", "--bin", "oast"]);
+            }
             SuiteKind::Scenario | SuiteKind::Quickstart => programs.extend([["--bin", "oast"]]),
             SuiteKind::Simulation if suite.is_optimized() => {
                 commands.insert(vec![

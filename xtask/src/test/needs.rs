@@ -76,6 +76,11 @@ pub const IP: SuiteRequirement = SuiteRequirement {
     package: "iproute2",
     why: "makes the networks of members that are cut off from each other",
 };
+pub const SSH: SuiteRequirement = SuiteRequirement {
+    what: "ssh",
+    package: "openssh-client",
+    why: "logs in to the emulated machine that follows the README",
+};
 pub const NSPAWN: SuiteRequirement = SuiteRequirement {
     what: "systemd-nspawn",
     package: "systemd-container",
@@ -209,6 +214,7 @@ pub const ALL: &[&SuiteRequirement] = &[
     &SYSLINUX,
     &XORRISO,
     &IP,
+    &SSH,
     &NFT,
     &PYTHON,
     &JQ,

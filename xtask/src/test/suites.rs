@@ -18,17 +18,19 @@ use crate::{dist, sim};
 
 /// Longest time for one suite.
 const SUITE_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// Longest time for a suite that runs at low priority.
-const BACKGROUND_LIMIT: Duration = Duration::from_secs(50 * 60);
+/// Longest time for a suite that runs at low priority, or is expected to exceed the other limit.
+const LONG_LIMIT: Duration = Duration::from_secs(50 * 60);
 /// The requirement that stands for Oast's own Debian package.
 const OWN_PACKAGE: &str = "oast.deb";
+/// The requirement that the binary under test is an optimized one.
+pub const OPTIMIZED_BINARY: &str = "release";
 
 /// Whether a name in the table's `needs` means something.
 pub fn is_known_requirement(name: &str) -> bool {
     needs::package(name).is_some()
         || judges::checker(name).is_some()
         || unpacked::tool(name).is_some()
-        || [needs::REGISTRY, OWN_PACKAGE].contains(&name)
+        || [needs::REGISTRY, OWN_PACKAGE, OPTIMIZED_BINARY].contains(&name)
 }
 
 /// The third-party programs that a suite uses from the target directory.
@@ -77,8 +79,12 @@ impl TestSuite {
         let log = folder.join(format!("{}.log", self.name));
         let skip_log = folder.join(format!("{}.skipped", self.name));
         std::fs::write(&skip_log, "")?;
+        let built = match self.is_optimized() {
+            true => "release/oast",
+            false => "debug/oast",
+        };
         let oast = std::env::var_os("OAST_BIN")
-            .map_or_else(|| workspace.target.join("debug/oast"), PathBuf::from);
+            .map_or_else(|| workspace.target.join(built), PathBuf::from);
         let mut command = match &self.runs {
             SuiteKind::Unit => self.test_command(workspace, &unit_targets(workspace, self)),
             SuiteKind::Programs(_) | SuiteKind::Scenario => {
@@ -102,7 +108,8 @@ impl TestSuite {
             .env("OAST_SKIP_LOG", &skip_log)
             .env("OAST_BIN", oast);
         let (limit, priority) = match self.load {
-            SuiteLoad::Background => (BACKGROUND_LIMIT, CpuPriority::Low),
+            SuiteLoad::Background => (LONG_LIMIT, CpuPriority::Low),
+            _ if self.seconds > SUITE_LIMIT.as_secs() => (LONG_LIMIT, CpuPriority::Normal),
             SuiteLoad::Light | SuiteLoad::Busy | SuiteLoad::Timed => {
                 (SUITE_LIMIT, CpuPriority::Normal)
             }

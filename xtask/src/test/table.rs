@@ -115,9 +115,13 @@ impl TestSuite {
         }
     }
 
-    /// Whether it is a simulation of so many seeds that an optimized build pays off.
+    /// Whether it needs an optimized build, or simulates so many seeds that one pays off.
     pub fn is_optimized(&self) -> bool {
-        self.runs == SuiteKind::Simulation && self.tier == LONG_TIER
+        (self.runs == SuiteKind::Simulation && self.tier == LONG_TIER)
+            || self
+                .needs
+                .iter()
+                .any(|name| name == super::suites::OPTIMIZED_BINARY)
     }
 
     /// The Cargo test targets that it runs.
