@@ -57,6 +57,9 @@ impl ReadmeText {
 
     /// Deploys a page that says `text`, and checks that it is served.
     fn deploy_page(&self, host: &UserHost, text: &str) -> Result<()> {
+        // After a restart, `oast status` rightly warns until the instance has booted.
+        let show = "target/debug/oast fleet show app-staging";
+        host.wait_for(&format!("! {show} || {show} | grep '^Healthy *1/1'"))?;
         let output = self.push_page(host, text, "oast watch --exit-status")?;
         ensure!(!output.contains("warning: fleet"), "{output}");
         let page = host.as_user(&format!("curl -fsS {}", self.url))?;
