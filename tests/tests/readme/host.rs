@@ -95,6 +95,13 @@ impl UserHost {
         })
     }
 
+    /// Returns quickstart's output once it matches. It is read only once, because it grows.
+    fn wait_for_output(&self, pattern: &str) -> Result<String> {
+        self.wait_for(&format!(
+            r#"text=$(cat ~/output); echo "$text"; grep -qE '{pattern}' <<< "$text""#
+        ))
+    }
+
     /// Lets the user run sudo during `work`.
     pub(super) fn with_sudo<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         self.as_root(
@@ -131,7 +138,7 @@ impl UserHost {
         self.as_user(&format!(
             ": > ~/output; ({command} & echo $! > ~/pid; set +e; wait $!; echo \"ended with $?\") >> ~/output 2>&1 < /dev/null &"
         ))?;
-        let output = self.wait_for("cat ~/output; grep -qE 'Ctrl-C|^ended with' ~/output")?;
+        let output = self.wait_for_output("Ctrl-C|^ended with")?;
         expect_texts(&output, &["The farm is still running."])?;
         Ok(output)
     }
@@ -139,7 +146,7 @@ impl UserHost {
     /// Stops it, and waits until none of its processes, mounts and control groups is left.
     pub(super) fn stop_farm(&self) -> Result<()> {
         self.as_root("kill $(cat ~ana/pid)")?;
-        let output = self.wait_for("cat ~/output; grep -q '^ended with' ~/output")?;
+        let output = self.wait_for_output("^ended with")?;
         expect_texts(&output, &["ended with 0"])?;
         self.wait_for(
             "! (set +e; pgrep -ax oast; grep quickstart /proc/mounts; find /sys/fs/cgroup -name 'oast-*' 2> /dev/null) | grep .",
