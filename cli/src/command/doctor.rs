@@ -142,6 +142,14 @@ fn relate_to_running_farm(findings: &mut [PreflightFinding], exe: &Path, data: &
     for finding in findings {
         if finding.name == "package archive" {
             finding.call += " (with this terminal's settings; the farm's workers were not checked)";
+        } else if finding
+            .fix
+            .as_ref()
+            .is_some_and(|fix| fix.starts_with("sudo -E "))
+        {
+            // Only that quickstart knows its directory, ports and variables.
+            let fix = "restart quickstart with the sudo command that it prints when it starts";
+            finding.fix = Some(fix.to_owned());
         } else if Some(&finding.name) == foreign.as_ref() {
             finding.outcome = PreflightOutcome::Limited;
         }

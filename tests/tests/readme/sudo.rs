@@ -37,14 +37,19 @@ pub(super) fn without_a_session_the_advised_command_works(
     host.start_farm(START)?;
     host.wait_for("target/debug/oast fleet show app-staging | grep '^Warning .*requires its own'")?;
     let status = readme.in_repository(host, "oast status")?;
-    expect_texts(&status, &["down", "0 of 1 instances in service", warning])?;
+    expect_texts(
+        &status,
+        &["down", "0/1", "0 of 1 instances in service", warning],
+    )?;
+    let doctor = host.as_user("target/debug/oast doctor")?;
+    expect_texts(&doctor, &["fix: restart quickstart with"])?;
+    host.stop_farm()?;
     let doctor = host.as_user("target/debug/oast doctor")?;
     let command = [
         "http_proxy=",
         "quickstart --data-dir .oast/quickstart --no-demo",
     ];
     expect_texts(advised_command(&doctor), &command)?;
-    host.stop_farm()?;
     host.start_over()
 }
 

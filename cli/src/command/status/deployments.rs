@@ -64,7 +64,7 @@ fn running_versions(fleet: &v1::Fleet) -> BTreeMap<&str, Option<u32>> {
     let mut counts = BTreeMap::new();
     for instance in fleet.instances.iter().filter(|it| !it.version.is_empty()) {
         let count = counts.entry(instance.version.as_str()).or_insert(None);
-        *count = Some(count.unwrap_or(0) + 1);
+        *count = Some(count.unwrap_or(0) + u32::from(instance.state == "running"));
     }
     if counts.is_empty() {
         counts.insert(fleet.good.as_str(), fleet.observed.then_some(0));
@@ -269,6 +269,7 @@ mod tests {
     fn fleet(name: &str, good: &str, running: &[&str]) -> v1::Fleet {
         let instances = running.iter().map(|version| v1::Instance {
             version: (*version).to_owned(),
+            state: "running".into(),
             ..v1::Instance::default()
         });
         v1::Fleet {
@@ -279,6 +280,15 @@ mod tests {
             instances: instances.collect(),
             ..v1::Fleet::default()
         }
+    }
+
+    #[test]
+    fn an_instance_that_does_not_run_is_not_counted() {
+        let mut fleet = fleet("prod", "web:1", &["web:1", "web:1", "web:2"]);
+        fleet.instances[1].state = "failed".into();
+        fleet.instances[2].state = "creating".into();
+        let expected = [("web:1", Some(1)), ("web:2", Some(0))];
+        assert_eq!(running_versions(&fleet), expected.into());
     }
 
     #[test]
