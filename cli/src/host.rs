@@ -54,11 +54,16 @@ pub async fn examine_host(
 /// Checks that a bake would find and verify the usual base.
 pub async fn check_archive(config: &BakeConfig, on_failure: PreflightOutcome) -> PreflightFinding {
     let name = "package archive";
+    // A mirror of the distribution needs no key of its own.
+    let vendor = match config.mirrors.iter().any(|one| !one.keyrings.is_empty()) {
+        true => "; `packages` steps take a vendor's higher version unless they say NAME=VERSION",
+        false => "",
+    };
     match check_base(config, FIRST_BASE).await {
         Ok(url) => new_finding(
             name,
             PreflightOutcome::Passed,
-            format!("{url} has {FIRST_BASE}"),
+            format!("{url} has {FIRST_BASE}{vendor}"),
             None,
         ),
         Err(problem) => new_finding(name, on_failure, problem.cause, Some(&problem.fix)),

@@ -4,6 +4,7 @@
 //! faster than xz), and plans by their inputs. Planning against an unchanged archive costs one
 //! conditional request per suite, or none within [`FreshnessPolicy::max_age_seconds`].
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::sync::mpsc;
 
@@ -178,6 +179,11 @@ impl VerifiedArchives {
                 ));
                 indices.push((position, index));
             }
+        }
+        // Version 0.2.0 gave apt only one archive of each suite, so its layers must not match.
+        let suites: BTreeSet<&str> = releases.iter().map(|file| &*file.source.suite).collect();
+        if suites.len() < releases.len() {
+            lines.push("all archives of a suite\n".to_owned());
         }
         lines.sort();
         let mut hasher = blake3::Hasher::new();

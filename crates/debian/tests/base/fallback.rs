@@ -224,6 +224,20 @@ pub async fn add_on_archives_get_the_public_archive_beneath_them(bench: &Bench) 
     Ok(())
 }
 
+/// The digest of these hosts' indices in the layer keys of version 0.2.0.
+fn released_digest(bench: &Bench, request: &BaseRequest, hosts: &[&str]) -> Result<String> {
+    let mut lines = Vec::new();
+    for host in hosts {
+        let release = std::fs::read_to_string(bench.web(host).join("dists/trixie/InRelease"))?;
+        let index = release.lines().find(|line| line.contains(" main/"));
+        let sha256 = index.and_then(|line| line.split_whitespace().next());
+        lines.push(format!("trixie main {}\n", sha256.context("an index")?));
+    }
+    lines.sort();
+    let text = request.architecture.clone() + &lines.concat();
+    Ok(blake3::hash(text.as_bytes()).to_string())
+}
+
 pub async fn a_packages_step_sees_both_the_distribution_and_a_configured_vendor(
     bench: &Bench,
 ) -> Result<()> {
@@ -239,7 +253,17 @@ pub async fn a_packages_step_sees_both_the_distribution_and_a_configured_vendor(
         let mut context = worker_on(bench, name, sources)?;
         context.archives.mirrors = vec![mirror_at("http://vendor.test")];
         let folder = bench.path(&format!("{name}-lists"));
-        oast_debian::apt::prepare_lists(&request, &context, &folder, vec!["apt".into()]).await?;
+        let digest =
+            oast_debian::apt::prepare_lists(&request, &context, &folder, vec!["apt".into()])
+                .await?;
+        if name == "debian" {
+            ensure!(digest != released_digest(bench, &request, &["own.test", "vendor.test"])?);
+            context.archives.mirrors.clear();
+            let alone = bench.path("lists-without-vendor");
+            let digest =
+                oast_debian::apt::prepare_lists(&request, &context, &alone, Vec::new()).await?;
+            ensure!(digest == released_digest(bench, &request, &["own.test"])?);
+        }
         let suite = folder.join("var/lib/apt/lists/deb.debian.org_debian_dists_trixie");
         let release = std::fs::read_to_string(format!("{suite}_InRelease"))?;
         ensure!(release.contains("Origin: Debian"), "{name}: {release}");
