@@ -25,7 +25,7 @@ use super::block_on;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, saved_contexts};
 use crate::host::ports::{PORT_BASE, check_ports};
-use crate::host::sudo_command::complete_fix;
+use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_data_owner, examine_host, new_finding};
 use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
 
@@ -75,10 +75,16 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             .first()
             .is_some_and(|finding| finding.outcome == PreflightOutcome::Passed);
         let mut findings = examine_host(&exe, &args.data, !has_farm).await?;
-        let options = ["--data-dir".to_owned(), args.data.display().to_string()];
+        let advised = match has_farm {
+            true => AdvisedFarm::Running,
+            false => AdvisedFarm::Planned(vec![
+                "--data-dir".to_owned(),
+                args.data.display().to_string(),
+            ]),
+        };
         for finding in &mut findings {
             if let Some(fix) = &mut finding.fix {
-                *fix = complete_fix(fix, finding.outcome, options.to_vec(), &process_env);
+                *fix = complete_fix(fix, finding.outcome, advised.clone(), &process_env);
             }
         }
         if has_farm {
@@ -142,14 +148,6 @@ fn relate_to_running_farm(findings: &mut [PreflightFinding], exe: &Path, data: &
     for finding in findings {
         if finding.name == "package archive" {
             finding.call += " (with this terminal's settings; the farm's workers were not checked)";
-        } else if finding
-            .fix
-            .as_ref()
-            .is_some_and(|fix| fix.starts_with("sudo -E "))
-        {
-            // Only that quickstart knows its directory, ports and variables.
-            let fix = "restart quickstart with the sudo command that it prints when it starts";
-            finding.fix = Some(fix.to_owned());
         } else if Some(&finding.name) == foreign.as_ref() {
             finding.outcome = PreflightOutcome::Limited;
         }

@@ -4,16 +4,28 @@ use oast_http::PROXY_VARIABLES;
 use oast_sandbox::preflight::{PreflightOutcome, shell_word};
 use oast_worker::config::ARCHIVE_ENV;
 
+/// What the examination's advice to use sudo is about.
+#[derive(Clone, Debug)]
+pub enum AdvisedFarm {
+    /// The one that quickstart starts with these options.
+    Planned(Vec<String>),
+    /// One that runs. Only its quickstart knows its directory, ports and variables.
+    Running,
+}
+
 /// Adds quickstart's options and the network settings to that advice. Other fixes stay as they are.
 pub fn complete_fix(
     fix: &str,
     outcome: PreflightOutcome,
-    mut options: Vec<String>,
+    farm: AdvisedFarm,
     env: &dyn Fn(&str) -> Option<String>,
 ) -> String {
     let parts = fix.split_once("sudo -E ");
     let Some((lead, command)) = parts.filter(|_| fix.ends_with(" quickstart")) else {
         return fix.to_owned();
+    };
+    let AdvisedFarm::Planned(mut options) = farm else {
+        return "restart quickstart with the sudo command that it prints when it starts".to_owned();
     };
     // The tour works within a limit, so it needs no sudo.
     if outcome == PreflightOutcome::Limited {
@@ -24,7 +36,7 @@ pub fn complete_fix(
     // `-E` misses variables that were set only for this command.
     for name in ARCHIVE_ENV.iter().map(|key| key.var).chain(PROXY_VARIABLES) {
         match env(name) {
-            Some(value) if value.contains('@') => with_login.push(name),
+            Some(value) if may_hold_login(&value) => with_login.push(name),
             Some(value) => words.push(format!("{name}={}", shell_word(&value))),
             None => {}
         }
@@ -38,9 +50,46 @@ pub fn complete_fix(
     }
 }
 
+/// Archives take tokens as a password, in the query, or as one of several parts of the path.
+fn may_hold_login(value: &str) -> bool {
+    let mut urls = value.split(',').filter(|item| item.contains("://"));
+    value.contains(['@', '?']) || urls.any(|url| url.trim_end_matches('/').matches('/').count() > 3)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_form_of_the_advice_starts_another_farm_beside_a_running_one() {
+        let env = |_: &str| Some("http://ana:secret@mirror.test".to_owned());
+        for fix in [
+            "sudo -E /oast quickstart",
+            "run as root: sudo -E /oast quickstart",
+        ] {
+            let fix = complete_fix(fix, PreflightOutcome::Failed, AdvisedFarm::Running, &env);
+            assert!(fix.starts_with("restart quickstart with"), "{fix}");
+        }
+    }
+
+    #[test]
+    fn a_token_in_a_path_or_query_is_not_printed() {
+        for (mirrors, is_printed) in [
+            ("http://a.test/debian/,http://b.test", true),
+            ("http://a.test/debian,https://b.test/t0ken/deb", false),
+            ("https://a.test/debian?sig=t0ken", false),
+        ] {
+            let env = |name: &str| (name == "OAST_WORKER_MIRRORS").then(|| mirrors.to_owned());
+            let farm = AdvisedFarm::Planned(Vec::new());
+            let fix = complete_fix(
+                "sudo -E /oast quickstart",
+                PreflightOutcome::Failed,
+                farm,
+                &env,
+            );
+            assert_eq!(fix.contains("a.test"), is_printed, "{fix}");
+        }
+    }
 
     #[test]
     fn the_sudo_command_keeps_options_and_network_settings_but_prints_no_login() {
@@ -50,7 +99,8 @@ mod tests {
             "http_proxy" => Some("proxy".to_owned()),
             _ => None,
         };
-        let options = || ["--verbose", "--data-dir", "a b"].map(str::to_owned).into();
+        let options =
+            || AdvisedFarm::Planned(["--verbose", "--data-dir", "a b"].map(str::to_owned).into());
         for (outcome, expected) in [
             (PreflightOutcome::Failed, "--verbose --data-dir 'a b'"),
             (PreflightOutcome::Limited, "--data-dir 'a b' --no-demo"),

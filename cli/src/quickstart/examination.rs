@@ -12,7 +12,7 @@ use super::QuickstartArgs;
 use super::layout::QuickstartLayout;
 use super::ui::DemoUi;
 use crate::fail::CliError;
-use crate::host::sudo_command::complete_fix;
+use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_data_owner, examine_host, ports, programs};
 
 /// The entries of a data directory that show that quickstart has used it.
@@ -125,7 +125,12 @@ fn print_findings(
         let Some(fix) = &finding.fix else { continue };
         let options = std::env::args_os().skip(2);
         let options = options.map(|option| option.to_string_lossy().into_owned());
-        let fix = complete_fix(fix, outcome, options.collect(), &process_env);
+        let fix = complete_fix(
+            fix,
+            outcome,
+            AdvisedFarm::Planned(options.collect()),
+            &process_env,
+        );
         ui.print_line(format!("  fix: {}", fix.replace('\n', "\n  ")));
     }
 }
