@@ -4,6 +4,10 @@ use oast_http::PROXY_VARIABLES;
 use oast_sandbox::preflight::{PreflightOutcome, shell_word};
 use oast_worker::config::ARCHIVE_ENV;
 
+const RESTART_QUICKSTART: &str =
+    "restart quickstart with the sudo command that it prints when it starts";
+const RUN_AS_SERVICE: &str = "run the worker as root, or as a systemd service with Delegate=yes";
+
 /// What the examination's advice to use sudo is about.
 #[derive(Clone, Debug)]
 pub enum AdvisedFarm {
@@ -11,6 +15,8 @@ pub enum AdvisedFarm {
     Planned(Vec<String>),
     /// One that runs. Only its quickstart knows its directory, ports and variables.
     Running,
+    /// The one that a worker's configuration names.
+    Configured,
 }
 
 /// Adds quickstart's options and the network settings to that advice. Other fixes stay as they are.
@@ -24,8 +30,10 @@ pub fn complete_fix(
     let Some((lead, command)) = parts.filter(|_| fix.ends_with(" quickstart")) else {
         return fix.to_owned();
     };
-    let AdvisedFarm::Planned(mut options) = farm else {
-        return "restart quickstart with the sudo command that it prints when it starts".to_owned();
+    let mut options = match farm {
+        AdvisedFarm::Planned(options) => options,
+        AdvisedFarm::Running => return RESTART_QUICKSTART.to_owned(),
+        AdvisedFarm::Configured => return RUN_AS_SERVICE.to_owned(),
     };
     // The tour works within a limit, so it needs no sudo.
     if outcome == PreflightOutcome::Limited {
@@ -67,6 +75,9 @@ mod tests {
             "sudo -E /oast quickstart",
             "run as root: sudo -E /oast quickstart",
         ] {
+            let of_worker =
+                complete_fix(fix, PreflightOutcome::Failed, AdvisedFarm::Configured, &env);
+            assert!(!of_worker.contains("quickstart"), "{of_worker}");
             let fix = complete_fix(fix, PreflightOutcome::Failed, AdvisedFarm::Running, &env);
             assert!(fix.starts_with("restart quickstart with"), "{fix}");
         }

@@ -18,6 +18,7 @@ use oast_worker::WorkerConfig;
 
 use super::{connectivity, new_finding, store};
 use crate::host::programs::{check_program, check_programs};
+use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_archive, check_machine};
 use crate::service_user::{SERVICE_USER, ServiceUser};
 
@@ -114,6 +115,11 @@ async fn check_worker_host(
     }
     let data = config.data_dir.as_std_path();
     let mut findings = check_machine(exe, data).await?;
+    for finding in &mut findings {
+        if let Some(fix) = &mut finding.fix {
+            *fix = complete_fix(fix, finding.outcome, AdvisedFarm::Configured, &|_| None);
+        }
+    }
     findings.extend(check_programs());
     // Its pipelines may use other bases.
     findings.push(check_archive(&config.bake, PreflightOutcome::Limited).await);
