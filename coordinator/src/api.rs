@@ -64,6 +64,7 @@ mod scans;
 mod sharing;
 mod shell;
 mod sign_in;
+mod stale_builds;
 mod store;
 mod store_check;
 mod store_migration;

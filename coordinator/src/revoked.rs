@@ -2,14 +2,14 @@
 //! them.
 //!
 //! The ledger is authoritative: if a worker misses a marker, its report of the layer is rejected.
-//! Every member writes markers whenever the ledger has more revocations than it has marked. An
-//! existing marker costs one lookup.
+//! Every member writes markers whenever the ledger has more revocations than it has marked.
 
 use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, StoreError};
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::error_chain;
+use oast_disk::layer::manifest::mark_revoked;
 use oast_model::ledger::Ledger;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -68,7 +68,7 @@ pub async fn run(
 /// A marker cannot be written to the store.
 pub fn write_revocation_markers(store: &ArtifactStore, ledger: &Ledger) -> Result<(), StoreError> {
     for (layer, revocation) in ledger.revoked().iter() {
-        store.revoke(*layer, &revocation.reason)?;
+        mark_revoked(store, *layer, &revocation.reason)?;
     }
     Ok(())
 }

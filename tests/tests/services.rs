@@ -5,6 +5,7 @@
 
 mod baking;
 mod containers;
+mod dates;
 mod diagnosis;
 mod hooks;
 mod residue;

@@ -16,6 +16,7 @@ pub mod backend;
 pub mod cache;
 pub mod cloud;
 pub mod conformance;
+mod dates;
 pub mod disk;
 pub mod driver;
 pub mod engine;

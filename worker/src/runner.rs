@@ -31,7 +31,7 @@ use oast_model::ids::{LeaseToken, RunId, TaskId};
 use oast_model::names::{SecretName, TeamName};
 use oast_model::pipeline::StartConditions;
 use oast_model::task::{
-    AttemptOutcome, CommitSummary, TaskAssignment, TaskReport, WorkOrder, WorkOutput,
+    AttemptOutcome, BakeLineage, CommitSummary, TaskAssignment, TaskReport, WorkOrder, WorkOutput,
     command_log_folder,
 };
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -136,6 +136,8 @@ pub struct TaskAttempt {
     pub team: String,
     /// The team's name in cache keys and tags. It differs for a team that has the name of a deleted one.
     pub cache_owner: String,
+    /// For a bake, what came before it. An older leader sends none.
+    pub lineage: Option<Arc<BakeLineage>>,
     /// The team's former names, which files and settings may still use.
     pub former_teams: Vec<TeamName>,
     /// Whether the task belongs to a pull request.
@@ -177,6 +179,7 @@ impl TaskAttempt {
             number: 1,
             team: "shop".to_owned(),
             cache_owner: "shop".to_owned(),
+            lineage: None,
             former_teams: Vec::new(),
             is_pull_request: false,
             log,
@@ -451,6 +454,7 @@ impl TaskRunner {
             cache_owner: assignment
                 .cache_owner
                 .unwrap_or_else(|| assignment.team.to_string()),
+            lineage: assignment.lineage.map(Arc::from),
             log: log.clone(),
             secrets: Arc::new(SecretValues(assignment.secrets)),
             secret_versions: assignment.secret_versions,

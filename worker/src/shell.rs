@@ -204,7 +204,6 @@ impl ShellContext {
             label: &label,
             run: &run,
             state: &StepEnvironment::at(&recipe, at),
-            owner: "",
             below: &below,
             inherited,
             found: &mounts,

@@ -164,9 +164,12 @@ impl Resources for ApiService {
                 delivery_problems: notifications::problems_of(&problems, &resource),
                 ..resource_status(&view, &resource, self.farm.clock().wall())
             });
-        Ok(Response::new(v1::ListResourcesResponse {
-            resources: resources.collect(),
-        }))
+        let mut resources: Vec<v1::Resource> = resources.collect();
+        // This reads the store, on which the list of all kinds must not depend.
+        if kind == Some(ResourceKind::Fleet) {
+            self.warn_of_stale_builds(&view, &mut resources).await;
+        }
+        Ok(Response::new(v1::ListResourcesResponse { resources }))
     }
 
     async fn delete_resource(

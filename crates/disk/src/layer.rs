@@ -21,6 +21,7 @@ mod key;
 mod links;
 pub mod manifest;
 mod pack;
+mod redate;
 mod relocate;
 mod scaffold;
 pub mod stack;
@@ -41,6 +42,7 @@ pub use index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_
 pub use key::LayerKey;
 pub use links::LinkedFiles;
 pub use pack::{PackError, PackOptions, pack, scan_directory};
+pub use redate::write_redated;
 pub use relocate::relocate;
 pub use scaffold::{GeneratedEntry, GeneratedNode, scaffold};
 pub use unpack::{LayerUnpackError, SkippedEntry, StagedLayer, host_value, unpack};
@@ -108,6 +110,15 @@ pub struct ImportedLayout {
 }
 
 impl LayerRecord {
+    /// The name in `parts` of the rule by which the step's sources were dated.
+    pub const DATES_PART: &str = "file dates";
+
+    /// What all builds of a `copy` step on one parent have in common, whatever their dates.
+    pub fn undated_identity(&self) -> Digest {
+        let below = self.below.unwrap_or(self.key);
+        Digest::of(format!("oast layer {} on {below} with {}", self.key, self.data).as_bytes())
+    }
+
     /// A hash of the layer's content. The key only identifies the inputs, and two runs of a step
     /// may produce different content.
     pub fn content(&self) -> Digest {
@@ -128,6 +139,12 @@ pub struct UnpackedLayer {
     /// Prevents eviction of the directory while this value lives. `None` if nothing else would
     /// remove it.
     pub held: Option<CachePin>,
+}
+
+impl AsRef<LayerIndex> for UnpackedLayer {
+    fn as_ref(&self) -> &LayerIndex {
+        &self.index
+    }
 }
 
 #[cfg(test)]

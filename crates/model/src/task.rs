@@ -367,6 +367,18 @@ pub struct TaskAssignment {
     /// The id that the farm's artifact store carries, once the ledger has recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_id: Option<String>,
+    /// For a bake, what came before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Box<BakeLineage>>,
+}
+
+/// What relates a bake to the earlier ones of its pipeline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BakeLineage {
+    /// Identifies the repository and pipeline within the team. They own the steps' caches.
+    pub pipeline: String,
+    /// The version that the bake will replace in its channel, or else the image's newest.
+    pub previous: Option<BakedImage>,
 }
 
 /// A request for a debug shell in the state before a step. It is not a task: nothing depends on it,

@@ -158,6 +158,8 @@ pub struct DiskInputs {
     pub copied: Vec<(usize, Digest)>,
     /// The layers' addresses in any order, to read files that this process cannot open.
     pub manifests: Vec<Digest>,
+    /// The last layer changes only the dates of files.
+    pub ends_with_dates: bool,
     /// The date of its SBOMs.
     pub created: Timestamp,
     /// Whether a pull request builds it. No other disk is derived from such a disk.
@@ -511,8 +513,9 @@ fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
         base,
         arch,
         copied,
-        manifests: _, // Another way to the same layers.
-        created: _,   // Only in the SBOMs, which are written again if it differs.
+        manifests: _,       // Another way to the same layers.
+        ends_with_dates: _, // In that layer's key.
+        created: _,         // Only in the SBOMs, which are written again if it differs.
         is_pull_request,
     } = chain;
     let DiskOptions {

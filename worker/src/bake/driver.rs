@@ -410,12 +410,18 @@ impl<'a> BakeDriver<'a> {
     ) -> Result<CachedLayer, AttemptError> {
         let context = self.bake.context;
         let (store, log) = (context.store.clone(), self.bake.attempt.log.clone());
+        let is_copy = matches!(self.action(self.finished.len()), Some(StepAction::Copy(_)));
+        let undated = is_copy.then(|| record.undated_identity());
+        let ask = |name: &'static str, blob: Option<Digest>| {
+            let store = store.clone();
+            let asking = move || blob.map_or(Ok(false), |blob| store.try_is_revoked(blob));
+            context.tasks.blocking(name, asking)
+        };
         // Each can be a round trip to the members.
-        let (synced, is_revoked) = tokio::join!(
+        let (synced, is_revoked, is_repeated) = tokio::join!(
             context.tasks.blocking("sync-log", move || log.sync()),
-            context
-                .tasks
-                .blocking("find-layer", move || store.try_is_revoked(manifest)),
+            ask("find-layer", Some(manifest)),
+            ask("find-copy", undated),
         );
         synced?;
         let title = label.title.clone();
@@ -423,6 +429,12 @@ impl<'a> BakeDriver<'a> {
             return Err(AttemptError::failed(format!(
                 "{title}: the step reproduced the revoked layer {}; change the step or its inputs",
                 manifest.short()
+            )));
+        }
+        if is_repeated?.map_err(|err| AttemptError::error(&err))? {
+            return Err(AttemptError::failed(format!(
+                "{title}: the step reproduced the revoked layer with the key {}; change the step or its inputs",
+                record.key.short()
             )));
         }
         Ok(self.bake.describe_layer(manifest, &record, title))

@@ -39,6 +39,7 @@ use crate::vm::Hypervisor;
 use progress::LogProgress;
 
 mod boot_settings;
+mod caches;
 mod containers;
 mod disk;
 mod distribution;
@@ -51,8 +52,10 @@ mod owners;
 mod packages;
 mod portability;
 mod progress;
+mod redate;
 mod registry;
 mod scratch;
+mod source_dates;
 mod stages;
 mod unsolved;
 
@@ -282,12 +285,21 @@ impl BakeBackend for SandboxBackend<'_> {
 
     async fn finish_image(&mut self) -> Result<BakedImage, AttemptError> {
         let containers = self.place_containers().await?;
-        let disk = self.disk(&self.base_context, &containers).await?;
+        let mut layers: Vec<Digest> = self.distinct().iter().map(|layer| layer.manifest).collect();
+        let tree = redate::VersionedTree {
+            manifests: &layers,
+            layers: &self.below().await?,
+            previous: self.previous_version().map_or(&[], |image| &image.layers),
+            image_layers: layers.len() + containers.layer_count(),
+        };
+        let redated = self.redate(tree).await?;
+        layers.extend(redated.as_ref().map(|(manifest, _)| manifest));
+        let disk = self.disk(&self.base_context, &containers, redated).await?;
         Ok(BakedImage {
             base: self.request.bake.from.to_string(),
             containers: containers.baked,
             arch: self.request.bake.arch,
-            layers: self.distinct().iter().map(|layer| layer.manifest).collect(),
+            layers,
             disk: disk.disk,
             disk_size: disk.size,
             disk_digest: disk.digest,
@@ -438,6 +450,20 @@ impl<'a> SandboxBackend<'a> {
             below.push(self.engine.layers.get(layer.manifest).await?);
         }
         Ok(below)
+    }
+
+    /// The layers below the next step, or below a finished one.
+    async fn below_step(&self, index: usize) -> Result<Vec<UnpackedLayer>, AttemptError> {
+        let mut below = self.below().await?;
+        let later = self.finished.windows(2).skip(index);
+        below.truncate(below.len() - later.filter(|pair| pair[0].key != pair[1].key).count());
+        Ok(below)
+    }
+
+    /// The version that this bake will replace.
+    fn previous_version(&self) -> Option<&BakedImage> {
+        let previous = self.attempt.lineage.as_ref()?.previous.as_ref();
+        previous.filter(|image| image.azure.is_none())
     }
 }
 

@@ -24,6 +24,8 @@ pub struct FinishedStage {
     pub name: StageName,
     /// Its layers, lowest first and each once, with those of its base.
     pub layers: Vec<CachedLayer>,
+    /// For a stage that only collects files of the commit, how many of the last layers hold them.
+    pub source_layers: usize,
 }
 
 /// The stages of one attempt. Clones share their progress.

@@ -115,7 +115,6 @@ pub(super) async fn run(
             ..RunStep::new(test.command.clone())
         },
         state: &StepEnvironment::fresh(),
-        owner: "",
         below: &layers,
         inherited: 0,
         found: &found,

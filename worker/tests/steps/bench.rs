@@ -13,7 +13,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_model::bake::{BakedImage, CachedLayer, TrustScope};
 use oast_model::ids::{LeaseToken, RunId, Seq};
 use oast_model::pipeline::{BakeSpec, ImagePins};
-use oast_model::task::{AttemptOutcome, NamedImage, WorkOrder};
+use oast_model::task::{AttemptOutcome, BakeLineage, NamedImage, WorkOrder};
 
 use crate::farm::{Farm, Running, baked, git, source_of};
 
@@ -28,7 +28,7 @@ pub struct Bench {
     pub web: String,
     repository: Utf8PathBuf,
     pages: Pages,
-    _worker: Running,
+    worker: Option<Running>,
 }
 
 /// What a bake is given besides its pipeline.
@@ -48,6 +48,10 @@ pub struct Given {
     pub run: Option<u64>,
     /// The digests that an earlier attempt resolved.
     pub pins: ImagePins,
+    /// The repository and pipeline, if the test needs several.
+    pub pipeline: &'static str,
+    /// The version before.
+    pub previous: Option<BakedImage>,
 }
 
 pub struct Done {
@@ -99,8 +103,29 @@ impl Bench {
             web: format!("http://127.0.0.1:{port}"),
             repository,
             pages,
-            _worker: worker,
+            worker: Some(worker),
         })
+    }
+
+    /// Kills the worker, and starts the other of two, which has its own data directory.
+    pub async fn change_worker(&mut self) -> Result<()> {
+        let (root, leader) = (&self.farm.root, &self.farm.leader);
+        leader
+            .until("a session", |leader| leader.hellos().pop())
+            .await?;
+        let sessions = leader.hellos().len();
+        self.worker = None;
+        fs::rename(root.join("data"), root.join("stopped"))?;
+        if fs::rename(root.join("other"), root.join("data")).is_err() {
+            share_package_cache(root)?;
+        }
+        fs::rename(root.join("stopped"), root.join("other"))?;
+        self.worker = Some(self.farm.start(&[leader.address])?);
+        leader
+            .until("the other worker", |leader| {
+                (leader.hellos().len() > sessions).then_some(())
+            })
+            .await
     }
 
     /// Writes the operator's policies.
@@ -219,6 +244,10 @@ impl Bench {
             assignment.secret_versions.insert(name.parse()?, version);
         }
         assignment.is_strict = !given.is_older_image;
+        assignment.lineage = Some(Box::new(BakeLineage {
+            pipeline: given.pipeline.to_owned(),
+            previous: given.previous,
+        }));
         assignment.secrets = given.secrets;
         if let Some(run) = given.run {
             assignment.run = Some(RunId(Seq::from_u64(run)));

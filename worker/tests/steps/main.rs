@@ -39,6 +39,7 @@ mod stages;
 mod stages_for_vm;
 mod templates;
 mod tested;
+mod warm;
 mod web;
 
 use std::fs;
@@ -136,6 +137,11 @@ async fn all() -> Result<()> {
         disks::children_finish_their_output_and_daemons_are_named,
         disks::steps_see_and_edit_the_disks_default_files,
         disks::the_boot_chain_follows_the_pipeline_and_the_image,
+        warm::sources_are_newer_than_a_placeholders_results,
+        warm::caches_are_a_pipelines_own_and_no_cache_empties_them,
+        warm::a_step_finds_what_its_own_earlier_step_left_in_a_cache,
+        warm::a_changed_file_is_later_than_in_the_version_before,
+        warm::histories::every_warm_build_equals_a_cold_one,
         shared::a_layer_that_another_worker_makes_is_waited_for,
         shared::a_revoked_layer_is_taken_by_nobody,
         stages::only_results_reach_the_image_and_equal_ones_keep_it_cached,

@@ -93,10 +93,11 @@ pub async fn a_revoked_layer_is_taken_by_nobody(bench: &Bench) -> Result<()> {
     ensure!(drawn == second.text(2, "copied")? && drawn != first.text(1, "drawn")?);
 
     // A copy comes to the same again, and says so instead.
-    bench
-        .farm
-        .store
-        .revoke(second.steps[3].2.manifest, "poisoned")?;
+    oast_disk::layer::manifest::mark_revoked(
+        &bench.farm.store,
+        second.steps[3].2.manifest,
+        "poisoned",
+    )?;
     let done = bench.bake_from(base, steps, Given::default()).await?;
     contains(
         &done.failure()?,

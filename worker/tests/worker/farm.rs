@@ -147,6 +147,7 @@ impl Farm {
             run: Some(RunId(Seq::from_u64(1))),
             team: "demo".parse().expect("a name"),
             cache_owner: None,
+            lineage: None,
             former_teams: Vec::new(),
             work,
             secrets: BTreeMap::new(),

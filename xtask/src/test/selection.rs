@@ -11,11 +11,12 @@ use super::table::{LONG_TIER, SuiteKind, SuiteTable, TestSuite};
 /// The suite that `--seed` runs if nothing else is named.
 const SIMULATION: &str = "simulation";
 /// The variables from which random tests other than the simulation take their seeds.
-const SEED_VARIABLES: [&str; 5] = [
+const SEED_VARIABLES: [&str; 6] = [
     "PROPTEST_RNG_SEED",
     "OAST_DISTURBED_SEED",
     "OAST_FAULT_SEED",
     "OAST_FUZZ_SEED",
+    "OAST_HISTORY_SEED",
     "OAST_POWER_SEED",
 ];
 

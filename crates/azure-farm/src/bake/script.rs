@@ -275,6 +275,11 @@ fn copy_linux(script: &mut String, copy: &CopyFiles) {
         let _ = write!(script, "to={to} name={name} owner={owner}\n{UPLOAD}");
         return;
     }
+    if copy.source == CopySource::Commit {
+        // The files of a commit have no dates. One for all keeps make from comparing them with each other.
+        script
+            .push_str("find \"$from\" ! -newermt @1 -exec touch -h -d \"@$(date +%s.%N)\" {} +\n");
+    }
     if let Some(mode) = copy.mode {
         // Directories get execute permission wherever they have read permission.
         let folders = mode | ((mode & 0o444) >> 2);
@@ -357,7 +362,7 @@ fn windows_script(action: &StepAction, state: &StepEnvironment) -> String {
              while ($left -gt 0 -and ($count = $raw.Read($buffer, 0, $buffer.Length)) -gt 0) {{ $tar.Write($buffer, 0, $count); $left -= $count }}\n\
              $tar.Close(); $raw.Close()\n\
              New-Item -ItemType Directory -Force {FILES_WINDOWS} | Out-Null\n\
-             tar.exe -xf \"$env:TEMP\\oast.tar\" -C {FILES_WINDOWS}; Remove-Item \"$env:TEMP\\oast.tar\"\n"
+             tar.exe -xmf \"$env:TEMP\\oast.tar\" -C {FILES_WINDOWS}; Remove-Item \"$env:TEMP\\oast.tar\"\n"
         );
     }
     match action {

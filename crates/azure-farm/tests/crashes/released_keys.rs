@@ -1,5 +1,8 @@
 //! The layer keys that release 4a00c18 computes for the `azure-vm` engine. Snapshots are named after
 //! them, so if one changes, every farm loses those cached steps at its upgrade.
+//!
+//! From the first step that copies files or has a cache, they are those of 0.3.0: earlier layers may
+//! hold stale results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -145,7 +148,7 @@ async fn every_base_and_step_keeps_its_released_key() {
 
     let released = [
         "44956f2806f8 3e6130b813b8 3e6130b813b8 3e6130b813b8 3e6130b813b8 8547b1ed6e0a \
-         9cbdd9491483 7b8127911a0f 4978ecd36d9a 597077f18b5f",
+         4731c4994575 4ce37594264f 9db7e3b9b5b0 0750cbdf33ae",
         "c828f75ea8b1 b87b63566b2f",
         "67f9650af2ec efa1bcededb0",
         "c158130695d8 a59391495a7c",

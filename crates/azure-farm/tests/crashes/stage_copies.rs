@@ -48,7 +48,11 @@ fn copying(stage: &Stage, folder: &Utf8Path, key: &str, content: &str) -> BakeRe
         ..CopyFiles::new("/files/app", "/usr/local/bin/")
     }))];
     let layers = vec![layer];
-    asked.stages.publish(FinishedStage { name, layers });
+    asked.stages.publish(FinishedStage {
+        name,
+        layers,
+        source_layers: 0,
+    });
     let export = StageExport {
         folder: folder.to_owned(),
         source: "files/app".to_owned(),

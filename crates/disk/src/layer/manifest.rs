@@ -48,6 +48,16 @@ pub fn read_record(
     })
 }
 
+/// Marks a layer as revoked, and with it what a `copy` step would build again with other dates.
+pub fn mark_revoked(store: &ArtifactStore, manifest: Digest, why: &str) -> Result<(), StoreError> {
+    store.revoke(manifest, why)?;
+    // The record of a revoked layer is collected like any other.
+    match read_record(store, manifest) {
+        Ok(record) => store.revoke(record.undated_identity(), why),
+        Err(_) => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,25 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use super::{LayerEntry, LayerNode, UnpackedLayer};
+use super::{LayerEntry, LayerIndex, LayerNode, UnpackedLayer};
 
 /// The entry that is visible at a path, with the position of its layer.
 pub fn visible_entry<'a>(
-    layers: &'a [UnpackedLayer],
+    layers: &'a [impl AsRef<LayerIndex>],
     path: &str,
 ) -> Option<(usize, &'a LayerEntry)> {
     let position = layers.iter().rposition(|layer| covers_path(layer, path))?;
-    let entry = layers[position].index.get(path)?;
+    let entry = layers[position].as_ref().get(path)?;
     (entry.node != LayerNode::Whiteout).then_some((position, entry))
 }
 
 /// Whether a layer has a path, or hides what lower layers have there.
-pub fn covers_path(layer: &UnpackedLayer, path: &str) -> bool {
+pub fn covers_path(layer: &impl AsRef<LayerIndex>, path: &str) -> bool {
+    let index = layer.as_ref();
     let hides = |end: usize| {
-        let above = layer.index.get(&path[..end]);
+        let above = index.get(&path[..end]);
         above.is_some_and(|above| above.node != LayerNode::Folder { opaque: false })
     };
-    layer.index.get(path).is_some() || path.match_indices('/').any(|(end, _)| hides(end))
+    index.get(path).is_some() || path.match_indices('/').any(|(end, _)| hides(end))
 }
 
 /// The visible paths below a directory that are not directories themselves.

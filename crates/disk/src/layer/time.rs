@@ -1,19 +1,32 @@
-//! Derives timestamps from the files themselves instead of the clock, so that layers are
-//! reproducible.
+//! The dates of files. Those that are derived from content make a layer reproducible.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use camino::Utf8Path;
 use oast_artifacts::FIXED_TIME;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT, utimensat};
 
+/// The number of dates that three bytes of a digest can give.
+const CONTENT_DATES: i64 = 1 << 24;
+
 /// Derives a file's timestamp from three bytes of its content digest. Changed content gets a
-/// different timestamp, which web servers use to distinguish versions of a page.
-pub fn mtime_from_digest([a, b, c]: [u8; 3]) -> i64 {
+/// different timestamp, which web servers put into the tag of a page.
+fn mtime_from_digest([a, b, c]: [u8; 3]) -> i64 {
     FIXED_TIME + i64::from(u32::from_be_bytes([0, a, b, c]))
+}
+
+/// The same for a copied file, which must be newer than all that earlier steps have made.
+pub fn source_mtime_from_digest(digest: [u8; 3]) -> i64 {
+    mtime_from_digest(digest) + CONTENT_DATES
+}
+
+/// Whether these seconds and nanoseconds may have been derived from content.
+pub fn is_from_content((seconds, nanos): (i64, u32)) -> bool {
+    nanos == 0 && (FIXED_TIME..FIXED_TIME + 2 * CONTENT_DATES).contains(&seconds)
 }
 
 /// The current time by the clock of `folder`'s file system. Files written from now on have this
@@ -36,18 +49,23 @@ pub(super) fn normalize_mtime(path: &Utf8Path, since: SystemTime) -> io::Result<
         true => mtime_from_digest(content_digest_prefix(path)?),
         false => FIXED_TIME,
     };
+    set_mtime(path.as_std_path(), Duration::from_secs(time.unsigned_abs()))?;
+    Ok((time, 0))
+}
+
+/// Sets an entry's timestamp, without following a link.
+pub fn set_mtime(path: &Path, time: Duration) -> io::Result<()> {
     let times = Timestamps {
         last_access: Timespec {
             tv_sec: 0,
             tv_nsec: UTIME_OMIT,
         },
         last_modification: Timespec {
-            tv_sec: time,
-            tv_nsec: 0,
+            tv_sec: time.as_secs().cast_signed(),
+            tv_nsec: time.subsec_nanos().into(),
         },
     };
-    utimensat(CWD, path.as_std_path(), &times, AtFlags::SYMLINK_NOFOLLOW)?;
-    Ok((time, 0))
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 fn content_digest_prefix(path: &Utf8Path) -> io::Result<[u8; 3]> {

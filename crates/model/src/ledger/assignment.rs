@@ -9,6 +9,7 @@ use crate::artifact::ArtifactRef;
 use crate::azure::guest::GuestNeeds;
 use crate::azure::route::PublishMode;
 use crate::bake::TrustScope;
+use crate::digest::Digest;
 use crate::feature::Feature;
 use crate::fleet::{DeployImage, VersionRef};
 use crate::ids::{LeaseToken, RunId};
@@ -16,7 +17,8 @@ use crate::names::{ChannelName, ImageName, SecretName, TeamName, scoped};
 use crate::pipeline::{BootIn, BootTest, ImageCheck, Pipeline, TestSpec};
 use crate::resource::{RemoteAccess, hosted_repository_name};
 use crate::task::{
-    BatchAction, NamedImage, RunOrigin, Task, TaskAssignment, TaskKind, TaskOwner, WorkOrder,
+    BakeLineage, BatchAction, NamedImage, RunOrigin, Task, TaskAssignment, TaskKind, TaskOwner,
+    WorkOrder,
 };
 
 impl Ledger {
@@ -45,6 +47,10 @@ impl Ledger {
             cache_owner: Some(self.owner_in_task(task)).filter(|owner| owner != task.team.as_str()),
             former_teams: self.former_names_of(&task.team),
             store_id: self.farm().store.clone().map(|store| store.artifacts),
+            lineage: run
+                .filter(|_| matches!(task.kind, TaskKind::Bake))
+                .and_then(|id| self.lineage_of(self.runs.get(&id)?))
+                .map(Box::new),
             work,
             secrets: BTreeMap::new(),
             farm: self.farm().id.clone(),
@@ -52,6 +58,30 @@ impl Ledger {
                 .and_then(|id| self.runs.get(&id))
                 .is_some_and(|run| run.origin.pull_request().is_some()),
             needs_proof: self.reservation(lease.worker.as_str()).is_some(),
+        })
+    }
+
+    fn lineage_of(&self, run: &Run) -> Option<BakeLineage> {
+        let pipeline = run.pipeline.as_ref()?;
+        let repository = match &run.origin {
+            RunOrigin::Git { url, .. } => url.as_str(),
+            // An upload has only the names in its pipeline.
+            _ => pipeline.publish.image.as_str(),
+        };
+        // A pull request publishes nothing, and must not read what branches made with secrets.
+        let image = self.images.get(&pipeline.publish.image);
+        let image =
+            image.filter(|image| image.team == run.team && run.origin.pull_request().is_none());
+        let previous = image.and_then(|image| {
+            let number = image.channels.get(&pipeline.publish.channel);
+            self.versions.get(&VersionRef {
+                image: image.name.clone(),
+                number: number.copied().unwrap_or(image.newest),
+            })
+        });
+        Some(BakeLineage {
+            pipeline: Digest::of(format!("{repository}\0{}", pipeline.name).as_bytes()).to_string(),
+            previous: previous.map(|version| version.image.clone()),
         })
     }
 
@@ -75,7 +105,13 @@ impl Ledger {
 
     /// The artifacts that the holder of a lease may read, the most likely ones first.
     pub fn readable_artifacts(&self, token: LeaseToken) -> Vec<ArtifactRef> {
-        let Some(TaskAssignment { work, team, .. }) = self.assignment(token) else {
+        let Some(TaskAssignment {
+            work,
+            team,
+            lineage,
+            ..
+        }) = self.assignment(token)
+        else {
             return Vec::new();
         };
         let mut all = work.artifacts();
@@ -86,6 +122,9 @@ impl Ledger {
                     .layers()
                     .map(|layer| ArtifactRef::Layer(layer.manifest)),
             );
+        }
+        if let Some(previous) = lineage.and_then(|lineage| lineage.previous) {
+            all.extend(previous.all_layers().copied().map(ArtifactRef::Layer));
         }
         // The channel may have moved since the worker received the assignment.
         for named in work.named_images() {

@@ -88,6 +88,7 @@ impl Bench {
             arch: Arch::Amd64,
             copied: Vec::new(),
             manifests: Vec::new(),
+            ends_with_dates: false,
             created: Timestamp::default(),
             is_pull_request: false,
         }

@@ -97,7 +97,6 @@ impl SandboxBackend<'_> {
             label: &label,
             run: &run,
             state: &StepEnvironment::fresh(),
-            owner: "",
             below: layers,
             inherited: 0,
             found: &StepMounts::default(),

@@ -12,6 +12,7 @@ use oast_model::bake::{BakedContainer, LAYERS_MAX};
 use oast_model::pipeline::BakeStep;
 
 use super::SandboxBackend;
+use super::redate::VersionedTree;
 use crate::bake::app::health_check;
 use crate::bake::disk::DiskInputs;
 use crate::runner::AttemptError;
@@ -27,6 +28,10 @@ pub(super) struct PlacedContainers {
 }
 
 impl PlacedContainers {
+    pub(super) fn layer_count(&self) -> usize {
+        self.stable.len() + self.changing.len()
+    }
+
     /// Adds the layers to a disk. Those of different containers can be written in any order.
     pub(super) fn add_to(&self, disk: &mut DiskInputs) {
         if !self.baked.is_empty() {
@@ -49,6 +54,9 @@ impl SandboxBackend<'_> {
         let number = self.bake.label(self.request.bake.steps.len() - 1).number;
         let mut count = self.distinct().len();
         for name in app.stages() {
+            count += self.bake.stage(name)?.layers.len();
+        }
+        for name in app.stages() {
             let (stage, config) = (self.bake.stage(name)?, self.bake.container_config(name)?);
             let directory = format!("{}/{name}", &CONTAINERS_DIR[1..]);
             let (mut manifests, mut layers) = (Vec::new(), Vec::new());
@@ -60,7 +68,6 @@ impl SandboxBackend<'_> {
                 manifests.push(manifest);
                 layers.push(layer);
             }
-            count += layers.len();
             let log = |text: String| self.attempt.log.engine(number, text);
             log(format!(
                 "container {name}: {} layers in /{directory}",
@@ -74,6 +81,20 @@ impl SandboxBackend<'_> {
             let steps = self.request.bake.stage(name).map(|stage| &stage.steps[..]);
             let changing = changing_layers(steps.unwrap_or_default());
             let stable = layers.len().saturating_sub(changing);
+            let previous = self
+                .previous_version()
+                .and_then(|image| image.containers.get(name));
+            let tree = VersionedTree {
+                manifests: &manifests,
+                layers: &layers,
+                previous: previous.map_or(&[], |container| &container.layers),
+                image_layers: count,
+            };
+            if let Some((manifest, layer)) = self.redate(tree).await? {
+                manifests.push(manifest);
+                layers.push(layer);
+                count += 1;
+            }
             placed.changing.extend(layers.drain(stable..));
             placed.stable.extend(layers);
             let baked = BakedContainer {

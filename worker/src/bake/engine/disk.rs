@@ -116,6 +116,7 @@ impl SandboxBackend<'_> {
             arch: self.request.bake.arch,
             copied: Vec::new(),
             manifests: Vec::new(),
+            ends_with_dates: false,
             created: sbom::creation_time(&self.request.bake, &self.finished),
             is_pull_request: self.attempt.is_pull_request,
         }
@@ -126,6 +127,7 @@ impl SandboxBackend<'_> {
         &self,
         context: &BaseContext,
         containers: &PlacedContainers,
+        redated: Option<(Digest, UnpackedLayer)>,
     ) -> Result<BuiltDisk, AttemptError> {
         let mut chain = self.chain(context).await?;
         let last = self.bake.label_at(self.request.bake.steps.len()).number;
@@ -146,6 +148,11 @@ impl SandboxBackend<'_> {
             lower_app_layer(&mut chain, self.last_run());
         }
         containers.add_to(&mut chain);
+        if let Some((manifest, layer)) = redated {
+            chain.manifests.push(manifest);
+            chain.layers.push(layer);
+            chain.ends_with_dates = true;
+        }
         let disks = self.engine.disks.clone();
         let log = self.attempt.log.clone();
         let began = self.engine.clock.monotonic();

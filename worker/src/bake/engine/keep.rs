@@ -8,18 +8,13 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_disk::layer::manifest;
 use oast_disk::layer::{BaseDisk, LayerIndex, LayerRecord, PackOptions, pack, time};
-use oast_model::pipeline::StepAction;
 
 use super::SandboxBackend;
 use super::packages::attribute_to_step;
 use crate::bake::backend::BuiltLayer;
+use crate::bake::dates::has_content_dates;
 use crate::bake::inherit;
-use crate::bake::key::StepEnvironment;
 use crate::runner::AttemptError;
-
-/// A pipeline sets this variable to request reproducible images:
-/// <https://reproducible-builds.org/docs/source-date-epoch/>.
-const REPRODUCIBLE: &str = "SOURCE_DATE_EPOCH";
 
 /// A step's output.
 pub(super) struct UpperFolder {
@@ -68,7 +63,7 @@ impl SandboxBackend<'_> {
         let upper = match place.checked_sub(1) {
             None => self.make_base(key, began, context).await?,
             Some(step) => UpperFolder {
-                folder: self.make_upper(step, context).await?,
+                folder: self.make_with_caches(step, key).await?,
                 below: None,
                 disk: None,
             },
@@ -88,7 +83,8 @@ impl SandboxBackend<'_> {
             inputs: self.inputs(place)?,
             parts,
             disk: upper.disk,
-            since: self.is_repeatable(place).then_some(began),
+            since: (place == 0 || has_content_dates(&self.request.bake, place - 1))
+                .then_some(began),
         };
         let stored = self.store(&upper.folder, facts).await;
         let stored = stored.map_err(|err| match place.checked_sub(1) {
@@ -101,21 +97,6 @@ impl SandboxBackend<'_> {
             self.warn_if_not_portable(step, &stored.index).await?;
         }
         self.adopt(stored, upper.folder).await
-    }
-
-    /// Whether a step's output gets reproducible timestamps. The pipeline's own commands keep real
-    /// times unless it opts in, because programs compare them.
-    fn is_repeatable(&self, place: usize) -> bool {
-        let Some(at) = place.checked_sub(1) else {
-            return true;
-        };
-        let bake = &self.request.bake;
-        let is_requested = || StepEnvironment::at(bake, at).env.contains_key(REPRODUCIBLE);
-        match &bake.steps[at].action {
-            StepAction::Run(run) => run.env.contains_key(REPRODUCIBLE) || is_requested(),
-            StepAction::Ansible(_) => is_requested(),
-            _ => true,
-        }
     }
 
     /// Stores a folder as a layer, durably.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::task::in_place;
 use oast_daemon::telemetry::error_chain;
-use oast_debian::BaseContext;
 use oast_disk::layer::UnpackedLayer;
 use oast_model::pipeline::{
     ContainerMountKind, CopyFiles, CopySource, RunStep, StepAction, SystemdStep,
@@ -62,15 +61,15 @@ impl SandboxBackend<'_> {
         Ok(inputs)
     }
 
-    /// Produces a step's upper directory.
+    /// Produces a step's upper directory. `caches` are held for it.
     pub(super) async fn make_upper(
         &self,
         at: usize,
-        context: &BaseContext,
+        caches: Vec<BindMount>,
     ) -> Result<Utf8PathBuf, AttemptError> {
-        let label = self.bake.label(at);
-        let mut below = self.below().await?;
-        let folder = self.path(&format!("step-{}", label.number));
+        let (label, context) = (self.bake.label(at), &self.base_context);
+        let mut below = self.below_step(at).await?;
+        let folder = self.unused_path(&format!("step-{}", label.number))?;
         let host = self.bake.named_host(at);
         let disk_files = self.disk_files(at, host, &below)?;
         below.extend(disk_files.iter().map(|files| files.layer.clone()));
@@ -86,6 +85,7 @@ impl SandboxBackend<'_> {
                     step_mounts.script = Some(unix_text(script));
                 }
                 step_mounts.binds = self.bind_mounts(at, run).await?;
+                step_mounts.binds.extend(caches);
                 let host = host.map(|name| (DEFAULT_HOSTNAME.to_owned(), name.to_owned()));
                 step_mounts.env.extend(host);
                 let state = StepEnvironment::at(&self.request.bake, at);
@@ -145,6 +145,15 @@ impl SandboxBackend<'_> {
         Ok(upper)
     }
 
+    /// A path in the workspace, without what an earlier run of the step has left there.
+    fn unused_path(&self, name: &str) -> Result<Utf8PathBuf, AttemptError> {
+        let path = self.path(name);
+        match oast_daemon::staging::remove_if_exists(&path) {
+            Ok(()) => Ok(path),
+            Err(err) => Err(AttemptError::errored(format!("remove {path}: {err}"))),
+        }
+    }
+
     /// The generated files of a step that runs commands. A Dockerfile's step has Docker's instead.
     fn disk_files(
         &self,
@@ -159,9 +168,7 @@ impl SandboxBackend<'_> {
         }
         let has_defaults = !self.is_stage() && self.base_disk()?.is_none();
         let name = has_defaults.then_some(host.unwrap_or(SHARED_HOST_NAME));
-        let root = self.path(&format!("step-{}-files", self.bake.label(at).number));
-        // A step runs again if its layer is revoked.
-        let _ = std::fs::remove_dir_all(&root);
+        let root = self.unused_path(&format!("step-{}-files", self.bake.label(at).number))?;
         let host_base = self.base_context.host_base;
         in_place(|| DiskFiles::write(below, name, &root, host_base)).map(Some)
     }
@@ -199,27 +206,16 @@ impl SandboxBackend<'_> {
         below: &[UnpackedLayer],
         folder: &Utf8Path,
     ) -> Result<Utf8PathBuf, AttemptError> {
-        let owner = format!("{} {}", self.attempt.cache_owner, self.request.trust);
         let order = StepCommand {
             label,
             run,
             state,
-            owner: &owner,
             below,
             inherited: self.parents.len(),
             found: mounts,
             folder,
         };
-        let cooked = self.engine.step_context.run(self.attempt, order).await;
-        if run.uses_caches() {
-            let caches = self.engine.step_context.caches.clone();
-            let shrinking = move || caches.shrink();
-            self.engine
-                .tasks
-                .blocking("shrink-caches", shrinking)
-                .await?;
-        }
-        cooked
+        self.engine.step_context.run(self.attempt, order).await
     }
 
     /// Reads a whole file from the commit for a step.
@@ -259,7 +255,7 @@ impl SandboxBackend<'_> {
             let Some(files) = bind_as_copy(mount) else {
                 continue;
             };
-            let folder = self.path(&format!("step-{number}-mount-{position}"));
+            let folder = self.unused_path(&format!("step-{number}-mount-{position}"))?;
             let source = self
                 .copy(at, &files, Vec::new(), folder)
                 .await?
@@ -305,6 +301,7 @@ impl SandboxBackend<'_> {
                 copy::CopyOrigin::Image(self.layers_of_stage(stage).await?)
             }
         };
+        let dates = self.copy_dates(at, copy).await?;
         let mut copy = copy.clone();
         if let Err(err) = copy::check_upload(&copy, &self.bake.tree, &below) {
             if self.attempt.is_strict || !matches!(err, copy::CopyError::Denied { .. }) {
@@ -332,6 +329,7 @@ impl SandboxBackend<'_> {
                 below: &below,
                 upper: &upper,
                 host_base,
+                dates,
             })
         };
         let copied = self.engine.tasks.blocking("copy-step", copying).await?;

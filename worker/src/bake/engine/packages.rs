@@ -83,7 +83,6 @@ impl SandboxBackend<'_> {
                 label,
                 run: &question,
                 state: &StepEnvironment::fresh(),
-                owner: "",
                 below,
                 inherited: 0,
                 found: &mounts,

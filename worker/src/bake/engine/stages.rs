@@ -121,6 +121,7 @@ impl DiskEngine {
             stages.publish(FinishedStage {
                 name: name.to_owned(),
                 layers: backend.distinct().into_iter().cloned().collect(),
+                source_layers: backend.source_layers(),
             });
             Ok(())
         })
@@ -184,6 +185,7 @@ impl DiskEngine {
                     below: &[],
                     upper: &upper,
                     host_base,
+                    dates: copy::CopyDates::default(),
                 })
             };
             let copied = self.tasks.blocking("export-copy", copying).await?;

@@ -57,6 +57,7 @@ team: shop
 triggers: [{ git: {} }]
 bake:
   from: { disk: { path: base.raw } }
+  env: { SOURCE_DATE_EPOCH: '1700000000' }
   steps:
     - copy: { from: site, to: /srv/site }
     - copy: { from: conf, to: /etc/site }
@@ -435,6 +436,7 @@ impl Place {
             is_strict: true,
             secret_versions: BTreeMap::new(),
             cache_owner: None,
+            lineage: None,
             former_teams: Vec::new(),
             team: "shop".parse().unwrap(),
             work: WorkOrder::Bake {

@@ -1,10 +1,12 @@
 //! The keys of a bake's steps, each derived from the one before. All backends share them.
 
 use oast_artifacts::Digest;
+use oast_disk::layer::LayerRecord;
 use oast_model::pipeline::{BaseImage, OsFamily, StepAction};
 use oast_model::task::NamedImage;
 
 use crate::bake::ActiveBake;
+use crate::bake::dates::dates_key_input;
 use crate::bake::key::{self, StepEnvironment};
 use crate::bake::steps::ansible::PlaySources;
 use crate::bake::steps::script::conversion_input;
@@ -41,6 +43,11 @@ impl ActiveBake<'_> {
         }
         if let Some(rules) = self.kernel_key_input(index) {
             key = self.key_inputs.extend_key(key, "kernel operations", &rules);
+        }
+        if let Some(rule) = dates_key_input(&self.request.bake, index) {
+            key = self
+                .key_inputs
+                .extend_key(key, LayerRecord::DATES_PART, rule);
         }
         if step.always {
             let run = self.attempt.run.map(|run| run.to_string());

@@ -65,7 +65,8 @@ impl LayerScanner<'_> {
 
     /// Whether the image shows this layer's file or link at a path.
     fn is_visible(&self, place: usize, path: &str) -> bool {
-        let mut above = self.chain.layers[place + 1..].iter();
+        let end = self.chain.layers.len() - usize::from(self.chain.ends_with_dates);
+        let mut above = self.chain.layers[..end].iter().skip(place + 1);
         !above.any(|layer| hides_path(&layer.index, path))
     }
 

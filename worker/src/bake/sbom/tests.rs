@@ -41,6 +41,7 @@ impl Image {
                 arch: Arch::Amd64,
                 copied: Vec::new(),
                 manifests: Vec::new(),
+                ends_with_dates: false,
                 created: Timestamp::from_millis(1_700_000_000_999),
                 is_pull_request: false,
             },

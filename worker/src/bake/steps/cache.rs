@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! step-caches/<hash of owner and path>/data    what the step sees at the path
+//!                                     /history the steps that filled it
 //! ```
 //!
 //! Caches are scoped by team and trust level, so a watched branch never sees data from an upload.
+//! Within that, they belong to one repository and pipeline, unless a mount gives them a name.
 //! Only one step uses a directory at a time, because few programs expect concurrent access. Cached
 //! data is not part of any layer or key: a step must give the same result with an empty cache.
 //!
@@ -21,12 +23,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_model::pipeline::MountAccess;
+use oast_daemon::staging::remove_if_exists;
+use oast_disk::layer::UnpackedLayer;
+use oast_model::pipeline::{ContainerMountKind, MountAccess, RunStep};
 use oast_sandbox::BindMount;
 use oast_sandbox::isolate::host_id;
 use tokio::sync::OwnedMutexGuard;
 
+pub use self::history::{CacheUser, OpenCache};
+use super::account;
+use super::copy::CopyError;
 use crate::bake::cache::{CacheError, open_folder};
+
+mod content;
+mod history;
 
 /// An I/O error on a cache directory.
 #[derive(Debug, thiserror::Error)]
@@ -75,12 +85,36 @@ impl<'a> CacheMount<'a> {
     }
 }
 
-/// Directories that one step holds exclusively until this is dropped.
-#[derive(Debug, Default)]
+/// Whose caches a step gets.
+#[derive(Clone, Debug)]
+pub struct CacheOwner {
+    /// The team and trust level.
+    pub team: String,
+    /// The repository and pipeline.
+    pub pipeline: String,
+}
+
+/// Where the directories are that a step has acquired.
+#[derive(Debug)]
 pub struct HeldFolders {
-    /// Their mounts in the step.
-    pub binds: Vec<BindMount>,
-    turns: Vec<OwnedMutexGuard<()>>,
+    root: Utf8PathBuf,
+    owner: CacheOwner,
+}
+
+impl HeldFolders {
+    /// The directory with a mount's data and history.
+    pub fn folder_of(&self, mount: &CacheMount<'_>) -> Utf8PathBuf {
+        self.root.join(cache_name(&self.owner, mount))
+    }
+
+    /// A mount as the sandbox needs it.
+    pub fn bind(&self, mount: &CacheMount<'_>) -> BindMount {
+        let data = self.folder_of(mount).join("data");
+        BindMount {
+            writable: mount.is_writable,
+            ..BindMount::writable(data.as_std_path(), mount.target)
+        }
+    }
 }
 
 impl StepCaches {
@@ -102,37 +136,28 @@ impl StepCaches {
         })
     }
 
-    /// Acquires the cache directories of `owner`, waiting if necessary.
+    /// Acquires the cache directories of `owner`, waiting if necessary. They are held until the
+    /// guards are dropped.
     ///
     /// # Errors
     /// A directory cannot be created.
     pub async fn take(
         &self,
-        owner: &str,
+        owner: CacheOwner,
         mounts: &[CacheMount<'_>],
-    ) -> Result<HeldFolders, StepCacheError> {
-        let mut mounts_by_name: BTreeMap<String, Vec<&CacheMount<'_>>> = BTreeMap::new();
-        for mount in mounts {
-            mounts_by_name
-                .entry(cache_name(owner, mount))
-                .or_default()
-                .push(mount);
-        }
-        let mut held_folders = HeldFolders::default();
+    ) -> Result<(HeldFolders, Vec<OwnedMutexGuard<()>>), StepCacheError> {
+        let named = mounts
+            .iter()
+            .map(|mount| (cache_name(&owner, mount), mount.access));
+        let named: BTreeMap<String, MountAccess> = named.collect();
+        let mut turns = Vec::new();
         // Lock in name order, so that two steps never deadlock.
-        for (name, mounts) in mounts_by_name {
-            let turn = self.lock_for(&name);
-            held_folders.turns.push(turn.lock_owned().await);
-            let data = self.folder.join(&name).join("data");
-            for mount in mounts {
-                self.make(&data, mount.access)?;
-                held_folders.binds.push(BindMount {
-                    writable: mount.is_writable,
-                    ..BindMount::writable(data.as_std_path(), mount.target)
-                });
-            }
+        for (name, access) in named {
+            turns.push(self.lock_for(&name).lock_owned().await);
+            self.make(&self.folder.join(&name).join("data"), access)?;
         }
-        Ok(held_folders)
+        let root = self.folder.clone();
+        Ok((HeldFolders { root, owner }, turns))
     }
 
     fn lock_for(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -205,7 +230,11 @@ impl StepCaches {
             let Ok(_turn) = self.lock_for(&name).try_lock_owned() else {
                 continue;
             };
-            match fs::remove_dir_all(self.folder.join(&name)) {
+            // Its history must not outlive a part of its files.
+            let folder = self.folder.join(&name);
+            match remove_if_exists(&folder.join(history::HISTORY))
+                .and_then(|()| fs::remove_dir_all(folder))
+            {
                 Ok(()) => total -= bytes,
                 Err(error) => tracing::warn!(%name, %error, "Failed to remove a step's cache."),
             }
@@ -213,13 +242,51 @@ impl StepCaches {
     }
 }
 
-fn cache_name(owner: &str, mount: &CacheMount<'_>) -> String {
+/// The step's cache directories. Those of `caches` belong to the step's user.
+///
+/// # Errors
+/// The layers below have no such user.
+pub fn cache_mounts<'a>(
+    run: &'a RunStep,
+    user: Option<&str>,
+    below: &[UnpackedLayer],
+) -> Result<Vec<CacheMount<'a>>, CopyError> {
+    let mut access = MountAccess::ROOT_FOLDER;
+    if let Some(user) = user
+        && !run.caches.is_empty()
+    {
+        let account = account::find_account(below, user)?;
+        (access.uid, access.gid) = (account.uid, account.gid);
+    }
+    let declared_caches = run.caches.iter().map(|path| CacheMount {
+        access,
+        ..CacheMount::at(path)
+    });
+    let mounted = run.mounts().iter().filter_map(|mount| match &mount.kind {
+        ContainerMountKind::Cache {
+            id,
+            access,
+            read_only,
+        } => Some(CacheMount {
+            id,
+            target: &mount.target,
+            access: *access,
+            is_writable: !read_only,
+        }),
+        _ => None,
+    });
+    Ok(declared_caches.chain(mounted).collect())
+}
+
+fn cache_name(owner: &CacheOwner, mount: &CacheMount<'_>) -> String {
     let (id, MountAccess { mode, uid, gid }) = (mount.id, mount.access);
-    // Another user could not change the files that are already there.
-    let text = match mount.access {
-        MountAccess::ROOT_FOLDER => format!("{owner}\0{id}"),
-        _ => format!("{owner}\0{id}\0{mode:o} {uid} {gid}"),
+    let pipeline = if id == mount.target {
+        owner.pipeline.as_str()
+    } else {
+        ""
     };
+    // Another user could not change the files that are already there.
+    let text = format!("{}\0{pipeline}\0{id}\0{mode:o} {uid} {gid}", owner.team);
     blake3::hash(text.as_bytes()).to_hex()[..32].to_owned()
 }
 
@@ -257,14 +324,42 @@ mod tests {
         list.iter().copied().map(CacheMount::at).collect()
     }
 
+    fn owner(team: &str) -> CacheOwner {
+        CacheOwner {
+            team: team.to_owned(),
+            pipeline: "web".to_owned(),
+        }
+    }
+
+    async fn data_of(caches: &StepCaches, team: &str, path: &str) -> std::path::PathBuf {
+        let (held, _) = caches.take(owner(team), &paths(&[path])).await.unwrap();
+        held.bind(&CacheMount::at(path)).source
+    }
+
+    #[test]
+    fn only_a_cache_with_a_name_is_shared_between_pipelines() {
+        let other = CacheOwner {
+            pipeline: "billing".to_owned(),
+            ..owner("a")
+        };
+        for (id, is_shared) in [("/x", false), ("downloads", true)] {
+            let mount = CacheMount {
+                id,
+                ..CacheMount::at("/x")
+            };
+            let own = cache_name(&owner("a"), &mount);
+            assert_eq!(own == cache_name(&other, &mount), is_shared);
+            assert_ne!(own, cache_name(&owner("b"), &mount));
+        }
+    }
+
     #[tokio::test]
     async fn each_owner_and_path_has_a_folder_of_its_own() {
         let folder = tempfile::tempdir().unwrap();
         let caches = caches(&folder, 1 << 20);
         let mut sources = BTreeSet::new();
         for (owner, path) in [("a", "/x"), ("b", "/x"), ("a", "/y"), ("a", "/x")] {
-            let held = caches.take(owner, &paths(&[path])).await.unwrap();
-            sources.insert(held.binds[0].source.clone());
+            sources.insert(data_of(&caches, owner, path).await);
         }
         assert_eq!(sources.len(), 3);
     }
@@ -273,8 +368,9 @@ mod tests {
     async fn step_caches_are_cleared_after_a_reboot() {
         let folder = tempfile::tempdir().unwrap();
         for (boot, kept) in [(None, true), (Some("another boot"), false)] {
-            let held = caches(&folder, 1 << 20).take("a", &paths(&["/x"])).await;
-            let file = held.unwrap().binds[0].source.join("f");
+            let file = data_of(&caches(&folder, 1 << 20), "a", "/x")
+                .await
+                .join("f");
             fs::write(&file, "kept").unwrap();
             if let Some(boot) = boot {
                 fs::write(folder.path().join("caches/boot"), boot).unwrap();
@@ -291,15 +387,15 @@ mod tests {
         let caches = caches(&folder, 1 << 20);
         let both = paths(&["/x", "/y"]);
         let turned = paths(&["/y", "/x"]);
-        let held = caches.take("a", &both).await.unwrap();
-        let mut second = Box::pin(caches.take("a", &turned));
+        let held = caches.take(owner("a"), &both).await.unwrap();
+        let mut second = Box::pin(caches.take(owner("a"), &turned));
         tokio::select! {
             biased;
             _ = &mut second => panic!("two steps have one folder"),
             () = std::future::ready(()) => {}
         }
         drop(held);
-        assert_eq!(second.await.unwrap().binds.len(), 2);
+        assert_eq!(second.await.unwrap().1.len(), 2);
     }
 
     #[tokio::test]
@@ -308,15 +404,14 @@ mod tests {
         let caches = caches(&folder, 24 << 10);
         let mut folders = Vec::new();
         for (path, used) in [("/old", 100), ("/held", 200), ("/new", 300)] {
-            let held = caches.take("a", &paths(&[path])).await.unwrap();
-            let data = held.binds[0].source.clone();
+            let data = data_of(&caches, "a", path).await;
             fs::write(data.join("f"), vec![7; 16 << 10]).unwrap();
             let used = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(used);
             let parent = fs::File::open(data.parent().unwrap()).unwrap();
             parent.set_modified(used).unwrap();
             folders.push(data);
         }
-        let _held = caches.take("a", &paths(&["/held"])).await.unwrap();
+        let _held = caches.take(owner("a"), &paths(&["/held"])).await.unwrap();
         caches.shrink();
         let left: Vec<bool> = folders.iter().map(|data| data.exists()).collect();
         assert_eq!(left, [false, true, false], "16 KiB of 24 are in use");

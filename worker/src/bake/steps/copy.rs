@@ -10,8 +10,7 @@
 //! with a merged `/usr` lands in `/usr/bin`), and owners are looked up in the image's own
 //! `/etc/passwd` and `/etc/group`.
 //!
-//! Git stores no modification times, so each file's time is derived from its content. Equal content
-//! gives the same layer, and changed content gets a new time, which web servers rely on.
+//! Git stores no modification times, so its files get [those of the step](CopyDates).
 //!
 //! Files from layers keep all metadata except the owner: modes (including setuid, setgid and sticky
 //! bits), ACLs, capabilities and other extended attributes, times and hard links. They are never
@@ -26,6 +25,7 @@ mod upload;
 mod writer;
 
 use std::io;
+use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, SourceTree, StoreError, TreeError};
@@ -140,6 +140,18 @@ pub struct CopyRequest<'a> {
     pub upper: &'a Utf8Path,
     /// The host id that corresponds to id 0 in the image.
     pub host_base: u32,
+    /// The dates of the files.
+    pub dates: CopyDates,
+}
+
+/// How a copy dates its files. Those of layers and archives keep their dates, which Python's
+/// bytecode records, unless they replace other content.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CopyDates {
+    /// The time since the epoch. Without it, each file's date is derived from its content.
+    pub now: Option<Duration>,
+    /// How many of the origin's last layers count as files of the commit.
+    pub source_layers: usize,
 }
 
 /// The origin of a copy's files.

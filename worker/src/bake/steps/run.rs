@@ -10,10 +10,9 @@ use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::clock::{SharedClock, with_timeout};
-use oast_daemon::task::run_holding;
 use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::UnpackedLayer;
-use oast_model::pipeline::{ContainerMountKind, MountAccess, RunStep, StepNetwork};
+use oast_model::pipeline::{MountAccess, RunStep, StepNetwork};
 use oast_sandbox::proxy::{self, EgressProxy};
 use oast_sandbox::{
     BindMount, FinishedCommand, OverlayMount, Sandbox, SandboxLauncher, SandboxOutput, SandboxRoot,
@@ -32,7 +31,7 @@ use self::stand_ins::imitate_machine;
 use self::upper::StepUpper;
 use super::account;
 use super::authorities::StepAuthorities;
-use super::cache::{CacheMount, StepCaches};
+use super::cache::StepCaches;
 use super::container::{self, MountPoints};
 use super::copy::CopyError;
 use super::disk_files::host_name;
@@ -134,8 +133,6 @@ pub struct StepCommand<'a> {
     pub run: &'a RunStep,
     /// The settings from earlier steps.
     pub state: &'a StepEnvironment,
-    /// The owner of the cached directories.
-    pub owner: &'a str,
     /// The layers below, the base first.
     pub below: &'a [UnpackedLayer],
     /// How many of them belong to the base. No system that ran in those is resumed.
@@ -161,20 +158,6 @@ impl StepContext {
         order: StepCommand<'_>,
     ) -> Result<Utf8PathBuf, AttemptError> {
         check_startable(order)?;
-        let caches = cache_mounts(order).map_err(|err| order.failure(&err))?;
-        let held_caches = self.caches.take(order.owner, &caches);
-        let held_caches = held_caches.await.map_err(|err| AttemptError::error(&err))?;
-        let binds = held_caches.binds.clone();
-        // Release the caches to the next step only once all of this step's processes have exited.
-        run_holding(held_caches, self.run_with_retries(attempt, order, &binds)).await
-    }
-
-    async fn run_with_retries(
-        &self,
-        attempt: &TaskAttempt,
-        order: StepCommand<'_>,
-        binds: &[BindMount],
-    ) -> Result<Utf8PathBuf, AttemptError> {
         let number = order.label.number;
         let tries = order.run.retries + 1;
         let mut failure = AttemptError::errored("the step was never attempted");
@@ -191,7 +174,6 @@ impl StepContext {
             for wanted in &order.run.secrets {
                 inject_secret(attempt, order, wanted, &mut spec)?;
             }
-            spec.binds.extend(binds.iter().cloned());
             let places_files = order.run.container.is_some()
                 || (spec.boot.is_none() && stand_ins::has_login(order));
             let mount_points = match places_files {
@@ -496,37 +478,4 @@ fn apply_settings(spec: &mut SandboxSpec, order: StepCommand<'_>) -> Result<(), 
         spec.creates_cwd = true;
     }
     Ok(())
-}
-
-/// The step's cache directories. Those of `caches` belong to the step's user.
-fn cache_mounts(order: StepCommand<'_>) -> Result<Vec<CacheMount<'_>>, CopyError> {
-    let mut access = MountAccess::ROOT_FOLDER;
-    if let Some(user) = &order.state.user
-        && !order.run.caches.is_empty()
-    {
-        let account = account::find_account(order.below, user)?;
-        (access.uid, access.gid) = (account.uid, account.gid);
-    }
-    let declared_caches = order.run.caches.iter().map(|path| CacheMount {
-        access,
-        ..CacheMount::at(path)
-    });
-    let mounted = order
-        .run
-        .mounts()
-        .iter()
-        .filter_map(|mount| match &mount.kind {
-            ContainerMountKind::Cache {
-                id,
-                access,
-                read_only,
-            } => Some(CacheMount {
-                id,
-                target: &mount.target,
-                access: *access,
-                is_writable: !read_only,
-            }),
-            _ => None,
-        });
-    Ok(declared_caches.chain(mounted).collect())
 }

@@ -183,6 +183,7 @@ impl Place {
             arch: Arch::Amd64,
             copied: Vec::new(),
             manifests: Vec::new(),
+            ends_with_dates: false,
             created: oast_model::time::Timestamp::default(),
             is_pull_request: false,
         }

@@ -1,5 +1,8 @@
 //! The layer keys that release 4a00c18 computes for the `disk` engine. If one of them changes, every
 //! farm loses those cached layers at its upgrade.
+//!
+//! From the first step that copies files or has a cache, they are those of 0.3.0: earlier layers may
+//! hold stale results.
 
 use oast_daemon::clock::ManualClock;
 use oast_disk::layer::LayerRecord;
@@ -170,8 +173,8 @@ async fn every_base_and_step_keeps_its_released_key() {
         keys(azure, ONE_STEP).await,
     ];
     let released = [
-        "e7cad6477c2e 077a3a7c904c 077a3a7c904c 077a3a7c904c 077a3a7c904c f9125963fb82 \
-         cdf9d296b84d 8970f483e726 04eb600d9bff 4ea339fac1b5 6ac71142afa3 56c78553faa1",
+        "e7cad6477c2e 077a3a7c904c 077a3a7c904c 077a3a7c904c 077a3a7c904c 6ce10653d815 \
+         5d3a0cacc83c a2c815a1be46 135eb686c97a d6f6ad468e34 f48430693b75 aea608b5d69a",
         "68ca9baf17c6 530c05afa53c",
         "afadc207c900 e397d91e5f70",
     ];

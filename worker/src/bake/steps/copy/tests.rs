@@ -75,6 +75,7 @@ impl Bench {
         let tree = self.store.tree(tree.blob).unwrap();
         let upper = self.path(&format!("copied-{}", to.replace('/', "-")));
         let order = CopyRequest {
+            dates: CopyDates::default(),
             copy: &copy,
             tree: &tree,
             store: &self.store,

@@ -81,7 +81,7 @@ impl<'a> Transfer<'a> {
             u8::from_str_radix(digits, 16).unwrap_or(0)
         };
         let mode = if copy.docker.is_some() { 0o600 } else { 0o644 };
-        let metadata = FileMetadata::from_content(mode, [byte(0), byte(2), byte(4)]);
+        let metadata = FileMetadata::undated(mode, [byte(0), byte(2), byte(4)], self.request.dates);
         let item = CopyItem::File(FileContent::Copied(fetched), metadata);
         self.writer.write(&target, item, self.writer.owner)?;
         Ok(())
@@ -135,7 +135,7 @@ impl<'a> Transfer<'a> {
             match *node {
                 SourceNode::Folder(like) => self.folder(path, &target, like)?,
                 SourceNode::Inline(text) => {
-                    let metadata = from_content(0o644, Digest::of(text.as_bytes()));
+                    let metadata = self.undated(0o644, Digest::of(text.as_bytes()));
                     let item = CopyItem::File(FileContent::Text(text), metadata);
                     self.writer.write(&target, item, owner)?;
                 }
@@ -149,7 +149,7 @@ impl<'a> Transfer<'a> {
                     } => {
                         let mode = if *executable { 0o755 } else { 0o644 };
                         let file = folders.commit.join(&entry.path);
-                        let metadata = from_content(mode, *digest);
+                        let metadata = self.undated(mode, *digest);
                         if self.request.copy.upload {
                             self.writer.overwrite(&target, &file, metadata)?;
                         } else {
@@ -166,7 +166,12 @@ impl<'a> Transfer<'a> {
                         (LayerNode::Fifo, _) => CopyItem::Fifo(entry.mode),
                         (LayerNode::File { .. }, Some(first)) => CopyItem::HardLink(first),
                         (LayerNode::File { .. }, None) => {
-                            CopyItem::File(FileContent::Copied(&file), FileMetadata::of(entry))
+                            let (mut metadata, dates) =
+                                (FileMetadata::of(entry), self.request.dates);
+                            if position + dates.source_layers >= folders.layers.len() {
+                                metadata.time = dates.now.unwrap_or(metadata.time);
+                            }
+                            CopyItem::File(FileContent::Copied(&file), metadata)
                         }
                         // A system creates these at boot, so a whole root can be copied without them.
                         _ if entry.path.starts_with("dev/") && !is_single_file => continue,
@@ -204,6 +209,11 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
+    fn undated(&self, mode: u32, digest: Digest) -> FileMetadata<'static> {
+        let [a, b, c, ..] = *digest.as_bytes();
+        FileMetadata::undated(mode, [a, b, c], self.request.dates)
+    }
+
     fn owner_of(&self, entry: Option<&LayerEntry>) -> Owner {
         let owner_entry = entry.filter(|_| keeps_owners(self.request.copy));
         owner_entry.map_or(self.writer.owner, |entry| (entry.uid, entry.gid))
@@ -223,9 +233,4 @@ impl PartFolders<'_> {
             _ => None,
         }
     }
-}
-
-fn from_content(mode: u32, digest: Digest) -> FileMetadata<'static> {
-    let [a, b, c, ..] = *digest.as_bytes();
-    FileMetadata::from_content(mode, [a, b, c])
 }

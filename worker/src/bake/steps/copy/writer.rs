@@ -15,7 +15,7 @@ use oast_disk::sparse_copy::copy_with_holes;
 use oast_sandbox::isolate::{highest_id, host_id};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
 
-use super::{CopyError, CopyRequest, io_error};
+use super::{CopyDates, CopyError, CopyRequest, io_error};
 use crate::bake::steps::account::id_limit;
 use crate::bake::steps::view::{LayerView, join_path};
 
@@ -47,7 +47,7 @@ pub(super) enum FileContent<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct FileMetadata<'a> {
     mode: u32,
-    time: Duration,
+    pub time: Duration,
     xattrs: &'a [Xattr],
 }
 
@@ -61,11 +61,12 @@ impl<'a> FileMetadata<'a> {
         }
     }
 
-    /// For a file without a timestamp, which gets one from the first bytes of its digest.
-    pub fn from_content(mode: u32, digest: [u8; 3]) -> Self {
+    /// For a file without a timestamp, whose digest begins with these bytes.
+    pub fn undated(mode: u32, digest: [u8; 3], dates: CopyDates) -> Self {
+        let derived = Duration::from_secs(time::source_mtime_from_digest(digest).unsigned_abs());
         FileMetadata {
             mode,
-            time: Duration::from_secs(time::mtime_from_digest(digest).unsigned_abs()),
+            time: dates.now.unwrap_or(derived),
             xattrs: &[],
         }
     }
@@ -151,7 +152,10 @@ impl<'a> CopyWriter<'a> {
             }
             _ => {}
         }
-        let mode = self.request.copy.mode;
+        let (mode, now) = (self.request.copy.mode, self.request.dates.now);
+        if let Some((now, folder)) = now.zip(self.folders.get_mut(&folder)) {
+            folder.time = now;
+        }
         match item {
             CopyItem::Folder(_) => {}
             CopyItem::Symlink(target) => {
@@ -174,11 +178,35 @@ impl<'a> CopyWriter<'a> {
                     FileContent::Text(text) => fs::write(&path, text),
                 };
                 write_result.map_err(io_error("write", &path))?;
+                if let Some(now) = now
+                    && metadata.time < now
+                    && self
+                        .changes_content(&inner, &path)
+                        .map_err(io_error("compare", &path))?
+                {
+                    metadata.time = now;
+                }
                 metadata.mode = mode.unwrap_or(metadata.mode);
                 self.set_metadata(&path, owner, metadata)?;
             }
         }
         Ok(path)
+    }
+
+    /// Whether the layers below have a file at `inner` that differs from `new`.
+    fn changes_content(&self, inner: &str, new: &Utf8Path) -> io::Result<bool> {
+        let Some((layer, entry)) = self.view.at(inner) else {
+            return Ok(false);
+        };
+        let LayerNode::File { size, .. } = layer.index.inode(entry).node else {
+            return Ok(false);
+        };
+        let digest = |path: &Utf8Path| -> io::Result<blake3::Hash> {
+            let mut hasher = blake3::Hasher::new();
+            io::copy(&mut fs::File::open(path)?, &mut hasher)?;
+            Ok(hasher.finalize())
+        };
+        Ok(size != new.metadata()?.len() || digest(new)? != digest(&layer.root.join(inner))?)
     }
 
     /// Writes a file as opening it would: through a link, and with the owner and permissions that it

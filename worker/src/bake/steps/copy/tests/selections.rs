@@ -101,6 +101,7 @@ impl Bench {
     ) -> Result<Utf8PathBuf, CopyError> {
         let upper = self.path(&format!("upper-{}", oast_daemon::random::number()));
         build_upper_directory(CopyRequest {
+            dates: CopyDates::default(),
             copy,
             tree,
             store: &self.store,

@@ -48,6 +48,7 @@ fn image(bench: &Bench) -> [UnpackedLayer; 1] {
 fn run(bench: &Bench, copy: &CopyFiles, tree: &SourceTree, below: &[UnpackedLayer]) -> Utf8PathBuf {
     let upper = bench.path(&format!("upper-{}", oast_daemon::random::number()));
     let request = CopyRequest {
+        dates: CopyDates::default(),
         copy,
         tree,
         store: &bench.store,

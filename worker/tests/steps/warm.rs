@@ -1,0 +1,157 @@
+//! A bake gives the same result whatever was built before, and its dates move forward.
+
+pub mod histories;
+
+use std::io::{Read, Seek, SeekFrom};
+
+use anyhow::{Context, Result, bail, ensure};
+use oast_disk::layer::stack::visible_entry;
+use oast_disk::layer::{LayerNode, manifest, read_index};
+use oast_model::bake::BakedImage;
+
+use crate::bases::system;
+use crate::bench::{Bench, Done, Given, contains};
+
+const BASE: &str = "{ rootfs: { path: base/warm.tar } }";
+
+/// The text of a file in an image, and its date.
+fn image_file(bench: &Bench, image: &BakedImage, path: &str) -> Result<(String, (i64, u32))> {
+    let store = &bench.farm.store;
+    let (mut records, mut indexes) = (Vec::new(), Vec::new());
+    for layer in image.all_layers() {
+        let record = manifest::read_record(store, *layer)?;
+        indexes.push(Box::new(read_index(store, record.index)?));
+        records.push(record);
+    }
+    let (position, entry) = visible_entry(&indexes, path).context(path.to_owned())?;
+    let LayerNode::File { offset, size } = indexes[position].inode(entry).node else {
+        bail!("{path} is no file");
+    };
+    let (mut data, mut text) = (store.open_blob(records[position].data)?, String::new());
+    data.seek(SeekFrom::Start(offset))?;
+    data.take(size).read_to_string(&mut text)?;
+    Ok((text, (entry.mtime, entry.mtime_nanos)))
+}
+
+async fn bake_page(bench: &Bench, page: &str, steps: &str, given: Given) -> Result<Done> {
+    bench.file("base/warm.tar", system(bench, &[])?)?;
+    bench.file("warm/page", page)?;
+    bench.bake_from(BASE, steps, given).await
+}
+
+pub async fn sources_are_newer_than_a_placeholders_results(bench: &Bench) -> Result<()> {
+    let stages = format!(
+        "  stages:\n    plain: {{ from: scratch, steps: [copy: {{ from: warm, to: /s }}] }}\n    \
+         built: {{ from: {BASE}, steps: [run: echo real > /page && busybox touch -d 2001-01-01 /page] }}\n"
+    );
+    let epoch = "  env: { SOURCE_DATE_EPOCH: \"1700000000\" }\n";
+    for (placeholder, copy, more) in [
+        ("/other", "from: warm/page", ""),
+        ("/other", "from: warm/page", epoch),
+        ("/page", "stage: built, from: /page", &stages),
+        ("/another", "stage: plain, from: /s/page", &stages),
+    ] {
+        let steps = format!(
+            "    - run: echo stub > {placeholder}; echo stub > /result\n    - copy: {{ {copy}, to: /page }}\n{more}"
+        );
+        let image = bake_page(bench, "real", &steps, Given::default())
+            .await?
+            .image()?;
+        let [source, result] = ["page", "result"].map(|path| image_file(bench, &image, path));
+        ensure!(source?.1 > result?.1, "{steps}");
+    }
+    Ok(())
+}
+
+pub async fn caches_are_a_pipelines_own_and_no_cache_empties_them(bench: &Bench) -> Result<()> {
+    let steps = "    - copy: { from: warm, to: /src }
+    - run: { command: busybox cat /src/page >> /own/log; busybox cp /own/log /seen, caches: [/own] }\n";
+    for (page, pipeline, no_cache, expected) in [
+        ("a", "shop", false, "a"),
+        ("b", "billing", false, "b"),
+        ("c", "shop", false, "ac"),
+        ("d", "shop", true, "d"),
+        ("e", "shop", false, "de"),
+    ] {
+        let given = Given {
+            pipeline,
+            no_cache,
+            ..Given::default()
+        };
+        let image = bake_page(bench, page, steps, given).await?.image()?;
+        let (seen, _) = image_file(bench, &image, "seen")?;
+        ensure!(seen == expected, "{page}: {seen}");
+    }
+    Ok(())
+}
+
+pub async fn a_step_finds_what_its_own_earlier_step_left_in_a_cache(bench: &Bench) -> Result<()> {
+    for (page, last, is_repeated) in [
+        ("a", 1, false),
+        ("b", 1, false),
+        ("b", 2, true),
+        ("a", 2, true),
+    ] {
+        let steps = format!(
+            "    - copy: {{ from: warm, to: /src }}
+    - run: {{ command: busybox cp /src/page /handed/built, caches: [/handed] }}
+    - run: {{ command: busybox cp -p /handed/built /seen{last}, caches: [/handed] }}\n"
+        );
+        let done = bake_page(bench, page, &steps, Given::default()).await?;
+        let image = done.image()?;
+        let (seen, date) = image_file(bench, &image, &format!("seen{last}"))?;
+        ensure!(seen == page, "{}", done.log);
+        ensure!(
+            done.log.contains("runs first") == is_repeated,
+            "{}",
+            done.log
+        );
+        // `make install` must find the results of `make` up to date.
+        ensure!(
+            date.0 >= image_file(bench, &image, "src/page")?.1.0,
+            "{}",
+            done.log
+        );
+    }
+    // Dependencies are not fetched again for each commit.
+    let steps = "    - run: { command: echo once >> /fetched/log, caches: [/fetched] }
+    - copy: { from: warm, to: /src }
+    - run: { command: busybox cp /fetched/log /seen, caches: [/fetched] }\n";
+    for page in ["a", "b"] {
+        let image = bake_page(bench, page, steps, Given::default())
+            .await?
+            .image()?;
+        ensure!(image_file(bench, &image, "seen")?.0 == "once\n");
+    }
+    Ok(())
+}
+
+pub async fn a_changed_file_is_later_than_in_the_version_before(bench: &Bench) -> Result<()> {
+    let steps = "    - copy: { from: warm, to: /site, owner: \"7:8\" }
+    - run: busybox cp /site/page /built; busybox ln /built /linked\n";
+    let mut before: Option<(&str, BakedImage)> = None;
+    for page in ["one", "two", "one", "one", "two"] {
+        let previous = before.as_ref().map(|(_, image)| image.clone());
+        let given = Given {
+            previous,
+            ..Given::default()
+        };
+        let image = bake_page(bench, page, steps, given).await?.image()?;
+        if let Some((old_page, old)) = &before {
+            for path in ["site/page", "built", "linked"] {
+                let (text, (date, _)) = image_file(bench, &image, path)?;
+                let (_, (old_date, _)) = image_file(bench, old, path)?;
+                ensure!(
+                    text == page && (date > old_date) == (page != *old_page),
+                    "{path} of {page}"
+                );
+            }
+            ensure!((old.disk == image.disk) == (page == *old_page), "{page}");
+        }
+        let bill = image.bills.context("SBOMs")?.cyclonedx;
+        let bill = String::from_utf8(bench.farm.store.read_blob(bill, 1 << 20)?)?;
+        contains(&bill, &["site/page"])?;
+        before = Some((page, image));
+    }
+    Ok(())
+}
