@@ -20,6 +20,7 @@ pub mod files;
 pub mod functions;
 pub mod lint;
 pub mod map;
+mod pattern;
 pub mod pipeline;
 pub mod problem;
 pub mod read;

@@ -39,12 +39,12 @@ mod windows;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_model::document::DiagnosticCode;
-use oast_model::pipeline::rules::glob_matches;
 use oast_model::pipeline::{Arch, BakeStep, BaseImage, DiskSpec, FilePlace, OsFamily};
 
 use crate::TemplateRequest;
 use crate::environment::EvalEnvironment;
 use crate::evaluate::{EvalScope, HclEvaluator, ScopeFrame};
+use crate::pattern::{PackerPattern, PatternLanguage};
 use crate::problem::{SourceFiles, TemplateProblem, TemplateProblems};
 use crate::read::{BuildBlock, BuildSource, ParsedTemplate, normalize_source_ref};
 use crate::settings::{self, BlockSettings};
@@ -395,6 +395,10 @@ fn select_builds<'a>(
         declared.entry(name(source)).or_insert(source);
     }
     let (mut chosen, mut names) = (Vec::new(), Vec::new());
+    let (only, except) = (
+        filter_patterns(&request.only),
+        filter_patterns(&request.except),
+    );
     for build in &template.builds {
         for used in &build.sources {
             let Some(source) = declared.get(&used.reference).copied() else {
@@ -429,11 +433,7 @@ fn select_builds<'a>(
             if is_expanded {
                 names.push(unexpanded.clone());
             }
-            if is_selected(
-                &request.only,
-                &request.except,
-                &all[..if is_expanded { 4 } else { 2 }],
-            ) {
+            if is_selected(&only, &except, &all[..if is_expanded { 4 } else { 2 }]) {
                 chosen.push(ChosenBuild {
                     build,
                     used,
@@ -484,17 +484,19 @@ fn report_unused_downloads(
     }
 }
 
-/// Whether `-only` and `-except` select a build.
-fn is_selected(only: &[String], except: &[String], names: &[&str]) -> bool {
-    let matches = |globs: &[String]| {
-        globs
-            .iter()
-            .any(|glob| names.iter().any(|name| glob_matches(glob, name)))
-    };
-    (only.is_empty() || matches(only)) && !matches(except)
+/// The well-formed patterns of `-only` or `-except`. [`report_unmatched_filter`] reports the others.
+fn filter_patterns(texts: &[String]) -> Vec<PackerPattern> {
+    let parse = |text: &String| PackerPattern::parse(text, PatternLanguage::Names).ok();
+    texts.iter().filter_map(parse).collect()
 }
 
-/// Reports a filter that matches no build.
+/// Whether `-only` and `-except` select a build.
+fn is_selected(only: &[PackerPattern], except: &[PackerPattern], names: &[&str]) -> bool {
+    let matches = |pattern: &PackerPattern| names.iter().any(|name| pattern.matches(name));
+    (only.is_empty() || only.iter().any(matches)) && !except.iter().any(matches)
+}
+
+/// Reports a filter that is malformed or matches no build.
 fn report_unmatched_filter(
     template: &ParsedTemplate,
     request: &TemplateRequest,
@@ -502,16 +504,19 @@ fn report_unmatched_filter(
     problems: &mut TemplateProblems,
 ) {
     let span = template.start();
-    for only in &request.only {
+    for text in request.only.iter().chain(&request.except) {
+        if let Err(message) = PackerPattern::parse(text, PatternLanguage::Names) {
+            problems.push(TemplateProblem::reference(span, message));
+            return;
+        }
+    }
+    for (only, pattern) in request.only.iter().zip(filter_patterns(&request.only)) {
         let own = |name: &String| {
             name.rsplit('.')
                 .next()
-                .is_some_and(|name| glob_matches(only, name))
+                .is_some_and(|name| pattern.matches(name))
         };
-        if !names
-            .iter()
-            .any(|name| glob_matches(only, name) || own(name))
-        {
+        if !names.iter().any(|name| pattern.matches(name) || own(name)) {
             let message = format!("`only` refers to `{only}`, but no build has that name");
             let listed_names = names.iter().filter(|name| !name.contains("{{"));
             let listed_names: Vec<&str> = listed_names.take(20).map(String::as_str).collect();
@@ -653,6 +658,7 @@ fn map_post_processors(
             notes: vec!["not needed: a failed step leaves nothing to clean up".to_owned()],
         });
     }
+    let except = filter_patterns(&request.except);
     for row in &build.processors {
         for mut told in settings::evaluate_blocks(evaluator, row, scope, mapper.problems) {
             if mapper.template.is_json {
@@ -661,7 +667,7 @@ fn map_post_processors(
             }
             let name = told.get("name").and_then(|name| name.value.to_text());
             let name = name.unwrap_or_else(|| told.label.clone());
-            if request.except.iter().any(|glob| glob_matches(glob, &name)) {
+            if except.iter().any(|pattern| pattern.matches(&name)) {
                 // Packer ends the chain at an excluded post-processor.
                 break;
             }

@@ -5,7 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::{CallArguments, Result, read_file, read_text};
 use crate::environment::resolve_file_path;
-use crate::files::FileKind;
+use crate::files::{FileKind, folder_of, join_path, normalize_path};
+use crate::pattern::{PackerPattern, PatternLanguage};
 use crate::value::{DeferredReference, DeferredValue, HclValue};
 
 pub(super) fn abspath(args: &CallArguments<'_>) -> Result {
@@ -77,14 +78,29 @@ pub(super) fn fileexists(args: &CallArguments<'_>) -> Result {
 /// The files below a directory that match a pattern, relative to that directory.
 pub(super) fn fileset(args: &CallArguments<'_>) -> Result {
     let folder = resolve_file_path(args.1, &args.text(0)?)?;
-    let pattern = args.text(1)?;
-    let inside = if folder.is_empty() {
-        0
-    } else {
-        folder.len() + 1
+    let written = args.text(1)?;
+    // Packer cleans the whole path, so a pattern can leave the directory.
+    let whole = normalize_path(&join_path(&folder, &written));
+    let whole = whole.ok_or_else(|| format!("the pattern `{written}` leaves the repository"))?;
+    let (mut root, mut way_up) = (folder.as_str(), String::new());
+    while !root.is_empty() && !whole.starts_with(&format!("{root}/")) {
+        root = folder_of(root);
+        way_up.push_str("../");
+    }
+    let inside = |folder: &str| folder.len() + usize::from(!folder.is_empty());
+    let pattern = PackerPattern::parse(&whole[inside(root)..], PatternLanguage::Files)?;
+    let files = args.1.files.below(root);
+    let matches = |file: &&String| {
+        file.get(inside(root)..)
+            .is_some_and(|name| pattern.matches(name))
     };
-    let files = args.1.files.below(&folder);
-    let names = files.iter().filter_map(|file| file.get(inside..));
-    let matching = names.filter(|name| oast_model::pipeline::rules::glob_matches(&pattern, name));
-    Ok(HclValue::List(matching.map(HclValue::from).collect()))
+    let relative = |file: &String| match file.strip_prefix(&format!("{folder}/")) {
+        Some(name) => name.to_owned(),
+        None => format!("{way_up}{}", &file[inside(root)..]),
+    };
+    let mut names: Vec<String> = files.iter().filter(matches).map(relative).collect();
+    names.sort();
+    Ok(HclValue::List(
+        names.into_iter().map(HclValue::from).collect(),
+    ))
 }

@@ -3,13 +3,14 @@
 
 use oast_model::document::yaml::YamlDialect;
 use oast_model::document::{TextSpan, YamlNode};
-use oast_model::pipeline::rules::{COMMAND_BYTES_MAX, glob_matches};
+use oast_model::pipeline::rules::COMMAND_BYTES_MAX;
 use oast_model::pipeline::{RunStep, StepAction};
 
 use super::answers::{InstallerAnswers, UNKNOWN, cloud, has_placeholder, text_of};
 use super::mapper::{BuildMapper, MapResult, PATIENCE};
 use super::{PartOutcome, TemplatePart, kernel, machine, shell};
 use crate::files::{FileKind, join_path, normalize_path, resolve_template_path as place};
+use crate::pattern::{PackerPattern, PatternLanguage};
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
 use crate::syntax::HclSpan;
@@ -140,7 +141,8 @@ fn read_seed_file(
     let path = if last == name {
         mapper.path(raw_path, span)?.0
     } else {
-        let inside = match last.contains('*') && glob_matches(last, name) {
+        let pattern = PackerPattern::parse(last, PatternLanguage::Files);
+        let inside = match pattern.is_ok_and(|pattern| pattern.matches(name)) {
             true => format!("{folder}/{name}"),
             false => format!("{raw_path}/{name}"),
         };

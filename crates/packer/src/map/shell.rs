@@ -77,7 +77,13 @@ pub(super) fn map_shell_provisioner(
     if inline.is_empty() && scripts.is_empty() {
         if mapper.is_open && (settings.get("inline").is_some() || settings.get("scripts").is_some())
         {
-            // The commands depend on a variable that has no value.
+            // The commands may depend on a variable that has no value.
+            if let Some(setting) = settings.get("scripts") {
+                let problem = TemplateProblem::expression(setting.span, "`scripts` is empty");
+                let hint =
+                    "a bake fails unless its variables add a script; check any `fileset` pattern";
+                mapper.problems.push(problem.hint(hint).warning());
+            }
             return Ok(vec![mapper.step(
                 settings,
                 None,

@@ -12,6 +12,7 @@ use crate::{LoadedTemplate, TemplateRequest};
 
 mod inputs;
 mod logins;
+mod patterns;
 mod unused;
 
 /// A disk that cloud-init is told something.
