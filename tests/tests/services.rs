@@ -10,6 +10,7 @@ mod diagnosis;
 mod hooks;
 mod residue;
 pub(crate) mod shop;
+mod stopping;
 pub(crate) mod story;
 mod wordpress;
 

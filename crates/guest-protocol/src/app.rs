@@ -177,6 +177,13 @@ pub fn shell_argv(command: &str) -> Vec<String> {
     vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
 }
 
+/// As [`shell_argv`], but the shell stops at the first command that fails.
+pub fn strict_shell_argv(command: &str) -> Vec<String> {
+    let mut argv = shell_argv(command);
+    "-ec".clone_into(&mut argv[1]);
+    argv
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

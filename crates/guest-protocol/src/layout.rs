@@ -110,7 +110,8 @@ WantedBy=multi-user.target
 ///
 /// `oast-guest launch` delays a restart, which systemd itself can only since version 254, and
 /// replaces itself with the command. It reads the command from [`APP_FILE`], so the command is not
-/// subject to systemd's quoting and specifiers.
+/// subject to systemd's quoting and specifiers. `oast-guest stop` sends SIGTERM, so systemd's own
+/// signal comes only after the timeout.
 ///
 /// For a container, it starts as root and stays as the command's parent. It then sets the user and
 /// the variables itself, and decides which processes get the signal to stop.
@@ -118,7 +119,8 @@ pub fn service_unit(app: &ImageApp, name: &str, service: &ImageService) -> Strin
     let process = match service.container {
         Some(_) => "KillMode=mixed\n".to_owned(),
         None => format!(
-            "User={}\nAmbientCapabilities=CAP_NET_BIND_SERVICE\nNoNewPrivileges=yes\n{}",
+            "User={}\nAmbientCapabilities=CAP_NET_BIND_SERVICE\nNoNewPrivileges=yes\n{}\
+             ExecStop=-{DAEMON_PATH} stop {name}\nKillSignal=SIGKILL\n",
             app.user,
             environment_directives()
         ),

@@ -111,7 +111,9 @@ impl<'a> GuestContainer<'a> {
     ) -> io::Result<Vec<String>> {
         match argv {
             [shell, option, line]
-                if shell == "/bin/sh" && option == "-c" && !self.tree.has(shell) =>
+                if shell == "/bin/sh"
+                    && ["-c", "-ec"].contains(&option.as_str())
+                    && !self.tree.has(shell) =>
             {
                 words::split_simple_command(line, variables).ok_or_else(|| {
                     io::Error::other(format!(
@@ -176,7 +178,7 @@ mod tests {
         let settings = pairs(&[("PORT", "3000")]);
         let prepare = |line: &str| {
             container.command(
-                &oast_guest_protocol::app::shell_argv(line),
+                &oast_guest_protocol::app::strict_shell_argv(line),
                 &user,
                 &settings,
             )

@@ -17,6 +17,7 @@ use oast_guest_protocol::ProcessEnd;
 use crate::container::GuestContainer;
 use crate::process::{self, FINAL_PIECES, PIECE, poll_descriptor, read_piece};
 use crate::settings;
+use crate::stop::{STOP_POLL_MS, StopSignals, own_children};
 use crate::sys::{self, check_errno, prctl};
 
 /// SIGCHLD only wakes this process, and the command receives the others.
@@ -30,8 +31,6 @@ const CAUGHT: [i32; 8] = [
     libc::SIGUSR2,
     libc::SIGWINCH,
 ];
-/// How soon the end of a stopped command's other processes is noticed.
-const GROUP_POLL_MS: u64 = 50;
 
 /// Runs a service until it ends. If a signal ends it, the same signal ends this process.
 pub(crate) fn run_service(
@@ -82,33 +81,38 @@ fn supervise_command(mut command: Command, stop_signal: i32) -> io::Result<Proce
     let started = process::spawn_command(command).map(|child| child.id());
     let child = started.inspect_err(|_| _ = relay(&mut output))?;
     let (mut status, mut is_stopping) = (None, false);
+    let mut stopped = StopSignals::default();
     let status = loop {
         let descriptors = [signals.as_raw_fd(), poll_descriptor(output.as_ref())];
-        let pause_ms = status.map_or(u64::MAX, |_| GROUP_POLL_MS);
+        let pause_ms = status.map_or(u64::MAX, |_| STOP_POLL_MS);
         sys::poll(descriptors.map(|fd| (fd, libc::POLLIN)), pause_ms);
         relay(&mut output);
         while let Some(signal) = next_signal(&mut signals) {
             is_stopping |= signal == libc::SIGTERM;
             match signal {
                 _ if status.is_some() || signal == libc::SIGCHLD => {}
-                libc::SIGTERM => _ = send_signal(child as i32, stop_signal),
-                other => _ = send_signal(child as i32, other),
+                libc::SIGTERM => sys::signal_process(child, stop_signal),
+                other => sys::signal_process(child, other),
             }
         }
         while let Some((process, exit)) = reap_child() {
             if process == child {
                 status = Some(exit);
-                // A shell that wraps the server dies without passing the signal on.
-                if is_stopping {
-                    sys::signal_group(child, stop_signal);
-                }
             }
         }
+        let Some(status) = status else { continue };
+        // A shell that wraps the server dies without passing the signal on.
+        let orphans = if is_stopping {
+            own_children()
+        } else {
+            Vec::new()
+        };
         // systemd kills whatever outlives this process or the stop timeout.
-        if let Some(status) = status
-            && !(is_stopping && send_signal(-(child as i32), 0))
-        {
+        if orphans.is_empty() {
             break status;
+        }
+        for orphan in orphans {
+            stopped.send_once(orphan, stop_signal);
         }
     };
     for _ in 0..FINAL_PIECES {
@@ -159,10 +163,4 @@ fn reap_child() -> Option<(u32, ExitStatus)> {
     // SAFETY: The pointer refers to a live integer.
     let process = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) };
     (process > 0).then(|| (process as u32, ExitStatus::from_raw(status)))
-}
-
-/// Signals a process, or the group with the negated number. Returns whether it exists.
-fn send_signal(target: i32, signal: i32) -> bool {
-    // SAFETY: The call takes no pointer.
-    unsafe { libc::kill(target, signal) == 0 }
 }

@@ -42,6 +42,7 @@ mod server;
 mod service;
 mod settings;
 mod standby;
+mod stop;
 mod store;
 mod supervisor;
 mod sys;
@@ -56,7 +57,7 @@ const USAGE: &str = "usage: oast-guest COMMAND
   status                      Print the instance's status as JSON
   wait SECONDS                Wait until the services are healthy; fail if one crashes
   install [--before NAME]...  Install the release on standard input, run commands, start services
-  serve | launch | exited     Used by systemd";
+  serve|launch|stop|exited    Used by systemd";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os()
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["serve"] => daemon::serve(machine),
         ["launch", service] => return launch::launch_service(&machine, service),
+        ["stop", service] => stop::stop_service(&machine, service),
         ["exited", service] => exits::record_service_exit(&machine, service),
         ["status"] => control::print_status(&machine),
         ["wait", seconds] => match seconds.parse() {

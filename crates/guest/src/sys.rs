@@ -122,6 +122,12 @@ pub(crate) fn signal_group(leader: u32, signal: i32) {
     unsafe { libc::kill(-(leader as libc::pid_t), signal) };
 }
 
+/// Signals one process, if it still exists.
+pub(crate) fn signal_process(process: u32, signal: i32) {
+    // SAFETY: The call takes no pointer.
+    unsafe { libc::kill(process as i32, signal) };
+}
+
 pub(crate) fn user_id() -> u32 {
     // SAFETY: The call has no arguments and cannot fail.
     unsafe { libc::geteuid() }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oast_guest_protocol::app::{
     ImageApp, ImageCommand, ImageContainer, ImageHealthCheck, ImageService, shell_argv,
-    signal_number,
+    signal_number, strict_shell_argv,
 };
 use oast_model::container::ContainerConfig;
 use oast_model::pipeline::AppSpec;
@@ -25,7 +25,7 @@ pub(super) fn describe_app(
 ) -> Result<ImageApp, String> {
     let argv = |key: String, command: Option<&str>, stage: Option<&str>, args: &[String]| {
         let argv = match (command, stage.and_then(|stage| configs.get(stage))) {
-            (Some(command), _) => shell_argv(command),
+            (Some(command), _) => strict_shell_argv(command),
             (None, Some(config)) if args.is_empty() => config.command(),
             (None, Some(config)) => [&config.entrypoint[..], args].concat(),
             (None, None) => Vec::new(),
@@ -159,7 +159,7 @@ mod tests {
         for (service, argv, is_checked) in [
             (own.clone(), words("/enter -- till serve"), true),
             (with_args, words("/enter -- till work"), false),
-            (with_command, shell_argv("till work"), false),
+            (with_command, strict_shell_argv("till work"), false),
         ] {
             let app = described(service, &config).unwrap();
             let (service, site) = (&app.services["till"], &app.containers["site"]);
