@@ -75,7 +75,7 @@ pub(crate) fn check_instruction(
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StageState {
     pub config: ContainerConfig,
-    /// The arguments and, overriding them, the variables of `config`.
+    /// The arguments and the variables of `config`. The later instruction wins.
     variables: BTreeMap<String, String>,
     /// Whether this stage has a `CMD`. `ENTRYPOINT` clears only an inherited one.
     has_own_cmd: bool,
@@ -96,6 +96,8 @@ impl StageState {
     fn continued(mut self) -> StageState {
         self.config.on_build.clear();
         self.has_own_cmd = false;
+        // Each `FROM` sets the variables of its base again.
+        self.variables.extend(self.config.env.clone());
         self
     }
 

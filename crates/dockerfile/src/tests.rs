@@ -180,7 +180,7 @@ fn a_step_shows_its_instruction_and_its_line() {
 #[test]
 fn arguments_have_dockers_scopes() {
     let file = "ARG G=global HIDDEN=1\nFROM node AS base\nARG G INHERITED=$G!\nFROM base\nRUN a\n\
-        ARG GIVEN=default UNSET TARGETARCH HOME=/lost\nENV PATH=/app:$PATH OLD=$PATH G=env\nRUN b\n";
+        ARG GIVEN=default UNSET TARGETARCH HOME=/later\nENV PATH=/app:$PATH OLD=$PATH G=env\nRUN b\n";
     let keys = "dockerfile: { args: { GIVEN: $x, no_proxy: a } }";
     let lowered = Lowered::with(keys, &[("Dockerfile", file)]);
     let seen: Vec<String> = lowered
@@ -190,7 +190,7 @@ fn arguments_have_dockers_scopes() {
         .collect();
     let expected = [
         "G=global HOME=/root INHERITED=global! PATH=/bin no_proxy=a",
-        "G=env GIVEN=$x HOME=/root INHERITED=global! OLD=/bin PATH=/app:/bin TARGETARCH=amd64 no_proxy=a",
+        "G=env GIVEN=$x HOME=/later INHERITED=global! OLD=/bin PATH=/app:/bin TARGETARCH=amd64 no_proxy=a",
     ];
     assert_eq!(seen, expected);
     assert_eq!(

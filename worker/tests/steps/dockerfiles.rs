@@ -1,6 +1,7 @@
 //! Dockerfiles through the source task and the bake, on stand-ins from a registry on loopback.
 
 mod buildah;
+pub mod buildkit;
 pub mod compared;
 mod tree;
 

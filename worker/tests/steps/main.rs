@@ -155,6 +155,7 @@ async fn all() -> Result<()> {
         registries::a_failed_pull_names_its_line_and_the_fix,
         dockerfiles::each_instruction_is_cached_until_its_inputs_change,
         dockerfiles::scripts_secrets_and_downloads_work_and_failures_name_their_line,
+        dockerfiles::buildkit::each_case_is_equal_refused_or_warned_of,
         dockerfiles::compared::files_and_configurations_equal_those_of_buildah,
         provisioners::disks_equal_those_of_packer,
         conformance::the_sandbox_backend_passes_the_bake_conformance_suite,

@@ -125,7 +125,7 @@ impl StageState {
         Ok(())
     }
 
-    /// Applies `ARG`. A variable of the image takes precedence over an argument of the same name.
+    /// Applies `ARG`. It overrides a variable in later instructions, but not in the image.
     fn declare(
         &mut self,
         args: &[(String, Option<String>)],
@@ -137,10 +137,8 @@ impl StageState {
                 (None, Some(default)) => self.scope(stored).word(default)?,
                 (None, None) => continue,
             };
-            if !self.config.env.contains_key(name) {
-                self.variables.insert(name.clone(), value);
-                check_size(&self.variables)?;
-            }
+            self.variables.insert(name.clone(), value);
+            check_size(&self.variables)?;
         }
         Ok(())
     }

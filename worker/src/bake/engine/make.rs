@@ -333,7 +333,11 @@ impl SandboxBackend<'_> {
             })
         };
         let copied = self.engine.tasks.blocking("copy-step", copying).await?;
-        copied.map_err(|err| step_error(label, &err, err.is_user_error()))?;
+        for warning in copied.map_err(|err| step_error(label, &err, err.is_user_error()))? {
+            self.attempt
+                .log
+                .engine(label.number, format!("warning: {warning}"));
+        }
         Ok(upper_path)
     }
 

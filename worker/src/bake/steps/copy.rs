@@ -165,11 +165,11 @@ pub enum CopyOrigin {
     Image(Vec<UnpackedLayer>),
 }
 
-/// Produces the upper directory. Blocks.
+/// Produces the upper directory, and returns warnings. Blocks.
 ///
 /// # Errors
 /// See [`CopyError`]. The caller must remove any partial output.
-pub fn build_upper_directory(request: CopyRequest<'_>) -> Result<(), CopyError> {
+pub fn build_upper_directory(request: CopyRequest<'_>) -> Result<Vec<String>, CopyError> {
     let placed = &upload::with_resolved_target(request.copy, request.tree, request.below)?;
     let request = CopyRequest {
         copy: placed,

@@ -61,6 +61,13 @@ impl<'a> Transfer<'a> {
                 None => false,
             };
             if !is_unpacked {
+                let rules = self.request.copy.docker.as_ref();
+                if !selection.is_single_file
+                    && is_one_file(part)
+                    && rules.is_some_and(|rules| !rules.parents)
+                {
+                    self.writer.warn_unless_folder()?;
+                }
                 self.part(part, selection.is_single_file, folders)?;
             }
             remove_if_exists(commit).map_err(io_error("remove", commit))?;
@@ -113,7 +120,10 @@ impl<'a> Transfer<'a> {
             commit: &root,
             layers: &[root.as_path()],
         };
+        // An archive keeps its modes.
+        let mode = self.writer.mode.take();
         self.part(&part, false, folders)?;
+        self.writer.mode = mode;
         fs::remove_dir_all(&root).map_err(io_error("remove", &root))?;
         Ok(true)
     }

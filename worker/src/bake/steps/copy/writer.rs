@@ -88,6 +88,10 @@ pub(super) struct CopyWriter<'a> {
     pub owner: Owner,
     /// The directories of the upper.
     folders: BTreeMap<String, FolderMetadata>,
+    /// The mode that the step gives the entries which are being written.
+    pub mode: Option<u32>,
+    /// Where the result differs from Docker's.
+    warnings: Vec<String>,
 }
 
 impl<'a> CopyWriter<'a> {
@@ -98,6 +102,8 @@ impl<'a> CopyWriter<'a> {
             view: LayerView(request.below),
             owner,
             folders: BTreeMap::new(),
+            mode: request.copy.mode,
+            warnings: Vec::new(),
         };
         writer.ensure_folder("", None)?;
         Ok(writer)
@@ -110,7 +116,21 @@ impl<'a> CopyWriter<'a> {
         if self.request.copy.to.ends_with('/') || self.view.is_folder(to)? {
             return Ok(join_path(to, name));
         }
-        Ok(to.to_owned())
+        match self.request.copy.docker {
+            Some(_) => self.view.real_path(to),
+            None => Ok(to.to_owned()),
+        }
+    }
+
+    /// Notes that one of a Dockerfile's several sources is a file.
+    pub fn warn_unless_folder(&mut self) -> Result<(), CopyError> {
+        let to = &self.request.copy.to;
+        if !to.ends_with('/') && !self.view.is_folder(to.trim_matches('/'))? {
+            self.warnings.push(format!(
+                "{to} becomes a directory, but Docker would keep only the last file: end the destination with `/`"
+            ));
+        }
+        Ok(())
     }
 
     /// The destination of a path below `to`.
@@ -152,7 +172,7 @@ impl<'a> CopyWriter<'a> {
             }
             _ => {}
         }
-        let (mode, now) = (self.request.copy.mode, self.request.dates.now);
+        let (mode, now) = (self.mode, self.request.dates.now);
         if let Some((now, folder)) = now.zip(self.folders.get_mut(&folder)) {
             folder.time = now;
         }
@@ -244,17 +264,23 @@ impl<'a> CopyWriter<'a> {
         owner: Owner,
     ) -> Result<(), CopyError> {
         let folder = self.view.resolve(target)?;
+        let (above, name) = target.rsplit_once('/').unwrap_or(("", target));
+        if folder != join_path(&self.view.resolve(above)?, name) {
+            self.warnings.push(format!(
+                "files are written through the link /{target}, but Docker would replace it or fail: copy them to /{folder}"
+            ));
+        }
         self.ensure_folder(&folder, like)?;
         let own = like.map_or(0o755, |like| like.mode);
-        let mode = self.request.copy.mode.unwrap_or(own);
+        let mode = self.mode.unwrap_or(own);
         if let Some(metadata) = self.folders.get_mut(&folder) {
             (metadata.owner, metadata.mode) = (owner, mode);
         }
         Ok(())
     }
 
-    /// Sets the directories' metadata, deepest first.
-    pub fn finish(self) -> Result<(), CopyError> {
+    /// Sets the directories' metadata, deepest first. Returns the warnings.
+    pub fn finish(mut self) -> Result<Vec<String>, CopyError> {
         for (path, folder) in self.folders.iter().rev() {
             let metadata = FileMetadata {
                 mode: folder.mode,
@@ -263,7 +289,8 @@ impl<'a> CopyWriter<'a> {
             };
             self.set_metadata(&self.on_disk(path), folder.owner, metadata)?;
         }
-        Ok(())
+        self.warnings.dedup();
+        Ok(self.warnings)
     }
 
     fn on_disk(&self, path: &str) -> Utf8PathBuf {
@@ -315,8 +342,9 @@ impl<'a> CopyWriter<'a> {
     }
 
     fn new_folder_mode(&self, like: Option<&LayerEntry>) -> u32 {
-        match self.request.copy.mode {
-            _ if self.request.copy.docker.is_some() => 0o755,
+        match self.mode {
+            // BuildKit creates them under its own umask.
+            mode if self.request.copy.docker.is_some() => mode.unwrap_or(0o755) & 0o755,
             // Add `x` wherever `r` is set.
             Some(mode) => mode & 0o777 | (mode & 0o444) >> 2,
             None => like.map_or(0o755, |like| like.mode),
