@@ -94,7 +94,7 @@ fn start_and_reap(
     let mut drains = !spec.terminal;
     loop {
         let watched = watch.as_ref().map(ServiceWatch::listener);
-        let mut fds = [
+        let mut fds = vec![
             PollFd::new(&signals, PollFlags::IN),
             PollFd::from_borrowed_fd(monitor, PollFlags::IN),
             // Without a listener, use a placeholder entry that never fires.
@@ -106,6 +106,8 @@ fn start_and_reap(
                 },
             ),
         ];
+        let connecting = watch.iter().flat_map(ServiceWatch::connecting);
+        fds.extend(connecting.map(|socket| PollFd::from_borrowed_fd(socket, PollFlags::IN)));
         let pause_ms = match exit_state {
             Some(_) => Some(drain::SAMPLE_MS),
             None => meter.as_ref().map(MemoryMeter::pause_ms),
@@ -127,9 +129,11 @@ fn start_and_reap(
             return Ok((SandboxExit::Memory, WatchReport::default()));
         }
         let calls = fds[2].revents();
-        match &mut watch {
-            Some(watch) if calls.contains(PollFlags::IN) => watch.handle_syscall(),
-            _ => {}
+        if let Some(watch) = &mut watch {
+            if calls.contains(PollFlags::IN) {
+                watch.handle_syscall();
+            }
+            watch.finish_connecting();
         }
         while let Some(signal) = proc::next_signal(&signals) {
             if signal != libc::SIGCHLD {

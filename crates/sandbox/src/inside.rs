@@ -8,7 +8,7 @@
 //! symbolic link in the image can never lead outside it.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ use super::mounting::{
     open_terminal, place_file, write_file,
 };
 use super::mounts::{self, StagedMounts};
-use super::proxy::PROXY_PORT;
+use super::proxy::{DNS_PORT, PROXY_PORT};
 use super::spec::{InitMode, SandboxNetwork, SandboxRoot, SandboxSpec};
 use crate::isolate::{SyscallContext, SyscallError, proc, wire};
 
@@ -143,15 +143,21 @@ fn set_up_network(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), Sys
         Mode::empty(),
     )
     .at("open", "/proc/self/ns/net")?;
-    let listener = match spec.network {
-        SandboxNetwork::Proxy => {
-            let address = format!("127.0.0.1:{PROXY_PORT}");
-            Some(TcpListener::bind(&address).at("listen for the proxy on", &address)?)
-        }
-        SandboxNetwork::None | SandboxNetwork::Host => None,
-    };
-    let mut fds = vec![namespace.as_fd()];
-    fds.extend(listener.as_ref().map(AsFd::as_fd));
+    let mut fds = vec![namespace];
+    if spec.network == SandboxNetwork::Proxy {
+        let address = format!("127.0.0.1:{PROXY_PORT}");
+        fds.push(
+            TcpListener::bind(&address)
+                .at("listen for the proxy on", &address)?
+                .into(),
+        );
+        // Resolvers ask this port unless the image names a server.
+        let address = format!("0.0.0.0:{DNS_PORT}");
+        let names = UdpSocket::bind(&address).at("listen for DNS on", &address)?;
+        rustix::net::sockopt::set_socket_reuseaddr(&names, true).named("share the DNS port")?;
+        fds.push(names.into());
+    }
+    let fds: Vec<BorrowedFd<'_>> = fds.iter().map(AsFd::as_fd).collect();
     wire::send(monitor, &FromInside::Network, &fds).named("send to monitor")
 }
 

@@ -7,7 +7,6 @@
 //! writes to, are released only once the sandbox is completely gone.
 
 use std::io;
-use std::net::TcpListener;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -26,6 +25,7 @@ use tokio::process::{ChildStderr, ChildStdout, Command};
 
 use super::findings::WatchReport;
 use super::message::{ExecRequest, FromMonitor, LaunchRequest, SandboxExit, ToMonitor};
+use super::proxy::EgressSockets;
 use super::spec::{DEFAULT_PATH, InitMode, SandboxNetwork, SandboxSpec};
 use crate::isolate::cgroup::{self, Cgroup};
 use crate::isolate::{IdMap, SyscallError, wire};
@@ -63,8 +63,8 @@ pub struct Sandbox {
     pub stderr: Option<ChildStderr>,
     /// The network namespace, for [`super::netns`].
     pub namespace: Option<OwnedFd>,
-    /// With [`SandboxNetwork::Proxy`]: the listening socket inside, for [`super::proxy`].
-    pub listener: Option<TcpListener>,
+    /// With [`SandboxNetwork::Proxy`]: the listening sockets inside, for [`super::proxy`].
+    pub listener: Option<EgressSockets>,
     /// With [`SandboxSpec::terminal`]: its controlling end.
     pub terminal: Option<OwnedFd>,
     /// After [`Sandbox::wait`]: what its programs needed and did not get.
@@ -407,7 +407,13 @@ impl Sandbox {
                 }
                 let mut fds = fds.into_iter();
                 self.namespace = fds.next();
-                self.listener = fds.next().map(TcpListener::from);
+                self.listener = fds
+                    .next()
+                    .zip(fds.next())
+                    .map(|(proxy, names)| EgressSockets {
+                        proxy: proxy.into(),
+                        names: names.into(),
+                    });
                 Ok(())
             }
             Some((FromMonitor::Failed(fault), _)) => Err(self.setup_error(fault).await),

@@ -7,7 +7,8 @@
 //! connection, because package managers fetch hundreds of small files. Behind a company's proxy,
 //! permitted traffic goes through that proxy (`route.rs`).
 //!
-//! Virtual machines are not proxy-aware and use [`machine`] instead.
+//! Programs that ignore proxy variables resolve [`names`] here, and the sandbox's process 1 sends
+//! CONNECT for them. Virtual machines use [`machine`] instead.
 //!
 //! The proxy does no caching, authentication or TLS inspection.
 
@@ -29,19 +30,27 @@ use hyper_util::rt::TokioIo;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_http::{HttpConnection, HttpDialError, ProxyServer, ProxySettings};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
 
 pub mod machine;
+mod names;
 pub mod policy;
 mod route;
 
+use names::ResolvedNames;
 use policy::{EgressPolicy, EgressRefusal, ProxyDestination};
 use route::{DialError, UpstreamProxies};
 
 /// Where the proxy listens inside the sandbox.
 pub const PROXY_PORT: u16 = 3128;
+/// Where it answers DNS queries.
+pub(crate) const DNS_PORT: u16 = 53;
+/// The header of a CONNECT that stands for a program's own connection.
+pub(crate) const REDIRECTED: &str = "oast-redirected";
+const HTTP_PORT: u16 = 80;
 /// Connections of one sandbox at a time; more wait to be accepted.
 const MAX_CONNECTIONS: usize = 128;
 /// Maximum size of a request head; hyper rejects longer ones.
@@ -52,14 +61,9 @@ const KEPT_REFUSALS: usize = 32;
 type ProxyBody = BoxBody<Bytes, hyper::Error>;
 
 /// The variables that make programs use the proxy.
-pub fn proxy_variables() -> [(String, String); 9] {
+pub fn proxy_variables() -> [(String, String); 7] {
     let proxy = format!("http://127.0.0.1:{PROXY_PORT}");
     let inside = "localhost,127.0.0.1,::1";
-    // Java reads no proxy variable. JAVA_TOOL_OPTIONS would reach every JVM, but each prints it.
-    let java = ["http", "https"]
-        .map(|scheme| format!("-D{scheme}.proxyHost=127.0.0.1 -D{scheme}.proxyPort={PROXY_PORT}"))
-        .join(" ");
-    let maven = format!("{java} -Daether.connector.http.useSystemProperties=true");
     [
         ("http_proxy", proxy.as_str()),
         ("https_proxy", &proxy),
@@ -68,10 +72,15 @@ pub fn proxy_variables() -> [(String, String); 9] {
         ("HTTPS_PROXY", &proxy),
         ("no_proxy", inside),
         ("NO_PROXY", inside),
-        ("GRADLE_OPTS", &java),
-        ("MAVEN_OPTS", &maven),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()))
+}
+
+/// The sockets in a sandbox that its proxy serves.
+#[derive(Debug)]
+pub struct EgressSockets {
+    pub proxy: StdListener,
+    pub names: std::net::UdpSocket,
 }
 
 /// Runs proxies for sandboxes under one policy.
@@ -113,6 +122,7 @@ struct ProxyState {
     upstream: Arc<UpstreamProxies>,
     tasks: TaskRegistry,
     clock: SharedClock,
+    names: ResolvedNames,
     requests: AtomicU64,
     tunnels: AtomicU64,
     refused: AtomicU64,
@@ -150,7 +160,7 @@ impl EgressProxy {
         }
     }
 
-    /// Serves the listening socket of one sandbox.
+    /// Serves a listening socket.
     ///
     /// # Errors
     /// The descriptor cannot be used by this runtime.
@@ -165,12 +175,29 @@ impl EgressProxy {
         Ok(EgressHandle { shared, tasks })
     }
 
+    /// Serves the proxy and the names of one sandbox.
+    ///
+    /// # Errors
+    /// A descriptor cannot be used by this runtime.
+    pub fn serve_sandbox(&self, sockets: EgressSockets) -> io::Result<EgressHandle> {
+        sockets.names.set_nonblocking(true)?;
+        let names = UdpSocket::from_std(sockets.names)?;
+        let mut handle = self.serve(sockets.proxy)?;
+        let shared = handle.shared.clone();
+        handle.tasks.push(self.serve_dns(names, move |name| {
+            let shared = shared.clone();
+            async move { shared.look_up(name).await }
+        }));
+        Ok(handle)
+    }
+
     fn shared(&self) -> Arc<ProxyState> {
         Arc::new(ProxyState {
             policy: self.policy.clone(),
             upstream: self.upstream.clone(),
             tasks: self.tasks.clone(),
             clock: self.clock.clone(),
+            names: ResolvedNames::default(),
             requests: AtomicU64::new(0),
             tunnels: AtomicU64::new(0),
             refused: AtomicU64::new(0),
@@ -251,7 +278,11 @@ type LastConnection = Arc<tokio::sync::Mutex<Option<ForwardConnection>>>;
 
 impl ProxyState {
     /// Serves one client. `origin` is the destination of a client that is not proxy-aware.
-    async fn connection(self: Arc<Self>, stream: TcpStream, origin: Option<ProxyDestination>) {
+    async fn connection(
+        self: Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        origin: Option<ProxyDestination>,
+    ) {
         let last = LastConnection::default();
         let service = service_fn(|request| {
             let (shared, last, origin) = (self.clone(), last.clone(), origin.clone());
@@ -293,7 +324,24 @@ impl ProxyState {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<ProxyBody>, (StatusCode, String)> {
-        let destination = parse_destination(request.uri(), None)?;
+        let mut destination = parse_destination(request.uri(), None)?;
+        if request.headers().contains_key(REDIRECTED) {
+            let name = destination
+                .host
+                .parse()
+                .ok()
+                .and_then(|ip| self.names.name_of(ip));
+            if let Some(name) = name.filter(|_| !self.policy.allows(&destination)) {
+                destination.host = name;
+            }
+            if self.forwards_requests(&destination) {
+                self.check(&destination)
+                    .await
+                    .map_err(DialError::into_response)?;
+                self.serve_requests_in(request, destination);
+                return Ok(Response::new(text_body(String::new())));
+            }
+        }
         let mut remote = self
             .dial(&destination)
             .await
@@ -312,6 +360,17 @@ impl ProxyState {
             }
         });
         Ok(Response::new(text_body(String::new())))
+    }
+
+    /// Forwards the plain HTTP requests that follow a CONNECT.
+    fn serve_requests_in(self: Arc<Self>, request: Request<Incoming>, origin: ProxyDestination) {
+        self.tasks
+            .clone()
+            .spawn("egress tunnel", TaskPolicy::BACKGROUND, async move {
+                if let Ok(upgraded) = hyper::upgrade::on(request).await {
+                    self.connection(TokioIo::new(upgraded), Some(origin)).await;
+                }
+            });
     }
 
     async fn forward(

@@ -14,7 +14,8 @@
 //! managers are exempt, because their scripts probe for services deliberately. Monitoring is off if
 //! the kernel lacks seccomp listeners or a program installs its own.
 //!
-//! With a [`KernelGuard`], further calls go to the [`guard`].
+//! With a [`KernelGuard`], further calls go to the [`guard`]. Connections that leave the sandbox go
+//! to its [`egress`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,12 +25,14 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use self::egress::RedirectedCalls;
 use self::guard::OperationWatch;
 use self::process::{ProcessId, WatchedProcess};
 use self::reply::SyscallReply;
-use super::spec::SandboxSpec;
+use super::spec::{SandboxNetwork, SandboxSpec};
 
 mod boot_config;
+mod egress;
 mod filter;
 mod guard;
 mod identity;
@@ -134,6 +137,8 @@ pub(super) struct ServiceWatch {
     /// The value of [`OPTIONAL_SERVICES`].
     optional: String,
     kernel: Option<OperationWatch>,
+    /// Set if the sandbox has a proxy.
+    egress: Option<RedirectedCalls>,
 }
 
 impl ServiceWatch {
@@ -145,11 +150,24 @@ impl ServiceWatch {
             reached: BTreeSet::new(),
             optional: spec.env.get(OPTIONAL_SERVICES).cloned().unwrap_or_default(),
             kernel: spec.guard.clone().map(OperationWatch::new),
+            egress: (spec.network == SandboxNetwork::Proxy).then(RedirectedCalls::default),
         }
     }
 
     pub fn listener(&self) -> BorrowedFd<'_> {
         self.listener.as_fd()
+    }
+
+    /// The sockets of the calls that wait for the proxy.
+    pub fn connecting(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.egress.iter().flat_map(RedirectedCalls::sockets)
+    }
+
+    /// Ends those of them that it has answered.
+    pub fn finish_connecting(&mut self) {
+        if let Some(egress) = &mut self.egress {
+            egress.finish_answered(self.listener.as_fd());
+        }
     }
 
     /// Inspects one system call and answers it.
@@ -167,6 +185,11 @@ impl ServiceWatch {
         let [first, second, third, ..] = call.data.args;
         let reply = match libc::c_long::from(call.data.nr) {
             libc::SYS_connect => {
+                if let Some(egress) = &mut self.egress
+                    && egress.on_connect(self.listener.as_fd(), &call).is_some()
+                {
+                    return;
+                }
                 self.forget_started();
                 if let Some(service) = addressed_service(call.pid, first, second, third) {
                     self.connects(call.pid, service);
@@ -174,6 +197,9 @@ impl ServiceWatch {
                 None
             }
             libc::SYS_bind => {
+                if self.egress.is_some() {
+                    egress::share_dns_port(&call);
+                }
                 if let Some(service) = addressed_service(call.pid, first, second, third) {
                     self.on_bind(&service);
                 }

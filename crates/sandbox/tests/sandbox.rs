@@ -425,7 +425,7 @@ impl Bench {
         let mut spec = self.shell("proxy", &script)?;
         spec.network = SandboxNetwork::Proxy;
         let mut sandbox = self.launcher.spawn(spec, SandboxOutput::Pipes).await?;
-        let egress = proxy.serve(sandbox.listener.take().context("a listener")?)?;
+        let egress = proxy.serve_sandbox(sandbox.listener.take().context("a listener")?)?;
         let mut text = String::new();
         sandbox
             .stdout

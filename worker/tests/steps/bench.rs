@@ -76,7 +76,8 @@ impl Bench {
         let mut farm = Farm::new(root).await?;
         // A step asks 127.0.0.1 and localhost itself, where nobody is; by the other name it asks
         // the engine's proxy.
-        let hosts = ["127.0.0.1", "localhost", "127.1"].map(|host| format!("\"{host}:{port}\""));
+        let hosts = ["127.0.0.1", "localhost", "127.1", "files.test"]
+            .map(|host| format!("\"{host}:{port}\""));
         farm.more = format!(
             // All the images of these scenarios would need 14 GB.
             "[bake]\nlayer_cache = \"3GiB\"\nproxy_allow = [{}]\nauthorities = [\"{root}/company.crt\"]\n",

@@ -165,10 +165,7 @@ pub async fn sudo_login_shells_and_services_use_the_proxy(bench: &Bench) -> Resu
         .bake_with(&format!("{TOOLS}{exported}"), older)
         .await?;
     done.image()?;
-
-    let plain = format!("{TOOLS}    - run: su - -c 'curl -fsS http://archive.invalid/'\n");
-    let failure = bench.bake(&plain).await?.failure()?;
-    contains(&failure, &["`su -`", "`machine: true`"])
+    Ok(())
 }
 
 pub async fn failures_of_a_booted_step_name_their_cause(bench: &Bench) -> Result<()> {

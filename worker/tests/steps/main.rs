@@ -29,6 +29,7 @@ mod kernel;
 #[expect(dead_code, reason = "other tests use the rest")]
 mod leader;
 mod leaks;
+mod network;
 mod provisioners;
 mod registries;
 mod roots;
@@ -120,6 +121,7 @@ async fn all() -> Result<()> {
         templates::a_template_leaves_what_it_leaves_on_azure,
         azure::a_marketplace_template_gives_an_image_that_azure_can_provision,
         templates::what_an_installer_is_told_is_a_step,
+        network::programs_connect_without_proxy_variables,
         web::a_file_of_the_web_is_what_its_digest_says,
         web::a_pipeline_cannot_reach_what_trusts_the_worker,
         bases::a_root_file_system_is_a_base,

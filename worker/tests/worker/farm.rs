@@ -126,7 +126,17 @@ impl Farm {
                 source = self.source,
             ),
         )?;
-        let child = Command::new(std::env::current_exe()?)
+        let (program, hosts) = (std::env::current_exe()?, root.join("hosts"));
+        let mut command = Command::new(&program);
+        // A scenario may give the worker names of its own.
+        if hosts.exists() {
+            let script = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
+            command = Command::new("unshare");
+            command
+                .args(["--mount", "sh", "-c", script, hosts.as_str()])
+                .arg(program);
+        }
+        let child = command
             .args(["worker", config.as_str()])
             .envs([oast_daemon::testing::NO_PUBLIC_ARCHIVES])
             .stdin(Stdio::null())

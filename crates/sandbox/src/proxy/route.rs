@@ -5,7 +5,7 @@
 //! proxy gets the name, because such proxies filter by name, and resolves it again.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use http::StatusCode;
@@ -14,10 +14,12 @@ use oast_http::{HttpDialError, HttpDialer, HttpStream, ProxyServer, ProxySetting
 use tokio::net::{TcpStream, lookup_host};
 
 use super::policy::{EgressRefusal, ProxyDestination};
-use super::{ProxyState, RefusedDestination};
+use super::{HTTP_PORT, ProxyState, RefusedDestination};
 
 /// Timeout for resolving, and again for connecting.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Stands in for addresses that a step cannot be given. No real network uses it (RFC 2544).
+const STAND_IN_NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
 /// The company's proxies, through which the egress proxy sends its traffic.
 #[derive(Debug)]
@@ -78,6 +80,49 @@ impl DialError {
 }
 
 impl ProxyState {
+    /// The address that a step gets for a name; none if no route can reach it.
+    pub(super) async fn look_up(&self, host: String) -> Option<Ipv4Addr> {
+        if host.rsplit('.').next() == Some("localhost") {
+            return Some(Ipv4Addr::LOCALHOST);
+        }
+        let destination = ProxyDestination { host, port: 0 };
+        let (host, resolved) = (&destination.host, self.resolve(&destination).await);
+        let is_exception = self
+            .policy
+            .allow
+            .iter()
+            .any(|one| one.host.eq_ignore_ascii_case(host));
+        let is_passed_on = is_exception || (self.upstream.remote_dns && is_remote_name(host));
+        if resolved.is_err() && !is_passed_on {
+            return None;
+        }
+        // The worker's loopback device is not the step's.
+        let real = resolved
+            .iter()
+            .flatten()
+            .filter_map(|address| match address.ip() {
+                IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_unspecified() => Some(ip),
+                _ => None,
+            });
+        self.names
+            .address(host, &Vec::from_iter(real), STAND_IN_NETWORK)
+    }
+
+    /// Whether a connection is served request by request. Most company proxies tunnel only to port
+    /// 443.
+    pub(super) fn forwards_requests(&self, destination: &ProxyDestination) -> bool {
+        let settings = &self.upstream.settings;
+        destination.port == HTTP_PORT
+            && settings
+                .select(false, &destination.host, HTTP_PORT, &[])
+                .is_some()
+    }
+
+    /// Applies the policy without connecting.
+    pub(super) async fn check(&self, destination: &ProxyDestination) -> Result<(), DialError> {
+        self.route(destination, false).await.map(drop)
+    }
+
     /// Opens a stream to the destination itself, through a tunnel if necessary.
     pub(super) async fn dial(
         &self,

@@ -149,3 +149,41 @@ async fn plain_http_of_a_vm_is_forwarded_to_the_host_that_it_connected_to() {
         [format!("GET http://{host}/a HTTP/1.1")]
     );
 }
+
+#[tokio::test]
+async fn a_redirected_connection_reaches_the_company_proxy_by_name() {
+    let server = ScriptedServer::start(&[OK]);
+    let rules = format!(
+        "ConnectPort 443\nUpstream http {} \".invalid\"",
+        server.address
+    );
+    let Some(company) = company_proxy(&rules) else {
+        return;
+    };
+    let host = format!("{}.invalid", "a".repeat(64));
+    let settings = company.settings(CompanyProxy::PASSWORD);
+    assert_eq!(
+        egress(settings.clone(), &[], false)
+            .shared()
+            .look_up(host.clone())
+            .await,
+        None
+    );
+    let egress = egress(settings, &[], true);
+    let state = egress.shared();
+    let url = format!("http://{}/a", state.look_up(host.clone()).await.unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = listener.local_addr().unwrap().to_string();
+    let _task = egress.accept(listener, move |stream| {
+        state.clone().connection(stream, None)
+    });
+    let header = format!("{REDIRECTED}: 1");
+    assert_eq!(
+        curl(&["-p", "--proxy", &proxy, "--proxy-header", &header, &url]).await,
+        "hello"
+    );
+    assert_eq!(
+        company.requests(),
+        [format!("GET http://{host}/a HTTP/1.1")]
+    );
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::proxy::PROXY_PORT;
 
@@ -15,16 +15,22 @@ const PROBES: [&str; 7] = ["bash", "busybox", "nc", "ncat", "netcat", "nmap", "t
 /// The state `TCP_LISTEN` in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
-/// The port of a socket address on loopback. `address` is the part after the family.
-pub(super) fn service_port(family: i32, address: &[u8]) -> Option<u16> {
+/// Reads an IP socket address. `address` is the part after the family.
+pub(super) fn socket_address(family: i32, address: &[u8]) -> Option<SocketAddr> {
     let (port, rest) = address.split_first_chunk::<2>()?;
     let host = match family {
         libc::AF_INET => IpAddr::from(*rest.first_chunk::<4>()?),
         // The flow label precedes the address.
-        libc::AF_INET6 => IpAddr::from(*rest.get(4..)?.first_chunk::<16>()?).to_canonical(),
+        libc::AF_INET6 => IpAddr::from(*rest.get(4..)?.first_chunk::<16>()?),
         _ => return None,
     };
-    let port = u16::from_be_bytes(*port);
+    Some(SocketAddr::new(host, u16::from_be_bytes(*port)))
+}
+
+/// The port of a socket address on loopback.
+pub(super) fn service_port(family: i32, address: &[u8]) -> Option<u16> {
+    let address = socket_address(family, address)?;
+    let (host, port) = (address.ip().to_canonical(), address.port());
     let is_service = (1..EPHEMERAL_MIN).contains(&port) && !OPTIONAL.contains(&port);
     (is_service && (host.is_loopback() || host.is_unspecified())).then_some(port)
 }

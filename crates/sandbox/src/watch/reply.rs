@@ -39,7 +39,7 @@ impl SyscallReply {
 }
 
 /// Ends a call with a value or an error number. Without a result, the kernel carries it out.
-fn respond_to_call(listener: BorrowedFd<'_>, id: u64, result: Option<Result<i32, i32>>) {
+pub(super) fn respond_to_call(listener: BorrowedFd<'_>, id: u64, result: Option<Result<i32, i32>>) {
     // SAFETY: the structure contains only integers.
     let mut answer = unsafe { mem::zeroed::<libc::seccomp_notif_resp>() };
     answer.id = id;

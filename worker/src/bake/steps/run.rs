@@ -232,7 +232,10 @@ impl StepContext {
         let limit = order.run.timeout.duration();
         let asking = async {
             let mut sandbox = self.launcher.spawn(spec, SandboxOutput::Pipes).await?;
-            let egress = sandbox.listener.take().map(|way| self.proxy.serve(way));
+            let egress = sandbox
+                .listener
+                .take()
+                .map(|way| self.proxy.serve_sandbox(way));
             let finished = sandbox.wait_with_output(keep).await;
             drop(egress);
             finished
@@ -295,7 +298,7 @@ impl StepContext {
         let started = self.launcher.spawn(spec, SandboxOutput::Joined).await;
         let mut sandbox = started.map_err(|err| sandbox_failure(order, &err))?;
         let egress = match sandbox.listener.take() {
-            Some(listener) => Some(self.proxy.serve(listener).map_err(|err| {
+            Some(listener) => Some(self.proxy.serve_sandbox(listener).map_err(|err| {
                 AttemptError::errored(format!("cannot start the step's proxy: {err}"))
             })?),
             None => None,
@@ -330,7 +333,6 @@ impl StepContext {
             details.push(line);
         }
         drop(egress);
-        details.extend(failure::lost_proxy_hint(order, &details));
         details.extend(failure::large_id_hint(self.launcher.idmap(), &details));
         let mut missed: VecDeque<String> = sandbox
             .report
@@ -394,7 +396,7 @@ impl StepContext {
         let started = self.launcher.spawn(spec, SandboxOutput::Pipes).await;
         let mut sandbox = started.map_err(|err| AttemptError::error(&err))?;
         let listener = sandbox.listener.take();
-        let egress = listener.map(|listener| self.proxy.serve(listener));
+        let egress = listener.map(|listener| self.proxy.serve_sandbox(listener));
         let egress = egress.transpose().map_err(|err| {
             AttemptError::errored(format!("cannot start the shell's proxy: {err}"))
         })?;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use oast_daemon::telemetry::error_chain;
-use oast_model::pipeline::StepNetwork;
 use oast_sandbox::{BOOT_CALL, IdMap, MissingService, SandboxError, SandboxExit};
 
 use super::StepCommand;
@@ -27,24 +26,6 @@ pub(super) fn sandbox_failure(order: StepCommand<'_>, err: &SandboxError) -> Att
         )),
         _ => AttemptError::errored(format!("start {label}: {why}")),
     }
-}
-
-/// Explains a failed name lookup. A step has no resolver, so the program bypassed the proxy.
-pub(super) fn lost_proxy_hint(order: StepCommand<'_>, output: &[String]) -> Option<String> {
-    const LOOKUP_FAILURES: [&str; 5] = [
-        "Could not resolve host",
-        "EAI_AGAIN",
-        "Temporary failure in name resolution",
-        "Temporary failure resolving",
-        "unable to resolve host address",
-    ];
-    let has_failed = |line: &String| LOOKUP_FAILURES.iter().any(|text| line.contains(text));
-    (order.run.network == StepNetwork::Proxy && output.iter().any(has_failed)).then(|| {
-        "a step can reach the network only through the proxy in `http_proxy` and `https_proxy`; \
-         if `su -`, `sudo` or `env -i` clears these variables, pass them explicitly, or set \
-         `machine: true`, which keeps them for `sudo` and login shells"
-            .to_owned()
-    })
 }
 
 /// Explains a refused change of owner. The kernel calls an ID that the sandbox lacks invalid.
