@@ -9,6 +9,7 @@
 //! The checks do not depend on how the machine was created, so they work in namespaces, in a local
 //! VM and in a cloud VM. A [`CheckTarget`] provides connections and command execution.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use futures_util::future::BoxFuture;
 use oast_daemon::clock::{Clock, with_timeout};
 use oast_http::InstanceProbe;
 use oast_local_cloud::backend::Dial;
+use oast_local_cloud::examine::of_loopback_port;
 use oast_model::pipeline::{HttpCheck, ImageCheck};
 use tokio::net::TcpStream;
 
@@ -215,6 +217,22 @@ pub async fn wait_for_checks(
         }
     }
     Ok(())
+}
+
+/// A warning for each checked port that only the machine itself can reach.
+pub fn loopback_warnings(
+    machine: &CheckTarget,
+    checks: &[ImageCheck],
+) -> impl Iterator<Item = String> {
+    let ports = checks.iter().filter_map(|check| match check {
+        ImageCheck::Http(http) => http.port,
+        ImageCheck::Tcp { port } => Some(*port),
+        _ => None,
+    });
+    let hidden = BTreeSet::from_iter(ports)
+        .into_iter()
+        .filter(|port| machine.dial.is_loopback_only(*port));
+    hidden.map(|port| format!("warning: {}", of_loopback_port(port)))
 }
 
 /// Builds the report for a failed check, with the last log lines of unhealthy services.

@@ -294,9 +294,10 @@ impl ImageTester {
         let left = || test.timeout.duration().saturating_sub(since());
         let written = test.checks.len();
         let test = &check::start_app(&*self.clock, machine, test, left(), told).await?;
-        check::wait_for_checks(&*self.clock, machine, &test.checks, left(), told)
-            .await
-            .map_err(|unmet| AttemptError::failed(unmet.to_string()))?;
+        let checked =
+            check::wait_for_checks(&*self.clock, machine, &test.checks, left(), told).await;
+        check::loopback_warnings(machine, &test.checks).for_each(told);
+        checked.map_err(|unmet| AttemptError::failed(unmet.to_string()))?;
         let took = since().as_secs_f64();
         check::require_no_failed_units(&*self.clock, machine, test, attempt, number).await?;
         let place = match (test.place, test.secure_boot) {

@@ -21,6 +21,11 @@ use tokio_util::sync::CancellationToken;
 pub trait Dial: fmt::Debug + Send + Sync + 'static {
     /// Connects to `port` of the instance.
     fn dial(&self, port: u16) -> BoxFuture<'_, io::Result<TcpStream>>;
+
+    /// Whether `port` is known to be open only to the instance itself.
+    fn is_loopback_only(&self, _port: u16) -> bool {
+        false
+    }
 }
 
 /// A machine with an address of its own.
@@ -102,6 +107,19 @@ impl PoolBackend {
             .store(BackendHealth::Initializing as u8, Ordering::Release);
         drop(target);
         self.suspect.notify_one();
+    }
+
+    /// The served port, if no other machine could connect to it.
+    pub fn loopback_port(&self) -> Option<u16> {
+        let target = self
+            .target
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()?;
+        target
+            .dial
+            .is_loopback_only(target.port)
+            .then_some(target.port)
     }
 
     /// Detaches a boot that is about to stop, so that no new connections are opened.
@@ -277,6 +295,10 @@ impl Drop for ConnectionGuard {
 
 /// Dials 127.0.0.1 inside an instance's network.
 impl Dial for NamespaceDialer {
+    fn is_loopback_only(&self, port: u16) -> bool {
+        NamespaceDialer::is_loopback_only(self, port)
+    }
+
     fn dial(&self, port: u16) -> BoxFuture<'_, io::Result<TcpStream>> {
         Box::pin(self.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))))
     }

@@ -287,8 +287,8 @@ impl CloudHandle {
             .map(examine::of_daemon)
     }
 
-    /// Why a set could not listen now. The owner task tries the address, so the trial never collides
-    /// with a balancer that is starting.
+    /// Why a set could not listen now, or serves only here. The owner task tries the address, so the
+    /// trial never collides with a balancer that is starting.
     ///
     /// # Errors
     /// The cloud is stopping.
@@ -491,7 +491,18 @@ impl LocalCloud {
                 let _ = answer.send(self.instance(*call).await);
             }
             CloudEvent::ExamineAddress { spec, answer } => {
-                let _ = answer.send(Ok(self.balancers.address_obstacle(&spec).await));
+                let taken = self.balancers.address_obstacle(&spec).await;
+                let instance = self
+                    .sets
+                    .get(&spec.name)
+                    .and_then(|set| set.instances.values().next());
+                let hidden = || {
+                    instance?
+                        .backend
+                        .loopback_port()
+                        .map(examine::of_loopback_port)
+                };
+                let _ = answer.send(Ok(taken.or_else(hidden)));
             }
             CloudEvent::Sets { answer } => {
                 let _ = answer.send(Ok(self.sets.values().map(CloudSet::view).collect()));

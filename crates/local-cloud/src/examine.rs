@@ -34,6 +34,17 @@ pub fn of_daemon(init: &SetObstacle) -> SetObstacle {
     }
 }
 
+/// What a port that is open only on loopback means. This cloud connects from inside, unlike others.
+#[must_use]
+pub fn of_loopback_port(port: u16) -> SetObstacle {
+    SetObstacle {
+        problem: format!(
+            "port {port} listens only on loopback, so no load balancer on Azure can reach it"
+        ),
+        fix: "to serve it, let the program listen on 0.0.0.0".to_owned(),
+    }
+}
+
 /// The obstacle to listening on an address, if any.
 #[must_use]
 pub fn of_listener(permits: &AddressPermits, address: SocketAddr) -> Option<SetObstacle> {

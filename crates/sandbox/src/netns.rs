@@ -7,6 +7,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, UdpSocket as StdDatagrams};
 use std::os::fd::{AsFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::path::PathBuf;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -22,6 +23,8 @@ const BACKLOG: i32 = 128;
 #[derive(Debug, Clone)]
 pub struct NamespaceDialer {
     requests: mpsc::Sender<SocketRequest>,
+    /// The thread's directory in `/proc`, which describes the namespace.
+    thread: PathBuf,
 }
 
 #[derive(Debug)]
@@ -46,7 +49,9 @@ impl NamespaceDialer {
                 let moved =
                     move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
                 let failed = moved.is_err();
-                if tell.send(moved.map_err(io::Error::from)).is_err() || failed {
+                let thread =
+                    moved.map(|()| std::fs::canonicalize("/proc/thread-self").unwrap_or_default());
+                if tell.send(thread.map_err(io::Error::from)).is_err() || failed {
                     return;
                 }
                 while let Some(request) = queue.blocking_recv() {
@@ -56,8 +61,19 @@ impl NamespaceDialer {
                         .send(nonblocking_socket(request.family, request.kind));
                 }
             })?;
-        entered.await.map_err(|_gone| thread_gone())??;
-        Ok(Self { requests })
+        let thread = entered.await.map_err(|_gone| thread_gone())??;
+        Ok(Self { requests, thread })
+    }
+
+    /// Whether a TCP port has listeners inside, and all of them on loopback addresses.
+    pub fn is_loopback_only(&self, port: u16) -> bool {
+        let read =
+            |table: &str| std::fs::read_to_string(self.thread.join(table)).unwrap_or_default();
+        let tables = ["net/tcp", "net/tcp6"].map(read).concat();
+        let mut listeners = parse_listeners(&tables)
+            .filter(|one| one.port() == port)
+            .peekable();
+        listeners.peek().is_some() && listeners.all(|one| one.ip().to_canonical().is_loopback())
     }
 
     /// Connects to an address as seen inside.
@@ -113,6 +129,30 @@ impl NamespaceDialer {
             .map_err(|_gone| thread_gone())?;
         fd.await.map_err(|_gone| thread_gone())?
     }
+}
+
+/// The listening addresses in the text of `/proc/net/tcp` and `tcp6`.
+pub(crate) fn parse_listeners(tables: &str) -> impl Iterator<Item = SocketAddr> {
+    const LISTEN: &str = "0A";
+    tables.lines().filter_map(|line| {
+        let mut fields = line.split_whitespace();
+        let (host, port) = fields.nth(1)?.split_once(':')?;
+        fields.nth(1).filter(|state| *state == LISTEN)?;
+        // The kernel prints each four bytes of an address as one number.
+        let mut bytes = Vec::new();
+        for start in (0..host.len()).step_by(8) {
+            bytes.extend(
+                u32::from_str_radix(host.get(start..start + 8)?, 16)
+                    .ok()?
+                    .to_ne_bytes(),
+            );
+        }
+        let port = u16::from_str_radix(port, 16).ok()?;
+        Some(match bytes.first_chunk::<16>() {
+            Some(host) => (*host, port).into(),
+            None => (*bytes.first_chunk::<4>()?, port).into(),
+        })
+    })
 }
 
 /// Makes the listening socket that a sandbox handed over usable here.

@@ -1,4 +1,5 @@
 //! How the commands of `app` end: at their first failure, and with time for a server's children.
+//! The same image has a port that is open only on loopback.
 
 use std::io::read_to_string;
 use std::net::TcpListener;
@@ -45,9 +46,12 @@ BASE
 app:
   services:
     queue: { command: cd /srv && python3 -m celery -A tasks worker -c 1; echo ended }
+    web: { command: python3 -m http.server -b 127.0.0.1 8000 }
+    open: { command: python3 -m http.server 8001 }
     deaf: { command: trap "" TERM; sleep infinity, stopTimeout: 1s }
   commands:
     migrate: { command: "ls /absent-table\necho migrated" }
+test: [boot: { checks: [tcp: { port: 8000 }, tcp: { port: 8001 }] }]
 publish: { image: desk, channel: candidate }
 rollout: [{ fleet: desk }]
 "#;
@@ -59,6 +63,7 @@ spec:
   team: demo
   provider: local
   local: { connect: { 4000: TARGET } }
+  serve: { port: 8000 }
   sets: [{ name: a, count: 1 }]
   channel: { image: desk, channel: candidate }
   rollout: { strategy: { soak: 0s } }
@@ -80,6 +85,16 @@ async fn celery_finishes_its_task_and_a_command_stops_at_its_first_failure() -> 
     copy.commit("a queue", &[("oast.yaml", &pipeline), ("tasks.py", TASKS)])?;
     let cli = farm.cli().limit(RUN).at(copy.folder());
     farm.explain(cli.good(&["run"]))?;
+    let (log, warning) = (cli.good(&["logs"])?, "port 8000 listens only on loopback");
+    ensure!(
+        log.contains(warning) && !log.contains("port 8001 listens"),
+        "{log}"
+    );
+    until("the fleet's warning", RUN, async || {
+        let shown = cli.good(&["fleet", "show", "desk"])?;
+        Ok(seen(shown.contains(warning).then_some(()), shown))
+    })
+    .await?;
 
     let task = until("the task's start", RUN, async || {
         Ok(seen(Some(tasks.accept()?.0), ""))

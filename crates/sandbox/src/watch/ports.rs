@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
+use crate::netns::parse_listeners;
 use crate::proxy::PROXY_PORT;
 
 /// Ports that libraries try and do without: DNS, rpcbind and the step's proxy.
@@ -12,8 +13,6 @@ const OPTIONAL: [u16; 3] = [53, 111, PROXY_PORT];
 const EPHEMERAL_MIN: u16 = 32768;
 /// Programs that scripts use to test whether a port is open. Bash does it with `/dev/tcp`.
 const PROBES: [&str; 7] = ["bash", "busybox", "nc", "ncat", "netcat", "nmap", "telnet"];
-/// The state `TCP_LISTEN` in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
 
 /// Reads an IP socket address. `address` is the part after the family.
 pub(super) fn socket_address(family: i32, address: &[u8]) -> Option<SocketAddr> {
@@ -55,14 +54,7 @@ pub(super) fn is_probe(process: u32) -> bool {
 pub(super) fn listening_ports() -> BTreeSet<u16> {
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
     let tables = tables.map(|table| fs::read_to_string(table).unwrap_or_default());
-    let ports = tables
-        .iter()
-        .flat_map(|table| table.lines())
-        .filter_map(|line| {
-            let mut fields = line.split_whitespace();
-            let (_, port) = fields.nth(1)?.rsplit_once(':')?;
-            let port = u16::from_str_radix(port, 16).ok()?;
-            (fields.nth(1)? == LISTEN).then_some(port)
-        });
-    ports.collect()
+    parse_listeners(&tables.concat())
+        .map(|address| address.port())
+        .collect()
 }
