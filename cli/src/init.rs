@@ -157,6 +157,7 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
         });
     }
     let (recipe, mut advice) = project::detect_recipe(&files, target.release, args.project)?;
+    advice.extend(files.take_notes());
     let Some(recipe) = recipe else {
         advice.extend(below_top);
         advice.push(format!(
@@ -177,6 +178,13 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
         ));
         let up = vec![".."; prefix.matches('/').count()].join("/");
         run_arguments = vec!["--dir".to_owned(), up, "-f".to_owned(), own_path];
+    }
+    if files.has(".env") {
+        advice.push(format!(
+            "Note: keep the secrets of .env out of Git. After `oast apply`, store them with `oast \
+             secret import .env --fleet {}`.",
+            target.fleet()
+        ));
     }
     let farm_url = ConnectArgs::default().first_url();
     advice.push(next_steps(&target, farm_url.as_deref(), &run_arguments));

@@ -1,11 +1,16 @@
 //! `oast secret`: manages write-only secrets for steps and for fleets.
 //!
-//! Values come only from standard input, because command lines appear in shell history and process
-//! lists. On a terminal, echo is disabled.
+//! Values come only from standard input or a file, because command lines appear in shell history and
+//! process lists. On a terminal, echo is disabled.
+
+mod dotenv;
+mod import;
+mod piped;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, IsTerminal, Read, Write};
+use std::path::PathBuf;
 
 use oast_coordinator::secrets::git_host::NO_STEP_BRANCH;
 use oast_daemon::exit::ProcessExit;
@@ -25,6 +30,7 @@ use crate::output::{
     DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
     strip_control_sequences,
 };
+use piped::without_line_break;
 
 /// Maximum size of a value. The farm enforces its own, lower limit.
 const VALUE_MAX: u64 = 1 << 20;
@@ -69,9 +75,14 @@ enum SecretCommand {
         /// Withhold it from pull requests
         #[arg(long, conflicts_with = "pull_requests")]
         no_pull_requests: bool,
-        /// Keep the trailing newline of a piped value, which key files require
+        /// Store a piped value byte for byte, with the trailing newline that key files require
         #[arg(long)]
         keep_newline: bool,
+    },
+    /// Store the variables of a .env file as a fleet's secrets, and print its settings
+    Import {
+        /// The file, or - for standard input
+        file: PathBuf,
     },
     /// Delete a secret that no repository or release uses
     Delete {
@@ -85,7 +96,7 @@ enum SecretCommand {
     List,
 }
 
-/// Sets, deletes or lists secrets.
+/// Sets, imports, deletes or lists secrets.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     let fleet = args.fleet.as_ref();
@@ -129,6 +140,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 },
                 *keep_newline,
             ))
+        }
+        SecretCommand::Import { file } => {
+            block_on(import::import_secrets(connect, output, fleet, file))
         }
         SecretCommand::Delete { name, yes } => block_on(delete_secret(connect, fleet, name, *yes)),
         SecretCommand::List => block_on(list_secrets(connect, output, fleet)),
@@ -371,20 +385,11 @@ pub(super) fn read_piped_secret(
     if value.len() as u64 > VALUE_MAX {
         return Err(CliError::usage(format!("a secret can be at most {VALUE_MAX} bytes")).into());
     }
-    Ok(Secret::new(match keep_newline {
-        true => value,
-        false => without_line_break(value),
-    }))
-}
-
-fn without_line_break(mut value: Vec<u8>) -> Vec<u8> {
-    if value.last() == Some(&b'\n') {
-        value.pop();
-        if value.last() == Some(&b'\r') {
-            value.pop();
-        }
+    let (value, note) = piped::stored_value(value, keep_newline);
+    if let Some(note) = note {
+        print_note(note);
     }
-    value
+    Ok(Secret::new(value))
 }
 
 pub(super) fn prompt_for_secret(question: &str) -> anyhow::Result<Secret<Vec<u8>>> {

@@ -27,7 +27,7 @@ pub(super) struct InitTarget<'a> {
 }
 
 impl InitTarget<'_> {
-    fn fleet(&self) -> String {
+    pub(super) fn fleet(&self) -> String {
         const ENDING: &str = "-staging";
         let start: String = self.name.chars().take(MAX_NAME - ENDING.len()).collect();
         format!("{}{ENDING}", start.trim_end_matches('-'))

@@ -1,9 +1,12 @@
 //! Reads the files of the repository that `oast init` examines.
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+
+use oast_model::document::text::{self, TextError};
 
 /// No more is read of a file. Lock files reach a few MiB.
 const MAX_FILE_BYTES: u64 = 32 << 20;
@@ -28,12 +31,15 @@ const SKIPPED: [&str; 12] = [
 /// A working copy. Paths are relative to its root.
 pub(super) struct RepositoryFiles {
     root: PathBuf,
+    /// What is wrong with the files that were read.
+    problems: RefCell<BTreeSet<String>>,
 }
 
 impl RepositoryFiles {
     pub(super) fn new(root: &Path) -> RepositoryFiles {
         RepositoryFiles {
             root: root.to_owned(),
+            problems: RefCell::default(),
         }
     }
 
@@ -52,15 +58,44 @@ impl RepositoryFiles {
         paths.iter().copied().find(|path| self.has(path))
     }
 
-    /// A file's text, which is empty if it is no readable file.
+    /// A file's text with Unix line endings. It is empty if there is no such text file.
     pub(super) fn text(&self, path: &str) -> String {
-        let (path, mut bytes) = (self.root.join(path), Vec::new());
-        let file = path.is_file().then(|| fs::File::open(&path).ok()).flatten();
-        if file.is_none_or(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).is_err()) {
+        let (full_path, mut bytes) = (self.root.join(path), Vec::new());
+        if !full_path.is_file() {
             return String::new();
         }
-        let text = String::from_utf8_lossy(&bytes);
-        text.trim_start_matches('\u{feff}').to_owned()
+        let report = |problem: String| {
+            let note = format!("Note: {} {problem}.", path.escape_debug());
+            self.problems.borrow_mut().insert(note);
+        };
+        let file = fs::File::open(full_path);
+        if let Err(error) = file.and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
+        {
+            report(format!("was not read: {error}"));
+            return String::new();
+        }
+        let decoded = match text::decode(bytes.clone()) {
+            Ok(decoded) if bytes.ends_with(decoded.as_bytes()) => decoded,
+            Ok(decoded) => {
+                report(
+                    "is saved as UTF-16, which most build tools reject; save it as UTF-8"
+                        .to_owned(),
+                );
+                decoded
+            }
+            // The words that matter are ASCII in legacy encodings too.
+            Err(TextError::Byte { .. }) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) => {
+                report(format!("was not read: {error}"));
+                String::new()
+            }
+        };
+        decoded.replace("\r\n", "\n")
+    }
+
+    /// The notes on the files that were read so far.
+    pub(super) fn take_notes(&self) -> BTreeSet<String> {
+        self.problems.take()
     }
 
     pub(super) fn json(&self, path: &str) -> Result<serde_json::Value, String> {

@@ -201,3 +201,44 @@ fn below_the_top_of_a_repository_paths_start_at_the_top() {
         }
     }
 }
+
+#[test]
+fn files_from_windows_give_the_same_pipeline_or_a_note() {
+    let files = [
+        ("requirements.txt", "psycopg2\n"),
+        (".python-version", "3.12\n"),
+        (
+            "Procfile",
+            "web: gunicorn a\nqueue: celery\nrelease: ./up\n",
+        ),
+    ];
+    let folder = repository(&files);
+    let draft = || draft_files(&args(folder.path()), folder.path()).expect("a draft");
+    let clean = draft();
+    let saved_as = |encode: fn(&str) -> Vec<u8>| {
+        for (path, text) in files {
+            let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+            std::fs::write(folder.path().join(path), encode(&text)).expect("write");
+        }
+        draft()
+    };
+    let marked = saved_as(|text| text.into());
+    assert_eq!(
+        (&marked.pipeline, &marked.advice),
+        (&clean.pipeline, &clean.advice)
+    );
+    let utf16 = saved_as(|text| text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+    assert_eq!((utf16.pipeline, utf16.farm), (clean.pipeline, clean.farm));
+    assert!(
+        utf16
+            .advice
+            .concat()
+            .contains("requirements.txt is saved as UTF-16")
+    );
+    let utf32 = saved_as(|text| {
+        text.chars()
+            .flat_map(|c| u32::from(c).to_le_bytes())
+            .collect()
+    });
+    assert!(utf32.advice.concat().contains("Procfile was not read"));
+}

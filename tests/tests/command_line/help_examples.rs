@@ -95,6 +95,7 @@ const EXPECTED_FAILURES: &[(&str, &str)] = &[
 pub async fn run_all(farm: &Farm, cli: &Cli, directory: &Path) -> Result<()> {
     prepare_farm(farm, cli).await?;
     fs::write(directory.join("web.pkr.hcl"), TEMPLATE)?;
+    fs::write(directory.join(".env"), "export API_KEY='a secret'\n")?;
     let closed = farm.ports().at(CLOSED_PORT).to_string();
     let values = [
         ("r-42", "r-16".to_owned()),

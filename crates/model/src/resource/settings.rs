@@ -154,6 +154,27 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
     None
 }
 
+impl FleetSettings {
+    /// Checks a variable that does not come from a fleet's file.
+    ///
+    /// # Errors
+    /// Why no fleet can have it, as a predicate for its name. It never quotes the value.
+    pub fn check_variable(name: &str, value: &str) -> Result<(), String> {
+        rules::check_variable_name(name)?;
+        if name.starts_with(RESERVED_PREFIX) {
+            Err(format!(
+                "begins with `{RESERVED_PREFIX}`, which is reserved for Oast"
+            ))
+        } else if value.len() > VALUE_MAX {
+            Err(format!("has a value of more than {VALUE_MAX} bytes"))
+        } else if !SettingValue::fits_variable(value) {
+            Err("has a value with NUL or a Unicode noncharacter".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
 fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) {
     let name = &key.text;
     if let Err(wrong) = rules::check_variable_name(name) {
