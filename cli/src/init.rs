@@ -30,7 +30,7 @@ use crate::schema::SchemaKind;
 use documents::{InitTarget, pipeline_header};
 use editor::{PIPELINE_SCHEMA, RESOURCE_SCHEMA, SCHEMA_IGNORE_FILE};
 use project::ProjectKind;
-use recipe::{DebianRelease, FARM_PATH, shell_word};
+use recipe::{AppRecipe, DebianRelease, FARM_PATH, shell_word};
 use repository::RepositoryFiles;
 
 /// Create a pipeline and a local fleet for a repository
@@ -161,11 +161,15 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let Some(recipe) = recipe else {
         advice.extend(below_top);
         advice.push(format!(
-            "Next: edit {PIPELINE_PATH}, then run `oast validate`."
+            "Next: edit {PIPELINE_PATH} and the port in {FARM_PATH}, then run `oast validate`."
         ));
+        let service = AppRecipe {
+            port: Some(8080),
+            ..AppRecipe::default()
+        };
         return Ok(InitDraft {
             pipeline: starter_pipeline(&target),
-            farm: None,
+            farm: Some(documents::farm_yaml(&target, &service)),
             run_arguments: Vec::new(),
             advice,
         });
@@ -235,7 +239,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
         if args.from_packer.is_none() {
             draft.advice = vec![format!(
                 "Next: run `oast validate`. To generate a new pipeline, delete {PIPELINE_PATH} \
-                 first."
+                 and {FARM_PATH} first."
             )];
         }
     }
@@ -365,6 +369,7 @@ fn packer_pipeline(
 /// A pipeline to edit, for a repository without a recognized service.
 fn starter_pipeline(target: &InitTarget<'_>) -> String {
     let (head, name, base) = (pipeline_header(target), target.name, target.release.name());
+    let fleet = target.fleet();
     format!(
         r#"{head}bake:
   from: {base}
@@ -380,13 +385,9 @@ test:
 # Versions beyond the newest 10 are deleted, unless they are in use.
 publish: {{ image: {name}, channel: candidate, keep: 10 }}
 
-# Create a fleet with `oast apply -f farm.yaml`; each new image then rolls out automatically:
+# Once the image has a service, run `oast apply -f farm.yaml` and enable these lines:
 # rollout:
-#   - fleet: {name}-prod
-#     strategy: {{ canary: 1, batch: 25%, maxUnavailable: 1, soak: 30s }}
-#     gates:
-#       - http: {{ path: /, status: 200 }}
-#     onFailure: rollback
+#   - fleet: {fleet}
 "#
     )
 }

@@ -1,5 +1,4 @@
-//! People who ask an address all the time, each request on a connection of its own. Nothing is
-//! tried twice.
+//! People who ask an address all the time, and note each request that fails.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,9 +22,19 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Begins to ask for a page.
+    /// Begins to ask for a page, each time on a new connection. Nothing is tried twice.
     #[must_use]
     pub fn begin(address: &str, path: &'static str, per_second: u32) -> Traffic {
+        Traffic::start(address, path, per_second, false)
+    }
+
+    /// Begins to ask for a page with [`http::KeepAliveClient`]s.
+    #[must_use]
+    pub fn keep_alive(address: &str, path: &'static str, per_second: u32) -> Traffic {
+        Traffic::start(address, path, per_second, true)
+    }
+
+    fn start(address: &str, path: &'static str, per_second: u32, keeps_alive: bool) -> Traffic {
         let traffic = Traffic {
             over: Arc::default(),
             good: Arc::default(),
@@ -37,9 +46,14 @@ impl Traffic {
             let (over, good) = (Arc::clone(&traffic.over), Arc::clone(&traffic.good));
             let (failures, address) = (Arc::clone(&traffic.failures), address.to_owned());
             std::thread::spawn(move || {
+                let mut client = http::KeepAliveClient::default();
                 let mut next = Instant::now();
                 while !over.load(Ordering::Relaxed) {
-                    match http::get(&address, path) {
+                    let answer = match keeps_alive {
+                        true => client.get(&address, path),
+                        false => http::get(&address, path),
+                    };
+                    match answer {
                         Ok(answer) if answer.status == 200 => {
                             good.fetch_add(1, Ordering::Relaxed);
                         }

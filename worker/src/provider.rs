@@ -58,7 +58,7 @@ pub struct HealthCheck {
     pub port: Option<u16>,
     /// Path of an HTTP GET; empty means that a TCP connection is enough.
     pub path: String,
-    /// Expected status.
+    /// Expected status, or [`oast_http::STATUS_BELOW_500`].
     pub status: u16,
     /// How the request is sent.
     pub options: ProbeOptions,

@@ -174,9 +174,18 @@ pub(super) fn farm_yaml(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
             yaml_scalar(&target.listen.to_string())
         ));
         keys.push(format!("serve: {{ port: {port} }}"));
+        if recipe.no_http_check.is_none() {
+            // Azure's default host is the VM's name, which even a broken service may answer with 400.
+            keys.push(format!(
+                "health:\n  http: {{ port: {port}, path: /, host: localhost, status: \"<500\" }}\n  timeout: 5s"
+            ));
+        }
     }
     keys.push(format!("channel: {{ image: {name}, channel: candidate }}"));
-    keys.push("rollout: { strategy: { soak: 2s } }".to_owned());
+    keys.push(
+        "rollout:\n  strategy: { maxUnavailable: 0, maxSurge: 1, soak: 2s, healthyDeadline: 2m }"
+            .to_owned(),
+    );
     let comment = if recipe.env.is_empty() { "# " } else { "" };
     keys.push(format!("{comment}settings:\n{comment}  env:"));
     let variables = recipe.env.iter();

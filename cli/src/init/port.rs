@@ -1,4 +1,4 @@
-//! Finds the port on which a program listens.
+//! Finds the port on which a program listens, and whether it speaks HTTP.
 
 use super::repository::RepositoryFiles;
 
@@ -37,6 +37,52 @@ pub(super) fn in_text(text: &str) -> Option<u16> {
         let mut numbers = words.filter_map(|word| word.parse::<u16>().ok());
         numbers.find(|port| (*port == 80 || *port > 1024) && !OTHER_SERVERS.contains(port))
     })
+}
+
+/// Whether a port is known for TLS, SSH, mail, DNS, gRPC, a database or a broker.
+pub(super) fn is_not_for_http(port: u16) -> bool {
+    [22, 25, 53, 443, 587, 8443, 50051].contains(&port) || OTHER_SERVERS.contains(&port)
+}
+
+/// Whether the source opens a server of another protocol, and shows no sign of one for plain HTTP.
+pub(super) fn serves_other_protocol(files: &RepositoryFiles) -> bool {
+    const OTHER: [&str; 10] = [
+        "net.createserver",
+        "https.createserver",
+        "net.listen(",
+        "listenandservetls(",
+        "grpc.newserver",
+        "grpc.server(",
+        "serversocket(",
+        "socketserver.",
+        "asyncio.start_server",
+        "sock_stream",
+    ];
+    const HTTP: [&str; 14] = [
+        "http.createserver",
+        "app.listen(",
+        "listenandserve(",
+        "http.serve",
+        "httpserver",
+        "http/1.",
+        "gin-gonic",
+        "labstack/echo",
+        "gofiber",
+        "fastify",
+        "flask",
+        "django",
+        "fastapi",
+        "springframework.web",
+    ];
+    let mut has_other = false;
+    for path in files.sources(&[".js", ".mjs", ".ts", ".go", ".py", ".java", ".kt"]) {
+        let text = files.text(&path).to_lowercase();
+        if HTTP.iter().any(|sign| text.contains(sign)) {
+            return false;
+        }
+        has_other |= OTHER.iter().any(|sign| text.contains(sign));
+    }
+    has_other
 }
 
 #[cfg(test)]

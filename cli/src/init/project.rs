@@ -10,6 +10,7 @@ mod python;
 use anyhow::bail;
 use clap::ValueEnum as _;
 
+use super::port;
 use super::recipe::{AppRecipe, DebianRelease};
 use super::repository::RepositoryFiles;
 
@@ -105,7 +106,8 @@ pub(super) fn detect_recipe(
             continue;
         }
         match kind.recipe(files, release) {
-            Ok(recipe) => {
+            Ok(mut recipe) => {
+                choose_health_check(files, &mut recipe);
                 let port = recipe.port.map(|port| format!(" on port {port}"));
                 advice.push(format!(
                     "Found {marker} and a service{}.",
@@ -138,6 +140,18 @@ pub(super) fn detect_recipe(
         advice.extend(projects_below(files));
     }
     Ok((detected_recipe, advice))
+}
+
+/// Leaves out the HTTP check where it could never pass, and says so.
+fn choose_health_check(files: &RepositoryFiles, recipe: &mut AppRecipe) {
+    let Some(port) = recipe.port else { return };
+    if port::is_not_for_http(port) || (port != 80 && port::serves_other_protocol(files)) {
+        recipe
+            .no_http_check
+            .get_or_insert("the service does not appear to speak plain HTTP");
+    }
+    let note = |why: &str| format!("{why}, so the fleet has no `health.http`");
+    recipe.notes.extend(recipe.no_http_check.map(note));
 }
 
 /// A note that names the projects in subdirectories, each with the file that shows it.

@@ -161,6 +161,8 @@ pub(super) struct AppRecipe {
     pub(super) services: BTreeMap<String, RecipeService>,
     pub(super) migrate: Option<String>,
     pub(super) port: Option<u16>,
+    /// Why the port gets no HTTP health check.
+    pub(super) no_http_check: Option<&'static str>,
     /// The fleet's variables.
     pub(super) env: BTreeMap<&'static str, String>,
     /// What the user should check.

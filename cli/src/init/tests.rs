@@ -45,7 +45,7 @@ fn drafted(files: &[(&str, &str)]) -> (String, String, String) {
 #[test]
 fn the_generated_pipeline_is_valid_as_written_and_with_its_rollout_uncommented() {
     let (text, farm, _) = drafted(&[]);
-    assert_eq!(farm, "");
+    assert!(farm.contains("name: web-staging") && text.contains("fleet: web-staging"));
     assert_eq!(
         oast_model::pipeline::parse_pipeline(PIPELINE_PATH, &text).problems,
         []

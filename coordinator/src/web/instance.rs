@@ -101,7 +101,10 @@ pub(super) async fn load_page(
 /// The fleet's health check, and the gates that the instance's newest batch measured on it.
 fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rollout]) -> Markup {
     let check = match (&spec.http, &spec.tcp, &spec.command) {
-        (Some(http), ..) => format!("GET {} returns {}", http.path, http.status),
+        (Some(http), ..) => match http.exact_status() {
+            Some(status) => format!("GET {} returns {status}", http.path),
+            None => format!("GET {} returns a status below 500", http.path),
+        },
         (_, Some(tcp), _) => format!("port {} accepts connections", tcp.port),
         (.., Some(command)) => format!("`{command}` succeeds"),
         _ => "its services are running".to_owned(),

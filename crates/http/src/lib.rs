@@ -37,7 +37,7 @@ pub use egress::{BadDestination, EgressPolicy, EgressRefusal, ProxyDestination};
 pub use error::HttpError;
 pub use explanation::{explain_response, printable_line};
 pub use http::{HeaderMap, Method, StatusCode, header};
-pub use probe::{InstanceProbe, ProbeFailure, ProbeOptions, ProbeResponse};
+pub use probe::{InstanceProbe, ProbeFailure, ProbeOptions, ProbeResponse, STATUS_BELOW_500};
 pub use proxy::{InvalidProxy, PROXY_VARIABLES, ProxyServer, ProxySettings};
 pub use request::HttpRequest;
 pub use response::HttpResponse;

@@ -24,6 +24,9 @@ use crate::error::HttpError;
 use crate::explanation::printable_line;
 use crate::response::HttpResponse;
 
+/// As an expected status, accepts every response but a server error. Providers store and send it in
+/// place of a status code.
+pub const STATUS_BELOW_500: u16 = 1;
 /// The `Host` of a probe that names none.
 const DEFAULT_HOST: &str = "localhost";
 /// A longer page is truncated.
@@ -103,7 +106,7 @@ pub struct InstanceProbe<'a> {
     pub instance_name: Option<&'a str>,
     /// The `User-Agent`, unless the options have one.
     pub user_agent: &'a str,
-    /// The expected status.
+    /// The expected status, or [`STATUS_BELOW_500`].
     pub status: u16,
     /// A text that the page must contain.
     pub contains: Option<&'a str>,
@@ -283,13 +286,18 @@ impl InstanceProbe<'_> {
     ) -> Result<ProbeResponse, ProbeFailure> {
         let status = response.status.as_u16();
         let mut page = BytesMut::new();
-        let problem = if status != self.status {
+        let is_lenient = self.status == STATUS_BELOW_500;
+        let is_expected = status == self.status || (is_lenient && status < 500);
+        let problem = if !is_expected {
             if self.keeps_error_page {
                 // The status is the result, even if its page is incomplete.
                 let _ = read_page(&mut response, None, &mut page).await;
             }
             let redirect = self.explain_redirect(&response, followed);
-            format!(" instead of {}{redirect}", self.status)
+            match is_lenient {
+                true => " instead of one below 500".to_owned(),
+                false => format!(" instead of {}{redirect}", self.status),
+            }
         } else if let Some(text) = self.contains {
             let has_text = match read_page(&mut response, Some(text), &mut page).await {
                 // Many servers end a page by closing the connection without TLS's close_notify.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use oast_http::ProbeOptions;
+use oast_http::{ProbeOptions, STATUS_BELOW_500};
 use serde::{Deserialize, Serialize};
 
 /// Longest name of a set.
@@ -86,7 +86,7 @@ pub struct LocalHealthCheck {
     /// The port to check, if it is not the one that is served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Expected status.
+    /// Expected status, or [`STATUS_BELOW_500`].
     pub status: u16,
     /// How the request is sent.
     #[serde(default)]
@@ -130,7 +130,7 @@ impl LocalHealthCheck {
                 "contains a space or a control character",
             ));
         }
-        if !(100..=599).contains(&self.status) {
+        if self.status != STATUS_BELOW_500 && !(100..=599).contains(&self.status) {
             return Err(InvalidSpec::new(
                 "health.status",
                 "must be between 100 and 599",

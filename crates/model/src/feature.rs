@@ -281,5 +281,7 @@ features! {
     5 => {
         /// A task is not retried after an error in its worker's configuration.
         PermanentErrors = "permanent-errors",
+        /// A health check can accept every status below 500.
+        LenientHealth = "lenient-health",
     }
 }

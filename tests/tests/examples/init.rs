@@ -1,5 +1,7 @@
 //! What `oast init` writes reaches a fleet without an edit. The tutorial covers plain Node.js.
 
+mod change;
+
 use anyhow::{Result, ensure};
 use oast_registry::testing::TestImage;
 use oast_tests::examples::ExampleFarm;
@@ -11,7 +13,8 @@ use super::start_farm;
 /// Each application answers `/` with this text.
 const PAGE: &str = "it works";
 
-async fn deploy(farm: &ExampleFarm, name: &str, files: &[(&str, &str)]) -> Result<()> {
+/// Returns the working copy and the fleet's address.
+async fn deploy(farm: &ExampleFarm, name: &str, files: &[(&str, &str)]) -> Result<(Copy, String)> {
     let copy = Copy::new()?;
     copy.commit("Add the application", files)?;
     let (cli, listen) = (farm.cli(&copy), farm.next_address().to_string());
@@ -24,7 +27,7 @@ async fn deploy(farm: &ExampleFarm, name: &str, files: &[(&str, &str)]) -> Resul
     farm.successful_run(&commit).await?;
     let page = http::get(&listen, "/")?;
     ensure!(page.status == 200 && page.body.contains(PAGE), "{page:?}");
-    Ok(())
+    Ok((copy, listen))
 }
 
 async fn scenario(name: &str, files: &[(&str, &str)]) -> Result<()> {

@@ -30,7 +30,8 @@ pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> S
     let (port, path, status, options) = match fleet.probe() {
         HealthProbe::Http(http) => {
             let options = probe_options(&http.options);
-            (service_port, http.path.as_str(), http.status, options)
+            let status = http.exact_status().unwrap_or(oast_http::STATUS_BELOW_500);
+            (service_port, http.path.as_str(), status, options)
         }
         HealthProbe::Tcp(port) => (port, "", 200, ProbeOptions::default()),
         HealthProbe::Daemon => (HEALTH_PORT, HEALTH_PATH, 200, ProbeOptions::default()),

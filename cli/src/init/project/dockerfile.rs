@@ -27,6 +27,9 @@ pub(super) fn dockerfile_recipe(
     let mut recipe = AppRecipe {
         runtime: RecipeStage::on(RecipeBase::Dockerfile(path)),
         services: [("web".to_owned(), RecipeService::Entrypoint)].into(),
+        no_http_check: summary
+            .has_healthcheck
+            .then_some("the container has a HEALTHCHECK"),
         ..AppRecipe::default()
     };
     // The load balancer has no TLS, and few services put SSH first.

@@ -243,7 +243,11 @@ fn a_repository_without_a_service_gets_the_starter_and_the_reason() {
         ("requirements.txt", "", "Procfile"),
         ("Dockerfile", "FROM a\nFETCH b\n", "FETCH"),
     ] {
-        check(&[(file, text)], &[reason, "/etc/motd"], &["kind: Fleet"]);
+        check(
+            &[(file, text)],
+            &[reason, "/etc/motd", "kind: Fleet"],
+            &["services:"],
+        );
     }
 }
 
@@ -327,4 +331,30 @@ fn a_directory_without_a_project_names_those_below_it() {
     ];
     let found = "subdirectories: vote/Dockerfile, services/api/go.mod.";
     check(&files, &[found], &[]);
+}
+
+#[test]
+fn only_a_service_that_speaks_http_is_checked_with_it() {
+    let (surge, lenient, note) = (
+        "maxUnavailable: 0, maxSurge: 1",
+        "\"<500\"",
+        "no `health.http`",
+    );
+    let node = |source| [("package.json", "{}"), ("server.js", source)];
+    check(
+        &node("net.createServer(); app.listen(4000)"),
+        &[surge, lenient],
+        &[note],
+    );
+    check(
+        &node("net.createServer().listen(4000)"),
+        &[surge, note],
+        &[lenient],
+    );
+    for text in [
+        "FROM a\nEXPOSE 6379\n",
+        "FROM a\nEXPOSE 80\nHEALTHCHECK CMD true\n",
+    ] {
+        check(&[("Dockerfile", text)], &[surge, note], &[lenient]);
+    }
 }

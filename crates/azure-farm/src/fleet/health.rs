@@ -167,6 +167,29 @@ mod tests {
     use crate::fleet::record::tests::record;
 
     #[tokio::test]
+    async fn a_lenient_check_survives_the_tags_and_rejects_only_server_errors() {
+        let (mut record, mut tags) = (record(), BTreeMap::new());
+        let check = &mut record.health;
+        (check.status, check.interval) = (oast_http::STATUS_BELOW_500, Duration::ZERO);
+        (check.timeout, check.healthy_after, check.unhealthy_after) = (FORGOTTEN, 1, 1);
+        check.options = probe::ProbeOptions::default();
+        record.write(&mut tags, &[].into());
+        let record = SetTags::read(&tags).unwrap();
+        let server = oast_http::testing::ScriptedServer::start(&[("404 No", ""), ("500 No", "")]);
+        let target = ProbeTarget {
+            name: "vm".to_owned(),
+            record: &record,
+            at: Some(server.address),
+            runs: true,
+        };
+        let probes = HealthProbes::new(SystemClock::shared());
+        for expected in [ProviderHealth::Healthy, ProviderHealth::Unhealthy] {
+            probes.probe_due(vec![target.clone()]).await;
+            assert_eq!(probes.health_of("vm", true).0, expected);
+        }
+    }
+
+    #[tokio::test]
     async fn without_a_path_an_accepted_connection_is_enough() {
         let mut record = record();
         let check = &mut record.health;

@@ -67,6 +67,19 @@ async fn a_server_error_is_not_hidden_by_a_second_request() {
 }
 
 #[tokio::test]
+async fn a_lenient_probe_rejects_only_server_errors() {
+    let options = ProbeOptions::default();
+    let lenient = InstanceProbe {
+        status: STATUS_BELOW_500,
+        ..probe(&options)
+    };
+    for status in [200, 302, 401, 404, 499, 500, 503] {
+        let (response, ..) = ask(lenient, &[(&format!("{status} Text"), "")]).await;
+        assert_eq!(response.passed, status < 500, "{}", response.summary);
+    }
+}
+
+#[tokio::test]
 async fn headers_are_sent_and_only_their_names_are_reported() {
     let headers = [("Authorization", "Bearer opensesame"), ("User-Agent", "me")];
     let options = ProbeOptions {

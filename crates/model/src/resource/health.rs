@@ -166,8 +166,11 @@ pub struct HealthHttp {
     /// Request path and query.
     #[key(TextRule::Request, default = "/".to_owned())]
     pub path: String,
-    /// Expected status code.
-    #[key(HTTP_STATUS, default = 200)]
+    /// Expected status code, or `<500` for any response but a server error.
+    ///
+    /// Read it with [`HealthHttp::exact_status`].
+    #[key(HEALTH_STATUS, default = 200)]
+    #[since(Feature::LenientHealth, unless = |status: &u16| *status != BELOW_500)]
     pub status: u16,
     /// How the request is sent.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -175,6 +178,34 @@ pub struct HealthHttp {
     #[since(Feature::ProbeOptions)]
     pub options: RequestOptions,
 }
+
+impl HealthHttp {
+    /// The only status that passes; `None` if every status below 500 does.
+    pub fn exact_status(&self) -> Option<u16> {
+        (self.status != BELOW_500).then_some(self.status)
+    }
+}
+
+/// How `status: <500` is stored.
+const BELOW_500: u16 = 0;
+
+const HEALTH_STATUS: CustomFormat<u16> = CustomFormat {
+    read: |reader, node| match node.scalar() {
+        Some("<500") => Some(BELOW_500),
+        _ => HTTP_STATUS.read(reader, node),
+    },
+    print: |status| match *status {
+        BELOW_500 => "<500".into(),
+        status => status.into(),
+    },
+    schema: |_| {
+        let exact = integer_between(HTTP_STATUS.1, HTTP_STATUS.2);
+        with_keywords(
+            exact,
+            json!({ "type": ["integer", "string"], "pattern": "^<500$" }),
+        )
+    },
+};
 
 /// A health check that only opens a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeys)]

@@ -80,6 +80,21 @@ fn canary_phase(world: &World) -> Option<BatchPhase> {
 }
 
 #[test]
+fn a_check_for_any_status_below_500_needs_version_5() {
+    let with = |status: &str| {
+        parse(&format!(
+            "health: {{ http: {{ port: 80, status: {status} }} }}"
+        ))
+    };
+    assert!(with("0").is_err() && with("<400").is_err());
+    let (exact, lenient) = (with("404").expect("valid"), with("<500").expect("valid"));
+    let status = |spec: &FleetSpec| spec.health.http.as_ref().expect("a check").exact_status();
+    assert_eq!((status(&exact), status(&lenient)), (Some(404), None));
+    let version = |spec: &FleetSpec| spec.features().cluster_version();
+    assert_eq!((version(&exact), version(&lenient)), (4, 5));
+}
+
+#[test]
 fn the_keys_decide_what_the_provider_checks() {
     let spec = |keys: &str| parse(keys).expect("valid");
     assert_eq!(spec("").probe(), HealthProbe::Daemon);
