@@ -14,6 +14,7 @@ mod project;
 mod recipe;
 mod repository;
 mod requirement;
+mod web_server;
 
 use std::io::Write;
 use std::net::SocketAddr;

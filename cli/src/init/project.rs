@@ -32,7 +32,7 @@ impl ProjectKind {
     fn markers(self) -> &'static [&'static str] {
         match self {
             ProjectKind::Dockerfile => &dockerfile::NAMES,
-            ProjectKind::Php => &["composer.json", "public/index.php", "index.php"],
+            ProjectKind::Php => &php::MARKERS,
             ProjectKind::Maven => &["pom.xml"],
             ProjectKind::Gradle => &java::GRADLE_FILES,
             ProjectKind::Go => &["go.mod"],

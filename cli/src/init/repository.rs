@@ -47,6 +47,26 @@ impl RepositoryFiles {
         self.root.join(path).exists()
     }
 
+    /// Whether any directory has this file. The search has no limit, because access rules depend on it.
+    pub(super) fn has_anywhere(&self, name: &str) -> bool {
+        let mut folders = vec![self.root.clone()];
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let found = entry.file_name();
+                if found == name {
+                    return true;
+                }
+                if found != ".git"
+                    && found != "node_modules"
+                    && entry.file_type().is_ok_and(|kind| kind.is_dir())
+                {
+                    folders.push(entry.path());
+                }
+            }
+        }
+        false
+    }
+
     /// Those of the paths that exist.
     pub(super) fn existing<'a>(&self, paths: &[&'a str]) -> Vec<&'a str> {
         let paths = paths.iter().copied();

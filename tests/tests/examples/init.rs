@@ -31,13 +31,46 @@ async fn deploy(farm: &ExampleFarm, name: &str, files: &[(&str, &str)]) -> Resul
 }
 
 async fn scenario(name: &str, files: &[(&str, &str)]) -> Result<()> {
+    scenario_with(name, files, async |_, _, _| Ok(())).await
+}
+
+/// `check` gets the farm, the working copy and the address of the serving fleet.
+async fn scenario_with(
+    name: &str,
+    files: &[(&str, &str)],
+    check: impl AsyncFnOnce(&ExampleFarm, &Copy, &str) -> Result<()>,
+) -> Result<()> {
     let Some(farm) = start_farm(&format!("init_deploys_{name}")).await? else {
         return Ok(());
     };
     let busybox = TestImage::busybox();
     farm.registry.push("library/busybox:1", &busybox);
-    farm.farm.explain(deploy(&farm, name, files).await)?;
+    let (copy, listen) = farm.farm.explain(deploy(&farm, name, files).await)?;
+    farm.farm.explain(check(&farm, &copy, &listen).await)?;
     farm.finish().await
+}
+
+fn expect_statuses(listen: &str, statuses: &[(&str, u16)]) -> Result<()> {
+    for (path, status) in statuses {
+        let page = http::get(listen, path)?;
+        ensure!(page.status == *status, "{path}: {page:?}");
+    }
+    Ok(())
+}
+
+const UPLOAD_SCRIPT: &str =
+    "<?php echo $_FILES['f']['size'], ' ', $_ENV['OAST_FLEET'] ?? $_SERVER['OAST_FLEET'];";
+
+/// Sends [`UPLOAD_SCRIPT`] a file above the default limits of nginx and PHP.
+fn expect_upload(listen: &str, fleet: &str) -> Result<()> {
+    let content = "x".repeat(9_000_000);
+    let form = format!(
+        "--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\n{content}\r\n--b--\r\n"
+    );
+    let headers = [("Content-Type", "multipart/form-data; boundary=b")];
+    let page = http::post(listen, "/upload.php", &headers, form.as_bytes())?;
+    ensure!(page.body.contains(&format!("9000000 {fleet}")), "{page:?}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,8 +110,52 @@ async fn init_deploys_php() -> Result<()> {
         ("composer.lock", lock),
         ("src/Page.php", class),
         ("public/index.php", index),
+        ("public/upload.php", UPLOAD_SCRIPT),
     ];
-    scenario("php", &files).await
+    scenario_with("php", &files, async |farm, copy, listen| {
+        expect_upload(listen, "php-staging")?;
+        let commit = copy.commit("Add rules", &[("public/data/.htaccess", "Deny from all\n")])?;
+        copy.push(&farm.farm, 1, "demo/php")?;
+        let run = farm.finished_run(&commit).await?;
+        let log = farm.cli(copy).run(&["logs", &run.id])?.said();
+        ensure!(
+            run.phase == "failed" && log.contains("/app/public/data/.htaccess"),
+            "{log}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_php_with_access_rules() -> Result<()> {
+    let rules = "php_flag display_errors off\nRewriteEngine On\nRewriteRule ^old$ - [G]\n<Files *.ini>\nRequire all denied\n</Files>\n";
+    let files = [
+        ("index.php", "<?php echo 'it', ' works';"),
+        ("index.html", "not the application"),
+        ("upload.php", UPLOAD_SCRIPT),
+        (".htaccess", rules),
+        (".env", ""),
+        ("settings.ini", ""),
+        ("data/.htaccess", "Deny from all\n"),
+        ("data/db.sqlite", ""),
+        ("data/script.php", ""),
+    ];
+    scenario_with("apache", &files, async |_, _, listen| {
+        expect_upload(listen, "apache-staging")?;
+        ensure!(http::get(listen, "/server-status")?.body == PAGE);
+        expect_statuses(
+            listen,
+            &[
+                ("/settings.ini", 403),
+                ("/data/db.sqlite", 403),
+                ("/data/script.php", 403),
+                ("/.env", 404),
+                ("/old", 410),
+            ],
+        )
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

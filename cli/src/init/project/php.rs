@@ -1,18 +1,22 @@
-//! A PHP application runs under nginx and php-fpm.
+//! A PHP application runs under nginx and php-fpm, or under Apache.
 
 use serde_json::Value;
 
-use crate::init::recipe::{AppRecipe, DebianRelease, RecipeService, RecipeStage};
+use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage};
 use crate::init::repository::RepositoryFiles;
+use crate::init::web_server::{DocumentRoot, needs_apache};
 use crate::init::{pin, requirement};
 
-/// Where the front controller may be.
-const ENTRIES: [&str; 5] = [
+/// The manifest, and then the places where the front controller may be.
+pub(super) const MARKERS: [&str; 8] = [
+    "composer.json",
     "public/index.php",
     "web/index.php",
     "webroot/index.php",
     "www/index.php",
     "index.php",
+    "public_html/index.php",
+    "htdocs/index.php",
 ];
 /// What applications use without declaring it.
 const USUAL_EXTENSIONS: [&str; 6] = ["curl", "mbstring", "mysql", "pgsql", "sqlite3", "xml"];
@@ -38,21 +42,23 @@ pub(super) fn php_recipe(
     files: &RepositoryFiles,
     release: DebianRelease,
 ) -> Result<AppRecipe, String> {
-    let entry = files.first(&ENTRIES);
+    let entry = files.first(&MARKERS[1..]);
     let entry = entry
-        .ok_or("there is no index.php in the project root or in public, web, webroot or www")?;
+        .ok_or("there is no index.php in the project root or in a directory such as public")?;
     let root = format!("/app/{}", entry.trim_end_matches("index.php"));
-    let has_composer = files.has("composer.json");
-    let manifest = match has_composer {
+    let manifest = match files.has("composer.json") {
         true => files.json("composer.json")?,
         false => Value::Null,
     };
     let minor = release.pick(2, 4);
-    let mut recipe = AppRecipe {
-        user: Some(USER),
-        port: Some(80),
-        ..AppRecipe::default()
+    let root = DocumentRoot {
+        path: root.trim_end_matches('/'),
+        fallback: Some("/index.php"),
+        php: Some(release.pick("8.2", "8.4")),
+        uses_apache: needs_apache(files),
     };
+    let mut recipe = root.recipe(|recipe| add_application(files, &manifest, recipe));
+    recipe.user = Some(USER);
     let required_version = manifest["require"]["php"].as_str().unwrap_or_default();
     if !requirement::allows_series(required_version, &[8, minor]) {
         recipe.notes.push(format!(
@@ -62,35 +68,10 @@ pub(super) fn php_recipe(
             release.name()
         ));
     }
-    let extensions = extension_packages(files);
-    let with_extensions = |tools: &[&str]| {
-        let mut stage = RecipeStage::with_tools(None, tools);
-        stage.packages.extend(extensions.iter().cloned());
-        stage
-    };
-    recipe.runtime = with_extensions(&["nginx-light", "php-cli", "php-fpm"]);
-    recipe.runtime.run(
-        &server_config_script(root.trim_end_matches('/'), minor),
-        None,
-    );
-    if has_composer {
-        let mut build = with_extensions(&["composer", "git", "unzip"]);
-        add_composer_steps(files, &manifest, &mut build);
-        recipe.stages.push(("build", build));
-        let runtime = &mut recipe.runtime;
-        runtime.step("copy: { stage: build, from: /app/vendor, to: /app/vendor }");
-        runtime.step(format!(
-            "copy: {{ stage: build, from: /app, to: /app, exclude: [vendor], owner: {USER} }}"
-        ));
-    } else {
-        recipe.runtime.copy_source(&[], Some(USER));
+    if entry == "index.php" {
+        let note = "the project's root is served, so keep private files in dot directories or protect them with .htaccess";
+        recipe.notes.push(note.to_owned());
     }
-    let units = [
-        ("web", "nginx.service".to_owned()),
-        ("php", format!("php8.{minor}-fpm.service")),
-    ];
-    let units = units.map(|(name, unit)| (name.to_owned(), RecipeService::Unit(unit)));
-    recipe.services = units.into();
     if files.has("artisan") {
         recipe.migrate = Some("php artisan migrate --force".to_owned());
         let note = "Laravel needs APP_KEY; add it to the fleet's `settings` as a secret";
@@ -112,6 +93,22 @@ pub(super) fn php_recipe(
         recipe.notes.push(note.to_owned());
     }
     Ok(recipe)
+}
+
+fn add_application(files: &RepositoryFiles, manifest: &Value, recipe: &mut AppRecipe) {
+    let (extensions, runtime) = (extension_packages(files), &mut recipe.runtime);
+    runtime.packages.extend(extensions.iter().cloned());
+    if manifest.is_null() {
+        return runtime.copy_source(&[], Some(USER));
+    }
+    let mut build = RecipeStage::with_tools(None, &["composer", "git", "unzip"]);
+    build.packages.extend(extensions);
+    add_composer_steps(files, manifest, &mut build);
+    recipe.stages.push(("build", build));
+    runtime.step("copy: { stage: build, from: /app/vendor, to: /app/vendor }");
+    runtime.step(format!(
+        "copy: {{ stage: build, from: /app, to: /app, exclude: [vendor], owner: {USER} }}"
+    ));
 }
 
 /// The packages of the extensions that the application or a dependency requires.
@@ -148,33 +145,4 @@ fn add_composer_steps(files: &RepositoryFiles, manifest: &Value, build: &mut Rec
     }
     build.copy_source(&[], None);
     build.run(&format!("{INSTALL} --optimize-autoloader"), CACHE);
-}
-
-/// The script that configures both servers.
-fn server_config_script(root: &str, minor: u32) -> String {
-    // If the repository's root is served, so would be its dependencies and their lists.
-    let hidden = match root {
-        "/app" => r"/\.(?!well-known)|^/(vendor/|composer\.)",
-        _ => r"/\.(?!well-known)",
-    };
-    format!(
-        r"install -d -o {USER} /app
-echo 'clear_env = no' >> /etc/php/8.{minor}/fpm/pool.d/www.conf
-cat > /etc/nginx/sites-available/default <<'END'
-server {{
-    listen 80 default_server;
-    root {root};
-    index index.php index.html;
-    absolute_redirect off;
-    error_log syslog:server=unix:/dev/log,nohostname;
-    location / {{ try_files $uri $uri/ /index.php$is_args$args; }}
-    location ~ {hidden} {{ return 404; }}
-    location ~ \.php(/|$) {{
-        include snippets/fastcgi-php.conf;
-        fastcgi_param HTTP_HOST $http_host;
-        fastcgi_pass unix:/run/php/php8.{minor}-fpm.sock;
-    }}
-}}
-END"
-    )
 }

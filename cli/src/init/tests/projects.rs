@@ -358,3 +358,16 @@ fn only_a_service_that_speaks_http_is_checked_with_it() {
         check(&[("Dockerfile", text)], &[surge, note], &[lenient]);
     }
 }
+
+#[test]
+fn access_rules_in_any_directory_select_apache() {
+    let index = ("www/index.php", "");
+    check(&[index], &["root /app/www;", "nginx.service"], &["apache2"]);
+    for rules in [".htaccess", "www/docs/.old/build/.htaccess"] {
+        check(
+            &[index, (rules, "")],
+            &["DocumentRoot /app/www\n", "apache2.service"],
+            &["nginx", "fpm"],
+        );
+    }
+}
