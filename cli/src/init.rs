@@ -5,6 +5,7 @@
 //! Only missing files are written, so running it again is safe. Each file is written under a
 //! temporary name and gets its final name when complete.
 
+mod command;
 mod documents;
 mod editor;
 mod pin;

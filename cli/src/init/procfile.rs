@@ -18,6 +18,16 @@ impl ProcfileEntries {
         ProcfileEntries(entries.collect())
     }
 
+    /// Says which entries a recipe with commands of its own leaves out.
+    pub(super) fn note_unused(&self, recipe: &mut AppRecipe) {
+        recipe.notes.extend(self.0.iter().map(|(name, command)| {
+            format!(
+                "the Procfile's `{name}: {}` is not used; compare it with `app` in the pipeline",
+                command.escape_debug()
+            )
+        }));
+    }
+
     pub(super) fn web(&self) -> Option<&str> {
         let web = self.0.iter().find(|(name, _)| name == "web");
         web.map(|(_, command)| command.as_str())

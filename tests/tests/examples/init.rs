@@ -87,13 +87,13 @@ async fn init_deploys_go() -> Result<()> {
 import "net/http"
 
 func main() {
-	http.ListenAndServe(":9090", http.FileServer(http.Dir("static")))
+	http.ListenAndServe(":9090", http.FileServer(http.Dir("pages")))
 }
 "#;
     let files = [
         ("go.mod", "module example.com/site\n\ngo 1.19\n"),
         ("cmd/site/main.go", program),
-        ("static/index.html", PAGE),
+        ("pages/index.html", PAGE),
     ];
     scenario("go", &files).await
 }
@@ -167,10 +167,29 @@ async fn init_deploys_python() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_deploys_typescript() -> Result<()> {
-    let manifest = r#"{"scripts": {"build": "tsc --outDir dist server.ts", "start": "node dist/server.js"},
+    let manifest = r#"{"scripts": {"build": "tsc --outDir dist server.ts", "prestart": "echo works > word", "start": "node dist/server.js"},
+        "config": {"word": "it"},
         "dependencies": {"express": "4"}, "devDependencies": {"typescript": "5.4"}}"#;
-    let program = "declare const require: any;\n\
-        require('express')().get('/', (_: any, answer: any) => answer.send('it works')).listen(4000);\n";
+    let program = "declare const require: any, process: any;\n\
+        const page = process.env.npm_package_config_word + ' ' + require('fs').readFileSync('word');\n\
+        require('express')().get('/', (_: any, answer: any) => answer.send(page)).listen(4000);\n";
     let files = [("package.json", manifest), ("server.ts", program)];
     scenario("typescript", &files).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_a_single_page_application() -> Result<()> {
+    let manifest = r#"{"scripts": {"start": "vite", "build": "vite build"}, "devDependencies": {"vite": "5.4"}}"#;
+    let files = [
+        ("package.json", manifest),
+        ("index.html", "<p>it works in %MODE%</p>"),
+    ];
+    scenario_with("vite", &files, async |_, _, listen| {
+        for path in ["/orders/7", "/package.json"] {
+            let page = http::get(listen, path)?;
+            ensure!(page.body.contains("in production"), "{page:?}");
+        }
+        Ok(())
+    })
+    .await
 }

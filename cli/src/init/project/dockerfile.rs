@@ -1,8 +1,8 @@
 //! A repository with a Dockerfile runs as a container.
 
-use crate::init::port;
 use crate::init::recipe::{AppRecipe, RecipeBase, RecipeService, RecipeStage};
 use crate::init::repository::RepositoryFiles;
+use crate::init::{command, port};
 
 pub(super) const NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
 
@@ -50,6 +50,15 @@ pub(super) fn dockerfile_recipe(
     recipe.notes.extend(summary.secrets.iter().map(|id| {
         format!("{path} mounts the secret `{id}`; map it to a team secret in `dockerfile.secrets`")
     }));
+    let start = text
+        .lines()
+        .rfind(|line| line.starts_with("CMD ") || line.starts_with("ENTRYPOINT "));
+    let start = start.unwrap_or_default().replace(['[', ']', '"', ','], " ");
+    if command::is_development_server(&start) || command::has_call(&start, "run dev") {
+        recipe.notes.push(format!(
+            "{path} starts a development server; change its command before the service is public"
+        ));
+    }
     Ok(recipe)
 }
 

@@ -1,18 +1,10 @@
 //! A Go module becomes one program.
 
+use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word};
 use crate::init::repository::RepositoryFiles;
 use crate::init::{port, requirement};
 
-/// Directories that programs usually read while they run.
-const ASSETS: [&str; 6] = [
-    "assets",
-    "migrations",
-    "public",
-    "static",
-    "templates",
-    "views",
-];
 /// Usual names of a server's package, among several programs.
 const SERVER_NAMES: [&str; 4] = ["server", "web", "api", "app"];
 
@@ -52,15 +44,13 @@ pub(super) fn go_recipe(
     let mut recipe = AppRecipe::default();
     recipe.stages.push(("build", build));
     recipe.runtime.add_user();
-    let assets = files.existing(&ASSETS);
-    if !assets.is_empty() {
-        recipe.runtime.copy_files(&assets);
-    }
+    recipe.runtime.copy_source(&["**/*.go"], Some("app"));
     let copy = "copy: { stage: build, from: /out/server, to: /usr/local/bin/server }";
     recipe.runtime.step(copy);
     recipe.serve("web", "server".to_owned());
     sources.sort_by_key(|path| folder_of(path) != package);
     recipe.listen_on(port::in_files(files, &sources).unwrap_or(8080));
+    ProcfileEntries::read(files).note_unused(&mut recipe);
     Ok(recipe)
 }
 

@@ -1,5 +1,6 @@
 //! Maven and Gradle projects. The build puts what the service needs into /out.
 
+use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word};
 use crate::init::repository::RepositoryFiles;
 use crate::init::{port, requirement};
@@ -186,6 +187,7 @@ fn java_recipe(
     let image = version.map(|version| format!("eclipse-temurin:{version}-jre"));
     let mut runtime = RecipeStage::with_tools(image, &["default-jre-headless"]);
     runtime.add_user();
+    runtime.copy_source(&["**/*.java", "**/*.kt"], Some("app"));
     runtime.step("copy: { stage: build, from: /out, to: /app }");
     let mut recipe = AppRecipe {
         stages: vec![("build", build)],
@@ -201,5 +203,6 @@ fn java_recipe(
     ];
     let paths = [files.sources(&settings), files.sources(&[".java", ".kt"])].concat();
     recipe.listen_on(port::in_files(files, &paths).unwrap_or(8080));
+    ProcfileEntries::read(files).note_unused(&mut recipe);
     recipe
 }

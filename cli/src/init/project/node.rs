@@ -1,7 +1,11 @@
 //! A Node.js application, or a site that Node.js builds.
 
+mod site;
+mod start;
+
 use serde_json::Value;
 
+use crate::init::command::{development_note, simple_commands};
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{
     AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, shell_word, with_path,
@@ -20,20 +24,9 @@ const LTS_NAMES: [(&str, &str); 6] = [
     ("lts/jod", "22"),
     ("lts/krypton", "24"),
 ];
-const ENTRIES: [&str; 7] = [
-    "server.js",
-    "server.mjs",
-    "index.js",
-    "index.mjs",
-    "app.js",
-    "src/server.js",
-    "src/index.js",
-];
 /// Scripts that an installation runs, and that may read any file.
 const INSTALL_SCRIPTS: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
 const MIGRATION_SCRIPTS: [&str; 3] = ["migrate", "db:migrate", "migration:run"];
-/// Development servers of sites that need no server of their own, and their builds' directories.
-const SITE_TOOLS: [(&str, &str); 2] = [("react-scripts", "build"), ("vite", "dist")];
 const BIN: &str = "/app/node_modules/.bin";
 const CACHE: Option<&str> = Some("/root/.npm");
 
@@ -43,6 +36,15 @@ struct NodeProject<'a> {
     manifest: Value,
     /// `package-lock.json`, or null.
     lock: Value,
+}
+
+/// The program that installs a project's dependencies and runs its scripts.
+struct NodeManager {
+    name: &'static str,
+    /// Installs the program itself.
+    setup: Option<String>,
+    /// Installs all dependencies.
+    install: &'static str,
 }
 
 pub(super) fn node_recipe(
@@ -61,23 +63,37 @@ pub(super) fn node_recipe(
         tools.extend(["g++", "make", "python3"]);
     }
     let mut build = RecipeStage::with_tools(image.clone(), &tools);
+    let setup = project.manager().setup;
+    if let Some(setup) = &setup {
+        build.run(setup, CACHE);
+    }
     build.step("workdir: /app");
     let procfile = ProcfileEntries::read(files);
-    let start = procfile.web().map(|web| project.expand(web));
-    let start = start.or_else(|| project.start());
-    if let Some(folder) = project.site_folder(start.as_deref()) {
-        return Ok(project.site(build, folder));
+    let (declared, unused) = project.declared_start(procfile.web());
+    let notes = Vec::from_iter(unused.as_deref().map(development_note));
+    let start = declared.or_else(|| project.server_start(unused.as_deref()));
+    if let Some(output) = project.site_output().filter(|_| start.is_none()) {
+        let mut recipe = project.site_recipe(build, &output);
+        recipe.notes.extend(notes);
+        return Ok(recipe);
     }
-    let start = start.ok_or("it has no `start` script, and there is no server.js or index.js")?;
+    let start = start.or_else(|| project.main_start(unused.as_deref()));
+    let start = start.ok_or(match unused {
+        Some(_) => "it starts only a development server; add a script `start:prod`",
+        None => "it has no `start` script, and there is no server.js or index.js",
+    })?;
 
-    let mut recipe = AppRecipe::default();
-    let adapt = |command: &str| on_path(&project.expand(command));
+    let mut recipe = AppRecipe {
+        notes,
+        ..AppRecipe::default()
+    };
     recipe.serve("web", on_path(&start));
-    let mut migrations = MIGRATION_SCRIPTS.iter();
-    recipe.migrate = migrations.find_map(|name| project.script(name)).map(adapt);
-    procfile.add_others(&mut recipe, adapt);
+    recipe.migrate = MIGRATION_SCRIPTS
+        .iter()
+        .find_map(|name| project.script_call(name));
+    procfile.add_others(&mut recipe, on_path);
     recipe.env.insert("NODE_ENV", "production".to_owned());
-    recipe.listen_on(project.port(&start));
+    recipe.listen_on(project.port(&project.with_called_scripts(&start)));
 
     let services = recipe
         .services
@@ -86,21 +102,31 @@ pub(super) fn node_recipe(
             RecipeService::Command(command) => Some(command),
             RecipeService::Unit(_) | RecipeService::Entrypoint => None,
         });
-    let commands = services.chain(&recipe.migrate);
-    let words: Vec<&str> = commands.flat_map(|command| command.split(' ')).collect();
-    let needs_npm = words.iter().any(|word| ["npm", "npx"].contains(word));
-    let needs_dev_dependencies = words.iter().any(|word| project.is_dev_program(word));
+    let commands: Vec<&str> = services
+        .chain(&recipe.migrate)
+        .map(String::as_str)
+        .collect();
+    let commands = project.with_called_scripts(&commands.join("\n"));
+    let needs_npm = simple_commands(&commands).any(|words| words[0] != "node");
     let image = image.map(|image| image + "-slim");
     let package = if needs_npm { "npm" } else { "nodejs" };
     recipe.runtime = RecipeStage::with_tools(image, &[package]);
+    if let Some(setup) = setup.filter(|_| needs_npm) {
+        recipe.runtime.run(&setup, CACHE);
+    }
     recipe.runtime.add_user();
-    project.install(build, needs_dev_dependencies, &mut recipe);
+    project.install(
+        build,
+        project.needs_dev_dependencies(&commands),
+        &mut recipe,
+    );
     Ok(recipe)
 }
 
 /// A command that finds the programs of the dependencies, as it would under npm.
 fn on_path(command: &str) -> String {
-    match command.starts_with("node ") && !command.contains(['&', ';', '|']) {
+    let is_global = |program: &str| ["node", "npm", "pnpm", "yarn"].contains(&program);
+    match simple_commands(command).all(|words| is_global(words[0])) {
         true => command.to_owned(),
         false => with_path(BIN, command),
     }
@@ -120,13 +146,30 @@ impl NodeProject<'_> {
         (lists.iter()).any(|key| self.manifest[*key].get(package).is_some())
     }
 
-    /// Whether a development dependency provides a program, or a module that a command loads.
-    fn is_dev_program(&self, word: &str) -> bool {
-        let word = word.split('/').next().unwrap_or(word);
-        self.dependencies("devDependencies").any(|(name, _)| {
+    /// Whether a list of dependencies provides a program, or a module that a command loads.
+    fn provides(&self, list: &str, word: &str) -> bool {
+        self.dependencies(list).any(|(name, _)| {
             let programs = &self.lock["packages"][format!("node_modules/{name}")]["bin"];
-            name == word || programs.get(word).is_some()
+            format!("/{word}/").contains(&format!("/{name}/")) || programs.get(word).is_some()
         })
+    }
+
+    /// Whether commands may need a development dependency, as a program of unknown origin does.
+    fn needs_dev_dependencies(&self, commands: &str) -> bool {
+        let is_known = |program: &str| {
+            ["node", "npm", "cd", "echo"].contains(&program)
+                || self.provides("dependencies", program)
+        };
+        self.files.has("next.config.ts")
+            || simple_commands(commands).any(|words| {
+                let mut programs = words
+                    .iter()
+                    .filter(|word| **word != "env" && !word.contains('='));
+                programs.next().is_some_and(|program| !is_known(program))
+                    || words
+                        .iter()
+                        .any(|word| self.provides("devDependencies", word))
+            })
     }
 
     fn has_native_modules(&self) -> bool {
@@ -169,73 +212,75 @@ impl NodeProject<'_> {
         major.filter(|major| *major != debian)
     }
 
-    /// Replaces calls of scripts with their commands, so that the image needs no package manager.
-    fn expand(&self, command: &str) -> String {
-        let mut command = command.to_owned();
-        // A limit, because scripts can call each other.
-        for _ in 0..4 {
-            let parts = command.split("&&").map(|part| {
-                let words: Vec<&str> = part.split_whitespace().collect();
-                let script = match words[..] {
-                    ["npm" | "pnpm" | "yarn", "run", name] | ["npm" | "pnpm" | "yarn", name] => {
-                        self.script(name)
-                    }
-                    _ => None,
-                };
-                script.unwrap_or_else(|| part.trim())
-            });
-            command = parts.collect::<Vec<&str>>().join(" && ");
-        }
-        command
-    }
-
-    fn start(&self) -> Option<String> {
-        if let Some(script) = self.script("start:prod").or_else(|| self.script("start")) {
-            return Some(self.expand(script));
-        }
-        if self.uses("nuxt") {
-            return Some("node .output/server/index.mjs".to_owned());
-        }
-        let main = self.manifest["main"].as_str();
-        let main = main.filter(|main| self.files.has(main) || self.script("build").is_some());
-        let entry = main.or_else(|| self.files.first(&ENTRIES))?;
-        Some(format!("node {}", shell_word(entry)))
-    }
-
     fn port(&self, start: &str) -> u16 {
         let endings = [".js", ".mjs", ".cjs", ".ts"];
         let mut sources = self.files.sources(&endings);
         sources.retain(|path| self.files.text(path).contains(".listen("));
-        let script_files = start.split(' ').filter(|word| self.files.has(word));
+        let script_files = start.split_whitespace().filter(|word| self.files.has(word));
         let paths: Vec<String> = script_files.map(str::to_owned).chain(sources).collect();
         port::in_text(&start.replace(" -p ", " --port "))
             .or_else(|| port::in_files(self.files, &paths))
             .unwrap_or(3000)
     }
 
-    /// The package manager's name, and the command that installs all dependencies with it.
-    fn manager(&self) -> (&'static str, String) {
+    fn manager(&self) -> NodeManager {
         let declared = self.manifest["packageManager"].as_str().unwrap_or_default();
         let declared = declared.split('+').next().unwrap_or_default();
-        let get = |package: &str| format!("npm install --global --force {}", shell_word(package));
-        if self.files.has("pnpm-lock.yaml") {
-            let is_declared = declared.starts_with("pnpm@");
-            let get = get(if is_declared { declared } else { "pnpm@9" });
-            ("pnpm", format!("{get} && pnpm install --frozen-lockfile"))
+        let has_npm_lock =
+            self.files.has("package-lock.json") || self.files.has("npm-shrinkwrap.json");
+        let scripts = format!(
+            "{}\n{}",
+            self.manifest["scripts"],
+            self.files.text("Procfile")
+        );
+        let is_called = |name: &str| simple_commands(&scripts).any(|words| words.contains(&name));
+        let (name, package, install) = if self.files.has("pnpm-lock.yaml") {
+            let package = if declared.starts_with("pnpm@") {
+                declared
+            } else {
+                "pnpm@9"
+            };
+            (
+                "pnpm",
+                Some(package.to_owned()),
+                "pnpm install --frozen-lockfile",
+            )
         } else if self.files.text("yarn.lock").contains("\n__metadata:") {
             let version = declared.strip_prefix("yarn@").unwrap_or("4");
-            let get = get(&format!("@yarnpkg/cli-dist@{version}"));
-            // Yarn reads neither the usual proxy variables nor, by default, node_modules.
-            let settings = "YARN_HTTPS_PROXY=$https_proxy YARN_NODE_LINKER=node-modules";
-            let install = format!("{get} && {settings} yarn install --immutable");
-            ("YARN_NODE_LINKER=node-modules yarn", install)
+            // By default, Yarn writes no node_modules.
+            let install = "yarn config set nodeLinker node-modules && yarn install --immutable";
+            (
+                "yarn",
+                Some(format!("@yarnpkg/cli-dist@{version}")),
+                install,
+            )
         } else if self.files.has("yarn.lock") {
-            let get = get("yarn@1");
-            ("yarn", format!("{get} && yarn install --frozen-lockfile"))
-        } else if self.files.has("package-lock.json") || self.files.has("npm-shrinkwrap.json") {
-            ("npm", "npm ci".to_owned())
+            (
+                "yarn",
+                Some("yarn@1".to_owned()),
+                "yarn install --frozen-lockfile",
+            )
         } else {
-            ("npm", "npm install".to_owned())
+            // Scripts may call another manager, although its lock file is missing.
+            let other = [("yarn", "yarn@1"), ("pnpm", "pnpm@9")]
+                .into_iter()
+                .find(|(name, _)| is_called(name));
+            (
+                "npm",
+                other.map(|(_, package)| package.to_owned()),
+                if has_npm_lock {
+                    "npm ci"
+                } else {
+                    "npm install"
+                },
+            )
+        };
+        let setup =
+            package.map(|package| format!("npm install --global --force {}", shell_word(&package)));
+        NodeManager {
+            name,
+            setup,
+            install,
         }
     }
 
@@ -244,7 +289,7 @@ impl NodeProject<'_> {
         let lists = ["dependencies", "devDependencies"].into_iter();
         let mut versions = lists.flat_map(|key| self.dependencies(key));
         let is_local = |version: &str| version.starts_with("file:") || version.starts_with('.');
-        self.manager().0 == "npm"
+        self.manager().name == "npm"
             && self.manifest.get("workspaces").is_none()
             && !self.uses("prisma")
             && !self.files.has("binding.gyp")
@@ -263,22 +308,22 @@ impl NodeProject<'_> {
 
     /// Adds the steps that install everything and run the `build` script.
     fn build(&self, stage: &mut RecipeStage) {
-        let (manager, install) = self.manager();
+        let NodeManager { name, install, .. } = self.manager();
         if self.installs_alone() {
-            stage.run(&install, CACHE);
+            stage.run(install, CACHE);
             stage.copy_source(&["node_modules"], None);
         } else {
             stage.copy_source(&["node_modules"], None);
-            stage.run(&install, CACHE);
+            stage.run(install, CACHE);
         }
         if self.script("build").is_some() {
-            stage.run(&format!("{manager} run build"), None);
+            stage.run(&format!("{name} run build"), None);
         }
     }
 
     /// Adds the stages, and the steps that copy their results.
     fn install(&self, mut first: RecipeStage, with_dev: bool, recipe: &mut AppRecipe) {
-        let (manager, install) = self.manager();
+        let NodeManager { name, install, .. } = self.manager();
         let has_modules = self.dependencies("dependencies").next().is_some()
             || (with_dev && self.dependencies("devDependencies").next().is_some());
         let copy_modules = |stage: &str| {
@@ -288,7 +333,7 @@ impl NodeProject<'_> {
             "copy: { stage: build, from: /app, to: /app, exclude: [node_modules], owner: app }";
         if !self.installs_alone() {
             self.build(&mut first);
-            if manager == "npm" && !with_dev {
+            if name == "npm" && !with_dev {
                 first.run("npm prune --omit=dev --ignore-scripts", CACHE);
             }
             // A package with only workspaces or scripts may have none.
@@ -312,40 +357,6 @@ impl NodeProject<'_> {
             recipe.runtime.step(copy_built);
         } else {
             recipe.runtime.copy_source(&["node_modules"], Some("app"));
-        }
-    }
-
-    /// Where the build puts its files, if the project is a site without a server.
-    fn site_folder(&self, start: Option<&str>) -> Option<&'static str> {
-        self.script("build")?;
-        let is_site = |tool: &str| match start {
-            Some(start) => start.starts_with(tool),
-            None => self.uses(tool) && self.files.has("index.html"),
-        };
-        let tool = SITE_TOOLS.iter().find(|(tool, _)| is_site(tool));
-        tool.map(|(_, folder)| *folder)
-    }
-
-    fn site(&self, mut build: RecipeStage, folder: &str) -> AppRecipe {
-        if self.installs_alone() {
-            self.copy_manifests(&mut build);
-        }
-        self.build(&mut build);
-        let mut runtime = RecipeStage::with_tools(None, &["nginx-light"]);
-        runtime.run(
-            "sed -i 's|/var/www/html|/app|; s|=404|/index.html|' /etc/nginx/sites-available/default",
-            None,
-        );
-        runtime.step(format!(
-            "copy: {{ stage: build, from: /app/{folder}, to: /app }}"
-        ));
-        let nginx = RecipeService::Unit("nginx.service".to_owned());
-        AppRecipe {
-            stages: vec![("build", build)],
-            runtime,
-            services: [("web".to_owned(), nginx)].into(),
-            port: Some(80),
-            ..AppRecipe::default()
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage};
 use crate::init::repository::RepositoryFiles;
 use crate::init::web_server::{DocumentRoot, needs_apache};
@@ -92,6 +93,7 @@ pub(super) fn php_recipe(
         let note = "the assets in package.json are not built; add a stage that builds them";
         recipe.notes.push(note.to_owned());
     }
+    ProcfileEntries::read(files).add_others(&mut recipe, str::to_owned);
     Ok(recipe)
 }
 

@@ -1,5 +1,6 @@
 //! A Python application runs from a virtual environment that a stage builds.
 
+use crate::init::command::{development_note, is_development_server};
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word, with_path};
 use crate::init::repository::RepositoryFiles;
@@ -38,9 +39,12 @@ pub(super) fn python_recipe(
     release: DebianRelease,
 ) -> Result<AppRecipe, String> {
     let procfile = ProcfileEntries::read(files);
-    let start = detect_start_command(files, &procfile).ok_or(
+    let mut web = procfile.web();
+    let unused = web.take_if(|web| starts_development_server(files, web));
+    let mut notes = Vec::from_iter(unused.map(development_note));
+    let start = detect_start_command(files, web).ok_or(
         "found no Django, Flask or FastAPI application and no app.py, main.py or server.py; \
-         define a `web:` command in a Procfile",
+         define a `web:` command for production in a Procfile",
     )?;
     let project = toml::from_str::<toml::Table>(&files.text("pyproject.toml"));
     let project = project.map_err(|error| format!("pyproject.toml: {}", error.message()))?;
@@ -64,7 +68,6 @@ pub(super) fn python_recipe(
     tools.dedup();
     libraries.dedup();
 
-    let mut notes = Vec::new();
     let minor = other_version(files, &project, release).unwrap_or_else(|note| {
         notes.push(note);
         None
@@ -96,7 +99,7 @@ pub(super) fn python_recipe(
         // Collecting loads the settings, which only a fleet has. Without WhiteNoise the service may
         // not need the files, so a failure does not stop it.
         let is_served = declares("whitenoise") || declares("django-heroku");
-        let on_failure = if is_served { " || exit" } else { "" };
+        let on_failure = if is_served { " || exit" } else { " || true" };
         let exec = if command.starts_with("export ") {
             ""
         } else {
@@ -118,6 +121,15 @@ pub(super) fn python_recipe(
     }
     procfile.add_others(&mut recipe, |command| with_path(BIN, command));
     Ok(recipe)
+}
+
+fn starts_development_server(files: &RepositoryFiles, command: &str) -> bool {
+    let calls_run = |path: &str| {
+        find_web_application(files, path).is_some_and(|(server, _, object)| {
+            server == "gunicorn" && files.text(path).contains(&format!("{object}.run("))
+        })
+    };
+    is_development_server(command) || command.split(' ').any(calls_run)
 }
 
 /// Whether Django's settings say where to collect static files.
@@ -232,14 +244,11 @@ fn add_install_steps(files: &RepositoryFiles, project: &toml::Table, build: &mut
     build.run(&command, CACHE);
 }
 
-fn detect_start_command(
-    files: &RepositoryFiles,
-    procfile: &ProcfileEntries,
-) -> Option<PythonStart> {
+fn detect_start_command(files: &RepositoryFiles, web: Option<&str>) -> Option<PythonStart> {
     let sources = files.sources(&[".py"]);
     let script = files.first(&["app.py", "main.py", "server.py"]);
     let port_of = |path: &str| port::in_text(&files.text(path));
-    if let Some(web) = procfile.web() {
+    if let Some(web) = web {
         let script_file = web.split(' ').find(|word| word.ends_with(".py"));
         let port = port::in_text(web).or_else(|| script_file.and_then(port_of));
         return Some(PythonStart {

@@ -46,9 +46,9 @@ fn node_installs_dependencies_apart_from_the_source() {
         &[
             "from: [package.json, package-lock.json]",
             "npm ci --omit=dev",
-            "web: { command: node a.js }",
-            "node_modules/.bin:$PATH knex migrate:latest",
-            "packages: [nodejs]",
+            "web: { command: npm start }",
+            "migrate: { command: npm run migrate }",
+            "- packages: [npm]",
             "port: 4000",
             "# hooks: { before: [migrate] }",
         ],
@@ -165,7 +165,12 @@ fn go_builds_the_server_among_several_programs() {
         ("cmd/shop/main.go", server),
         ("templates/a.html", ""),
     ];
-    let parts = ["golang-go", "./cmd/shop", "port: 9090", "from: [templates]"];
+    let parts = [
+        "golang-go",
+        "./cmd/shop",
+        "port: 9090",
+        "\"**/*.go\"], owner: app",
+    ];
     check(&files, &parts, &["gcc"]);
     files.extend([("go.mod", "go 1.23.4\n"), ("main.go", program)]);
     check(&files, &["\"golang:1.23\"", "/out/server .,"], &[]);
@@ -315,7 +320,11 @@ fn django_collects_static_files_if_its_settings_have_a_place_for_them() {
     let compound = project("whitenoise", root, "web: cd shop && gunicorn wsgi");
     check(&compound, &[strict, "; export PATH"], &[]);
     let unserved = project("django", root, web);
-    check(&unserved, &["--noinput; exec", "add WhiteNoise"], &[]);
+    check(
+        &unserved,
+        &["--noinput || true; exec", "add WhiteNoise"],
+        &[],
+    );
     let unset = project("whitenoise", "# STATIC_ROOT = 'a'\n", web);
     check(&unset, &[], &["collectstatic"]);
 }
@@ -370,4 +379,144 @@ fn access_rules_in_any_directory_select_apache() {
             &["nginx", "fpm"],
         );
     }
+}
+
+#[test]
+fn node_starts_through_its_package_manager() {
+    let manifest = r#"{"scripts": {"prestart": "tsc", "start": "node a.js"}, "devDependencies": {"typescript": "5"}}"#;
+    check(
+        &[("package.json", manifest)],
+        &["command: npm start", "deps:"],
+        &["a.js", "--omit=dev"],
+    );
+    let in_image =
+        |package: &str| format!("\n    - run: {{ command: npm install --global --force {package},");
+    for (lock, start, package) in [
+        ("yarn.lock", "yarn start", "yarn@1"),
+        ("pnpm-lock.yaml", "pnpm start", "pnpm@9"),
+    ] {
+        check(
+            &[("package.json", manifest), (lock, "")],
+            &[start, &in_image(package)],
+            &[],
+        );
+    }
+    let manifest = r#"{"scripts": {"start": "yarn run serve --quiet", "serve": "node a.js"}}"#;
+    check(&[("package.json", manifest)], &[&in_image("yarn@1")], &[]);
+}
+
+#[test]
+fn a_development_server_is_replaced_or_refused() {
+    let angular = r#"{"projects": {"a": {"projectType": "application", "architect": {"build": {"builder": "@angular/build:application"}}}}}"#;
+    let vite = "export default { base: '/shop/', build: { outDir: './www' } }";
+    for (start, build, package, file, result) in [
+        (
+            "ng serve",
+            "ng build",
+            "a",
+            ("angular.json", angular),
+            "from: /app/dist/a/browser,",
+        ),
+        (
+            "vite",
+            "tsc && vite build",
+            "a",
+            ("vite.config.ts", vite),
+            "from: /app/www,",
+        ),
+        (
+            "vite",
+            "vite build",
+            "a",
+            ("vite.config.ts", vite),
+            "built for /shop/",
+        ),
+        (
+            "react-scripts start",
+            "react-scripts build",
+            "a",
+            ("src/index.js", ""),
+            "$uri/ /index.html",
+        ),
+        (
+            "vite & node api/a.js",
+            "vite build",
+            "a",
+            ("api/a.js", "express().listen(4000)"),
+            "command: node api/a.js",
+        ),
+        ("astro dev", "astro build", "a", ("a", ""), "$uri/ =404"),
+        (
+            "next dev",
+            "next build",
+            "next",
+            ("a", ""),
+            "$PATH next start",
+        ),
+        (
+            "next",
+            "next build",
+            "next",
+            ("next.config.js", "output: 'export'"),
+            "from: /app/out,",
+        ),
+        (
+            "nodemon bin/www",
+            "vite build",
+            "a",
+            ("bin/www", ""),
+            "command: node bin/www",
+        ),
+        (
+            "vite dev",
+            "vite build",
+            "@sveltejs/kit",
+            ("a", ""),
+            "add a script `start:prod`",
+        ),
+    ] {
+        let manifest = serde_json::json!({
+            "scripts": { "start": "npm run dev", "dev": start, "build": build },
+            "dependencies": { package: "1" },
+        });
+        let files = [
+            ("package.json", &*manifest.to_string()),
+            ("index.html", ""),
+            file,
+        ];
+        check(
+            &files,
+            &[result, "development server"],
+            &["command: npm start"],
+        );
+    }
+    let flask = ("app.py", "app = Flask(__name__)\napp.run(debug=True)\n");
+    for web in ["web: flask run", "web: python app.py"] {
+        check(
+            &[("requirements.txt", ""), flask, ("Procfile", web)],
+            &["/gunicorn", "development server"],
+            &[],
+        );
+    }
+    check(
+        &[("Dockerfile", "FROM a\nCMD [\"ng\", \"serve\"]\n")],
+        &["development server"],
+        &[],
+    );
+}
+
+#[test]
+fn a_compiled_program_keeps_its_files_and_names_unused_commands() {
+    let files = [
+        ("pom.xml", "spring-boot-maven-plugin"),
+        ("Procfile", "queue: java Queue"),
+    ];
+    check(
+        &files,
+        &[
+            "\"**/*.kt\"], owner: app",
+            "`queue: java Queue` is not used",
+        ],
+        &[],
+    );
 }
