@@ -13,6 +13,13 @@ pub(super) fn lines_without_comments(text: &str) -> impl Iterator<Item = &str> {
     lines.filter(|line| !line.is_empty())
 }
 
+pub(super) fn without_xml_comments(text: &str) -> String {
+    let mut parts = text.split("<!--");
+    let first = parts.next();
+    let later = parts.filter_map(|part| Some(part.split_once("-->")?.1));
+    first.into_iter().chain(later).collect()
+}
+
 /// The version in the first of these files that has one, or else that of a tool in `.tool-versions`.
 pub(super) fn pinned_version(
     files: &RepositoryFiles,

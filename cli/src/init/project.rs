@@ -1,11 +1,14 @@
 //! Recognizes how a repository is built. Each module below makes the recipe for one kind.
 
 mod dockerfile;
+mod dotnet;
 mod go;
 mod java;
 mod node;
 mod php;
 mod python;
+mod ruby;
+mod site;
 
 use anyhow::bail;
 use clap::ValueEnum as _;
@@ -14,7 +17,7 @@ use super::port;
 use super::recipe::{AppRecipe, DebianRelease};
 use super::repository::RepositoryFiles;
 
-/// The kinds in the order in which they are tried. Node.js is last, because applications in other
+/// The kinds in the order in which they are tried. Node.js is late, because applications in other
 /// languages often have a `package.json` for their assets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum ProjectKind {
@@ -23,8 +26,11 @@ pub(super) enum ProjectKind {
     Maven,
     Gradle,
     Go,
+    Dotnet,
     Python,
+    Ruby,
     Node,
+    Site,
 }
 
 impl ProjectKind {
@@ -38,6 +44,9 @@ impl ProjectKind {
             ProjectKind::Go => &["go.mod"],
             ProjectKind::Python => &python::MANIFESTS,
             ProjectKind::Node => &["package.json"],
+            ProjectKind::Dotnet => &["*.csproj", "*.fsproj", "*.sln", "*.slnx"],
+            ProjectKind::Ruby => &["Gemfile"],
+            ProjectKind::Site => &site::PAGES,
         }
     }
 
@@ -55,7 +64,9 @@ impl ProjectKind {
                 "the project or a dependency",
             ),
             ProjectKind::Gradle => return "has no suitable version of Gradle or Java".to_owned(),
-            ProjectKind::Dockerfile | ProjectKind::Php => {
+            ProjectKind::Ruby => (release.pick("Ruby 3.1", "Ruby 3.3"), "the project"),
+            ProjectKind::Dotnet => return "has no .NET".to_owned(),
+            ProjectKind::Dockerfile | ProjectKind::Php | ProjectKind::Site => {
                 return "lacks the required tools".to_owned();
             }
         };
@@ -67,8 +78,8 @@ impl ProjectKind {
         match self {
             ProjectKind::Dockerfile => dockerfile::dockerfile_recipe(files, || {
                 let others = ProjectKind::value_variants().iter();
-                let others = others.filter(|kind| **kind != self);
-                let mut others = others.filter(|kind| files.first(kind.markers()).is_some());
+                let others = others.filter(|kind| ![self, ProjectKind::Site].contains(kind));
+                let mut others = others.filter(|kind| files.first_match(kind.markers()).is_some());
                 others.find_map(|kind| kind.recipe(files, release).ok()?.port)
             }),
             ProjectKind::Php => php::php_recipe(files, release),
@@ -77,6 +88,9 @@ impl ProjectKind {
             ProjectKind::Go => go::go_recipe(files, release),
             ProjectKind::Python => python::python_recipe(files, release),
             ProjectKind::Node => node::node_recipe(files, release),
+            ProjectKind::Dotnet => dotnet::dotnet_recipe(files),
+            ProjectKind::Ruby => ruby::ruby_recipe(files, release),
+            ProjectKind::Site => Ok(site::site_recipe(files)),
         }
     }
 }
@@ -93,12 +107,25 @@ pub(super) fn detect_recipe(
             continue;
         }
         let option = format!("`--project {}`", format!("{kind:?}").to_lowercase());
-        let Some(marker) = files.first(kind.markers()) else {
+        let Some(marker) = files.first_match(kind.markers()) else {
             if chosen.is_some() {
                 bail!("{option} requires {}", kind.markers().join(" or "));
             }
             continue;
         };
+        if kind == ProjectKind::Site && chosen.is_none() {
+            if detected_recipe.is_some() {
+                continue;
+            }
+            if let Some(source) = site::source_file(files) {
+                advice.push(format!(
+                    "Note: {marker} was not used, because {} suggests a build or a server. To \
+                     publish the files as they are, pass {option}.",
+                    source.escape_debug()
+                ));
+                continue;
+            }
+        }
         if detected_recipe.is_some() {
             advice.push(format!(
                 "Note: {marker} was not used; to build from it, pass {option}."
@@ -117,7 +144,7 @@ pub(super) fn detect_recipe(
                 if !images.is_empty() {
                     advice.push(format!(
                         "Note: {} {}, so the pipeline uses {images}. Workers must be able to reach \
-                         Docker Hub or a mirror.",
+                         the registry or a mirror.",
                         release.name(),
                         kind.lack(release)
                     ));
@@ -132,13 +159,14 @@ pub(super) fn detect_recipe(
     if detected_recipe.is_none() {
         if advice.is_empty() {
             advice.push(
-                "Note: no Dockerfile or PHP, Java, Go, Python or Node.js project was found in \
-                 this directory."
+                "Note: no Dockerfile, index.html or PHP, Java, Go, .NET, Python, Ruby or Node.js \
+                 project was found in this directory."
                     .to_owned(),
             );
         }
         advice.extend(projects_below(files));
     }
+    advice.extend(dockerfile::other_names_note(files));
     Ok((detected_recipe, advice))
 }
 
@@ -160,7 +188,11 @@ fn projects_below(files: &RepositoryFiles) -> Option<String> {
     let kinds = ProjectKind::value_variants().iter();
     let markers: Vec<&str> = kinds.flat_map(|kind| kind.markers()).copied().collect();
     let (mut directories, mut projects) = (Vec::<String>::new(), Vec::new());
-    for path in files.sources(&markers) {
+    let endings: Vec<&str> = markers
+        .iter()
+        .map(|name| name.trim_start_matches('*'))
+        .collect();
+    for path in files.sources(&endings) {
         let Some((directory, _)) = path.rsplit_once('/') else {
             continue;
         };
@@ -168,9 +200,8 @@ fn projects_below(files: &RepositoryFiles) -> Option<String> {
         if directories.iter().any(|known| directory.starts_with(known)) {
             continue;
         }
-        let mut paths = markers.iter().map(|name| format!("{directory}{name}"));
-        if let Some(marker) = paths.find(|marker| files.has(marker)) {
-            projects.push(marker.escape_debug().to_string());
+        if let Some(marker) = files.subdirectory(&directory).first_match(&markers) {
+            projects.push(format!("{}{marker}", directory.escape_debug()));
             directories.push(directory);
         }
     }

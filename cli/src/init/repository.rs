@@ -67,6 +67,36 @@ impl RepositoryFiles {
         false
     }
 
+    /// The first file that has one of these paths, or in the root a name that matches `*.ENDING`.
+    pub(super) fn first_match(&self, patterns: &[&str]) -> Option<String> {
+        patterns.iter().find_map(|pattern| {
+            let Some(ending) = pattern.strip_prefix('*') else {
+                return self.has(pattern).then(|| (*pattern).to_owned());
+            };
+            self.root_names()
+                .into_iter()
+                .find(|name| name.ends_with(ending))
+        })
+    }
+
+    /// The names in the root, escaped for messages.
+    pub(super) fn root_names(&self) -> BTreeSet<String> {
+        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        entries
+            .map(|entry| {
+                entry
+                    .file_name()
+                    .to_string_lossy()
+                    .escape_debug()
+                    .to_string()
+            })
+            .collect()
+    }
+
+    pub(super) fn subdirectory(&self, path: &str) -> RepositoryFiles {
+        RepositoryFiles::new(&self.root.join(path))
+    }
+
     /// Those of the paths that exist.
     pub(super) fn existing<'a>(&self, paths: &[&'a str]) -> Vec<&'a str> {
         let paths = paths.iter().copied();

@@ -193,3 +193,30 @@ async fn init_deploys_a_single_page_application() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_a_plain_site() -> Result<()> {
+    let files = [("index.html", PAGE), ("vendor/a.js", ""), (".env", "")];
+    let statuses = [
+        ("/vendor/a.js", 200),
+        ("/.env", 404),
+        ("/farm.yaml", 404),
+        ("/missing", 404),
+    ];
+    scenario_with("site", &files, async |_, _, listen| {
+        expect_statuses(listen, &statuses)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_ruby() -> Result<()> {
+    let program = "require 'webrick'\nWEBrick::HTTPServer.new(Port: ENV['PORT'], DocumentRoot: ENV['RACK_ENV']).start\n";
+    // Debian's Ruby has this gem, and without a source Bundler asks no server.
+    let files = [
+        ("Gemfile", "gem 'webrick'\n"),
+        ("app.rb", program),
+        ("production/index.html", PAGE),
+    ];
+    scenario("ruby", &files).await
+}

@@ -62,6 +62,18 @@ pub(super) fn dockerfile_recipe(
     Ok(recipe)
 }
 
+/// A note on files such as `Dockerfile.linux`.
+pub(super) fn other_names_note(files: &RepositoryFiles) -> Option<String> {
+    let mut names = Vec::from_iter(files.root_names());
+    names.retain(|name| name.starts_with("Dockerfile.") && !name.ends_with("ignore"));
+    (!names.is_empty()).then(|| {
+        format!(
+            "Note: to build from {}, rename it to Dockerfile first.",
+            names.join(" or ")
+        )
+    })
+}
+
 fn port_of_base(dockerfile: &str) -> Option<u16> {
     let dockerfile = dockerfile.to_lowercase();
     let last = dockerfile.lines().rfind(|line| line.starts_with("from "))?;

@@ -3,7 +3,7 @@
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word};
 use crate::init::repository::RepositoryFiles;
-use crate::init::{port, requirement};
+use crate::init::{pin, port, requirement};
 
 pub(super) const GRADLE_FILES: [&str; 4] = [
     "build.gradle",
@@ -106,10 +106,7 @@ fn read_build_files(files: &RepositoryFiles, names: &[&str]) -> String {
 
 /// Removes the comments of XML, and the lines of a script that are comments.
 fn without_comments(text: &str) -> String {
-    let mut parts = text.split("<!--");
-    let first = parts.next();
-    let later = parts.filter_map(|part| Some(part.split_once("-->")?.1));
-    let text: String = first.into_iter().chain(later).collect();
+    let text = pin::without_xml_comments(text);
     let is_comment = |line: &str| {
         ["//", "/*", "*"]
             .iter()

@@ -520,3 +520,111 @@ fn a_compiled_program_keeps_its_files_and_names_unused_commands() {
         &[],
     );
 }
+
+#[test]
+fn a_plain_site_is_served_unless_it_is_source_code() {
+    check(
+        &[("public/index.html", "")],
+        &["root /app/public;", "=404", "will be public"],
+        &["php"],
+    );
+    let page = ("index.html", "");
+    check(
+        &[page, (".htaccess", "")],
+        &["packages: [apache2]"],
+        &["nginx"],
+    );
+    let tools = ("package.json", r#"{"scripts": {"start": "live-server"}}"#);
+    check(&[page, tools, ("app.js", "")], &["nginx.service"], &["npm"]);
+    for source in ["mail/send.php", "src/main.rs", "_config.yml"] {
+        check(
+            &[page, (source, "")],
+            &[source, "`--project site`"],
+            &["nginx"],
+        );
+    }
+}
+
+#[test]
+fn ruby_finds_its_server_and_version() {
+    let rack = ("config.ru", "");
+    check(
+        &[("Gemfile", "gem 'puma'\ngem 'pg'\n# gem 'mysql2'"), rack],
+        &["exec puma", "libpq-dev", "RACK_ENV: production"],
+        &["registry", "mariadb"],
+    );
+    for (gemfile, other, image) in [
+        ("ruby '3.1.4'", rack, "\"ruby:3.1.4\""),
+        ("ruby '~> 3.3.0'", rack, "\"ruby:3.3\""),
+        (
+            "ruby file: '.ruby-version'",
+            (".ruby-version", "ruby-3.2.2\n"),
+            "\"ruby:3.2.2\"",
+        ),
+        (
+            "ruby '>= 3.2', '< 4'",
+            ("Gemfile.lock", "\nRUBY VERSION\n   ruby 3.4.1p0\n"),
+            "\"ruby:3.4.1\"",
+        ),
+    ] {
+        check(
+            &[("Gemfile", gemfile), rack, other],
+            &[image, "exec rackup"],
+            &[],
+        );
+    }
+    let rails = [
+        ("Gemfile", "gem 'propshaft'"),
+        ("bin/rails", ""),
+        ("app/assets/a.css", ""),
+        ("config/database.yml", ""),
+    ];
+    check(
+        &rails,
+        &[
+            "rails server",
+            "assets:precompile",
+            "db:prepare",
+            "needs SECRET_KEY_BASE",
+        ],
+        &[],
+    );
+    let node = [
+        ("Gemfile", ""),
+        ("package.json", "{}"),
+        ("Procfile", "web: node a.js"),
+    ];
+    check(&node, &["Found package.json"], &["bundle"]);
+}
+
+#[test]
+fn dotnet_publishes_the_web_project_of_a_solution() {
+    let web = (
+        "src/Shop/Shop.Web.csproj",
+        "<Project Sdk=\"Microsoft.NET.Sdk.Web\"><!-- <AssemblyName>a</AssemblyName> -->",
+    );
+    check(&[web], &["subdirectories: src/Shop/Shop.Web.csproj"], &[]);
+    let mut files = vec![
+        ("Shop.sln", ""),
+        ("src/Core/Core.csproj", ""),
+        web,
+        ("Dockerfile.linux", ""),
+    ];
+    check(&files, &["has no TargetFramework", "Dockerfile.linux"], &[]);
+    files.push((
+        "src/Directory.Build.props",
+        "<TargetFrameworks>net48;net10.0;net8.0</TargetFrameworks>",
+    ));
+    check(
+        &files,
+        &[
+            "sdk:10.0\"",
+            "aspnet:10.0\"",
+            "publish src/Shop/Shop.Web.csproj",
+            "dotnet Shop.Web.dll",
+        ],
+        &["useradd"],
+    );
+    files.push(("global.json", r#"{"sdk": {"version": "10.0.100"}}"#));
+    check(&files, &["sdk:10.0.100\"", "aspnet:10.0\""], &[]);
+}
