@@ -88,6 +88,8 @@ use crate::state_machine::LedgerMachine;
 
 /// Longer than anything here takes on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// An election timeout of 20 s, so that a slow disk deposes no leader.
+const STEADY_ELECTION_TICKS: usize = 1000;
 /// What the farm's first administrator shows.
 pub(crate) const ADMIN: &str = "oast_admin";
 const WORKER: &str = "oast_worker";
@@ -163,11 +165,11 @@ type Authenticated = InterceptedService<Channel, Shown>;
 impl Member {
     /// A member that leads, not initialised yet.
     pub(crate) async fn bare() -> Member {
-        Member::group(1).await.remove(0)
+        Member::group(1, STEADY_ELECTION_TICKS).await.remove(0)
     }
 
     /// Members that know a leader, not initialised yet.
-    async fn group(count: u64) -> Vec<Member> {
+    async fn group(count: u64, election_ticks: usize) -> Vec<Member> {
         let network = MemoryNetwork::new(1);
         let ports: BTreeMap<u64, BoundPort> = (1..=count)
             .map(|id| (id, BoundPort::bind("127.0.0.1:0".parse().unwrap()).unwrap()))
@@ -178,8 +180,9 @@ impl Member {
             .collect();
         let mut members = Vec::new();
         for (id, port) in ports {
-            members.push(Member::open(id, port, &peers, &network));
+            members.push(Member::open(id, port, &peers, &network, election_ticks));
         }
+        members[0].handle.campaign();
         for member in &members {
             let mut status = member.handle.status();
             let led = status.wait_for(|status| {
@@ -197,6 +200,7 @@ impl Member {
         port: BoundPort,
         peers: &BTreeMap<u64, String>,
         network: &Arc<MemoryNetwork<LedgerMachine>>,
+        election_ticks: usize,
     ) -> Member {
         let folder = tempfile::tempdir().unwrap();
         let clock = SystemClock::shared();
@@ -210,6 +214,7 @@ impl Member {
             },
             options: RaftOptions {
                 tick: Duration::from_millis(20),
+                election_ticks,
                 supported_version: VERSION,
                 ..RaftOptions::default()
             },
@@ -338,9 +343,17 @@ impl Member {
     }
 
     /// A farm of several members with the team `payments` and the repository `web`: the leader,
-    /// then the others.
+    /// then the others. The leader stays the same on a busy machine.
     pub(crate) async fn farm_of(count: u64) -> Vec<Member> {
-        let mut members = Member::group(count).await;
+        Member::with_team(Member::group(count, STEADY_ELECTION_TICKS).await).await
+    }
+
+    /// The same with three members that notice a lost member within two seconds.
+    pub(crate) async fn farm_with_failover() -> Vec<Member> {
+        Member::with_team(Member::group(3, 50).await).await
+    }
+
+    async fn with_team(mut members: Vec<Member>) -> Vec<Member> {
         members.sort_by_key(|member| member.farm.leading().is_none());
         members[0].init(BOOTSTRAP).await.unwrap();
         members[0].apply(TEAM).await.unwrap();

@@ -120,7 +120,7 @@ mod tests {
     /// away.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_leader_without_quorum_answers_no_heartbeat() {
-        let mut members = Member::farm_of(3).await;
+        let mut members = Member::farm_with_failover().await;
         let others = members.split_off(1);
         let (leader, mut worker) = leader(&members[0]);
         // It learns of that a moment later.

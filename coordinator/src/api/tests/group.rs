@@ -320,7 +320,7 @@ async fn a_write_through_one_follower_is_read_through_the_other_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_quorum_serves_reads_within_the_allowed_staleness_and_reports_it() {
-    let mut members = Member::farm_of(3).await;
+    let mut members = Member::farm_with_failover().await;
     let rest = members.split_off(1);
     let member = &members[0];
     let list = |staleness: &'static str| {
@@ -366,7 +366,7 @@ async fn a_member_without_quorum_serves_reads_within_the_allowed_staleness_and_r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_through_a_follower_outlives_the_leader_and_loses_nothing() {
-    let mut members = Member::farm_of(3).await;
+    let mut members = Member::farm_with_failover().await;
     let tree = members[1].tree("nothing");
     let messages: Vec<_> = (0..400)
         .map(|message| v1::SubmitRunsRequest {
@@ -405,7 +405,7 @@ async fn a_stream_through_a_follower_outlives_the_leader_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_healthy_while_it_knows_a_leader_and_needs_no_token_to_say_so() {
-    let mut members = Member::farm_of(3).await;
+    let mut members = Member::farm_with_failover().await;
     let rest = members.split_off(1);
     let mut health = HealthClient::new(members[0].channel.clone());
     for service in ["", "oast.v1.Runs", "oast.v1.Changes"] {
@@ -432,19 +432,12 @@ async fn a_member_is_healthy_while_it_knows_a_leader_and_needs_no_token_to_say_s
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_call_is_not_forwarded_again() {
     let members = Member::farm_of(3).await;
-    let follows = |member: &&Member| member.farm.leading().is_none();
-    // On a busy machine another one may lead by the time of the answer.
-    let (follower, answer) = loop {
-        let follower = members.iter().find(follows).unwrap();
-        let mut request = Request::new(v1::ListWorkersRequest::default());
-        request
-            .metadata_mut()
-            .insert("oast-hops", "1".parse().unwrap());
-        let answer = follower.operator(ADMIN).list_workers(request).await;
-        if follows(&follower) {
-            break (follower, answer);
-        }
-    };
+    let follower = &members[1];
+    let mut request = Request::new(v1::ListWorkersRequest::default());
+    request
+        .metadata_mut()
+        .insert("oast-hops", "1".parse().unwrap());
+    let answer = follower.operator(ADMIN).list_workers(request).await;
     assert_eq!(refusal(answer), (Code::Unavailable, "NO_LEADER".into()));
     let asked = v1::ListWorkersRequest::default();
     follower.operator(ADMIN).list_workers(asked).await.unwrap();

@@ -348,7 +348,7 @@ impl tonic::codec::Decoder for RawCodec {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_ends_with_its_deadline_and_says_so() {
     // Two of three are gone: nobody can decide anything.
-    let mut members = Member::farm_of(3).await;
+    let mut members = Member::farm_with_failover().await;
     let rest = members.split_off(1);
     drop(rest);
     let member = &members[0];
