@@ -221,7 +221,11 @@ fn apply_override(table: &mut Table, key: &EnvKey, override_text: &str) -> Resul
     let wrong = |message: String| ConfigError::Env {
         var: key.var,
         field: key.field,
-        text: override_text.to_owned(),
+        // Any part of a URL may be a credential.
+        text: match override_text.split_once("://") {
+            Some((start, _)) => format!("{start}://***"),
+            None => override_text.to_owned(),
+        },
         message,
     };
     let value = match key.kind {
@@ -233,9 +237,8 @@ fn apply_override(table: &mut Table, key: &EnvKey, override_text: &str) -> Resul
         }
         EnvKind::Toml | EnvKind::List => {
             let line = format!("v = {override_text}");
-            let mut parsed: Table = line
-                .parse()
-                .map_err(|err: toml::de::Error| wrong(err.message().trim().to_owned()))?;
+            let expected = r#"write a TOML value, such as true, false, 4, "text" or ["a", "b"]"#;
+            let mut parsed: Table = line.parse().map_err(|_| wrong(expected.to_owned()))?;
             parsed
                 .remove("v")
                 .ok_or_else(|| wrong("more than one value".to_owned()))?

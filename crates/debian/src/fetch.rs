@@ -20,7 +20,6 @@ pub use access::ArchiveAccess;
 use camino::{Utf8Path, Utf8PathBuf};
 use checksum::ChecksumHasher;
 pub use error::FetchError;
-use oast_daemon::secret::redact_urls;
 use oast_http::{
     BlockingHttpClient, BlockingHttpResponse, HttpError, HttpOptions, HttpRequest, ProxyServer,
     ProxySettings, StatusCode, header,
@@ -28,6 +27,8 @@ use oast_http::{
 use rustix::fs::{FlockOperation, flock};
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
+
+use crate::redact::redact_archive_urls;
 
 /// Fetch settings. Each limit applies independently.
 #[derive(Clone, Debug)]
@@ -551,7 +552,7 @@ impl CachingFetcher {
                     return Err(FetchError::Cancelled { url });
                 }
                 Err(error) if error.is_transient() && attempt < self.options.attempts => {
-                    tracing::debug!(url = %redact_urls(url), attempt, %error, "Fetch failed; will try again.");
+                    tracing::debug!(url = %redact_archive_urls(url), attempt, %error, "Fetch failed; will try again.");
                     self.pause(pause);
                     pause = (pause * 2).min(self.options.backoff_max);
                     attempt += 1;

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_daemon::secret::redact_urls;
 use oast_daemon::staging::StagedPath;
 use oast_sandbox::root_tree::RootTree;
 
@@ -18,6 +17,7 @@ use super::{
     BaseContext, BaseError, BaseRequest, BootstrapEvent, BootstrapStage, UnpackedBase, configure,
     database, describe_plan, distribution, lists, solve, unpack,
 };
+use crate::redact::redact_archive_urls;
 
 /// One request in progress on a blocking thread.
 pub(super) struct BootstrapJob<'a> {
@@ -89,7 +89,7 @@ impl<'a> BootstrapJob<'a> {
 
     fn log_notes(&self, archives: &VerifiedArchives) {
         for note in &archives.notes {
-            self.context.progress.note(&redact_urls(note));
+            self.context.progress.note(&redact_archive_urls(note));
         }
     }
 

@@ -49,6 +49,7 @@ pub mod locate;
 pub mod noise;
 pub mod origin;
 mod preinst;
+pub mod redact;
 pub mod release;
 pub mod signature;
 pub mod solve;

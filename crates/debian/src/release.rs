@@ -161,7 +161,7 @@ pub fn get_verified_release(
         Ok(None) if source.optional => {
             tracing::info!(
                 suite = source.suite,
-                url = base,
+                url = crate::redact::redact_archive_urls(&base),
                 "The mirror does not have this suite."
             );
             stored.save_record(&ReleaseRecord::absent(&base, freshness.now))?;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use oast_daemon::clock::{SystemClock, with_timeout};
-use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseError;
 use oast_debian::advice::SourceAdvice;
 use oast_debian::fetch::FetchOptions;
 use oast_debian::locate::ArchiveSettings;
+use oast_debian::redact::redact_archive_urls;
 use oast_debian::source::{ArchiveKeyring, ArchiveMirror};
 
 use crate::config::BakeConfig;
@@ -45,9 +45,9 @@ impl UnavailableBase {
     }
 }
 
-/// An error with its causes, without the passwords in mirrors' URLs.
+/// An error with its causes, without the credentials in mirrors' URLs.
 pub(super) fn redacted_chain(error: &BaseError) -> String {
-    redact_urls(&error_chain(error).to_string()).into_owned()
+    redact_archive_urls(&error_chain(error).to_string())
 }
 
 /// The package sources of a configuration.
@@ -87,7 +87,7 @@ pub async fn check_base(config: &BakeConfig, base: &str) -> Result<String, Unava
         SystemClock::shared(),
     );
     match with_timeout(&SystemClock, CHECK_TIMEOUT, search).await {
-        Ok(Ok(url)) => Ok(redact_urls(&url).into_owned()),
+        Ok(Ok(url)) => Ok(redact_archive_urls(&url)),
         Ok(Err(error)) => {
             Err(
                 UnavailableBase::explain(&error).unwrap_or_else(|| UnavailableBase {
@@ -117,7 +117,7 @@ mod tests {
             let server = ScriptedServer::start(&[(status, ""); 6]);
             let env = |name: &str| {
                 (name == "OAST_WORKER_MIRRORS")
-                    .then(|| format!("http://ada:hunter2@{}/debian", server.address))
+                    .then(|| format!("http://ada:hunter2@{}/hunter2/debian", server.address))
             };
             let config = BakeConfig {
                 apt_root: "/nonexistent".into(),

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use oast_daemon::secret::redact_urls;
 use oast_http::{BlockingHttpClient, HttpOptions, ProxyServer, ProxySettings};
 use tokio_util::sync::CancellationToken;
 
 use super::FetchError;
 use crate::apt_auth::{AptLogins, UrlParts};
 use crate::apt_conf::{AptProxies, DIRECT};
+use crate::redact::redact_archive_urls;
 
 /// The settings that depend on a request's URL. The default has none.
 #[derive(Default)]
@@ -76,7 +76,7 @@ impl ArchiveAccess {
                 Err(error) => error,
             };
             if error.is_transient() && lock_ignoring_poison(&self.down).insert(mirror.clone()) {
-                tracing::warn!(mirror = %redact_urls(&mirror), %error, "A mirror is down; trying the others first.");
+                tracing::warn!(mirror = %redact_archive_urls(&mirror), %error, "A mirror is down; trying the others first.");
             }
             // The caller can react to a missing or replaced file, so report that if any mirror does.
             if !failure.as_ref().is_some_and(FetchError::is_replaced) {

@@ -1,13 +1,14 @@
 //! Why a download failed, and whether a retry can help.
 
 use camino::Utf8PathBuf;
-use oast_daemon::secret::redact_urls;
 use oast_http::InvalidProxy;
+
+use crate::redact::redact_archive_urls;
 
 /// A file that cannot be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("cannot fetch {}: {reason} (tried {attempts} times)", redact_urls(.url))]
+    #[error("cannot fetch {}: {reason} (tried {attempts} times)", redact_archive_urls(.url))]
     Unreachable {
         url: String,
         reason: String,
@@ -15,7 +16,7 @@ pub enum FetchError {
     },
     #[error(
         "cannot fetch {}: the server responded with {status}{}",
-        redact_urls(.url),
+        redact_archive_urls(.url),
         explanation_suffix(.explanation.as_deref())
     )]
     Status {
@@ -24,12 +25,12 @@ pub enum FetchError {
         /// The server's own words.
         explanation: Option<String>,
     },
-    #[error("cannot fetch {}: it exceeds the limit of {limit} bytes", redact_urls(.url))]
+    #[error("cannot fetch {}: it exceeds the limit of {limit} bytes", redact_archive_urls(.url))]
     TooLong { url: String, limit: u64 },
     #[error(
         "cannot fetch {}: its SHA-256 is {found}, but the signed index lists {expected}; the \
          mirror is \
-         being updated or is serving a damaged file", redact_urls(.url)
+         being updated or is serving a damaged file", redact_archive_urls(.url)
     )]
     Mismatch {
         url: String,
@@ -38,7 +39,7 @@ pub enum FetchError {
     },
     #[error(
         "cannot fetch {}: its checksum {said}; if the change is expected, update the checksum",
-        redact_urls(.url)
+        redact_archive_urls(.url)
     )]
     OtherContent {
         url: String,
@@ -53,7 +54,7 @@ pub enum FetchError {
     },
     #[error("the proxy in `bake.http_proxy` or apt's configuration is invalid: {0}")]
     Proxy(InvalidProxy),
-    #[error("cannot fetch {}: cancelled", redact_urls(.url))]
+    #[error("cannot fetch {}: cancelled", redact_archive_urls(.url))]
     Cancelled { url: String },
 }
 

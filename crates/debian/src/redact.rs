@@ -1,0 +1,74 @@
+//! Masks the credentials in archives' URLs. Some archives take a token as a part of their path.
+
+use oast_daemon::secret::redact_urls;
+
+/// The longest word in the name of an archive.
+const WORD_MAX: usize = 12;
+
+/// Masks the login, the query and the archive's path in every HTTP URL of `text`. The last part of
+/// that path stays if it is a plain name, and so does the path inside the archive.
+pub fn redact_archive_urls(text: &str) -> String {
+    let text = redact_urls(text);
+    text.split_inclusive(char::is_whitespace)
+        .map(|word| mask_path(word).unwrap_or_else(|| word.to_owned()))
+        .collect()
+}
+
+/// `None` if the word has no URL with a path.
+fn mask_path(word: &str) -> Option<String> {
+    let (_, address) = word.split_once("http://").or(word.split_once("https://"))?;
+    let (_, rest) = address.split_once('/')?;
+    let path = rest
+        .trim_end()
+        .trim_end_matches(|c| "/:;,.)]`'\"".contains(c));
+    let mut parts: Vec<&str> = path.split('/').collect();
+    let inside = parts
+        .iter()
+        .rposition(|part| ["dists", "pool"].contains(part));
+    let mut masked = inside.unwrap_or(parts.len());
+    if parts[..masked].last().is_some_and(|last| is_plain(last)) {
+        masked -= 1;
+    }
+    parts[..masked].fill("***");
+    let before = &word[..word.len() - rest.len()];
+    Some(format!(
+        "{before}{}{}",
+        parts.join("/"),
+        &rest[path.len()..]
+    ))
+}
+
+fn is_plain(name: &str) -> bool {
+    let is_word =
+        |word: &str| word.len() <= WORD_MAX && word.bytes().all(|byte| byte.is_ascii_lowercase());
+    name.split('-').all(is_word) || name.rsplit('.').next() == Some("deb")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_name_of_an_archive_and_the_path_inside_it_are_shown() {
+        for (path, expected) in [
+            ("", ""),
+            ("/", "/"),
+            ("/debian-security/", "/debian-security/"),
+            ("/dists/trixie/InRelease", "/dists/trixie/InRelease"),
+            ("/sesame/acme/debian", "/***/***/debian"),
+            ("/debian/Zx81Qp", "/***/***"),
+            ("/Zx81Qp/dists/trixie", "/***/dists/trixie"),
+            (
+                "/pool/sesame/apt/pool/a/b_1.deb",
+                "/***/***/apt/pool/a/b_1.deb",
+            ),
+            ("/sesame/files/b_1.deb", "/***/***/b_1.deb"),
+            ("/apt?auth=sesame", "/***"),
+        ] {
+            let text = format!("cannot fetch https://ada:pw@a.test{path}: see /etc/apt/x1");
+            let expected = format!("cannot fetch https://***@a.test{expected}: see /etc/apt/x1");
+            assert_eq!(redact_archive_urls(&text), expected);
+            assert_eq!(redact_archive_urls(&expected), expected);
+        }
+    }
+}
