@@ -20,6 +20,9 @@ use super::source::{
 };
 use super::{BaseError, apt_conf};
 
+/// Less than the index of any distribution's main component, in bytes.
+const WHOLE_INDEX_MIN: u64 = 4 << 20;
+
 /// Where a worker may take packages from.
 #[derive(Clone, Debug)]
 pub struct ArchiveSettings {
@@ -165,7 +168,9 @@ impl ArchiveLocator {
         for file in archives.releases_of(self.release.suite) {
             let source = &file.source;
             has_suite = true;
+            let is_public = self.public.iter().flatten().any(|it| it.url == source.url);
             if file.origin.eq_ignore_ascii_case(self.release.family.name())
+                && (is_public || file.size(native_architecture()) >= WHOLE_INDEX_MIN)
                 && source.has_main_component()
                 && (source.standing != SourceOrigin::Named || source.keyring == self.keyring)
             {

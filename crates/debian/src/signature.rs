@@ -63,7 +63,8 @@ pub fn verify_clear(
     if !message.starts_with(start) || starts != 1 {
         return Err(SignatureError::Bad {
             what: what.to_owned(),
-            detail: "it is not a single clear-signed message".to_owned(),
+            detail: "it is not a single clear-signed message; a proxy may have sent its own page"
+                .to_owned(),
         });
     }
     let folder = GpgHome::new(what)?;

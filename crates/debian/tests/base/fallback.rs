@@ -19,11 +19,13 @@ use crate::server::Fault;
 
 const PUBLIC: &str = "http://deb.debian.org/debian";
 
-/// Publishes a suite in which apt has this version. Only version 99 is a vendor's.
+/// Publishes a suite in which apt has this version. Version 99 is a vendor's, and 98 is in an
+/// extract of Debian.
 fn publish(bench: &Bench, signer: &Signer, url: &str, suite: &str, version: &str) -> Result<()> {
     let apt = dummy("apt", version);
     let (origin, packages): (&str, Vec<Package>) = match version {
         "99" => ("Vendor", vec![apt]),
+        "98" => ("Debian", vec![apt]),
         _ if url.contains("ubuntu") => ("Ubuntu", vec![apt.essential()]),
         _ => ("Debian", vec![apt.essential()]),
     };
@@ -290,6 +292,9 @@ pub async fn a_forbidden_public_archive_is_not_asked(bench: &Bench) -> Result<()
         "OAST_WORKER_PUBLIC_ARCHIVES=true",
     ];
     expect_failure(bench, &context, false, &parts).await?;
+    publish(bench, &bench.signer, "http://part.test", "trixie", "98")?;
+    context.archives.mirrors = vec![mirror_at("http://part.test")];
+    expect_failure(bench, &context, false, &["has no base system"]).await?;
     context.archives.mirrors = vec![mirror_at("http://late.test")];
     expect_failure(
         bench,
