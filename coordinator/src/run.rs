@@ -456,6 +456,7 @@ async fn run_member(
     );
     tasks.spawn("git-poller", TaskPolicy::SERVICE, poller);
     let hosted = git::host::routes(git::host::GitHost {
+        examiner: Arc::new(service.clone()),
         farm: farm.clone(),
         repositories,
         tasks: tasks.clone(),

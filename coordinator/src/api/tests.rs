@@ -305,6 +305,7 @@ impl Member {
         });
         let (router, shortcut) = crate::routes::for_users(&service);
         let router = router.merge(host::routes(GitHost {
+            examiner: Arc::new(service.clone()),
             farm: farm.clone(),
             repositories: repositories.clone(),
             tasks: tasks.clone(),

@@ -15,12 +15,16 @@ mod receive;
 mod refusal;
 mod relay;
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
+use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_model::principal::AccessVerb;
+use oast_model::ids::RunId;
+use oast_model::principal::{AccessVerb, Principal};
 use tokio::sync::oneshot;
 
 pub(super) use admit::{AdmittedRequest, RepositoryPlace};
@@ -46,6 +50,20 @@ pub struct GitHost {
     pub address: String,
     /// Takes pushes and denials.
     pub notes: AuditQueue,
+    /// Examines the runs of a push.
+    pub examiner: Arc<dyn PushExaminer>,
+}
+
+/// Finds what will stop the runs of a push.
+#[tonic::async_trait]
+pub trait PushExaminer: std::fmt::Debug + Send + Sync {
+    /// The obstacles of the runs that the pusher may see, as far as they are known within seconds.
+    async fn push_warnings(
+        &self,
+        runs: &[RunId],
+        pusher: Principal,
+        token: Secret<String>,
+    ) -> Vec<String>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

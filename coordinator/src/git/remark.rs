@@ -1,4 +1,4 @@
-//! Adds the started runs and their URLs to the output of `git push`.
+//! Adds the started runs, their URLs and their obstacles to the output of `git push`.
 
 use oast_model::ids::RunId;
 
@@ -15,16 +15,19 @@ pub(super) fn with_run_links(report: Vec<u8>, runs: &[RunId], farm: &str) -> Vec
     let runs = runs.iter().take(RUNS_MAX);
     with_lines(
         report,
-        runs.map(|run| format!("Run {run}: {farm}/runs/{run}\n")),
+        runs.map(|run| format!("Run {run}: {farm}/runs/{run}")),
     )
+}
+
+/// Adds the runs' obstacles, in the same way. Git passes control characters on to the terminal.
+pub(super) fn with_warnings(report: Vec<u8>, warnings: &[String]) -> Vec<u8> {
+    let line = |text: &String| format!("warning: {}", text.replace(char::is_control, " "));
+    with_lines(report, warnings.iter().map(line))
 }
 
 /// Adds why the member has stopped reading the push, in the same way.
 pub(super) fn with_error(report: Vec<u8>, error: Option<&str>) -> Vec<u8> {
-    with_lines(
-        report,
-        error.into_iter().map(|why| format!("error: {why}\n")),
-    )
+    with_lines(report, error.into_iter().map(|why| format!("error: {why}")))
 }
 
 fn with_lines(report: Vec<u8>, lines: impl Iterator<Item = String>) -> Vec<u8> {
@@ -35,6 +38,7 @@ fn with_lines(report: Vec<u8>, lines: impl Iterator<Item = String>) -> Vec<u8> {
     let mut output = Vec::with_capacity(report.len() + 256);
     for mut text in lines {
         text.truncate(text.floor_char_boundary(TEXT_MAX));
+        text.push('\n');
         output.extend_from_slice(format!("{:04x}\u{2}{text}", text.len() + 5).as_bytes());
     }
     output.extend_from_slice(&report);
@@ -65,6 +69,8 @@ mod tests {
         assert_eq!(with_run_links(report.clone(), &[], "http://farm"), report);
         let told = with_error(report.clone(), Some("full"));
         assert_eq!(told, [b"0011\x02error: full\n", &report[..]].concat());
+        let told = with_warnings(report.clone(), &["a\u{1b}\nb".to_owned()]);
+        assert_eq!(told, [b"0013\x02warning: a  b\n", &report[..]].concat());
         let plain = b"000eunpack ok\n0000".to_vec();
         assert_eq!(with_run_links(plain.clone(), &runs, "http://farm"), plain);
     }

@@ -1,6 +1,6 @@
 //! Quickstart on a host without a systemd for the user, and under sudo.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::ReadmeText;
 use super::host::{BRIEF_START, CLEAN, UserHost, advised_command, expect_texts};
@@ -20,6 +20,17 @@ pub(super) fn without_a_session_the_advised_command_works(
     let warning = "warning: fleet `app-staging`: an image with `app` requires its own systemd";
     let watched = readme.push_page(host, "refused", "! oast watch --exit-status")?;
     expect_texts(&watched, &[warning, "HEAD -> main", warning, "failed"])?;
+    // A push does not wait for a worker that is slow.
+    host.wait_for(&format!(
+        "{}git commit -q --allow-empty -m Again; {} 2>&1 | grep 'remote: {warning}'",
+        readme.terminal,
+        readme
+            .deploy
+            .lines()
+            .find(|line| line.starts_with("git push"))
+            .context("no push")?,
+    ))?;
+    readme.in_repository(host, "! oast watch --exit-status")?;
     host.stop_farm()?;
 
     let output = host.with_sudo(|| host.start_farm(advised_command(&output)))?;

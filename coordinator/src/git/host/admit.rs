@@ -6,6 +6,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use base64::Engine as _;
+use oast_daemon::secret::Secret;
 use oast_model::ledger::{AuditRecord, CommandRejection, ScopedKind};
 use oast_model::names::{RepositoryName, TeamName};
 use oast_model::principal::{AccessVerb, Principal, authorize_access};
@@ -27,6 +28,7 @@ pub(in crate::git) struct AdmittedRequest {
     pub(super) name: RepositoryName,
     pub(super) repository: RepositorySpec,
     pub(super) principal: Principal,
+    pub(super) token: Secret<String>,
     pub(in crate::git) guard: TransferGuard,
     pub(in crate::git) place: RepositoryPlace,
     /// Keeps a migration from switching while this request may write.
@@ -143,6 +145,7 @@ impl GitHost {
             RepositoryPlace::Folder(self.find_or_create(&name, repository_key, service).await?)
         };
         Ok(AdmittedRequest {
+            token: Secret::new(token.clone()),
             guard: TransferGuard::new(
                 self.farm.clone(),
                 token,

@@ -199,12 +199,15 @@ pub(super) async fn serve_git_service(
     let kind = format!("application/x-git-{}-result", service.verb());
     let head = [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-cache".into())];
     if service == GitService::Receive {
+        let (pusher, token) = (admitted.principal.clone(), admitted.token.clone());
         // Start the run before acknowledging the push.
         let receiving = host
             .clone()
             .receive(admitted, directory, child, stdout, is_probe);
         return match run_to_completion(&host.tasks, "git-receive", receiving).await {
             Ok(Ok((report, runs))) => {
+                let warnings = host.examiner.push_warnings(&runs, pusher, token).await;
+                let report = remark::with_warnings(report, &warnings);
                 let report = remark::with_error(report, no_room.get().map(String::as_str));
                 (head, remark::with_run_links(report, &runs, &farm)).into_response()
             }
