@@ -24,7 +24,7 @@ use oast_worker::WorkerConfig;
 use super::block_on;
 use crate::client::FarmClient;
 use crate::context::{ConnectArgs, saved_contexts};
-use crate::host::ports::{PORT_BASE, check_ports};
+use crate::host::ports::{PORT_BASE, check_ports, last_port_base};
 use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_data_owner, examine_host, new_finding};
 use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
@@ -75,12 +75,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             .first()
             .is_some_and(|finding| finding.outcome == PreflightOutcome::Passed);
         let mut findings = examine_host(&exe, &args.data, !has_farm).await?;
+        let port_base = last_port_base(&args.data).unwrap_or(PORT_BASE);
+        let mut options = vec!["--data-dir".to_owned(), args.data.display().to_string()];
+        if port_base != PORT_BASE {
+            options.extend(["--port-base".to_owned(), port_base.to_string()]);
+        }
         let advised = match has_farm {
             true => AdvisedFarm::Running,
-            false => AdvisedFarm::Planned(vec![
-                "--data-dir".to_owned(),
-                args.data.display().to_string(),
-            ]),
+            false => AdvisedFarm::Planned(options),
         };
         for finding in &mut findings {
             if let Some(fix) = &mut finding.fix {
@@ -89,7 +91,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         if has_farm {
             relate_to_running_farm(&mut findings, &exe, &args.data);
-        } else if let Err(taken) = check_ports(PORT_BASE) {
+        } else if let Err(taken) = check_ports(port_base) {
             findings.push(new_finding(
                 "ports",
                 PreflightOutcome::Limited,

@@ -168,7 +168,10 @@ fn render_report(report: &StatusReport) -> String {
         }
         let _ = writeln!(waiting, "    {command}");
     }
-    sections.push(waiting);
+    // "Nothing is waiting" would sound as if a fleet with a warning were fine.
+    if !report.waiting.is_empty() || !report.deployments.iter().any(FleetDeployment::has_warnings) {
+        sections.push(waiting);
+    }
     if !report.waiting_for_others.is_empty() {
         sections.push(render_outstanding_approvals(&report.waiting_for_others));
     }

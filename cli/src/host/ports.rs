@@ -1,6 +1,7 @@
 //! The loopback ports that a quickstart farm needs.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
 
 /// The default of `--port-base`.
 pub const PORT_BASE: u16 = 7443;
@@ -24,4 +25,12 @@ pub fn check_ports(base: u16) -> Result<(), PortTaken> {
     let mut ports = offsets.map(|offset| base.saturating_add(offset));
     let taken = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_err());
     taken.map_or(Ok(()), |port| Err(PortTaken { port }))
+}
+
+/// The `--port-base` with which the farm in `data` last ran, if there is one.
+pub fn last_port_base(data: &Path) -> Option<u16> {
+    let text = std::fs::read_to_string(data.join("config/member-1.toml")).ok()?;
+    let config: toml::Table = text.parse().ok()?;
+    let listen: SocketAddr = config.get("listen")?.as_str()?.parse().ok()?;
+    Some(listen.port())
 }

@@ -52,6 +52,7 @@ pub(super) fn without_a_session_the_advised_command_works(
         &status,
         &["down", "0/1", "0 of 1 instances in service", warning],
     )?;
+    ensure!(!status.contains("Nothing is waiting"), "{status}");
     let doctor = host.as_user("target/debug/oast doctor")?;
     expect_texts(&doctor, &["fix: restart quickstart with"])?;
     host.stop_farm()?;
@@ -61,6 +62,10 @@ pub(super) fn without_a_session_the_advised_command_works(
         "quickstart --data-dir .oast/quickstart --no-demo",
     ];
     expect_texts(advised_command(&doctor), &command)?;
+    host.start_over()?;
+    host.as_user(&format!("{BRIEF_START} --port-base 9443"))?;
+    let doctor = host.as_user("target/debug/oast doctor")?;
+    expect_texts(advised_command(&doctor), &["--port-base 9443"])?;
     host.start_over()
 }
 

@@ -45,6 +45,12 @@ pub struct FleetDeployment {
     warnings: Vec<String>,
 }
 
+impl FleetDeployment {
+    pub fn has_warnings(&self) -> bool {
+        !self.warnings.is_empty()
+    }
+}
+
 /// The reason of an outage, and the known obstacles of a fleet that has a version.
 fn fleet_warnings(fleet: &v1::Fleet) -> Vec<String> {
     let outage = fleet
