@@ -8,6 +8,7 @@
 //!
 //! ```text
 //! accept -> choose -> dial --refused--> mark unhealthy, choose another
+//!                       |--timeout--> choose another, or the same again
 //!                       '--open--> copy both ways -> both sides closed
 //!                                       '--drain timeout--> close as soon as it is idle
 //! ```
@@ -35,6 +36,8 @@ use super::backend::{ConnectionGuard, PoolBackend};
 
 /// The timeout for connecting to a local instance.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a client's connection is offered to instances that are slow to accept it.
+const DIAL_ROUNDS: usize = 15;
 /// A connection may be cut after being idle this long, if the instance sent the last bytes.
 const QUIET: Duration = Duration::from_millis(100);
 /// The shorter idle time for a busy connection that had no such pause within [`GENTLE`].
@@ -165,6 +168,16 @@ impl BackendPool {
     }
 
     async fn connect(&self) -> Option<(TcpStream, ConnectionGuard)> {
+        // A round ends at once if no instance is healthy.
+        for _ in 0..DIAL_ROUNDS {
+            if let Some(connection) = self.dial_each().await {
+                return Some(connection);
+            }
+        }
+        None
+    }
+
+    async fn dial_each(&self) -> Option<(TcpStream, ConnectionGuard)> {
         let mut tried = Vec::new();
         while let Some(entered) = self.choose(&tried) {
             let answer = with_timeout(&*self.clock, DIAL_TIMEOUT, entered.backend.connect()).await;
@@ -172,12 +185,13 @@ impl BackendPool {
                 Ok(Ok(stream)) => return Some((stream, entered)),
                 Ok(Err(err)) => {
                     tracing::debug!(instance = %entered.backend.id, %err, "Instance refused a connection; trying another.");
+                    entered.backend.record_refusal();
                 }
+                // A burst can fill a healthy server's backlog, so the health check decides.
                 Err(_) => {
                     tracing::debug!(instance = %entered.backend.id, "Instance did not accept a connection in time; trying another.");
                 }
             }
-            entered.backend.record_refusal();
             self.counters.redialled.fetch_add(1, Ordering::Relaxed);
             tried.push(Arc::clone(&entered.backend));
         }

@@ -434,3 +434,27 @@ async fn a_port_in_use_says_so_and_what_to_do() {
         "{err}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instance_with_a_full_backlog_stays_healthy_and_gets_the_request_later() {
+    let tasks = tasks();
+    let set = balance(&tasks).await;
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = socket.listen(0).unwrap();
+    let address = listener.local_addr().unwrap();
+    let _queued = TcpStream::connect(address).await.unwrap();
+    let backend = PoolBackend::new("0", false);
+    set.pool.add(backend.clone());
+    backend.attach(Arc::new(AddressDial(address)), 0, 1);
+    backend.set_health(1, BackendHealth::Healthy);
+
+    let serving = async {
+        wait(|| set.pool.counts().redialled > 0).await;
+        assert_eq!(backend.health(), BackendHealth::Healthy);
+        listener.accept().await.unwrap();
+        answer(listener.accept().await.unwrap().0, "late", 1).await
+    };
+    let (body, _) = tokio::join!(once(set.address), serving);
+    assert_eq!(body.as_deref(), Ok("late"));
+}
