@@ -188,6 +188,9 @@ pub async fn failures_of_a_booted_step_name_their_cause(bench: &Bench) -> Result
     )?;
     let endless = step("timeout: 1s,", "sleep 600");
     contains(&failure(endless).await?, &["took longer than 1 s"])?;
+    // The outer limit protects the machine that runs the test.
+    let fill = "ulimit -f 400000; dd if=/dev/zero bs=1M > /EMPTY || stat -c %s /EMPTY; false";
+    contains(&failure(step("", fill)).await?, &["67108864"])?;
     let broken = step("", "ln -sf /bin/false /lib/systemd/systemd") + &step("", "true");
     contains(
         &failure(broken).await?,

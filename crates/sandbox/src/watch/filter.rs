@@ -39,10 +39,12 @@ enum CallSelector {
     AnyBit(u32, u32),
     /// These flags open a file for writing that may already exist.
     Writing(u32),
+    /// The first two arguments are zero.
+    Zeros,
 }
 
 fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelector)> {
-    use CallSelector::{All, AnyBit, Either, Equal, Writing};
+    use CallSelector::{All, AnyBit, Either, Equal, Writing, Zeros};
     // An offline systemctl exits with 0 after ignoring its command.
     let exits = match guard.is_some_and(|guard| guard.stand_in_notes.is_some()) {
         true => All,
@@ -79,6 +81,8 @@ fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelecto
     calls.push((libc::SYS_mknod, AnyBit(1, libc::S_IFCHR)));
     if guard.watches_files {
         calls.extend([(libc::SYS_openat, Writing(2)), (libc::SYS_fadvise64, All)]);
+        // `dd` asks for the position of its input, also if the shell has opened its output.
+        calls.push((libc::SYS_lseek, Zeros));
         #[cfg(target_arch = "x86_64")]
         calls.push((libc::SYS_open, Writing(1)));
     }
@@ -114,6 +118,14 @@ fn build_filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
             CallSelector::AnyBit(argument, bits) => {
                 vec![load(argument), one(IF_ANY_BIT, bits, 0, 1), notify, allow]
             }
+            CallSelector::Zeros => vec![
+                load(0),
+                one(IF_EQUAL, 0, 0, 3),
+                load(1),
+                one(IF_EQUAL, 0, 0, 1),
+                notify,
+                allow,
+            ],
             CallSelector::Writing(argument) => vec![
                 load(argument),
                 one(IF_ANY_BIT, libc::O_EXCL.unsigned_abs(), 2, 0),

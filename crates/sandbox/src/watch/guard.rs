@@ -79,7 +79,7 @@ impl OperationWatch {
                 identity::write_statfs(thread, first, second, self.guard.disk?)?;
                 return Some(SyscallReply::Succeed);
             }
-            libc::SYS_fadvise64 => {
+            libc::SYS_fadvise64 | libc::SYS_lseek => {
                 identity::limit_zero_fill(thread, first, self.guard.disk);
                 return None;
             }
