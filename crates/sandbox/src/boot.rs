@@ -394,6 +394,11 @@ fn shut_down(
     // systemd ignores this if it is already going down.
     supervisor.signal(libc::SIGRTMIN() + if restarts { REBOOT } else { POWER_OFF });
     supervisor.wait_until(SERVICES_MS, |supervisor| !supervisor.is_running())?;
+    if let Some(state) = &mut state {
+        // Only now, because a script's hook among the packages' units may have removed itself.
+        let hooks = &mut state.shutdown_hooks;
+        hooks.retain(|unit| !units::is_packaged(Path::new("/"), unit));
+    }
     match supervisor.end() {
         Some(SystemEnd::Crash) => Err(supervisor.failure("it ended unexpectedly")),
         Some(end) => Ok((state, end)),

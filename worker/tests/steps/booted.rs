@@ -182,10 +182,12 @@ pub async fn failures_of_a_booted_step_name_their_cause(bench: &Bench) -> Result
     let hook = "cd /etc/systemd/system\n\
         printf '[Service]\\nType=oneshot\\nRemainAfterExit=yes\\nExecStop=/bin/rm %s\\n' \
         $PWD/clean.service > clean.service; systemctl start clean";
-    contains(
-        &failure(step("", hook) + &step("", "true")).await?,
-        &["step 2", "clean.service ran its stop command"],
-    )?;
+    for hook in [hook, &hook.replace("/etc", "/usr/lib")] {
+        contains(
+            &failure(step("", hook) + &step("", "true")).await?,
+            &["step 2", "clean.service ran its stop command"],
+        )?;
+    }
     let endless = step("timeout: 1s,", "sleep 600");
     contains(&failure(endless).await?, &["took longer than 1 s"])?;
     // The outer limit protects the machine that runs the test.

@@ -66,9 +66,6 @@ impl CarriedState {
         let mut state = CarriedState::parse(show_output);
         let root = Path::new("/");
         state.enabled = units::enabled_units(root);
-        state
-            .shutdown_hooks
-            .retain(|unit| !units::is_packaged(root, unit));
         state.listeners = listening_sockets();
         state.ended = ended_processes;
         for unit in state.active.clone() {
