@@ -188,6 +188,13 @@ pub async fn failures_of_a_booted_step_name_their_cause(bench: &Bench) -> Result
             &["step 2", "clean.service ran its stop command"],
         )?;
     }
+    let limited = "    - run: echo '* - nofile 99' >> /etc/security/limits.conf\n".to_owned()
+        + &step("", "test $(ulimit -n) = 99");
+    let done = bench.bake_with(&limited, Given::default()).await?;
+    contains(
+        &done.log,
+        &["limits.conf applies only once the image boots"],
+    )?;
     let endless = step("timeout: 1s,", "sleep 600");
     contains(&failure(endless).await?, &["took longer than 1 s"])?;
     // The outer limit protects the machine that runs the test.

@@ -176,6 +176,7 @@ pub async fn steps_see_and_edit_the_disks_default_files(bench: &Bench) -> Result
         echo '10.0.0.9 database' >> /etc/hosts
         busybox rm /etc/repart.d/50-root.conf
     - run: (busybox cat /etc/hostname; busybox hostname -f; busybox ls /etc/repart.d) > /names
+    - run: busybox cat /proc/sys/kernel/host* > /postfix
 "#;
     for image in ["web", "shop"] {
         let given = Given {
@@ -184,9 +185,10 @@ pub async fn steps_see_and_edit_the_disks_default_files(bench: &Bench) -> Result
         };
         let done = bake(bench, image, SMALL, rest, given).await?;
         let disk = disk(bench, &done)?;
-        ensure!(image == "web" || done.made() == [3], "{:?}", done.made());
+        ensure!(image == "web" || done.made() == [3, 4], "{:?}", done.made());
         ensure!(text(&disk, "names")? == format!("{image}\n{image}\n"));
         ensure!(text(&disk, "etc/hostname")? == format!("{image}\n"));
+        ensure!(text(&disk, "postfix")? == format!("{image}\n"));
         let uuid = disk.root.as_ref().ok().context("no root")?.uuid();
         let table = format!(
             "UUID={uuid} / ext4 defaults,errors=panic,x-systemd.growfs 0 1\ntmpfs /scratch tmpfs size=1m 0 0\n"

@@ -15,6 +15,16 @@ use crate::tree_path::normal_path;
 /// lost allocated blocks.
 const CORRECTED: [&str; 4] = ["fstab", "default/grub", "fallocate", "mkswap"];
 
+/// Commands that read the host name, and mail packages that write it into their settings.
+const USES_HOST_NAME: [&str; 6] = [
+    "hostname",
+    "uname -n",
+    "exim4",
+    "mailutils",
+    "postfix",
+    "sendmail",
+];
+
 impl ActiveBake<'_> {
     /// The image's default host name, if the step sees it.
     pub fn named_host(&self, index: usize) -> Option<&str> {
@@ -22,7 +32,7 @@ impl ActiveBake<'_> {
     }
 
     fn host_in(&self, commands: &str) -> Option<&str> {
-        let is_named = commands.contains("hostname") || commands.contains("uname -n");
+        let is_named = USES_HOST_NAME.iter().any(|word| commands.contains(word));
         is_named.then(|| scoped::strip_team(&self.request.image))
     }
 
@@ -38,7 +48,8 @@ impl ActiveBake<'_> {
         key
     }
 
-    /// The commands, script or playbook of one of the image's own steps in a sandbox, in lower case.
+    /// The commands, script, playbook or packages of one of the image's own steps in a sandbox, in
+    /// lower case.
     fn commands(&self, index: usize) -> String {
         let bake = &self.request.bake;
         if bake.engine != BakeEngine::Disk || bake.scope.is_some() {
@@ -50,6 +61,7 @@ impl ActiveBake<'_> {
                 (words.cloned().collect(), run.script.as_deref())
             }
             StepAction::Ansible(play) => (Vec::new(), Some(play.playbook.as_str())),
+            StepAction::Packages(packages) => (packages.install.clone(), None),
             _ => return String::new(),
         };
         // The step itself reports an unreadable file.

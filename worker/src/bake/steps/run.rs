@@ -168,7 +168,8 @@ impl StepContext {
             }
             let folder = order.folder.join(nth.to_string());
             let mut spec = self.spec(order, &folder)?;
-            if let Some(warning) = login::root_user_warning(&spec, order) {
+            let as_root = login::root_user_warning(&spec, order);
+            for warning in as_root.into_iter().chain(login::limits_warning(order)) {
                 attempt.log.engine(number, warning);
             }
             for wanted in &order.run.secrets {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use oast_sandbox::{DEFAULT_PATH, SandboxSpec};
 
+use super::program::script_text;
 use super::{StepCommand, guard};
 use crate::bake::steps::account;
 use crate::bake::steps::copy::CopyError;
@@ -76,6 +77,24 @@ pub(super) fn root_user_warning(spec: &SandboxSpec, order: StepCommand<'_>) -> O
     (spec.uid == 0 && order.state.user.as_deref().unwrap_or("root") == "root").then(|| {
         format!("warning: the step runs as root instead of {name} because the image lacks {lack}")
     })
+}
+
+/// A warning if a machine step uses limits that a real login would take from the image.
+pub(super) fn limits_warning(order: StepCommand<'_>) -> Option<String> {
+    if !order.run.machine || !String::from_utf8_lossy(&script_text(order)).contains("ulimit") {
+        return None;
+    }
+    let sets_limit = |line: &str| !line.trim().is_empty() && !line.trim().starts_with('#');
+    let entries = order.below.iter().flat_map(|layer| layer.index.entries());
+    let mut files = entries.filter(|entry| entry.path.starts_with("etc/security/limits."));
+    let file = files.find(|entry| {
+        let text = LayerView(order.below).read(&entry.path);
+        text.is_ok_and(|text| text.lines().any(sets_limit))
+    })?;
+    Some(format!(
+        "warning: `ulimit` sees the worker's limits; /{} applies only once the image boots",
+        file.path
+    ))
 }
 
 /// Names the setting for a failed step that ran as root before its farm was upgraded.
