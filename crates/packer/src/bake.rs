@@ -91,6 +91,15 @@ pub fn expand_template(
     }
     let mut notes: Vec<String> = read.problems.iter().map(ToString::to_string).collect();
     notes.extend(skipped_part_notes(recipe, &read));
+    if let Some(login) = recipe
+        .implied_login
+        .filter(|_| has_logins && packer.user.is_none())
+    {
+        notes.push(format!(
+            "warning: provisioners run as root, but Packer logs in as `{login}`: set \
+             `bake.packer.user` to `{login}`, or to `root` to keep this"
+        ));
+    }
     let mut bake = bake.clone();
     bake.packer = None;
     if let BaseImage::Azure(_) = base {
@@ -197,6 +206,28 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn a_new_pipeline_gets_packers_login_and_the_vendors_tools_and_another_one_a_warning() {
+        let template = r#"{ "builders": [{ "type": "azure-arm", "image_publisher": "Debian",
+            "image_offer": "debian-12", "image_sku": "12" }],
+            "provisioners": [{ "type": "shell", "inline": ["crontab -l"] }] }"#;
+        let files = BTreeMap::from([("t.json".to_owned(), template.as_bytes().to_vec())]);
+        let request = TemplateRequest {
+            template: "t.json".to_owned(),
+            ..TemplateRequest::default()
+        };
+        let read = crate::read(&files, Timestamp(0), &request);
+        let new = crate::pipeline::pipeline_sections(&read, "t.json", "web");
+        for (sections, is_warned) in [(new.replace("user: packer", ""), true), (new, false)] {
+            let text = format!("apiVersion: oast/v1\nname: web\nteam: demo\n{sections}");
+            let pipeline = oast_model::pipeline::parse_pipeline("oast.yaml", &text).value;
+            let expanded = expand_template(&pipeline.unwrap().bake, &files, Timestamp(0), true);
+            let ExpandedBake { bake, notes, .. } = expanded.unwrap().unwrap();
+            assert_eq!(notes.concat().contains("run as root"), is_warned);
+            assert!(lists_package(&bake.packages, "cron"));
+        }
+    }
 
     #[test]
     fn a_source_for_arm64_is_baked_for_arm64_only() {

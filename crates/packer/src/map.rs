@@ -34,6 +34,7 @@ mod sysprep;
 mod tests;
 mod unused;
 mod upload;
+mod vendor;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +82,8 @@ pub struct BuildRecipe {
     pub disk: DiskSpec,
     /// The sizes of the build VM, if the base is on Azure.
     pub sizes: Vec<String>,
+    /// Packer's default login, which applies only if the pipeline names it.
+    pub implied_login: Option<&'static str>,
     /// The image's destination according to the template.
     pub destination: ImageDestination,
     /// The initial machine configuration, the provisioners and the post-processors, in order.
@@ -348,6 +351,7 @@ pub fn map_builds(
             packages: build_start.packages,
             disk: build_start.disk,
             sizes: build_start.sizes,
+            implied_login: login::implied_login(&mapper, &settings),
             destination: build_start.destination,
             parts,
             needs: mapper.needs,

@@ -28,6 +28,9 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
         text.push_str("  arch: arm64\n");
     }
     let _ = writeln!(text, "  packer:\n    template: {path}");
+    if let Some(login) = chosen.and_then(|recipe| recipe.implied_login) {
+        let _ = writeln!(text, "    user: {login}");
+    }
     if read.recipes.len() > 1
         && let Some(recipe) = chosen
     {

@@ -93,6 +93,15 @@ fn ssh_username(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Option<
     None
 }
 
+/// The user that Packer logs in as although the source names none.
+pub(super) fn implied_login(
+    mapper: &BuildMapper<'_>,
+    source: &BlockSettings,
+) -> Option<&'static str> {
+    let is_implied = mapper.kind == "azure-arm" && source.get("ssh_username").is_none();
+    (is_implied && mapper.os == OsFamily::Linux).then_some("packer")
+}
+
 /// Warns about provisioners that depend on the login user, if they run as root for lack of a name.
 pub(super) fn warn_about_root(
     mapper: &mut BuildMapper<'_>,

@@ -5,7 +5,6 @@
 //! [`super::unused`].
 
 use oast_model::document::suggest::nearest_match;
-use oast_model::pipeline::cloud_base::marketplace_packages;
 use oast_model::pipeline::{
     Arch, AzureImage, AzureImageId, BaseDistribution, BaseFile, BaseImage, Checksum, DiskSpec,
     FileFormat, FilePlace, HashFunction, OsFamily,
@@ -13,16 +12,12 @@ use oast_model::pipeline::{
 use oast_model::units::ByteSize;
 
 use super::mapper::{BuildMapper, MapResult};
-use super::{TemplatePart, installer, seed};
+use super::{TemplatePart, installer, seed, vendor};
 use crate::TemplateRequest;
 use crate::files::{FileKind, resolve_template_path};
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
 use crate::syntax::{HclBlock, HclSpan};
-
-/// Packages that distribution images have on every cloud but the engine's own base lacks. Scripts
-/// rely on them.
-const USUAL: [&str; 4] = ["ca-certificates", "curl", "gnupg", "sudo"];
 
 /// The package of the system bus, which `timedatectl`, `hostnamectl` and `shutdown` use.
 const BUS: &str = "dbus";
@@ -122,16 +117,14 @@ pub(super) fn map_source(
             build_start.disk.size = build_start.disk.size.or(Some(INSTALLED));
         }
         if let BaseImage::Distribution { distribution, .. } = base_image {
-            let packages = match settings.label.as_str() {
-                "azure-arm" | "azure-chroot" => marketplace_packages(distribution),
-                _ => USUAL.to_vec(),
-            };
-            build_start.packages = packages.into_iter().map(str::to_owned).collect();
-            if mapper.has_logins {
-                build_start.packages.push(BUS.to_owned());
-                build_start.packages.sort_unstable();
-                build_start.packages.dedup();
+            let mut packages = vendor::source_packages(&settings.label, distribution);
+            if base.is_none() {
+                packages.extend(vendor::vendor_packages(distribution));
             }
+            packages.extend(mapper.has_logins.then_some(BUS));
+            packages.sort_unstable();
+            packages.dedup();
+            build_start.packages = packages.into_iter().map(str::to_owned).collect();
         }
         if let BaseImage::Azure(_) = base_image {
             let size = mapper.text(settings, "vm_size").ok().flatten();
