@@ -40,7 +40,7 @@ const VALUE_MAX: u64 = 1 << 20;
 pub struct Args {
     #[command(subcommand)]
     command: SecretCommand,
-    /// Use the secrets of this fleet, which only its instances receive [default: the team's]
+    /// Use this fleet's secrets instead of the team's; only its instances receive them
     #[arg(long, global = true, value_name = "FLEET")]
     fleet: Option<FleetName>,
     #[command(flatten)]
