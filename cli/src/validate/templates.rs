@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use oast_daemon::clock::{Clock, SystemClock};
-use oast_model::document::{Diagnostic, DiagnosticSeverity};
+use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity, yaml};
 use oast_model::pipeline::BakeEngine;
 use oast_packer::TemplateRequest;
 
@@ -16,16 +16,23 @@ use crate::template_files::LocalFiles;
 
 /// Adds a report for each file of a template that has a problem.
 pub(super) fn check_templates(reports: &mut Vec<ValidationReport>) {
-    let pipelines = reports.iter().filter(|one| one.kind == "pipeline");
+    let pipelines = reports.iter_mut().filter(|one| one.kind == "pipeline");
     let new_reports: Vec<ValidationReport> =
         pipelines.filter_map(template_reports).flatten().collect();
     reports.extend(new_reports);
 }
 
-fn template_reports(report: &ValidationReport) -> Option<Vec<ValidationReport>> {
+fn template_reports(report: &mut ValidationReport) -> Option<Vec<ValidationReport>> {
     let bake = with_default_inputs(report)?.bake;
     let packer = bake.packer.as_ref()?;
-    let top = directory_with(&packer.template, Path::new(&report.file))?;
+    // Standard input belongs to no directory.
+    let pipeline = Path::new(&report.file);
+    let beside = pipeline.parent().filter(|_| pipeline.is_file())?;
+    let Some(top) = directory_with(&packer.template, beside) else {
+        let warning = missing_template(report, &packer.template);
+        report.problems.push(warning);
+        return None;
+    };
     let request = TemplateRequest {
         wants_azure_vm: bake.engine == BakeEngine::AzureVm,
         ..TemplateRequest::of(packer, &bake.from)
@@ -51,10 +58,23 @@ fn template_reports(report: &ValidationReport) -> Option<Vec<ValidationReport>> 
     Some(reports.collect())
 }
 
+fn missing_template(report: &ValidationReport, template: &str) -> Diagnostic {
+    let documents = yaml::parse(&report.file, &report.text).documents;
+    let node = (documents.first()).and_then(|top| top.get("bake")?.get("packer"));
+    let node = node.map(|packer| packer.get("template").unwrap_or(packer));
+    Diagnostic {
+        code: DiagnosticCode::PackerReference,
+        severity: DiagnosticSeverity::Warning,
+        file: report.file.clone(),
+        place: node.map(|node| node.place).unwrap_or_default(),
+        path: "bake.packer.template".to_owned(),
+        message: format!("the template `{template}` does not exist, so it was not checked"),
+        hint: Some("write its path from the repository's root".to_owned()),
+    }
+}
+
 /// The directory from which a push, or else `oast run`, would find the template.
-fn directory_with(template: &str, pipeline: &Path) -> Option<PathBuf> {
-    // Standard input belongs to no directory.
-    let beside = pipeline.parent().filter(|_| pipeline.is_file())?;
+fn directory_with(template: &str, beside: &Path) -> Option<PathBuf> {
     let top = CheckoutPlace::of(beside).map(|place| place.top);
     let mut candidates = top.into_iter().chain([Path::new(".").join(beside)]);
     candidates.find(|directory| directory.join(template).exists())
@@ -66,16 +86,16 @@ mod tests {
 
     use super::*;
 
-    fn messages(key: &str) -> Vec<String> {
+    fn messages(file: &str, key: &str) -> Vec<String> {
         let folder = tempfile::tempdir().expect("a folder");
         let pipeline = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
-            packer: { template: t.pkr.hcl, vars: { word: hello } }\npublish: { image: web, channel: stable }\n";
+            packer: { template: t.pkr.hcl, only: ['{null,file}.[a-c]'], vars: { word: hello } }\npublish: { image: web, channel: stable }\n";
         let template = format!(
             "variable \"word\" {{}}\nsource \"null\" \"a\" {{}}\nbuild {{\nsources = [\"null.a\"]\n\
              provisioner \"shell\" {{\n{key} = [\"A=${{var.word}}\"]\ninline = [\"true\"]\n}}\n}}\n"
         );
         fs::write(folder.path().join("oast.yaml"), pipeline).expect("write");
-        fs::write(folder.path().join("t.pkr.hcl"), template).expect("write");
+        fs::write(folder.path().join(file), template).expect("write");
         let mut reports = vec![super::super::validate_file(
             &folder.path().join("oast.yaml"),
         )];
@@ -85,9 +105,18 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_template_is_reported_at_its_key() {
+        let found = messages("other.pkr.hcl", "environment_vars").join("\n");
+        assert!(
+            found.contains("oast.yaml:6:") && found.contains("does not exist"),
+            "{found}"
+        );
+    }
+
+    #[test]
     fn a_pipelines_template_is_checked_with_its_variables() {
-        assert_eq!(messages("environment_vars"), [""; 0]);
-        let found = messages("enviroment_vars").join("\n");
+        assert_eq!(messages("t.pkr.hcl", "environment_vars"), [""; 0]);
+        let found = messages("t.pkr.hcl", "enviroment_vars").join("\n");
         assert!(
             found.contains("t.pkr.hcl:6:") && found.contains("warning[OAST-P0101]"),
             "{found}"

@@ -336,8 +336,12 @@ const ALTERNATIVES_MAX: usize = 100;
 /// A message that continues a sentence starting with the glob.
 pub fn expand_glob(text: &str, subject: PatternSubject) -> Result<Vec<String>, String> {
     let text = text.trim();
-    if subject == PatternSubject::Builds || text.is_empty() {
-        return check_glob(text).map(|()| vec![text.to_owned()]);
+    if text.is_empty() {
+        return Err("is empty".to_owned());
+    }
+    // The template's reader checks Packer's own pattern language.
+    if subject == PatternSubject::Builds {
+        return check_path_length(text).map(|()| vec![text.to_owned()]);
     }
     let all = expand_braces(text).into_iter().map(|text| {
         let usual = normalize_pattern(&text, subject);
