@@ -493,8 +493,16 @@ pub fn contexts_file_in(home: Option<&str>) -> anyhow::Result<PathBuf> {
 
 fn read_contexts_file(path: &Path) -> anyhow::Result<ContextsFile> {
     match fs::read_to_string(path) {
-        Ok(text) => toml::from_str(&text)
-            .with_context(|| format!("cannot read contexts from {}", path.display())),
+        // The parser's own message would quote the line, which may hold a token.
+        Ok(text) => toml::from_str(&text).map_err(|err| {
+            let before = text.bytes().take(err.span().map_or(0, |span| span.start));
+            let line = before.filter(|byte| *byte == b'\n').count() + 1;
+            anyhow::anyhow!(
+                "cannot read contexts from {}:{line}: {}",
+                path.display(),
+                err.message()
+            )
+        }),
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => Ok(ContextsFile::default()),
         Err(err) => Err(err).with_context(|| format!("cannot read {}", path.display())),
     }

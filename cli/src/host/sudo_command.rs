@@ -2,6 +2,7 @@
 
 use oast_http::PROXY_VARIABLES;
 use oast_sandbox::preflight::{PreflightOutcome, shell_word};
+use oast_worker::bake::archives::redact_archive_urls;
 use oast_worker::config::ARCHIVE_ENV;
 
 const RESTART_QUICKSTART: &str =
@@ -58,10 +59,10 @@ pub fn complete_fix(
     }
 }
 
-/// Archives take tokens as a password, in the query, or as one of several parts of the path.
+/// Archives take tokens as a password, in the query, or in the path.
 fn may_hold_login(value: &str) -> bool {
     let mut urls = value.split(',').filter(|item| item.contains("://"));
-    value.contains(['@', '?']) || urls.any(|url| url.trim_end_matches('/').matches('/').count() > 3)
+    value.contains(['@', '?']) || urls.any(|url| redact_archive_urls(url) != url)
 }
 
 #[cfg(test)]
@@ -88,6 +89,7 @@ mod tests {
         for (mirrors, is_printed) in [
             ("http://a.test/debian/,http://b.test", true),
             ("http://a.test/debian,https://b.test/t0ken/deb", false),
+            ("https://a.test/t0ken", false),
             ("https://a.test/debian?sig=t0ken", false),
         ] {
             let env = |name: &str| (name == "OAST_WORKER_MIRRORS").then(|| mirrors.to_owned());

@@ -92,7 +92,7 @@ pub enum ConfigError {
         err: std::io::Error,
     },
     /// The text is not what the daemon expects. `place` is `file:line:column` where known.
-    #[error("{place}: {message}")]
+    #[error("{place}: {}", without_urls(message))]
     Parse {
         /// Where.
         place: String,
@@ -100,7 +100,10 @@ pub enum ConfigError {
         message: String,
     },
     /// A variable cannot be read as its kind.
-    #[error("environment variable {var}={text:?} for {field}: {message}")]
+    #[error(
+        "environment variable {var}={:?} for {field}: {message}",
+        without_urls(text)
+    )]
     Env {
         /// The variable.
         var: &'static str,
@@ -119,6 +122,27 @@ pub enum ConfigError {
         /// Each problem with its field.
         problems: Vec<String>,
     },
+}
+
+/// Masks the URLs in a quoted value, also those without a scheme: any part may be a credential.
+fn without_urls(text: &str) -> String {
+    let ends_word = |c: char| c.is_whitespace() || "\"`".contains(c);
+    let mask = |piece: &str| {
+        let word = piece.trim_end_matches(ends_word);
+        let is_url = word.split_once('/').is_some_and(|(start, rest)| {
+            start.trim_matches('.').contains(['.', ':']) && rest.contains(char::is_alphanumeric)
+        });
+        match is_url {
+            true => format!("URL{}", &piece[word.len()..]),
+            false => piece.to_owned(),
+        }
+    };
+    text.split_inclusive(ends_word).map(mask).collect()
+}
+
+/// For reading a file before its kind is known.
+impl Validate for Table {
+    fn validate(&self, _: &mut ConfigProblems) {}
 }
 
 impl ConfigError {
@@ -221,11 +245,7 @@ fn apply_override(table: &mut Table, key: &EnvKey, override_text: &str) -> Resul
     let wrong = |message: String| ConfigError::Env {
         var: key.var,
         field: key.field,
-        // Any part of a URL may be a credential.
-        text: match override_text.split_once("://") {
-            Some((start, _)) => format!("{start}://***"),
-            None => override_text.to_owned(),
-        },
+        text: override_text.to_owned(),
         message,
     };
     let value = match key.kind {

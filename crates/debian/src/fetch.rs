@@ -28,7 +28,7 @@ use rustix::fs::{FlockOperation, flock};
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
-use crate::redact::redact_archive_urls;
+use crate::redact::{redact_archive_urls, redact_echoes};
 
 /// Fetch settings. Each limit applies independently.
 #[derive(Clone, Debug)]
@@ -697,7 +697,7 @@ fn require_success(
         Err(FetchError::Status {
             url: url.to_owned(),
             status: response.status().as_u16(),
-            explanation: response.explanation(),
+            explanation: response.explanation().map(|text| redact_echoes(&text, url)),
         })
     }
 }

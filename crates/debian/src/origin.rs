@@ -54,7 +54,10 @@ pub fn select_archives(
             (_, Err(ReleaseError::Fetch { source: error, .. }))
                 if source.is_assumed && error.is_not_found() =>
             {
-                let note = format!("the mirror {} does not have {}", source.url, source.suite);
+                let mut note = format!("the mirror {} does not have {}", source.url, source.suite);
+                if source.url.contains('?') {
+                    note.push_str(", because its URL cannot have a query: remove that");
+                }
                 selection.unused.push(note);
             }
             (Some(own), Ok(Some(release))) if declared_origin(&release) != own.maker => {

@@ -4,6 +4,8 @@ use oast_daemon::secret::redact_urls;
 
 /// The longest word in the name of an archive.
 const WORD_MAX: usize = 12;
+/// This many characters of a token identify it.
+const ECHO_MIN: usize = 4;
 
 /// Masks the login, the query and the archive's path in every HTTP URL of `text`. The last part of
 /// that path stays if it is a plain name, and so does the path inside the archive.
@@ -14,9 +16,37 @@ pub fn redact_archive_urls(text: &str) -> String {
         .collect()
 }
 
+/// Masks the words of a server's response that repeat a masked part of the requested URL.
+pub(crate) fn redact_echoes(response: &str, url: &str) -> String {
+    let is_separator = |c: char| !c.is_alphanumeric();
+    let redacted = redact_archive_urls(url);
+    let shown: Vec<&str> = redacted.split(is_separator).collect();
+    let mut hidden: Vec<&str> = url.split(is_separator).collect();
+    hidden.retain(|part| part.len() >= ECHO_MIN && !shown.contains(part));
+    // A long response is cut, so the start of a part counts too.
+    let repeats = |word: &str| {
+        let mut starts = hidden
+            .iter()
+            .map(|part| part.get(..ECHO_MIN).unwrap_or(part));
+        starts.any(|start| word.contains(start))
+    };
+    let words = response.split(' ');
+    let words = words.map(|word| if repeats(word) { "***" } else { word });
+    words.collect::<Vec<_>>().join(" ")
+}
+
 /// `None` if the word has no URL with a path.
 fn mask_path(word: &str) -> Option<String> {
-    let (_, address) = word.split_once("http://").or(word.split_once("https://"))?;
+    let (_, address) = word
+        .split_once("http://")
+        .or_else(|| word.split_once("https://"))?;
+    // A login with an unescaped `/` looks like a host and a path.
+    if let Some((login, place)) = address.rsplit_once('@')
+        && login.contains([':', '@'])
+    {
+        let word = format!("{}***@{place}", &word[..word.len() - address.len()]);
+        return mask_path(&word).or(Some(word));
+    }
     let (_, rest) = address.split_once('/')?;
     let path = rest
         .trim_end()
@@ -47,6 +77,19 @@ fn is_plain(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_with_a_slash_is_masked() {
+        let masked = redact_archive_urls("http://ada:open/sesame@a.test/debian");
+        assert_eq!(masked, "http://***@a.test/debian");
+    }
+
+    #[test]
+    fn a_server_that_repeats_the_request_is_quoted_without_the_token() {
+        let url = "http://a.test/Zx81Qp/debian/dists/trixie";
+        let masked = redact_echoes("No trixie at %2FZx81Qp%2Fdebian for Zx81…", url);
+        assert_eq!(masked, "No trixie at *** for ***");
+    }
 
     #[test]
     fn only_the_name_of_an_archive_and_the_path_inside_it_are_shown() {

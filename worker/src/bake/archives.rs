@@ -8,7 +8,7 @@ use oast_debian::BaseError;
 use oast_debian::advice::SourceAdvice;
 use oast_debian::fetch::FetchOptions;
 use oast_debian::locate::ArchiveSettings;
-use oast_debian::redact::redact_archive_urls;
+pub use oast_debian::redact::redact_archive_urls;
 use oast_debian::source::{ArchiveKeyring, ArchiveMirror};
 
 use crate::config::BakeConfig;
@@ -33,7 +33,16 @@ pub struct UnavailableBase {
 impl UnavailableBase {
     /// Explains an error, if it concerns the worker's package sources.
     pub(super) fn explain(error: &BaseError) -> Option<Self> {
-        SourceAdvice::for_error(error).map(|advice| Self::new(redacted_chain(error), advice))
+        let mut advice = SourceAdvice::for_error(error)?;
+        let has_query = |word: &str| {
+            word.split_once('?')
+                .is_some_and(|(_, query)| query.contains("/dists/"))
+        };
+        if error_chain(error).to_string().split(' ').any(has_query) {
+            "a mirror's URL cannot have a query: put the token in its login or path"
+                .clone_into(&mut advice.fix);
+        }
+        Some(Self::new(redacted_chain(error), advice))
     }
 
     fn new(cause: String, SourceAdvice { fix, is_transient }: SourceAdvice) -> Self {
@@ -112,12 +121,26 @@ mod tests {
 
     #[tokio::test]
     async fn the_check_names_cause_and_fix_but_no_password() {
-        for (status, is_transient) in [("404 Not Found", false), ("503 Busy", true)] {
+        for (status, is_transient, path, fix) in [
+            (
+                "404 Not Found",
+                false,
+                "hunter2/debian",
+                "OAST_WORKER_MIRRORS",
+            ),
+            ("503 Busy", true, "hunter2/debian", "OAST_WORKER_MIRRORS"),
+            (
+                "403 Forbidden",
+                false,
+                "debian?auth=hunter2",
+                "cannot have a query",
+            ),
+        ] {
             // Two requests for each of three suites.
             let server = ScriptedServer::start(&[(status, ""); 6]);
             let env = |name: &str| {
                 (name == "OAST_WORKER_MIRRORS")
-                    .then(|| format!("http://ada:hunter2@{}/hunter2/debian", server.address))
+                    .then(|| format!("http://ada:hunter2@{}/{path}", server.address))
             };
             let config = BakeConfig {
                 apt_root: "/nonexistent".into(),
@@ -127,7 +150,7 @@ mod tests {
             let error = check_base(&config, "debian-13").await.unwrap_err();
             assert_eq!(error.is_transient, is_transient, "{error}");
             assert!(error.cause.contains(&server.address.to_string()), "{error}");
-            assert!(error.fix.contains("OAST_WORKER_MIRRORS"), "{error}");
+            assert!(error.fix.contains(fix), "{error}");
             assert!(!error.to_string().contains("hunter2"), "{error}");
         }
     }

@@ -6,11 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Context;
 use oast_coordinator::config::{BackupConfig, CoordinatorConfig, MEMBER_ENV};
 use oast_daemon::clock::{Clock as _, SystemClock};
 use oast_daemon::config::{load, process_env};
-use oast_model::document::text;
 use oast_replication::store::identity::MemberIdentity;
 use oast_sandbox::preflight::{HostPackage, PreflightFinding, PreflightOutcome};
 use oast_tls::{IDENTITY_FILE, PemBundle};
@@ -27,12 +25,7 @@ const IDS_NEEDED: u64 = 65_536;
 
 /// Checks a host for the member or worker that a configuration file describes.
 pub(super) async fn check_host(exe: &Path, file: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
-    let read = || -> anyhow::Result<toml::Table> {
-        Ok(text::decode(fs::read(file)?)
-            .map_err(anyhow::Error::msg)?
-            .parse()?)
-    };
-    let keys = read().with_context(|| format!("cannot read {}", file.display()))?;
+    let keys: toml::Table = load(Some(file), &[], &process_env)?;
     match ["farm", "member", "peers"]
         .iter()
         .any(|key| keys.contains_key(*key))

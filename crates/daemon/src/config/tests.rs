@@ -163,3 +163,17 @@ fn a_quoted_number_is_explained_and_every_line_end_is_read() {
         assert_eq!(read(&text, &[]).expect("valid").slots, 3, "{end:?}");
     }
 }
+
+#[test]
+fn a_mistyped_url_is_not_repeated() {
+    let url = "https://ada:sesame@a.test/sesame";
+    for error in [
+        read(&format!("slots = \"{url}\""), &[]),
+        read(&format!("slots = {url}"), &[]),
+        read("slots = 'a.test/sesame'", &[]),
+        read("", &[("OAST_SLOTS", url)]),
+    ] {
+        let error = error.expect_err("not a number");
+        assert!(!error.contains("sesame"), "{error}");
+    }
+}
