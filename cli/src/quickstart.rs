@@ -31,7 +31,8 @@ use oast_daemon::task::TaskRegistry;
 use oast_daemon::{random, shutdown};
 use oast_model::units::ByteSize;
 use oast_proto::v1::{
-    ApplyResourceRequest, CreateTokenRequest, InitFarmRequest, ListPeersRequest, WhoAmIRequest,
+    ApplyResourceRequest, CreateTokenRequest, InitFarmRequest, ListPeersRequest,
+    ListResourcesRequest, WhoAmIRequest,
 };
 use oast_sandbox::cgroup;
 use oast_sandbox::isolate::{FarmEvent, FarmEvents, FarmNamespace, FarmSpec};
@@ -48,6 +49,7 @@ use self::supervisor::{HeldProcesses, ProcessSupervisor};
 use self::ui::DemoUi;
 use crate::client::FarmClient;
 use crate::context;
+use crate::fail::CliError;
 use crate::host::ports::PORT_BASE;
 use crate::host::programs::offer_installation;
 use crate::output::print_note;
@@ -232,7 +234,7 @@ async fn run_quickstart(
             }
             let (addresses, token) = (client.addresses(), layout.token("you")?);
             let context = change_contexts(caller, |file| {
-                context::save_local_context(file, addresses, &token, "demo")
+                context::save_local_context(file, addresses, &token, TEAM)
             })?;
             // A token must not end up in a log, so only a terminal gets the link.
             let link_token = match ui.is_terminal() && !args.exit {
@@ -375,7 +377,12 @@ async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<Fa
     let client = FarmClient::new(&layout.members(), Some(&admin))?;
     init_farm(layout, &client).await?;
     let mut documents = example::resource_documents(layout.fleet(), REPOSITORY);
-    documents.retain(|document| !only_team || document.contains("\nkind: Team\n"));
+    // The user may have changed or renamed the team.
+    let has_team = has_demo_team(&client).await?;
+    documents.retain(|document| match document.contains("\nkind: Team\n") {
+        true => !has_team,
+        false => !only_team,
+    });
     for document in documents {
         let request = ApplyResourceRequest {
             request_id: random::request_id(),
@@ -390,10 +397,31 @@ async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<Fa
                 async move { member.resources().apply_resource(request).await }
             })
             .await
-            .context("cannot apply the example's resources")?;
+            .map_err(|status| {
+                CliError::failed(format!(
+                    "cannot apply the tour's resources: {}",
+                    status.message()
+                ))
+                .hint("add --no-demo to start the farm without the tour")
+            })?;
     }
     user_token(layout, &client).await?;
     Ok(client)
+}
+
+async fn has_demo_team(client: &FarmClient) -> Result<bool, tonic::Status> {
+    let listing = client.call(|member| async move {
+        let kind = "Team".to_owned();
+        member
+            .resources()
+            .list_resources(ListResourcesRequest { kind })
+            .await
+    });
+    let teams = listing.await?.resources;
+    let mut names = teams
+        .iter()
+        .flat_map(|team| team.former_team_names.iter().chain([&team.name]));
+    Ok(names.any(|name| name == TEAM))
 }
 
 /// Creates the demo's repository, and starts its load and its observers.
@@ -436,6 +464,8 @@ async fn prepare_demo(
     })
 }
 
+/// The example's team.
+const TEAM: &str = "demo";
 /// The example's repository, hosted by the farm itself.
 const REPOSITORY: &str = "apiVersion: oast/v1\nkind: Repository\nname: web\nspec:\n  team: demo\n  url: farm:web\n  branches: [main]\n";
 

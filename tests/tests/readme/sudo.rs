@@ -55,7 +55,9 @@ pub(super) fn without_a_session_the_advised_command_works(
     ensure!(!status.contains("Nothing is waiting"), "{status}");
     let doctor = host.as_user("target/debug/oast doctor")?;
     expect_texts(&doctor, &["fix: restart quickstart with"])?;
+    host.as_user("target/debug/oast team rename demo shop --yes")?;
     host.stop_farm()?;
+    host.as_user(BRIEF_START)?;
     let doctor = host.as_user("target/debug/oast doctor")?;
     let command = [
         "http_proxy=",
