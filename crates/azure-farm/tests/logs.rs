@@ -104,7 +104,8 @@ async fn every_line_arrives_despite_an_azure_outage_and_a_process_restart() {
     assert_eq!(intake.position(), 42);
     let all_there = async {
         while tell(&sim, Method::Get, "rows", &Value::Null)["taken"].as_u64() < Some(LINES) {
-            SystemClock.sleep(Duration::from_millis(20)).await;
+            // Each look copies all rows, while neither the shipper nor the server can go on.
+            SystemClock.sleep(Duration::from_secs(2)).await;
         }
     };
     tokio::select! {
