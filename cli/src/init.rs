@@ -25,6 +25,7 @@ use anyhow::Context as _;
 use oast_daemon::exit::ProcessExit;
 use oast_model::names::{PipelineName, TeamName};
 use oast_model::pipeline::PIPELINE_PATH;
+use oast_packer::map::BuildRecipe;
 
 use crate::checkout::CheckoutPlace;
 use crate::context::ConnectArgs;
@@ -151,11 +152,12 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
             "Next: run `oast packer explain {}` to see how its steps are translated.",
             template.display()
         );
+        let (pipeline, note) = packer_pipeline(&target, folder, template)?;
         return Ok(InitDraft {
-            pipeline: packer_pipeline(&target, folder, template)?,
+            pipeline,
             farm: None,
             run_arguments: Vec::new(),
-            advice: below_top.into_iter().chain([next]).collect(),
+            advice: below_top.into_iter().chain(note).chain([next]).collect(),
         });
     }
     let (recipe, mut advice) = project::detect_recipe(&files, target.release, args.project)?;
@@ -349,12 +351,12 @@ fn name_of(folder: &Path) -> String {
     }
 }
 
-/// Generates a pipeline for a Packer template, which is left in place.
+/// Generates a pipeline for a Packer template, which is left in place, and a note if it needs edits.
 fn packer_pipeline(
     target: &InitTarget<'_>,
     folder: &Path,
     template: &Path,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<(String, Option<String>)> {
     let (read, path) = crate::command::packer::load_for_pipeline(template)?;
     // Make the path relative to the pipeline's directory, not the working directory.
     let full = template.canonicalize()?;
@@ -365,7 +367,13 @@ fn packer_pipeline(
         .unwrap_or(&path);
     let path = if path.is_empty() { "." } else { path };
     let sections = oast_packer::pipeline::pipeline_sections(&read, path, target.name);
-    Ok(format!("{}{sections}", pipeline_header(target)))
+    let is_ready = |recipe: &BuildRecipe| {
+        recipe.is_supported() && recipe.needs.is_empty() && recipe.absent.is_empty()
+    };
+    let note = (!read.recipes.iter().any(is_ready)).then(|| {
+        format!("Note: the template cannot be baked yet; the comments in {PIPELINE_PATH} say what it needs.")
+    });
+    Ok((format!("{}{sections}", pipeline_header(target)), note))
 }
 
 /// A pipeline to edit, for a repository without a recognized service.

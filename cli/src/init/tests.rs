@@ -242,3 +242,22 @@ fn files_from_windows_give_the_same_pipeline_or_a_note() {
     });
     assert!(utf32.advice.concat().contains("Procfile was not read"));
 }
+
+#[test]
+fn a_template_with_an_unknown_base_gets_no_guessed_base_or_value() {
+    let template = "variable \"iso\" {}\nsource \"qemu\" \"a\" {\niso_url = var.iso\n}\nbuild { sources = [\"qemu.a\"] }\n";
+    let folder = repository(&[("t.pkr.hcl", template)]);
+    let mut args = args(folder.path());
+    args.from_packer = Some(folder.path().join("t.pkr.hcl"));
+    let draft = draft_files(&args, folder.path()).expect("a draft");
+    assert!(draft.advice.concat().contains("cannot be baked yet"));
+    assert!(
+        draft.pipeline.contains("`varFiles`: iso"),
+        "{}",
+        draft.pipeline
+    );
+    let checked = oast_model::pipeline::parse_pipeline(PIPELINE_PATH, &draft.pipeline);
+    let bake = checked.value.expect("a pipeline").bake;
+    assert_eq!(bake.from, oast_model::pipeline::BaseImage::Template);
+    assert!(bake.packer.expect("a template").vars.is_empty());
+}

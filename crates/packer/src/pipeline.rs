@@ -19,10 +19,10 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
     if let Some(recipe) = chosen.filter(|recipe| recipe.base.is_none()) {
         let _ = writeln!(
             text,
-            "  # The source of {} is not available here; its steps run on this base instead.",
+            "  # The source of {} is not available as it is. Correct it, or choose a base for its steps:",
             recipe.name
         );
-        text.push_str("  from: debian-12\n");
+        text.push_str("  # from: debian-12\n");
     }
     if chosen.is_some_and(|recipe| recipe.arch == Arch::Arm64) {
         text.push_str("  arch: arm64\n");
@@ -63,25 +63,7 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
         .flat_map(|recipe| &recipe.needs)
         .filter_map(|need| need.strip_prefix("var."))
         .collect();
-    if !needs.is_empty() {
-        text.push_str("    vars:\n");
-        for need in needs {
-            let declared = read
-                .template
-                .variables
-                .iter()
-                .find(|variable| variable.name == need);
-            if declared.is_some_and(|variable| variable.is_sensitive) {
-                let secret = need.replace('_', "-").to_lowercase();
-                let _ = writeln!(
-                    text,
-                    "      {need}: {{ secret: {secret} }} # oast secret set {secret}"
-                );
-            } else {
-                let _ = writeln!(text, "      {need}: \"\" # needs a value");
-            }
-        }
-    }
+    text.push_str(&variable_lines(read, needs));
     for file in chosen.iter().flat_map(|recipe| &recipe.absent) {
         let place = download_entry(file).replace('`', "");
         let _ = writeln!(
@@ -117,6 +99,33 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
         "\ntest:\n  - {test}\n\n{}",
         publish_section(chosen, name)
     );
+    text
+}
+
+/// Maps sensitive variables to secrets. The others stay unset, so that a run asks for them.
+fn variable_lines(read: &LoadedTemplate, needs: Vec<&str>) -> String {
+    let (secrets, plain): (Vec<&str>, Vec<&str>) = needs.into_iter().partition(|need| {
+        let mut variables = read.template.variables.iter();
+        variables.any(|variable| variable.name == *need && variable.is_sensitive)
+    });
+    let mut text = String::new();
+    if !plain.is_empty() {
+        let _ = writeln!(
+            text,
+            "    # Give these a value in `vars` or `varFiles`: {}",
+            plain.join(", ")
+        );
+    }
+    if !secrets.is_empty() {
+        text.push_str("    vars:\n");
+    }
+    for name in secrets {
+        let secret = name.replace('_', "-").to_lowercase();
+        let _ = writeln!(
+            text,
+            "      {name}: {{ secret: {secret} }} # oast secret set {secret}"
+        );
+    }
     text
 }
 

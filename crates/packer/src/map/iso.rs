@@ -83,6 +83,14 @@ pub(super) fn map_iso_source(
         .chain([&typed])
         .any(|text| ends_with_shutdown(text))
     {
+        if mapper.is_open && urls.iter().any(|url| url.contains("${")) {
+            let message = "the base is unknown while `iso_url` uses a variable without a value";
+            return Err(mapper.refuse(
+                settings.span,
+                message,
+                "set the variable, or name a file of variables",
+            ));
+        }
         let message = "neither the boot command nor the served files reboot the VM after installation, so the provisioners would run in the ISO's live system";
         let hint = "end the installation with `reboot`, or set another base with `from:` next to `packer:`";
         return Err(mapper.refuse(settings.span, message, hint));
