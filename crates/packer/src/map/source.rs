@@ -120,6 +120,9 @@ pub(super) fn map_source(
             let mut packages = vendor::source_packages(&settings.label, distribution);
             if base.is_none() {
                 packages.extend(vendor::vendor_packages(distribution));
+                if mapper.is_true(settings, "disk_image") {
+                    packages.extend(vendor::OF_CLOUD_IMAGES);
+                }
             }
             packages.extend(mapper.has_logins.then_some(BUS));
             packages.sort_unstable();

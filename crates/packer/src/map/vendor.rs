@@ -31,7 +31,17 @@ const OF_VENDORS: [&str; 20] = [
 ];
 
 /// What Ubuntu's server images add.
-const OF_UBUNTU: [&str; 4] = ["git", "patch", "rsync", "rsyslog"];
+const OF_UBUNTU: [&str; 6] = [
+    "git",
+    "netplan.io",
+    "patch",
+    "rsync",
+    "rsyslog",
+    "ubuntu-release-upgrader-core",
+];
+
+/// What lets the VMs of a cloud image take their user data.
+pub(super) const OF_CLOUD_IMAGES: [&str; 2] = ["cloud-guest-utils", "cloud-init"];
 
 /// The packages of every base for this kind of source.
 pub(super) fn source_packages(kind: &str, distribution: BaseDistribution) -> Vec<&'static str> {
