@@ -16,6 +16,11 @@ const SERVERS: [(&str, u16); 6] = [
     ("caddy", 80),
 ];
 
+/// Base images whose own command is a shell or an interpreter.
+const WITHOUT_SERVICE: [&str; 7] = [
+    "alpine", "debian", "golang", "node", "python", "ruby", "ubuntu",
+];
+
 /// `port_of_source` is asked if the Dockerfile names no port.
 pub(super) fn dockerfile_recipe(
     files: &RepositoryFiles,
@@ -24,6 +29,9 @@ pub(super) fn dockerfile_recipe(
     let path = files.first(&NAMES).unwrap_or(NAMES[0]);
     let text = files.text(path);
     let summary = oast_dockerfile::summary(&text).map_err(|error| error.to_string())?;
+    if !summary.has_command && summary.ports.is_empty() && lacks_service(&text) {
+        return Err("it starts no service; add `CMD`".to_owned());
+    }
     let mut recipe = AppRecipe {
         runtime: RecipeStage::on(RecipeBase::Dockerfile(path)),
         services: [("web".to_owned(), RecipeService::Entrypoint)].into(),
@@ -74,9 +82,19 @@ pub(super) fn other_names_note(files: &RepositoryFiles) -> Option<String> {
     })
 }
 
+/// What follows the last `FROM`, in lower case.
+fn last_base(dockerfile: &str) -> Option<String> {
+    let mut lines = dockerfile.lines().rev().map(str::to_lowercase);
+    lines.find_map(|line| line.strip_prefix("from ").map(str::to_owned))
+}
+
+fn lacks_service(dockerfile: &str) -> bool {
+    let base = last_base(dockerfile).unwrap_or_default();
+    WITHOUT_SERVICE.contains(&base.split([':', '@', ' ']).next().unwrap_or_default())
+}
+
 fn port_of_base(dockerfile: &str) -> Option<u16> {
-    let dockerfile = dockerfile.to_lowercase();
-    let last = dockerfile.lines().rfind(|line| line.starts_with("from "))?;
+    let last = last_base(dockerfile)?;
     let server = SERVERS.iter().find(|(name, _)| last.contains(name));
     server.map(|(_, port)| *port)
 }

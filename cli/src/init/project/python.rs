@@ -277,6 +277,16 @@ fn detect_start_command(files: &RepositoryFiles, web: Option<&str>) -> Option<Py
             server: Some(server),
         });
     }
+    let mut pages = ["streamlit_app.py"].into_iter().chain(script);
+    if let Some(page) = pages.find(|path| files.text(path).contains("import streamlit")) {
+        return Some(PythonStart {
+            command: format!(
+                "{BIN}/streamlit run {page} --server.port $PORT --server.headless true"
+            ),
+            port: 8501,
+            server: Some("streamlit"),
+        });
+    }
     script.map(|script| PythonStart {
         command: format!("{BIN}/python {script}"),
         port: port_of(script).unwrap_or(8000),

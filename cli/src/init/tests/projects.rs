@@ -24,7 +24,16 @@ fn a_dockerfile_wins_and_gives_the_port() {
         &["dockerfile: Dockerfile", "port: 7000", "`--project node`"],
         &["npm"],
     );
-    check(&with("FROM node:22\n"), &["port: 4100"], &[]);
+    check(
+        &with("FROM node:22\nCMD npm start\n"),
+        &["dockerfile:", "port: 4100"],
+        &[],
+    );
+    check(
+        &with("FROM node:22\n"),
+        &["starts no service", "node server.js"],
+        &["dockerfile:"],
+    );
     check(&with("FROM nginx:1\n"), &["port: 80 "], &[]);
     check(
         &[("Containerfile", "FROM busybox\nCMD [\"sleep\", \"9\"]\n")],
@@ -627,4 +636,24 @@ fn dotnet_publishes_the_web_project_of_a_solution() {
     );
     files.push(("global.json", r#"{"sdk": {"version": "10.0.100"}}"#));
     check(&files, &["sdk:10.0.100\"", "aspnet:10.0\""], &[]);
+}
+
+#[test]
+fn a_streamlit_page_runs_under_its_server() {
+    let files = [
+        ("requirements.txt", "streamlit"),
+        ("app.py", "import streamlit as st"),
+    ];
+    check(&files, &["streamlit run app.py", "port: 8501"], &[]);
+}
+
+#[test]
+fn a_script_that_launches_a_development_server_is_not_deployed() {
+    let manifest =
+        r#"{"scripts": {"start": "node go.js"}, "devDependencies": {"browser-sync": "3"}}"#;
+    let files = [
+        ("package.json", manifest),
+        ("go.js", "require('browser-sync').init()"),
+    ];
+    check(&files, &["only a development server"], &["npm start"]);
 }

@@ -17,6 +17,8 @@ const FRAMEWORKS: [(&str, &str); 5] = [
     ("@astrojs/node", "HOST=0.0.0.0 node dist/server/entry.mjs"),
     ("@nestjs/core", "node dist/main"),
 ];
+/// Packages that scripts use to serve a site during development.
+const DEVELOPMENT_SERVERS: [&str; 3] = ["browser-sync", "live-server", "webpack-dev-server"];
 const SERVER_FILES: [&str; 3] = ["server.js", "server.mjs", "src/server.js"];
 const MAIN_FILES: [&str; 4] = ["index.js", "index.mjs", "app.js", "src/index.js"];
 
@@ -71,13 +73,25 @@ impl NodeProject<'_> {
         let mut unused = None;
         for command in web.map(str::to_owned).into_iter().chain(calls) {
             let text = self.with_called_scripts(&command);
-            if is_development_server(&text) {
+            if is_development_server(&text) || self.launches_development_server(&text) {
                 unused.get_or_insert(command);
             } else if !(has_call(&text, "next start") && self.site_output().is_some()) {
                 return (Some(command), unused);
             }
         }
         (None, unused)
+    }
+
+    /// Whether commands run a file that starts a development server, and none of its own.
+    fn launches_development_server(&self, commands: &str) -> bool {
+        let mut calls = simple_commands(commands).filter(|words| words[0] == "node");
+        calls.any(|words| {
+            let path = words[words.len() - 1];
+            let text = self.files.text(path);
+            let is_used =
+                |tool: &&str| self.provides("devDependencies", tool) && text.contains(tool);
+            DEVELOPMENT_SERVERS.iter().any(is_used) && !self.is_server_script(path)
+        })
     }
 
     /// The command of a server that the project certainly has, such as the one that `unused` watches.
