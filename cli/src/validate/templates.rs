@@ -1,13 +1,13 @@
 //! Checks the Packer templates that pipelines name, with the pipeline's variables and filters.
 //!
-//! All findings are warnings, because a file that the template needs may be created before a run.
+//! Findings in a template are warnings, because a file that it needs may be created before a run.
 
 use std::path::{Path, PathBuf};
 
 use oast_daemon::clock::{Clock, SystemClock};
 use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity, yaml};
 use oast_model::pipeline::BakeEngine;
-use oast_packer::TemplateRequest;
+use oast_packer::{TemplateRequest, build_pattern_error};
 
 use super::ValidationReport;
 use super::dockerfiles::with_default_inputs;
@@ -25,6 +25,12 @@ pub(super) fn check_templates(reports: &mut Vec<ValidationReport>) {
 fn template_reports(report: &mut ValidationReport) -> Option<Vec<ValidationReport>> {
     let bake = with_default_inputs(report)?.bake;
     let packer = bake.packer.as_ref()?;
+    for (key, patterns) in [("only", &packer.only), ("except", &packer.except)] {
+        if let Some(message) = patterns.iter().find_map(|text| build_pattern_error(text)) {
+            report.problems.push(error_at_key(report, key, message));
+            return None;
+        }
+    }
     // Standard input belongs to no directory.
     let pipeline = Path::new(&report.file);
     let beside = pipeline.parent().filter(|_| pipeline.is_file())?;
@@ -59,17 +65,27 @@ fn template_reports(report: &mut ValidationReport) -> Option<Vec<ValidationRepor
 }
 
 fn missing_template(report: &ValidationReport, template: &str) -> Diagnostic {
+    let message = format!("the template `{template}` does not exist, so it was not checked");
+    Diagnostic {
+        severity: DiagnosticSeverity::Warning,
+        hint: Some("write its path from the repository's root".to_owned()),
+        ..error_at_key(report, "template", message)
+    }
+}
+
+/// An error at a key of `bake.packer`.
+fn error_at_key(report: &ValidationReport, key: &str, message: String) -> Diagnostic {
     let documents = yaml::parse(&report.file, &report.text).documents;
     let node = (documents.first()).and_then(|top| top.get("bake")?.get("packer"));
-    let node = node.map(|packer| packer.get("template").unwrap_or(packer));
+    let node = node.map(|packer| packer.get(key).unwrap_or(packer));
     Diagnostic {
         code: DiagnosticCode::PackerReference,
-        severity: DiagnosticSeverity::Warning,
+        severity: DiagnosticSeverity::Error,
         file: report.file.clone(),
         place: node.map(|node| node.place).unwrap_or_default(),
-        path: "bake.packer.template".to_owned(),
-        message: format!("the template `{template}` does not exist, so it was not checked"),
-        hint: Some("write its path from the repository's root".to_owned()),
+        path: format!("bake.packer.{key}"),
+        message,
+        hint: None,
     }
 }
 
@@ -87,14 +103,22 @@ mod tests {
     use super::*;
 
     fn messages(file: &str, key: &str) -> Vec<String> {
+        messages_with_filter(file, key, "only: ['{null,file}.[a-c]']")
+    }
+
+    fn messages_with_filter(file: &str, key: &str, filter: &str) -> Vec<String> {
         let folder = tempfile::tempdir().expect("a folder");
         let pipeline = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
-            packer: { template: t.pkr.hcl, only: ['{null,file}.[a-c]'], vars: { word: hello } }\npublish: { image: web, channel: stable }\n";
+            packer: { template: t.pkr.hcl, FILTER, vars: { word: hello } }\npublish: { image: web, channel: stable }\n";
         let template = format!(
             "variable \"word\" {{}}\nsource \"null\" \"a\" {{}}\nbuild {{\nsources = [\"null.a\"]\n\
              provisioner \"shell\" {{\n{key} = [\"A=${{var.word}}\"]\ninline = [\"true\"]\n}}\n}}\n"
         );
-        fs::write(folder.path().join("oast.yaml"), pipeline).expect("write");
+        fs::write(
+            folder.path().join("oast.yaml"),
+            pipeline.replace("FILTER", filter),
+        )
+        .expect("write");
         fs::write(folder.path().join(file), template).expect("write");
         let mut reports = vec![super::super::validate_file(
             &folder.path().join("oast.yaml"),
@@ -102,6 +126,17 @@ mod tests {
         check_templates(&mut reports);
         let all = reports.iter().flat_map(|report| &report.problems);
         all.map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_malformed_pattern_is_an_error_of_the_pipeline() {
+        for filter in ["only: ['null.[a']", "except: ['!null.a']"] {
+            let found = messages_with_filter("t.pkr.hcl", "environment_vars", filter).join("\n");
+            assert!(
+                found.contains("oast.yaml:6:") && found.contains("error["),
+                "{found}"
+            );
+        }
     }
 
     #[test]

@@ -38,6 +38,7 @@ use oast_model::time::Timestamp;
 use crate::environment::EvalEnvironment;
 use crate::files::TemplateFiles;
 use crate::map::BuildRecipe;
+pub use crate::pattern::build_pattern_error;
 use crate::problem::{SourceFiles, TemplateProblems};
 use crate::read::ParsedTemplate;
 use crate::variables::{TemplateValues, VariableInputs};

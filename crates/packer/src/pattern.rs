@@ -23,6 +23,9 @@ impl PackerPattern {
     pub(crate) fn parse(text: &str, language: PatternLanguage) -> Result<Self, String> {
         let expression = match language {
             PatternLanguage::Files => translate_path(text),
+            PatternLanguage::Names if text.starts_with('!') => {
+                Err("begins with `!`, which does not negate it")
+            }
             // A build's name as it is written may have expressions in braces.
             PatternLanguage::Names => translate_part(text, language)
                 .map(|pattern| format!("{pattern}|{}", regex::escape(text))),
@@ -38,6 +41,11 @@ impl PackerPattern {
     pub(crate) fn matches(&self, text: &str) -> bool {
         self.0.is_match(text)
     }
+}
+
+/// What is wrong with a pattern of `only` or `except`, if anything.
+pub fn build_pattern_error(text: &str) -> Option<String> {
+    PackerPattern::parse(text, PatternLanguage::Names).err()
 }
 
 fn translate_path(text: &str) -> Result<String, &'static str> {
