@@ -129,9 +129,11 @@ fn without_urls(text: &str) -> String {
     let ends_word = |c: char| c.is_whitespace() || "\"`".contains(c);
     let mask = |piece: &str| {
         let word = piece.trim_end_matches(ends_word);
-        let is_url = word.split_once('/').is_some_and(|(start, rest)| {
-            start.trim_matches('.').contains(['.', ':']) && rest.contains(char::is_alphanumeric)
-        });
+        let is_url = word
+            .split_once(['/', '@', '?'])
+            .is_some_and(|(start, rest)| {
+                start.contains(char::is_alphanumeric) && rest.contains(char::is_alphanumeric)
+            });
         match is_url {
             true => format!("URL{}", &piece[word.len()..]),
             false => piece.to_owned(),

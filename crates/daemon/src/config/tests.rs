@@ -171,6 +171,8 @@ fn a_mistyped_url_is_not_repeated() {
         read(&format!("slots = \"{url}\""), &[]),
         read(&format!("slots = {url}"), &[]),
         read("slots = 'a.test/sesame'", &[]),
+        read("slots = 'localhost/sesame'", &[]),
+        read("slots = 'ada:sesame@localhost'", &[]),
         read("", &[("OAST_SLOTS", url)]),
     ] {
         let error = error.expect_err("not a number");
