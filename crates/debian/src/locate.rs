@@ -169,8 +169,10 @@ impl ArchiveLocator {
             let source = &file.source;
             has_suite = true;
             let is_public = self.public.iter().flatten().any(|it| it.url == source.url);
+            let is_copy = source.keyring.is_only_of(self.release.family)
+                && file.size(native_architecture()) >= WHOLE_INDEX_MIN;
             if file.origin.eq_ignore_ascii_case(self.release.family.name())
-                && (is_public || file.size(native_architecture()) >= WHOLE_INDEX_MIN)
+                && (is_public || is_copy)
                 && source.has_main_component()
                 && (source.standing != SourceOrigin::Named || source.keyring == self.keyring)
             {

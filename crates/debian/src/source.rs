@@ -293,6 +293,20 @@ impl ArchiveMirror {
 }
 
 impl ArchiveKeyring {
+    /// Whether these are the distribution's own keys, judged by the names that it installs them with.
+    pub(crate) fn is_only_of(&self, family: DistributionFamily) -> bool {
+        let prefixes =
+            ["archive", "keyring"].map(|word| format!("{}-{word}-", family.name().to_lowercase()));
+        let is_own = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        match self {
+            Self::BuiltIn(own) => *own == family,
+            Self::Files(files) => files
+                .iter()
+                .all(|file| file.file_name().is_some_and(is_own)),
+            Self::Inline(_) | Self::Fingerprints { .. } => false,
+        }
+    }
+
     fn is_empty(&self) -> bool {
         match self {
             Self::BuiltIn(_) => false,

@@ -290,3 +290,17 @@ fn a_snapshot_archive_skips_the_expiry_check_and_has_a_matching_security_source(
         );
     }
 }
+
+#[test]
+fn a_keyring_with_an_operators_key_is_not_the_distributions() {
+    let is_debians = |files: &[&str]| {
+        ArchiveKeyring::Files(files.iter().map(Utf8PathBuf::from).collect())
+            .is_only_of(DistributionFamily::Debian)
+    };
+    let own = "/usr/share/keyrings/debian-archive-keyring.gpg";
+    assert!(is_debians(&[own]));
+    assert!(!is_debians(&[own, "/etc/oast/debian-extract.gpg"]));
+    assert!(
+        !ArchiveKeyring::BuiltIn(DistributionFamily::Ubuntu).is_only_of(DistributionFamily::Debian)
+    );
+}
