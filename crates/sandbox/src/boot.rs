@@ -67,9 +67,10 @@ pub(crate) fn boot_and_run(
     spec: &SandboxSpec,
     plan: &BootPlan,
     upper: &OwnedFd,
+    gates: Option<OwnedFd>,
     monitor: BorrowedFd<'_>,
 ) -> SyscallError {
-    let mut supervisor = match Supervisor::new(spec) {
+    let mut supervisor = match Supervisor::new(spec, gates) {
         Ok(supervisor) => supervisor,
         Err(fault) => return fault,
     };
@@ -339,8 +340,9 @@ fn run_session(
 ) -> Result<SandboxExit, SyscallError> {
     let (ours, theirs) = wire::socket_pair().named("socketpair")?;
     if supervisor.fork_inside()? == ForkSide::Child {
-        system::close_all_except(theirs.as_fd());
-        let fault = init::run(supervisor.spec, theirs.as_fd());
+        let gates = supervisor.gates.take();
+        system::close_all_except(gates.iter().chain([&theirs]));
+        let fault = init::run(supervisor.spec, gates, theirs.as_fd());
         let _ = wire::send(&theirs, &FromInside::Failed(fault), &[]);
         proc::exit(1);
     }

@@ -6,7 +6,7 @@
 //! the socket closes. In a booted system the reaper is an ordinary process (see [`crate::boot`]).
 
 use std::fs;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -44,8 +44,12 @@ pub(crate) fn become_command(spec: &SandboxSpec) -> SyscallError {
 }
 
 /// Starts the command and reaps until it ends. Returns only when it could not be started.
-pub(crate) fn run(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> SyscallError {
-    match start_and_reap(spec, monitor) {
+pub(crate) fn run(
+    spec: &SandboxSpec,
+    gates: Option<OwnedFd>,
+    monitor: BorrowedFd<'_>,
+) -> SyscallError {
+    match start_and_reap(spec, gates, monitor) {
         Ok((exit, report)) => {
             if report != WatchReport::default() {
                 let _ = wire::send(monitor, &FromInside::Watched(report), &[]);
@@ -60,6 +64,7 @@ pub(crate) fn run(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> SyscallError {
 
 fn start_and_reap(
     spec: &SandboxSpec,
+    mut gates: Option<OwnedFd>,
     monitor: BorrowedFd<'_>,
 ) -> Result<(SandboxExit, WatchReport), SyscallError> {
     let mut watched = PASSED_ON.to_vec();
@@ -84,7 +89,11 @@ fn start_and_reap(
     {
         match message {
             FromInside::Failed(fault) => return Err(fault),
-            FromInside::Watch => watch = fds.pop().map(|fd| ServiceWatch::new(fd, spec)),
+            FromInside::Watch => {
+                watch = fds
+                    .pop()
+                    .map(|fd| ServiceWatch::new(fd, gates.take(), spec))
+            }
             _ => {}
         }
     }
@@ -94,7 +103,7 @@ fn start_and_reap(
     let mut drains = !spec.terminal;
     loop {
         let watched = watch.as_ref().map(ServiceWatch::listener);
-        let mut fds = vec![
+        let mut fds = [
             PollFd::new(&signals, PollFlags::IN),
             PollFd::from_borrowed_fd(monitor, PollFlags::IN),
             // Without a listener, use a placeholder entry that never fires.
@@ -106,8 +115,6 @@ fn start_and_reap(
                 },
             ),
         ];
-        let connecting = watch.iter().flat_map(ServiceWatch::connecting);
-        fds.extend(connecting.map(|socket| PollFd::from_borrowed_fd(socket, PollFlags::IN)));
         let pause_ms = match exit_state {
             Some(_) => Some(drain::SAMPLE_MS),
             None => meter.as_ref().map(MemoryMeter::pause_ms),
@@ -129,11 +136,9 @@ fn start_and_reap(
             return Ok((SandboxExit::Memory, WatchReport::default()));
         }
         let calls = fds[2].revents();
-        if let Some(watch) = &mut watch {
-            if calls.contains(PollFlags::IN) {
-                watch.handle_syscall();
-            }
-            watch.finish_connecting();
+        match &mut watch {
+            Some(watch) if calls.contains(PollFlags::IN) => watch.handle_syscall(),
+            _ => {}
         }
         while let Some(signal) = proc::next_signal(&signals) {
             if signal != libc::SIGCHLD {

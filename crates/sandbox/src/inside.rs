@@ -37,9 +37,11 @@ const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 /// Runs in the child; never returns.
 pub(crate) fn run_child(spec: &SandboxSpec, monitor: OwnedFd) -> ! {
     let fault = match prepare_sandbox(spec, monitor.as_fd()) {
-        Ok(upper) => match (spec.boot.as_ref().zip(upper), spec.init) {
-            (Some((plan, upper)), _) => boot::boot_and_run(spec, plan, &upper, monitor.as_fd()),
-            (None, InitMode::Ours) => init::run(spec, monitor.as_fd()),
+        Ok(PreparedSandbox { upper, gates }) => match (spec.boot.as_ref().zip(upper), spec.init) {
+            (Some((plan, upper)), _) => {
+                boot::boot_and_run(spec, plan, &upper, gates, monitor.as_fd())
+            }
+            (None, InitMode::Ours) => init::run(spec, gates, monitor.as_fd()),
             (None, InitMode::Own) => init::become_command(spec),
         },
         Err(fault) => fault,
@@ -49,12 +51,18 @@ pub(crate) fn run_child(spec: &SandboxSpec, monitor: OwnedFd) -> ! {
     proc::exit(1)
 }
 
-/// Sets up everything that is needed to start the command. Returns the overlay's upper directory if
-/// a system will boot on it.
+struct PreparedSandbox {
+    /// The overlay's upper directory, if a system will boot on it.
+    upper: Option<OwnedFd>,
+    /// Our end of [`crate::proxy::EgressSockets::gates`], if there is a proxy.
+    gates: Option<OwnedFd>,
+}
+
+/// Sets up everything that is needed to start the command.
 fn prepare_sandbox(
     spec: &SandboxSpec,
     monitor: BorrowedFd<'_>,
-) -> Result<Option<OwnedFd>, SyscallError> {
+) -> Result<PreparedSandbox, SyscallError> {
     let stage = match wire::recv::<ToInside>(monitor).named("receive from monitor")? {
         Some((ToInside::Go { stage }, _)) => stage,
         None => proc::exit(1),
@@ -73,7 +81,7 @@ fn prepare_sandbox(
         .named("unshare mount, uts, ipc, cgroup, net namespaces")?;
     rustix::system::sethostname(spec.hostname.as_bytes()).named("sethostname")?;
     leave_session_keyring();
-    set_up_network(spec, monitor)?;
+    let gates = set_up_network(spec, monitor)?;
 
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let sources = MountSources::collect(spec, &stage)?;
@@ -93,7 +101,7 @@ fn prepare_sandbox(
         wire::send(monitor, &FromInside::Console, &[controller.as_fd()])
             .named("send to monitor")?;
     }
-    Ok(upper)
+    Ok(PreparedSandbox { upper, gates })
 }
 
 fn open_upper(spec: &SandboxSpec, stage: &StagedMounts) -> Result<OwnedFd, SyscallError> {
@@ -133,7 +141,10 @@ fn leave_session_keyring() {
     unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, 0, 0, 0, 0) };
 }
 
-fn set_up_network(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), SyscallError> {
+fn set_up_network(
+    spec: &SandboxSpec,
+    monitor: BorrowedFd<'_>,
+) -> Result<Option<OwnedFd>, SyscallError> {
     if spec.network != SandboxNetwork::Host {
         loopback::bring_up(&spec.addresses)?;
     }
@@ -143,7 +154,7 @@ fn set_up_network(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), Sys
         Mode::empty(),
     )
     .at("open", "/proc/self/ns/net")?;
-    let mut fds = vec![namespace];
+    let (mut fds, mut gates) = (vec![namespace], None);
     if spec.network == SandboxNetwork::Proxy {
         let address = format!("127.0.0.1:{PROXY_PORT}");
         fds.push(
@@ -155,10 +166,13 @@ fn set_up_network(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), Sys
         let address = format!("0.0.0.0:{DNS_PORT}");
         let names = UdpSocket::bind(&address).at("listen for DNS on", &address)?;
         rustix::net::sockopt::set_socket_reuseaddr(&names, true).named("share the DNS port")?;
-        fds.push(names.into());
+        let (ours, theirs) = wire::socket_pair().named("socketpair")?;
+        fds.extend([names.into(), theirs]);
+        gates = Some(ours);
     }
     let fds: Vec<BorrowedFd<'_>> = fds.iter().map(AsFd::as_fd).collect();
-    wire::send(monitor, &FromInside::Network, &fds).named("send to monitor")
+    wire::send(monitor, &FromInside::Network, &fds).named("send to monitor")?;
+    Ok(gates)
 }
 
 /// Detached mounts, created while the host's root is still visible.

@@ -407,13 +407,15 @@ impl Sandbox {
                 }
                 let mut fds = fds.into_iter();
                 self.namespace = fds.next();
-                self.listener = fds
-                    .next()
-                    .zip(fds.next())
-                    .map(|(proxy, names)| EgressSockets {
-                        proxy: proxy.into(),
-                        names: names.into(),
-                    });
+                self.listener =
+                    fds.next()
+                        .zip(fds.next())
+                        .zip(fds.next())
+                        .map(|((proxy, names), gates)| EgressSockets {
+                            proxy: proxy.into(),
+                            names: names.into(),
+                            gates,
+                        });
                 Ok(())
             }
             Some((FromMonitor::Failed(fault), _)) => Err(self.setup_error(fault).await),

@@ -7,8 +7,8 @@
 //! connection, because package managers fetch hundreds of small files. Behind a company's proxy,
 //! permitted traffic goes through that proxy (`route.rs`).
 //!
-//! Programs that ignore proxy variables resolve [`names`] here, and the sandbox's process 1 sends
-//! CONNECT for them. Virtual machines use [`machine`] instead.
+//! Programs that ignore proxy variables resolve [`names`] here, and the sandbox's process 1 passes
+//! their connections to [`direct`]. Virtual machines use [`machine`] instead.
 //!
 //! The proxy does no caching, authentication or TLS inspection.
 
@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, TcpListener as StdListener};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -35,6 +36,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
 
+pub(crate) mod direct;
 pub mod machine;
 mod names;
 pub mod policy;
@@ -48,8 +50,6 @@ use route::{DialError, UpstreamProxies};
 pub const PROXY_PORT: u16 = 3128;
 /// Where it answers DNS queries.
 pub(crate) const DNS_PORT: u16 = 53;
-/// The header of a CONNECT that stands for a program's own connection.
-pub(crate) const REDIRECTED: &str = "oast-redirected";
 const HTTP_PORT: u16 = 80;
 /// Connections of one sandbox at a time; more wait to be accepted.
 const MAX_CONNECTIONS: usize = 128;
@@ -81,6 +81,8 @@ pub fn proxy_variables() -> [(String, String); 7] {
 pub struct EgressSockets {
     pub proxy: StdListener,
     pub names: std::net::UdpSocket,
+    /// Where process 1 passes on the programs' direct connections.
+    pub gates: OwnedFd,
 }
 
 /// Runs proxies for sandboxes under one policy.
@@ -184,6 +186,9 @@ impl EgressProxy {
         let names = UdpSocket::from_std(sockets.names)?;
         let mut handle = self.serve(sockets.proxy)?;
         let shared = handle.shared.clone();
+        handle
+            .tasks
+            .push(shared.clone().serve_gates(sockets.gates)?);
         handle.tasks.push(self.serve_dns(names, move |name| {
             let shared = shared.clone();
             async move { shared.look_up(name).await }
@@ -324,24 +329,7 @@ impl ProxyState {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<ProxyBody>, (StatusCode, String)> {
-        let mut destination = parse_destination(request.uri(), None)?;
-        if request.headers().contains_key(REDIRECTED) {
-            let name = destination
-                .host
-                .parse()
-                .ok()
-                .and_then(|ip| self.names.name_of(ip));
-            if let Some(name) = name.filter(|_| !self.policy.allows(&destination)) {
-                destination.host = name;
-            }
-            if self.forwards_requests(&destination) {
-                self.check(&destination)
-                    .await
-                    .map_err(DialError::into_response)?;
-                self.serve_requests_in(request, destination);
-                return Ok(Response::new(text_body(String::new())));
-            }
-        }
+        let destination = parse_destination(request.uri(), None)?;
         let mut remote = self
             .dial(&destination)
             .await
@@ -360,17 +348,6 @@ impl ProxyState {
             }
         });
         Ok(Response::new(text_body(String::new())))
-    }
-
-    /// Forwards the plain HTTP requests that follow a CONNECT.
-    fn serve_requests_in(self: Arc<Self>, request: Request<Incoming>, origin: ProxyDestination) {
-        self.tasks
-            .clone()
-            .spawn("egress tunnel", TaskPolicy::BACKGROUND, async move {
-                if let Ok(upgraded) = hyper::upgrade::on(request).await {
-                    self.connection(TokioIo::new(upgraded), Some(origin)).await;
-                }
-            });
     }
 
     async fn forward(

@@ -25,11 +25,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use self::egress::RedirectedCalls;
 use self::guard::OperationWatch;
 use self::process::{ProcessId, WatchedProcess};
 use self::reply::SyscallReply;
-use super::spec::{SandboxNetwork, SandboxSpec};
+use super::spec::SandboxSpec;
 
 mod boot_config;
 mod egress;
@@ -137,12 +136,12 @@ pub(super) struct ServiceWatch {
     /// The value of [`OPTIONAL_SERVICES`].
     optional: String,
     kernel: Option<OperationWatch>,
-    /// Set if the sandbox has a proxy.
-    egress: Option<RedirectedCalls>,
+    /// The channel for direct connections, if the sandbox has a proxy.
+    gates: Option<OwnedFd>,
 }
 
 impl ServiceWatch {
-    pub fn new(listener: OwnedFd, spec: &SandboxSpec) -> ServiceWatch {
+    pub fn new(listener: OwnedFd, gates: Option<OwnedFd>, spec: &SandboxSpec) -> ServiceWatch {
         ServiceWatch {
             listener,
             missed: BTreeMap::new(),
@@ -150,24 +149,12 @@ impl ServiceWatch {
             reached: BTreeSet::new(),
             optional: spec.env.get(OPTIONAL_SERVICES).cloned().unwrap_or_default(),
             kernel: spec.guard.clone().map(OperationWatch::new),
-            egress: (spec.network == SandboxNetwork::Proxy).then(RedirectedCalls::default),
+            gates,
         }
     }
 
     pub fn listener(&self) -> BorrowedFd<'_> {
         self.listener.as_fd()
-    }
-
-    /// The sockets of the calls that wait for the proxy.
-    pub fn connecting(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.egress.iter().flat_map(RedirectedCalls::sockets)
-    }
-
-    /// Ends those of them that it has answered.
-    pub fn finish_connecting(&mut self) {
-        if let Some(egress) = &mut self.egress {
-            egress.finish_answered(self.listener.as_fd());
-        }
     }
 
     /// Inspects one system call and answers it.
@@ -185,10 +172,10 @@ impl ServiceWatch {
         let [first, second, third, ..] = call.data.args;
         let reply = match libc::c_long::from(call.data.nr) {
             libc::SYS_connect => {
-                if let Some(egress) = &mut self.egress
-                    && egress.on_connect(self.listener.as_fd(), &call).is_some()
+                if let Some(gates) = &self.gates
+                    && let Some(reply) = egress::redirect_connect(gates.as_fd(), &call)
                 {
-                    return;
+                    return reply.send(self.listener.as_fd(), &call);
                 }
                 self.forget_started();
                 if let Some(service) = addressed_service(call.pid, first, second, third) {
@@ -197,7 +184,7 @@ impl ServiceWatch {
                 None
             }
             libc::SYS_bind => {
-                if self.egress.is_some() {
+                if self.gates.is_some() {
                     egress::share_dns_port(&call);
                 }
                 if let Some(service) = addressed_service(call.pid, first, second, third) {

@@ -26,6 +26,7 @@ YARN_ENABLE_TELEMETRY=0 YARN_UNSAFE_HTTP_WHITELIST=files.test node yarn.js add "
 node yarn.js node -p "'Yarn has ' + require('greeting')"
 su nobody -s /bin/bash -c "< /dev/tcp/files.test/$1" && echo another user connects
 bash -c "< /dev/tcp/files.test/$2" || echo the probe fails
+node -e "require('net').connect($2, 'files.test').on('error', error => console.log('Node sees', error.code))"
 getent hosts real.test
 for server in 127.0.0.53 192.0.2.53; do
   echo "nameserver $server" > /etc/resolv.conf
@@ -104,6 +105,7 @@ pub async fn programs_connect_without_proxy_variables(shared: &Bench) -> Result<
             "Yarn has 42",
             "another user connects",
             "the probe fails",
+            "Node sees ECONNREFUSED",
             &refusal,
             "192.0.2.9",
             "127.0.0.53 answers",

@@ -64,6 +64,8 @@ struct BootedSystem {
 /// Process 1 of the sandbox. It reaps, measures memory and reads the console whenever it waits.
 pub(super) struct Supervisor<'a> {
     pub spec: &'a SandboxSpec,
+    /// For the session's direct connections.
+    pub gates: Option<OwnedFd>,
     /// Set when a wait fails because the step exceeds its memory limit.
     pub is_out_of_memory: bool,
     signals: OwnedFd,
@@ -79,12 +81,16 @@ pub(super) struct Supervisor<'a> {
 }
 
 impl<'a> Supervisor<'a> {
-    pub fn new(spec: &'a SandboxSpec) -> Result<Supervisor<'a>, SyscallError> {
+    pub fn new(
+        spec: &'a SandboxSpec,
+        gates: Option<OwnedFd>,
+    ) -> Result<Supervisor<'a>, SyscallError> {
         let (console, name) = mounting::open_terminal()?;
         mounting::attach_mount(&mounting::clone_tree(&name)?, Path::new(CONSOLE), false)?;
         let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
         Ok(Supervisor {
             spec,
+            gates,
             is_out_of_memory: false,
             signals: proc::open_signal_fd(&[libc::SIGCHLD])?,
             meter: spec.memory.map(MemoryMeter::new),
@@ -388,10 +394,12 @@ fn exec_command(command: &[&str], env: &[(&str, &str)]) -> SyscallError {
 }
 
 /// Closes the supervisor's descriptors in a child that never returns to their owners.
-pub(super) fn close_all_except(kept_fd: BorrowedFd<'_>) {
-    let kept_fd = kept_fd.as_raw_fd().unsigned_abs();
-    for (first, last) in [(3, kept_fd - 1), (kept_fd + 1, u32::MAX)] {
+pub(super) fn close_all_except<'a>(kept: impl Iterator<Item = &'a OwnedFd>) {
+    let mut bounds = vec![2, u32::MAX];
+    bounds.extend(kept.map(|fd| fd.as_raw_fd().unsigned_abs()));
+    bounds.sort_unstable();
+    for gap in bounds.windows(2) {
         // SAFETY: the caller uses and drops none of these descriptors afterwards.
-        unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
+        unsafe { libc::syscall(libc::SYS_close_range, gap[0] + 1, gap[1] - 1, 0) };
     }
 }

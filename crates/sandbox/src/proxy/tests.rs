@@ -1,8 +1,11 @@
 //! The egress proxy behind tinyproxy, with curl as the step.
 
+use std::os::fd::AsFd;
+
 use oast_daemon::clock::SystemClock;
 use oast_daemon::testing::have_program;
 use oast_http::testing::{CompanyProxy, ScriptedServer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 use super::*;
@@ -171,17 +174,24 @@ async fn a_redirected_connection_reaches_the_company_proxy_by_name() {
     );
     let egress = egress(settings, &[], true);
     let state = egress.shared();
-    let url = format!("http://{}/a", state.look_up(host.clone()).await.unwrap());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let proxy = listener.local_addr().unwrap().to_string();
-    let _task = egress.accept(listener, move |stream| {
-        state.clone().connection(stream, None)
-    });
-    let header = format!("{REDIRECTED}: 1");
-    assert_eq!(
-        curl(&["-p", "--proxy", &proxy, "--proxy-header", &header, &url]).await,
-        "hello"
-    );
+    let target = (state.look_up(host.clone()).await.unwrap(), 80).into();
+    let (ours, theirs) = crate::isolate::wire::socket_pair().unwrap();
+    let _task = state.serve_gates(theirs).unwrap();
+    let (gate, port) = direct::ConnectionGate::new().unwrap();
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let source = socket.local_addr().unwrap();
+    // The task cannot run before `connect` has sent its SYN, because there is one thread.
+    gate.hand_over(ours.as_fd(), direct::DirectConnection { source, target })
+        .unwrap();
+    let mut stream = socket.connect(([127, 0, 0, 1], port).into()).await.unwrap();
+    stream
+        .write_all(b"GET /a HTTP/1.1\r\nHost: other\r\nConnection: close\r\n\r\n")
+        .await
+        .unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.ends_with("\r\n\r\nhello"), "{answer}");
     assert_eq!(
         company.requests(),
         [format!("GET http://{host}/a HTTP/1.1")]

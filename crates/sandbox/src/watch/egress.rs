@@ -1,102 +1,86 @@
 //! Leads the connections of programs that ignore proxy variables to the step's proxy.
 //!
-//! ```text
-//! connect(socket, 203.0.113.7:443) --seccomp--> process 1: connects that socket to the proxy,
-//!                                               sends CONNECT, and ends the call with the answer
-//! ```
-//!
-//! This grants nothing: the step could send that request itself, and the worker applies the policy.
+//! Process 1 connects the program's socket to a [`ConnectionGate`] and passes the gate to the worker,
+//! which applies the policy. The kernel does the waiting, so timeouts and signals work as usual.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags, SocketType, sockopt};
+use rustix::net::{SocketType, sockopt};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
 use super::ports::socket_address;
 use super::process::{WatchedProcess, read_memory};
-use super::reply::respond_to_call;
-use crate::proxy::{DNS_PORT, PROXY_PORT, REDIRECTED};
+use super::reply::SyscallReply;
+use crate::proxy::DNS_PORT;
+use crate::proxy::direct::{ConnectionGate, DirectConnection};
 
 /// The address of `systemd-resolved`, which does not run in a step.
 const STUB_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
-/// Only the step's own firewall can delay a connection on loopback.
-const LOOPBACK_WAIT: Timespec = Timespec {
-    tv_sec: 1,
-    tv_nsec: 0,
-};
-/// More than the head of the proxy's answer.
-const HEAD_BYTES: usize = 1024;
 
-/// The `connect` calls that wait for the proxy, each with its id and its socket.
-#[derive(Debug, Default)]
-pub(super) struct RedirectedCalls(Vec<(u64, OwnedFd)>);
-
-impl RedirectedCalls {
-    /// The sockets on which answers are expected.
-    pub fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.0.iter().map(|(_, socket)| socket.as_fd())
+/// Takes over a `connect` to an address outside the sandbox. Returns `None` for any other.
+pub(super) fn redirect_connect(
+    gates: BorrowedFd<'_>,
+    call: &libc::seccomp_notif,
+) -> Option<SyscallReply> {
+    let written = address_of(call)?;
+    let is_stub = canonical(written) == SocketAddr::new(STUB_RESOLVER, DNS_PORT);
+    if !is_stub && !is_outside(canonical(written)) {
+        return None;
     }
-
-    /// Takes over a `connect` to an address outside the sandbox. Returns `None` for any other.
-    pub fn on_connect(
-        &mut self,
-        listener: BorrowedFd<'_>,
-        call: &libc::seccomp_notif,
-    ) -> Option<()> {
-        let written = address_of(call)?;
-        let target = SocketAddr::new(written.ip().to_canonical(), written.port());
-        let is_stub = target == SocketAddr::new(STUB_RESOLVER, DNS_PORT);
-        if !is_stub && !is_outside(target) {
-            return None;
+    let socket = socket_of(call)?;
+    match sockopt::socket_type(&socket).ok()? {
+        SocketType::DGRAM if written.port() == DNS_PORT => {
+            rustix::net::connect(&socket, &loopback_like(written, DNS_PORT)).ok()?;
+            Some(SyscallReply::Succeed)
         }
-        let socket = socket_of(call)?;
-        let local = |port: u16| match written {
-            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-            SocketAddr::V6(_) => SocketAddr::from((Ipv4Addr::LOCALHOST.to_ipv6_mapped(), port)),
-        };
-        match sockopt::socket_type(&socket).ok()? {
-            SocketType::DGRAM if target.port() == DNS_PORT => {
-                rustix::net::connect(&socket, &local(DNS_PORT)).ok()?;
-                respond_to_call(listener, call.id, Some(Ok(0)));
-            }
-            // A signal has made the program repeat its call.
-            SocketType::STREAM if rustix::net::getpeername(&socket).is_ok() => {
-                let inode = |socket: &OwnedFd| rustix::fs::fstat(socket).map(|stat| stat.st_ino);
-                match self
-                    .0
-                    .iter_mut()
-                    .find(|(_, other)| inode(other) == inode(&socket))
-                {
-                    Some((id, _)) => *id = call.id,
-                    None => respond_to_call(listener, call.id, Some(Ok(0))),
-                }
-            }
-            SocketType::STREAM if !is_stub => {
-                if request_tunnel(&socket, local(PROXY_PORT), target).is_err() {
-                    reset_socket(&socket);
-                    return None;
-                }
-                self.0.push((call.id, socket));
-            }
-            _ => return None,
-        }
-        Some(())
+        SocketType::STREAM if !is_stub => connect_to_gate(gates, &socket, written).ok(),
+        _ => None,
     }
+}
 
-    /// Ends the calls that the proxy has answered.
-    pub fn finish_answered(&mut self, listener: BorrowedFd<'_>) {
-        self.0.retain(|(id, socket)| {
-            let result = match read_answer(socket) {
-                Err(Errno::AGAIN) => return true,
-                result => result.inspect_err(|_| reset_socket(socket)),
-            };
-            let result = result.map(|()| 0).map_err(Errno::raw_os_error);
-            respond_to_call(listener, *id, Some(result));
-            false
-        });
+fn connect_to_gate(
+    gates: BorrowedFd<'_>,
+    socket: &OwnedFd,
+    written: SocketAddr,
+) -> io::Result<SyscallReply> {
+    let (gate, port) = ConnectionGate::new()?;
+    let flags = fcntl_getfl(socket)?;
+    fcntl_setfl(socket, flags | OFlags::NONBLOCK)?;
+    // A repeated call ignores the address, and reports on the first.
+    let result = rustix::net::connect(socket, &loopback_like(written, port));
+    fcntl_setfl(socket, flags)?;
+    if result == Err(Errno::INPROGRESS) {
+        let source = canonical(rustix::net::getsockname(socket)?.try_into()?);
+        gate.hand_over(
+            gates,
+            DirectConnection {
+                source,
+                target: canonical(written),
+            },
+        )?;
+    }
+    Ok(match result {
+        Ok(()) => SyscallReply::Succeed,
+        Err(Errno::INPROGRESS | Errno::ALREADY) if !flags.contains(OFlags::NONBLOCK) => {
+            SyscallReply::Continue
+        }
+        Err(errno) => SyscallReply::Fail(errno.raw_os_error()),
+    })
+}
+
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// A port of 127.0.0.1, in the address family of `written`.
+fn loopback_like(written: SocketAddr, port: u16) -> SocketAddr {
+    match written {
+        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, port).into(),
+        SocketAddr::V6(_) => (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), port).into(),
     }
 }
 
@@ -132,39 +116,4 @@ fn socket_of(call: &libc::seccomp_notif) -> Option<OwnedFd> {
 fn is_outside(target: SocketAddr) -> bool {
     let probe = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.connect(target);
     target.is_ipv4() && probe().is_err_and(|err| err.raw_os_error() == Some(libc::ENETUNREACH))
-}
-
-fn request_tunnel(socket: &OwnedFd, proxy: SocketAddr, target: SocketAddr) -> Result<(), Errno> {
-    match rustix::net::connect(socket, &proxy) {
-        Err(Errno::INPROGRESS) => {
-            _ = poll(
-                &mut [PollFd::new(socket, PollFlags::OUT)],
-                Some(&LOOPBACK_WAIT),
-            )?
-        }
-        result => result?,
-    }
-    let request = format!("CONNECT {target} HTTP/1.1\r\n{REDIRECTED}: 1\r\n\r\n");
-    rustix::net::send(socket, request.as_bytes(), SendFlags::NOSIGNAL).map(drop)
-}
-
-/// Reads the answer's head, which the proxy writes at once. What follows it is the program's.
-fn read_answer(socket: &OwnedFd) -> Result<(), Errno> {
-    let mut head = [0; HEAD_BYTES];
-    let (length, _) = rustix::net::recv(socket, &mut head, RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
-    let end = head[..length].windows(4).position(|end| end == b"\r\n\r\n");
-    match (&head["HTTP/1.1 ".len()..][..3], end) {
-        (b"200", Some(end)) => {
-            rustix::net::recv(socket, &mut head[..end + 4], RecvFlags::DONTWAIT).map(drop)
-        }
-        (b"403", _) => Err(Errno::NETUNREACH),
-        (b"504", _) => Err(Errno::TIMEDOUT),
-        _ => Err(Errno::CONNREFUSED),
-    }
-}
-
-/// Leaves a socket unconnected and without a pending error, for the program's next attempt.
-fn reset_socket(socket: &OwnedFd) {
-    let _ = rustix::net::connect_unspec(socket);
-    let _ = sockopt::socket_error(socket);
 }

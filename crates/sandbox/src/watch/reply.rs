@@ -19,6 +19,8 @@ pub(super) enum SyscallReply {
     Continue,
     /// It returns 0, and the kernel never sees it.
     Succeed,
+    /// It fails with this error number.
+    Fail(i32),
     /// It returns a descriptor of `/dev/null`.
     OpenNull,
     /// The process exits with 0 instead of its own code.
@@ -31,15 +33,16 @@ impl SyscallReply {
         let value = match self {
             Self::ExitWithZero if exit_with_zero(listener, call).is_some() => return,
             Self::Continue | Self::ExitWithZero => None,
-            Self::Succeed => Some(0),
-            Self::OpenNull => add_null(listener, call.id),
+            Self::Succeed => Some(Ok(0)),
+            Self::Fail(errno) => Some(Err(errno)),
+            Self::OpenNull => add_null(listener, call.id).map(Ok),
         };
-        respond_to_call(listener, call.id, value.map(Ok));
+        respond_to_call(listener, call.id, value);
     }
 }
 
 /// Ends a call with a value or an error number. Without a result, the kernel carries it out.
-pub(super) fn respond_to_call(listener: BorrowedFd<'_>, id: u64, result: Option<Result<i32, i32>>) {
+fn respond_to_call(listener: BorrowedFd<'_>, id: u64, result: Option<Result<i32, i32>>) {
     // SAFETY: the structure contains only integers.
     let mut answer = unsafe { mem::zeroed::<libc::seccomp_notif_resp>() };
     answer.id = id;
