@@ -125,6 +125,26 @@ pub fn checkout(folder: &Path) -> Result<Copy> {
     Ok(copy)
 }
 
+/// [`ExampleFarm::finished_run`] on any farm.
+///
+/// # Errors
+/// It does not end.
+pub async fn finished_run_of(farm: &Farm, commit: &str) -> Result<Run> {
+    let api = farm.api(1)?;
+    let run = until("the end of the run", LONG, async || {
+        let request = ListRunsRequest {
+            commit: commit.to_owned(),
+            ..ListRunsRequest::default()
+        };
+        let listed = api.runs().list_runs(call(request)).await?.into_inner();
+        let run = listed.runs.into_iter().next().context("no run yet")?;
+        Ok(seen(run.ended.then_some(run.id), run.phase))
+    })
+    .await?;
+    let found = api.runs().get_run(call(GetRunRequest { run })).await?;
+    Ok(found.into_inner())
+}
+
 /// Replaces a text that a file of the working copy must have.
 fn edit(copy: &Copy, file: &str, old: &str, new: &str) -> Result<()> {
     let path = copy.folder().join(file);
@@ -265,19 +285,7 @@ impl ExampleFarm {
     /// # Errors
     /// It does not end.
     pub async fn finished_run(&self, commit: &str) -> Result<Run> {
-        let api = self.farm.api(1)?;
-        let run = until("the end of the run", LONG, async || {
-            let request = ListRunsRequest {
-                commit: commit.to_owned(),
-                ..ListRunsRequest::default()
-            };
-            let listed = api.runs().list_runs(call(request)).await?.into_inner();
-            let run = listed.runs.into_iter().next().context("no run yet")?;
-            Ok(seen(run.ended.then_some(run.id), run.phase))
-        })
-        .await?;
-        let found = api.runs().get_run(call(GetRunRequest { run })).await?;
-        Ok(found.into_inner())
+        finished_run_of(&self.farm, commit).await
     }
 
     /// [`ExampleFarm::finished_run`], which must have succeeded.

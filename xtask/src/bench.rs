@@ -33,6 +33,11 @@ pub fn measure_apps(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     run_farm_bench(workspace, "apps", args)
 }
 
+/// Measures one changed line in a large tree, beside BuildKit.
+pub fn measure_tree(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
+    run_farm_bench(workspace, "tree", args)
+}
+
 /// Measures what booting adds to a machine step.
 pub fn measure_boot(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     run_farm_bench(workspace, "boot", args)

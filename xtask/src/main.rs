@@ -77,6 +77,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                    the disk engine beside mmdebstrap and mkosi; --short leaves 50 versions and 8 bakes at once out
   bench bakes      bakes beside those of the newest release; --rounds N (10), --from, --old
   bench boot       what booting adds to a machine step; --rounds N
+  bench tree       one changed line in 20,000 files, beside BuildKit; needs Docker; --rounds N
   bench memory     memory of members after 10 runs of 400 steps
   bench pages      pages in a real browser, and what open ones cost, also with 10,000 runs and 200 fleets
   bench rollout    a rollout of twenty instances beside what they take anyway; --rounds N
@@ -111,6 +112,7 @@ fn main() -> ExitCode {
         ["fuzz", args @ ..] => fuzz::run(&workspace, args),
         ["needs"] => test::needs(&workspace),
         ["bench", "coordinator", args @ ..] => bench::measure_coordinator(&workspace, args),
+        ["bench", "tree", args @ ..] => bench::measure_tree(&workspace, args),
         ["bench", "apps", args @ ..] => bench::measure_apps(&workspace, args),
         ["bench", "bake", args @ ..] => bench::measure_bake(&workspace, args),
         ["bench", "bakes", args @ ..] => upgrade::compare_bakes(&workspace, args),

@@ -5,6 +5,7 @@
 //! after the cold bake counts like any other.
 
 mod buildah;
+pub mod large_tree;
 mod timeline;
 mod writes;
 

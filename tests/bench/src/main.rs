@@ -115,6 +115,10 @@ async fn main() -> Result<()> {
             let options = options(args)?;
             return apps::apps(&options.oast, &options.examples, options.rounds).await;
         }
+        Some("tree") => {
+            let options = options(args)?;
+            return apps::large_tree::large_tree(&options.oast, options.rounds).await;
+        }
         Some("bakes") => {
             let options = options(args)?;
             return bakes::bakes(&options.old, &options.oast, options.rounds).await;
@@ -305,6 +309,7 @@ fn options(args: Vec<String>) -> Result<Options> {
                 | "scale"
                 | "store"
                 | "teams"
+                | "tree"
                 | "upgrade"
         )
     );
