@@ -13,7 +13,8 @@
 //! The disk file is only a cache. Its chunks in the artifact store are durable (`put_sparse_file`).
 //!
 //! The trade-off: a disk that was patched a hundred times has the same files as one built at once
-//! from the merged tree, but a different block layout.
+//! from the merged tree, but a different block layout. Only after an [`exchange_layer`] does that
+//! layout also depend on earlier chains.
 
 pub(crate) mod boot;
 mod bytes;
@@ -22,6 +23,7 @@ pub mod command_line;
 mod defaults;
 pub mod disk;
 mod esp;
+mod exchange;
 mod ext4;
 pub mod gpt;
 mod imported;
@@ -47,6 +49,7 @@ pub use disk::{
     DiskError, DiskInfo, DiskOptions, DiskPurpose, IMAGE_INITRD_BYTES, ParentDisk, PatchedDisk,
     build_disk, patch_disk, touches_boot,
 };
+pub use exchange::{ExchangeOutcome, ExchangedLayer, exchange_layer, is_exchangeable};
 pub use ext4::Ext4Error;
 pub use imported::{check_imported, grow_disk, patch_imported, repair_file_system};
 pub use initrd::{has_generated_initrd, initramfs_script};

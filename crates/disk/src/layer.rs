@@ -24,6 +24,7 @@ mod pack;
 mod redate;
 mod relocate;
 mod scaffold;
+mod sections;
 pub mod stack;
 pub mod time;
 mod unpack;
@@ -45,6 +46,7 @@ pub use pack::{PackError, PackOptions, pack, scan_directory};
 pub use redate::write_redated;
 pub use relocate::relocate;
 pub use scaffold::{GeneratedEntry, GeneratedNode, scaffold};
+pub use sections::{DataFile, LARGE_LAYER_BYTES, data_files, equal_files};
 pub use unpack::{LayerUnpackError, SkippedEntry, StagedLayer, host_value, unpack};
 pub use verify::{LayerDamage, verify};
 

@@ -33,8 +33,10 @@ use tracing::{debug, warn};
 
 use crate::locks::KeyedLocks;
 use relocated::Relocations;
+use spares::SpareLayers;
 
 mod relocated;
+mod spares;
 
 /// Changes on each boot of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -85,6 +87,7 @@ pub struct LayerCache {
     known: Mutex<BTreeMap<Digest, UnpackedLayer>>,
     turns: KeyedLocks<Digest>,
     relocations: Relocations,
+    spares: SpareLayers,
 }
 
 fn io_error_at<'a>(
@@ -189,6 +192,7 @@ impl LayerCache {
             known: Mutex::default(),
             turns: KeyedLocks::default(),
             relocations: Relocations::default(),
+            spares: SpareLayers::default(),
         })
     }
 

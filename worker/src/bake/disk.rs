@@ -10,7 +10,8 @@
 //!
 //! A rebake [derives](derive) its disk from the previous version's: it undoes the layers that differ
 //! and patches in its own. No whole disk is copied or hashed again, and an image needs one disk in
-//! the cache. Rebuilt and patched disks are byte-identical (see [`oast_disk::image`]).
+//! the cache. Rebuilt and patched disks are byte-identical (see [`oast_disk::image`]), unless a
+//! large layer was [exchanged](exchange).
 //!
 //! The drawback: the image's name is its default hostname, so two images that share layers share no
 //! disk. [`LruCache`] limits their total size.
@@ -39,8 +40,10 @@ use serde::{Deserialize, Serialize};
 use super::cache::{CacheError, open_folder};
 use super::sbom::{self, FindingCache};
 use derive::KnownContent;
+use exchange::LargeLayers;
 
 mod derive;
+mod exchange;
 mod history;
 
 const MIB: u64 = 1 << 20;
@@ -132,6 +135,7 @@ pub struct DiskCache {
     findings: FindingCache,
     /// The latest disk of each image, by the key of its base's disk.
     latest: Mutex<BTreeMap<Digest, Digest>>,
+    large_layers: LargeLayers,
 }
 
 /// The inputs of a disk.
@@ -164,6 +168,8 @@ pub struct DiskInputs {
     pub created: Timestamp,
     /// Whether a pull request builds it. No other disk is derived from such a disk.
     pub is_pull_request: bool,
+    /// Whether its bytes must depend on these inputs alone.
+    pub is_reproducible: bool,
 }
 
 /// What the pipeline and the image's configuration say about the boot.
@@ -262,6 +268,7 @@ impl DiskCache {
             lru,
             file_systems: FileSystemMaker::default(),
             latest: Mutex::default(),
+            large_layers: LargeLayers::default(),
         })
     }
 
@@ -320,9 +327,12 @@ impl DiskCache {
             return self.store.put_together(save)?;
         }
         self.report_eviction(&keys, say);
-        let origin = self.find_origin(chain, &keys);
-        let is_prepared = origin.as_ref().is_some_and(|origin| origin.path == *path);
-        let (_kept, known_content) = self.derive(chain, &keys, origin, DiskPurpose::Image, say)?;
+        let (origin, known_content) = self.exchange_next_layer(chain, &keys, say).unzip();
+        let origin = origin.or_else(|| self.find_origin(chain, &keys));
+        let is_complete = origin.as_ref().is_some_and(|origin| origin.path == *path);
+        let is_prepared = is_complete && known_content.is_none();
+        let (_kept, known_content) =
+            self.derive(chain, &keys, origin, known_content, DiskPurpose::Image, say)?;
         if is_prepared {
             ensure_bootable(chain, path)?;
         }
@@ -334,6 +344,7 @@ impl DiskCache {
         // The entry has grown by its metadata.
         let _grown = self.lru.put(CacheEntryKind::Disk, path);
         self.remember_latest(&keys);
+        self.remember_large_layers(chain, &keys);
         Ok(built_disk)
     }
 
@@ -352,7 +363,7 @@ impl DiskCache {
             self.latest().remove(&keys[0]);
         }
         let (_kept, known_content) =
-            self.derive(chain, &keys, origin, DiskPurpose::Parent, &|_| {})?;
+            self.derive(chain, &keys, origin, None, DiskPurpose::Parent, &|_| {})?;
         Self::store_disk(&self.store, &self.path(keys[keys.len() - 1]), known_content).map(drop)
     }
 
@@ -517,6 +528,7 @@ fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
         ends_with_dates: _, // In that layer's key.
         created: _,         // Only in the SBOMs, which are written again if it differs.
         is_pull_request,
+        is_reproducible,
     } = chain;
     let DiskOptions {
         root_bytes,
@@ -540,6 +552,7 @@ fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
     field(&[u8::from(uses_image_initrd)]);
     field(base.as_bytes());
     field(arch.as_str().as_bytes());
+    field(&[u8::from(*is_reproducible)]);
     if *is_pull_request {
         field(b"of a pull request");
     }

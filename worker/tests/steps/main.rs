@@ -141,6 +141,7 @@ async fn all() -> Result<()> {
         disks::the_boot_chain_follows_the_pipeline_and_the_image,
         warm::sources_are_newer_than_a_placeholders_results,
         warm::caches_are_a_pipelines_own_and_no_cache_empties_them,
+        warm::a_large_tree_keeps_its_unchanged_files_across_a_revert,
         warm::a_step_finds_what_its_own_earlier_step_left_in_a_cache,
         warm::a_changed_file_is_later_than_in_the_version_before,
         warm::histories::every_warm_build_equals_a_cold_one,

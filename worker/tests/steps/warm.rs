@@ -63,6 +63,26 @@ pub async fn sources_are_newer_than_a_placeholders_results(bench: &Bench) -> Res
     Ok(())
 }
 
+pub async fn a_large_tree_keeps_its_unchanged_files_across_a_revert(bench: &Bench) -> Result<()> {
+    let library = "library\n".repeat(1_200_000);
+    bench.file("large/library", library.as_str())?;
+    let steps = "    - copy: { from: large, to: /large, owner: \"7:8\" }
+    - run: busybox cat /large/page > /built; busybox stat -c ' %h %u %s' /large/library >> /built\n";
+    for (round, page) in ["one", "two", "one", "three"].into_iter().enumerate() {
+        bench.file("large/page", page)?;
+        let done = bake_page(bench, "", steps, Given::default()).await?;
+        let (built, _) = image_file(bench, &done.image()?, "built")?;
+        ensure!(built == format!("{page} 1 7 9600000\n"), "{built}");
+        ensure!(image_file(bench, &done.image()?, "large/library")?.0 == library);
+        ensure!(
+            done.log.contains("the disk keeps 1 unchanged") == (round > 0),
+            "{}",
+            done.log
+        );
+    }
+    Ok(())
+}
+
 pub async fn caches_are_a_pipelines_own_and_no_cache_empties_them(bench: &Bench) -> Result<()> {
     let steps = "    - copy: { from: warm, to: /src }
     - run: { command: busybox cat /src/page >> /own/log; busybox cp /own/log /seen, caches: [/own] }\n";

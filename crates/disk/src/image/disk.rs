@@ -20,7 +20,7 @@ use super::packages::{ImagePackage, installed_packages};
 use super::uki::UkiError;
 use super::undo::DiskChanges;
 use super::{command_line, defaults, esp};
-use crate::layer::{LayerNode, UnpackedLayer};
+use crate::layer::{LayerIndex, LayerNode, UnpackedLayer};
 
 const MIB: u64 = 1 << 20;
 /// The minimum root size, which leaves room for the journal and the tables.
@@ -327,6 +327,10 @@ pub fn patch_disk(
 
 /// Whether a layer may change the inputs of the boot partition.
 pub fn touches_boot(layer: &UnpackedLayer) -> bool {
+    index_touches_boot(&layer.index)
+}
+
+pub(super) fn index_touches_boot(index: &LayerIndex) -> bool {
     let boot = |path: &str| {
         path.starts_with("boot/vmlinuz-")
             || path == BOOT
@@ -338,7 +342,7 @@ pub fn touches_boot(layer: &UnpackedLayer) -> bool {
                 .iter()
                 .any(|(source, _)| is_within(path, source) || is_within(source, path))
     };
-    layer.index.entries().iter().any(|entry| {
+    index.entries().iter().any(|entry| {
         boot(&entry.path) && !(matches!(entry.node, LayerNode::Folder { opaque: false }))
     })
 }
@@ -353,7 +357,7 @@ fn made_by_mke2fs(layer: usize, change: &super::merged::TreeChange<'_>) -> bool 
 }
 
 /// Runs `work` on a partial file, and renames the file once it is complete and checked.
-fn write_then_rename<T>(
+pub(super) fn write_then_rename<T>(
     out: &Utf8Path,
     work: impl FnOnce(&Utf8Path) -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
@@ -386,16 +390,16 @@ fn total_file_bytes(files: &boot::BootFiles) -> u64 {
     files.iter().map(|(_, file)| file.len() as u64).sum()
 }
 
-struct LayerChain {
+pub(super) struct LayerChain {
     /// The defaults, then the image's layers.
-    layers: Vec<UnpackedLayer>,
+    pub layers: Vec<UnpackedLayer>,
     key: Digest,
     root_uuid: String,
     _defaults: tempfile::TempDir,
 }
 
 impl LayerChain {
-    fn new(layers: &[UnpackedLayer], options: &DiskOptions) -> Result<Self, DiskError> {
+    pub fn new(layers: &[UnpackedLayer], options: &DiskOptions) -> Result<Self, DiskError> {
         let key = layers.first().ok_or(DiskError::NoLayers)?.key;
         let root_uuid = defaults::root_uuid(key);
         let place = Utf8Path::new("the temporary directory");

@@ -162,16 +162,31 @@ fn run_script(
         ))
     })?;
     let script = DebugfsScript::new(scratch, root).build(changes, index)?;
-    let mut file = tempfile::tempfile_in(folder.path()).map_err(Ext4Error::Write)?;
-    file.write_all(&script)
+    let undo_log = scratch.join("undo");
+    let mut options = vec!["-w"];
+    if undo.is_some() {
+        options.extend(["-z", undo_log.as_str()]);
+    }
+    run_debugfs(place, &options, &script)?;
+    let leaks = |change: &TreeChange<'_>| matches!(change, TreeChange::FreeAttributes(_));
+    if changes.iter().any(leaks) && free_leaked_blocks(place)? {
+        return Ok(None);
+    }
+    Ok(undo.and_then(|undo| read_undo_log(&File::open(&undo_log).ok()?, undo)))
+}
+
+/// Runs a script and returns its output.
+fn run_debugfs(
+    place: PartitionLocation<'_>,
+    options: &[&str],
+    script: &[u8],
+) -> Result<String, Ext4Error> {
+    let mut file = tempfile::tempfile().map_err(Ext4Error::Write)?;
+    file.write_all(script)
         .and_then(|()| file.rewind())
         .map_err(Ext4Error::Write)?;
-    let (undo_log, device) = (scratch.join("undo"), place.device());
-    let mut args = vec!["-w", "-f", "-"];
-    if undo.is_some() {
-        args.extend(["-z", undo_log.as_str()]);
-    }
-    args.push(&device);
+    let device = place.device();
+    let args = [options, &["-f", "-", &device]].concat();
     let output = tool::run("debugfs", &args, Some(file))?;
     // debugfs always exits with 0. Every line on stderr except the banner is a failure.
     let mut problems = output
@@ -195,11 +210,32 @@ fn run_script(
         }
         .into());
     }
-    let leaks = |change: &TreeChange<'_>| matches!(change, TreeChange::FreeAttributes(_));
-    if changes.iter().any(leaks) && free_leaked_blocks(place)? {
-        return Ok(None);
+    Ok(output.out)
+}
+
+/// The blocks of the files and directories among these entries.
+pub fn blocks_of(
+    place: PartitionLocation<'_>,
+    entries: &[&LayerEntry],
+) -> Result<Vec<u64>, Ext4Error> {
+    let mut script = DebugfsScript::new(Utf8Path::new(""), Utf8Path::new(""));
+    for LayerEntry { path, node, .. } in entries {
+        if matches!(node, LayerNode::File { .. } | LayerNode::Folder { .. }) {
+            script.line(
+                path,
+                &format!("blocks {}", quote_for_debugfs(&absolute_path(path))),
+            )?;
+        }
     }
-    Ok(undo.and_then(|undo| read_undo_log(&File::open(&undo_log).ok()?, undo)))
+    let output = run_debugfs(place, &[], &script.text)?;
+    // It repeats each command.
+    let lists = output.lines().filter(|line| !line.starts_with("debugfs:"));
+    let parse = |word: &str| {
+        word.parse().map_err(|_| Ext4Error::Script {
+            said: word.to_owned(),
+        })
+    };
+    lists.flat_map(str::split_whitespace).map(parse).collect()
 }
 
 /// Frees the attribute blocks of removed files. Returns whether that changed the file system.
@@ -274,6 +310,10 @@ impl<'a> DebugfsScript<'a> {
                     for run in runs.into_iter().flatten() {
                         self.allocate(&entry.path, run)?;
                     }
+                }
+                TreeChange::ClearBlock(block) => self.line("", &format!("zap_block {block}"))?,
+                TreeChange::Redate(entry) => {
+                    self.set(&entry.path, "mtime", &format!("@{}", entry.mtime))?
                 }
                 TreeChange::Update { .. } | TreeChange::FreeAttributes(_) => {}
             }

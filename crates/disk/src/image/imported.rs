@@ -37,7 +37,10 @@ impl ImportedLayout {
     /// Rejects a change that a mounted partition would hide.
     fn reject_hidden(&self, change: &TreeChange<'_>) -> Result<(), DiskError> {
         let path = match change {
-            TreeChange::Create(entry) | TreeChange::Update { entry, .. } => entry.path.as_str(),
+            TreeChange::ClearBlock(_) => return Ok(()),
+            TreeChange::Create(entry)
+            | TreeChange::Redate(entry)
+            | TreeChange::Update { entry, .. } => entry.path.as_str(),
             TreeChange::Remove(path)
             | TreeChange::RemoveFolder(path)
             | TreeChange::FreeAttributes(path) => path,

@@ -17,6 +17,10 @@ pub enum TreeChange<'l> {
     /// The path that was just removed may have had a block of extended attributes, which debugfs
     /// does not free.
     FreeAttributes(String),
+    /// Fills a block that earlier changes have freed with zeros.
+    ClearBlock(u64),
+    /// Gives an existing path the entry's date.
+    Redate(&'l LayerEntry),
     /// Creates a path that does not exist.
     Create(&'l LayerEntry),
     /// Applies the entry's metadata to an existing directory. `old_xattrs` lists the attributes to

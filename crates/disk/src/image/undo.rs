@@ -64,6 +64,37 @@ impl LayerUndo {
         }
     }
 
+    /// Adds a later patch, so that this record undoes both. Bytes that it has already are left out.
+    pub fn extend(&mut self, later: &LayerUndo) {
+        let mut known: Vec<Range<u64>> = self.ranges().collect();
+        known.sort_by_key(|range| range.start);
+        known.dedup_by(|next, joined| {
+            let is_joined = next.start <= joined.end;
+            if is_joined {
+                joined.end = joined.end.max(next.end);
+            }
+            is_joined
+        });
+        for OldPiece { range, content } in &later.pieces {
+            let first = known.partition_point(|own| own.end <= range.start);
+            let inside = known[first..]
+                .iter()
+                .take_while(|own| own.start < range.end);
+            let mut start = range.start;
+            for own in inside.chain([&(range.end..range.end)]) {
+                if start < own.start {
+                    let part = (start - range.start) as usize..(own.start - range.start) as usize;
+                    let content = content.get(part).unwrap_or_default().to_vec();
+                    self.pieces.push(OldPiece {
+                        range: start..own.start,
+                        content,
+                    });
+                }
+                start = own.end;
+            }
+        }
+    }
+
     /// The ranges that the patch wrote, and that [`LayerUndo::apply`] writes.
     pub fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
         self.pieces.iter().map(|piece| piece.range.clone())

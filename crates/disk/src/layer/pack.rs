@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_artifacts::{ArtifactStore, Digest, StoreError};
+use oast_artifacts::{ArtifactStore, CHUNK_BYTES, Digest, StoreError};
 use oast_sandbox::isolate::image_id;
 use rustix::fs::{lgetxattr, llistxattr, major, minor};
 
 use super::LayerRecord;
 use super::allocation::{allocated_zeros, count_zeros, is_significant};
 use super::index::{LayerEntry, LayerIndex, LayerNode, Xattr};
+use super::sections::{LARGE_LAYER_BYTES, data_files, ends_section};
 use super::time;
 use crate::acl::{PosixAcl, is_acl};
 
@@ -112,26 +113,34 @@ pub fn pack(
 
     // Offsets follow the order of paths: neighbours on disk are neighbours in the data.
     let mut files = Vec::new();
-    let mut size = 0;
+    let size: u64 = data_files(&index).map(|file| file.size).sum();
+    // Reproducible layers keep the addresses that they have in every release.
+    let has_sections =
+        size >= LARGE_LAYER_BYTES && options.since.is_none() && options.parent.is_some();
+    let (mut end, mut section) = (0, 0);
     let mut entries = index.entries().to_vec();
     for entry in &mut entries {
         if let LayerNode::File { offset, size: len } = &mut entry.node {
-            *offset = size;
+            *offset = end;
             if *len > 0 {
                 files.push(PackedFile {
-                    offset: size,
+                    offset: end,
                     len: *len,
                     path: entry.path.clone(),
                     zeros: AtomicU64::new(0),
                 });
             }
-            size += *len;
+            end += *len;
+            if has_sections && ends_section(&entry.path, *len, end - section) {
+                end = end.next_multiple_of(CHUNK_BYTES as u64);
+                section = end;
+            }
         }
     }
     index = LayerIndex::new(entries);
 
     let stop = oast_daemon::task::current_stop_token();
-    let data = store.put_filled(size, &|start, buffer| {
+    let data = store.put_filled(end, &|start, buffer| {
         if stop.is_cancelled() {
             let err = io::Error::other("the layer is no longer needed");
             return Err(StoreError::io("pack", folder, err));
@@ -181,7 +190,7 @@ pub fn scan_directory(folder: &Utf8Path, options: &PackOptions) -> Result<LayerI
     Ok(LayerIndex::new(walk.entries))
 }
 
-/// Fills `buffer` with the data of the layer from `start`.
+/// Fills `buffer` with the chunk of the layer's data that begins at `start`.
 fn read_layer_range(
     folder: &Utf8Path,
     files: &[PackedFile],
@@ -191,6 +200,14 @@ fn read_layer_range(
     let mut at = files.partition_point(|file| file.offset + file.len <= start);
     let mut bytes_filled = 0;
     while bytes_filled < buffer.len() {
+        // The next section begins with the next chunk.
+        if files
+            .get(at)
+            .is_none_or(|file| file.offset > start + bytes_filled as u64)
+        {
+            buffer[bytes_filled..].fill(0);
+            break;
+        }
         let PackedFile {
             offset,
             len,

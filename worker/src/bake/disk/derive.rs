@@ -12,7 +12,7 @@ use std::fs::{self, File};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
-use oast_daemon::staging::{StagedPath, remove_if_exists};
+use oast_daemon::staging::StagedPath;
 use oast_disk::image::{
     self, DiskError, DiskPurpose, LayerUndo, ParentDisk, WrittenRanges, is_too_large_to_undo,
     touches_boot,
@@ -22,7 +22,7 @@ use oast_disk::layer::UnpackedLayer;
 use oast_disk::lru::{CacheEntryKind, CachePin};
 use oast_disk::sparse_copy::copy_with_holes;
 
-use super::history::{DiskHistory, extend_history, history_path};
+use super::history::{DiskHistory, extend_history, forget_disk, history_path};
 use super::{
     BootOrigin, DiskCache, DiskInputs, MakeError, has_expected_size, io_error_at, kept_bytes,
     read_values,
@@ -49,6 +49,18 @@ impl KnownContent {
         before: None,
         written: None,
     };
+
+    /// Adds the next patch. A disk that was never stored has no hashes of its own.
+    fn followed_by(self, next: KnownContent) -> KnownContent {
+        if next.before.is_some() {
+            return next;
+        }
+        let both = self.written.zip(next.written);
+        KnownContent {
+            before: self.before,
+            written: both.map(|(first, second)| [first, second].concat()),
+        }
+    }
 }
 
 impl DiskCache {
@@ -74,6 +86,7 @@ impl DiskCache {
         chain: &DiskInputs,
         keys: &[Digest],
         origin: Option<DiskOrigin>,
+        of_origin: Option<KnownContent>,
         purpose: DiskPurpose,
         say: &dyn Fn(String),
     ) -> Result<(CachePin, KnownContent), MakeError> {
@@ -81,7 +94,7 @@ impl DiskCache {
             Some(origin) => origin,
             None => self.build_first(chain, keys, purpose, say)?,
         };
-        let (all, mut known_content) = (keys.len(), KnownContent::NOTHING);
+        let (all, mut known_content) = (keys.len(), of_origin.unwrap_or(KnownContent::NOTHING));
         while origin.path != self.path(keys[all - 1]) {
             if oast_daemon::task::current_stop_token().is_cancelled() {
                 return Err(MakeError::Stopped);
@@ -89,7 +102,9 @@ impl DiskCache {
             let separate = separate_prefix(chain).filter(|layers| *layers > origin.layers);
             let layers = separate.unwrap_or(all);
             say(format!("patching the disk up to layer {layers} of {all}"));
-            (origin, known_content) = self.patch(chain, &keys[..layers], origin)?;
+            let patched;
+            (origin, patched) = self.patch(chain, &keys[..layers], origin)?;
+            known_content = known_content.followed_by(patched);
         }
         Ok((origin.pin, known_content))
     }
@@ -112,8 +127,7 @@ impl DiskCache {
             }),
         };
         let path = self.path(keys[layers - 1]);
-        remove_if_exists(&history_path(&path))
-            .map_err(io_error_at("remove the history of", &path))?;
+        forget_disk(&path).map_err(io_error_at("remove the history of", &path))?;
         match &chain.boot {
             BootOrigin::Made(tools) => {
                 say(format!("writing the disk from {layers} of {all} layers"));
@@ -179,9 +193,7 @@ impl DiskCache {
             layers: origin.layers,
             copy: &obtain,
         };
-        // A history of an earlier disk with this key must not outlive a crash.
-        remove_if_exists(&history_path(&path))
-            .map_err(io_error_at("remove the history of", &path))?;
+        forget_disk(&path).map_err(io_error_at("remove the history of", &path))?;
         let changes = match &chain.boot {
             BootOrigin::Made(tools) => {
                 image::patch_disk(parent, layers, tools, &chain.options(), &path)?.changes

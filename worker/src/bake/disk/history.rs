@@ -12,6 +12,7 @@ use std::os::unix::fs::FileExt;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
+use oast_daemon::staging::remove_if_exists;
 use oast_disk::image::LayerUndo;
 
 const HEADER_BYTES: u64 = 40;
@@ -19,6 +20,13 @@ const HEADER_BYTES: u64 = 40;
 /// The path of a disk's history.
 pub(super) fn history_path(disk: &Utf8Path) -> Utf8PathBuf {
     disk.with_extension("undo")
+}
+
+/// Removes what is known of an earlier disk at this path. It may have outlived a crash, and two
+/// disks with one key can differ in their blocks.
+pub(super) fn forget_disk(disk: &Utf8Path) -> io::Result<()> {
+    let mut endings = ["undo", "tree", "json"].into_iter();
+    endings.try_for_each(|ending| remove_if_exists(&disk.with_extension(ending)))
 }
 
 /// The earlier states to which a disk can be returned.

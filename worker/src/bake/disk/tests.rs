@@ -1,3 +1,4 @@
+mod exchanges;
 mod imported;
 mod rebakes;
 
@@ -91,6 +92,7 @@ impl Bench {
             ends_with_dates: false,
             created: Timestamp::default(),
             is_pull_request: false,
+            is_reproducible: false,
         }
     }
 

@@ -17,6 +17,7 @@ use super::containers::PlacedContainers;
 use super::keep::StoredLayer;
 use super::{BaseContext, SandboxBackend};
 use crate::bake::app::lower_app_layer;
+use crate::bake::dates::is_reproducible;
 use crate::bake::disk::{BootOrigin, BootSettings, BuiltDisk, DiskCache, DiskInputs};
 use crate::bake::sbom;
 use crate::bake::steps::run::without_carried_state;
@@ -118,6 +119,7 @@ impl SandboxBackend<'_> {
             manifests: Vec::new(),
             ends_with_dates: false,
             created: sbom::creation_time(&self.request.bake, &self.finished),
+            is_reproducible: is_reproducible(&self.request.bake),
             is_pull_request: self.attempt.is_pull_request,
         }
     }

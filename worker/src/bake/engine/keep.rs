@@ -7,7 +7,9 @@ use std::time::SystemTime;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_disk::layer::manifest;
-use oast_disk::layer::{BaseDisk, LayerIndex, LayerRecord, PackOptions, pack, time};
+use oast_disk::layer::{
+    BaseDisk, LARGE_LAYER_BYTES, LayerIndex, LayerRecord, PackOptions, pack, time,
+};
 
 use super::SandboxBackend;
 use super::packages::attribute_to_step;
@@ -96,7 +98,13 @@ impl SandboxBackend<'_> {
                 .await?;
             self.warn_if_not_portable(step, &stored.index).await?;
         }
-        self.adopt(stored, upper.folder).await
+        let layer = self.adopt(stored, upper.folder).await?;
+        if layer.record.size >= LARGE_LAYER_BYTES
+            && let Some(step) = place.checked_sub(1).and_then(|at| self.large_copy_name(at))
+        {
+            self.engine.layers.offer_as_spare(step, layer.manifest);
+        }
+        Ok(layer)
     }
 
     /// Stores a folder as a layer, durably.

@@ -320,7 +320,10 @@ impl SandboxBackend<'_> {
         let store = self.engine.store.clone();
         let host_base = self.engine.step_context.launcher.idmap().host_base();
         let upper_path = upper.clone();
+        let (layers, step) = (self.engine.layers.clone(), self.large_copy_name(at));
         let copying = move || {
+            let spare =
+                step.and_then(|step| layers.take_spare(&step, upper.with_extension("spare")));
             copy::build_upper_directory(copy::CopyRequest {
                 copy: &copy,
                 tree: &tree,
@@ -330,6 +333,7 @@ impl SandboxBackend<'_> {
                 upper: &upper,
                 host_base,
                 dates,
+                spare: spare.as_ref(),
             })
         };
         let copied = self.engine.tasks.blocking("copy-step", copying).await?;
@@ -339,6 +343,16 @@ impl SandboxBackend<'_> {
                 .engine(label.number, format!("warning: {warning}"));
         }
         Ok(upper_path)
+    }
+
+    /// What a `copy` step is called in every bake that may take files from its last result.
+    pub(super) fn large_copy_name(&self, at: usize) -> Option<String> {
+        let bake = &self.request.bake;
+        let is_copy = matches!(bake.steps[at].action, StepAction::Copy(_));
+        let (owner, trust) = (&self.attempt.cache_owner, &self.request.trust);
+        let stage = bake.scope.as_ref().map_or("", |scope| &scope.name);
+        (is_copy && !self.request.no_cache)
+            .then(|| format!("{owner} {trust} {} {stage} {at}", self.request.image))
     }
 
     /// Downloads a remote file.

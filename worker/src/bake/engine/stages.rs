@@ -186,6 +186,7 @@ impl DiskEngine {
                     upper: &upper,
                     host_base,
                     dates: copy::CopyDates::default(),
+                    spare: None,
                 })
             };
             let copied = self.tasks.blocking("export-copy", copying).await?;

@@ -13,7 +13,9 @@ use oast_artifacts::{ArtifactStore, BlobReader, Digest};
 use oast_attest::hash::{FileHasher, FileHashes};
 use oast_attest::inventory::{EvidenceKind, FileFinding, PackageInventory};
 use oast_attest::sbom::CopiedFile;
-use oast_disk::layer::{LayerEntry, LayerIndex, LayerNode, UnpackedLayer, manifest};
+use oast_disk::layer::{
+    DataFile, LayerEntry, LayerIndex, LayerNode, UnpackedLayer, data_files, manifest,
+};
 
 use super::FindingCache;
 use crate::bake::disk::{DiskInputs, MakeError, io_error_at};
@@ -52,8 +54,7 @@ impl LayerScanner<'_> {
         let mut files = Vec::new();
         for (place, data) in &self.chain.copied {
             let layer = &self.chain.layers[*place];
-            let hash = || self.hash_files(layer, *data);
-            let all: Vec<CopiedFile> = self.cache.get_or_compute("hashes", layer.content, hash)?;
+            let all = self.hash_files(layer, *data)?;
             files.extend(
                 all.into_iter()
                     .filter(|file| self.is_visible(*place, &file.path)),
@@ -140,16 +141,24 @@ impl LayerScanner<'_> {
         data: Digest,
     ) -> Result<Vec<CopiedFile>, MakeError> {
         let (mut blob, mut files) = (self.store.open_blob(data)?, Vec::new());
-        let mut buffer = vec![0; 64 << 10];
-        for entry in layer.index.entries() {
-            if let LayerNode::File { offset, size } = entry.node {
-                let hashed = hash_blob_range(&mut blob, offset, size, &mut buffer);
-                files.push(CopiedFile {
-                    path: entry.path.clone(),
-                    size,
-                    hashes: hashed.map_err(io_error_at("read", Utf8Path::new(&entry.path)))?,
-                });
-            }
+        let (chunks, mut buffer) = (self.store.manifest(data)?, vec![0; 64 << 10]);
+        let all: Vec<DataFile<'_>> = data_files(&layer.index).collect();
+        // Most sections of a large layer are those of its last build.
+        for section in all.chunk_by(|_, next| !next.begins_section()) {
+            let places: Vec<_> = section.iter().map(|file| file.stored_in(&chunks)).collect();
+            let key = Digest::of(&serde_json::to_vec(&places).expect("digests and numbers"));
+            let hash = |file: &DataFile<'_>| {
+                let hashed = hash_blob_range(&mut blob, file.offset, file.size, &mut buffer);
+                hashed.map_err(io_error_at("read", Utf8Path::new(file.path)))
+            };
+            let hashes: Vec<FileHashes> = self
+                .cache
+                .get_or_compute("section", key, || section.iter().map(hash).collect())?;
+            files.extend(section.iter().zip(hashes).map(|(file, hashes)| CopiedFile {
+                path: file.path.to_owned(),
+                size: file.size,
+                hashes,
+            }));
         }
         Ok(files)
     }

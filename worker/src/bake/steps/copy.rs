@@ -20,6 +20,7 @@ mod digest;
 mod docker;
 mod select;
 mod source;
+mod spare;
 mod transfer;
 mod upload;
 mod writer;
@@ -142,6 +143,8 @@ pub struct CopyRequest<'a> {
     pub host_base: u32,
     /// The dates of the files.
     pub dates: CopyDates,
+    /// An earlier result that nothing else uses. Unchanged files are moved out of it.
+    pub spare: Option<&'a UnpackedLayer>,
 }
 
 /// How a copy dates its files. Those of layers and archives keep their dates, which Python's

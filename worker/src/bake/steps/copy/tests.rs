@@ -9,6 +9,7 @@ use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 use super::*;
 
 mod selections;
+mod spares;
 mod uploads;
 
 const CAPABILITY: &str = "security.capability";
@@ -76,6 +77,7 @@ impl Bench {
         let upper = self.path(&format!("copied-{}", to.replace('/', "-")));
         let order = CopyRequest {
             dates: CopyDates::default(),
+            spare: None,
             copy: &copy,
             tree: &tree,
             store: &self.store,

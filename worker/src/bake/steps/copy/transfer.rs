@@ -1,6 +1,6 @@
 //! Takes the files of a selection from where they are and hands them to the writer.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -12,6 +12,7 @@ use oast_disk::layer::{LayerEntry, LayerNode};
 use super::docker::is_one_file;
 use super::select::Selection;
 use super::source::{SourceFiles, SourceNode};
+use super::spare::{plain_file_digest, spare_file};
 use super::writer::{CopyItem, CopyWriter, FileContent, FileMetadata, Owner};
 use super::{CopyError, CopyRequest, io_error, keeps_owners};
 use crate::bake::key::last_segment;
@@ -20,6 +21,8 @@ use crate::bake::key::last_segment;
 pub(super) struct Transfer<'a> {
     request: CopyRequest<'a>,
     pub writer: CopyWriter<'a>,
+    /// The current part's commit files that need no checkout, by their path below `to`.
+    spares: HashMap<String, Utf8PathBuf>,
 }
 
 /// Where the files of one part are on this machine.
@@ -34,7 +37,11 @@ struct PartFolders<'a> {
 impl<'a> Transfer<'a> {
     pub fn new(request: CopyRequest<'a>, owner: Owner) -> Result<Self, CopyError> {
         let writer = CopyWriter::new(request, owner)?;
-        Ok(Transfer { request, writer })
+        Ok(Transfer {
+            request,
+            writer,
+            spares: HashMap::new(),
+        })
     }
 
     /// Copies a selection. `layers` has the directories of the layers that it refers to.
@@ -46,8 +53,9 @@ impl<'a> Transfer<'a> {
         let commit = &self.request.upper.with_extension("files");
         let folders = PartFolders { commit, layers };
         for part in &selection.parts {
-            let entries = part.iter().filter_map(|(_, node)| match node {
-                SourceNode::Commit(entry) => Some(*entry),
+            self.spares = self.find_spares(part);
+            let entries = part.iter().filter_map(|(path, node)| match node {
+                SourceNode::Commit(entry) if !self.spares.contains_key(path) => Some(*entry),
                 _ => None,
             });
             let files = SourceTree::of_entries(entries);
@@ -73,6 +81,27 @@ impl<'a> Transfer<'a> {
             remove_if_exists(commit).map_err(io_error("remove", commit))?;
         }
         Ok(())
+    }
+
+    fn find_spares(&self, part: &[(String, SourceNode<'_>)]) -> HashMap<String, Utf8PathBuf> {
+        // A file on its own may be an archive.
+        let spare = self.request.spare.filter(|_| !is_one_file(part));
+        let mut spares = HashMap::new();
+        let mut seen = HashSet::new();
+        for (path, node) in part.iter().filter(|_| spare.is_some()) {
+            // Two sources with one destination are both checked out.
+            if !seen.insert(path) {
+                spares.remove(path);
+            } else if let SourceNode::Commit(entry) = node
+                && let EntryKind::File { size, digest, .. } = entry.kind
+                && let Some(file) = spare_file(spare, &self.writer.below_target(path), size, || {
+                    Some(digest)
+                })
+            {
+                spares.insert(path.clone(), file);
+            }
+        }
+        spares
     }
 
     /// Copies a downloaded file, which is named by its digest and was checked when it was fetched.
@@ -158,7 +187,10 @@ impl<'a> Transfer<'a> {
                         executable, digest, ..
                     } => {
                         let mode = if *executable { 0o755 } else { 0o644 };
-                        let file = folders.commit.join(&entry.path);
+                        let file = self
+                            .spares
+                            .remove(path)
+                            .unwrap_or_else(|| folders.commit.join(&entry.path));
                         let metadata = self.undated(mode, *digest);
                         if self.request.copy.upload {
                             self.writer.overwrite(&target, &file, metadata)?;
@@ -171,17 +203,22 @@ impl<'a> Transfer<'a> {
                 SourceNode::Layer(position, entry) => {
                     let id = (position, entry.path.as_str());
                     let file = folders.layers[position].join(&entry.path);
+                    let spare;
                     let item = match (&entry.node, written_files.get(&id)) {
                         (LayerNode::Symlink { target }, _) => CopyItem::Symlink(target),
                         (LayerNode::Fifo, _) => CopyItem::Fifo(entry.mode),
                         (LayerNode::File { .. }, Some(first)) => CopyItem::HardLink(first),
-                        (LayerNode::File { .. }, None) => {
+                        (LayerNode::File { size, .. }, None) => {
                             let (mut metadata, dates) =
                                 (FileMetadata::of(entry), self.request.dates);
                             if position + dates.source_layers >= folders.layers.len() {
                                 metadata.time = dates.now.unwrap_or(metadata.time);
                             }
-                            CopyItem::File(FileContent::Copied(&file), metadata)
+                            spare = spare_file(self.request.spare, &target, *size, || {
+                                plain_file_digest(&file)
+                            });
+                            let moved = spare.as_deref().map(FileContent::Moved);
+                            CopyItem::File(moved.unwrap_or(FileContent::Copied(&file)), metadata)
                         }
                         // A system creates these at boot, so a whole root can be copied without them.
                         _ if entry.path.starts_with("dev/") && !is_single_file => continue,

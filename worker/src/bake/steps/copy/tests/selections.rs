@@ -102,6 +102,7 @@ impl Bench {
         let upper = self.path(&format!("upper-{}", oast_daemon::random::number()));
         build_upper_directory(CopyRequest {
             dates: CopyDates::default(),
+            spare: None,
             copy,
             tree,
             store: &self.store,

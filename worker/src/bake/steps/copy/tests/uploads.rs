@@ -49,6 +49,7 @@ fn run(bench: &Bench, copy: &CopyFiles, tree: &SourceTree, below: &[UnpackedLaye
     let upper = bench.path(&format!("upper-{}", oast_daemon::random::number()));
     let request = CopyRequest {
         dates: CopyDates::default(),
+        spare: None,
         copy,
         tree,
         store: &bench.store,
