@@ -307,7 +307,7 @@ impl NodeProject<'_> {
     }
 
     /// Adds the steps that install everything and run the `build` script.
-    fn build(&self, stage: &mut RecipeStage) {
+    fn build(&self, stage: &mut RecipeStage, option: Option<&str>) {
         let NodeManager { name, install, .. } = self.manager();
         if self.installs_alone() {
             stage.run(install, CACHE);
@@ -317,7 +317,11 @@ impl NodeProject<'_> {
             stage.run(install, CACHE);
         }
         if self.script("build").is_some() {
-            stage.run(&format!("{name} run build"), None);
+            let separator = if name == "npm" { " -- " } else { " " };
+            let option = option
+                .map(|option| format!("{separator}{option}"))
+                .unwrap_or_default();
+            stage.run(&format!("{name} run build{option}"), None);
         }
     }
 
@@ -332,7 +336,7 @@ impl NodeProject<'_> {
         let copy_built =
             "copy: { stage: build, from: /app, to: /app, exclude: [node_modules], owner: app }";
         if !self.installs_alone() {
-            self.build(&mut first);
+            self.build(&mut first, None);
             if name == "npm" && !with_dev {
                 first.run("npm prune --omit=dev --ignore-scripts", CACHE);
             }
@@ -352,7 +356,7 @@ impl NodeProject<'_> {
             build = RecipeStage::on(RecipeBase::Stage("deps"));
         }
         if self.script("build").is_some() {
-            self.build(&mut build);
+            self.build(&mut build, None);
             recipe.stages.push(("build", build));
             recipe.runtime.step(copy_built);
         } else {

@@ -269,7 +269,9 @@ fn detect_start_command(files: &RepositoryFiles, web: Option<&str>) -> Option<Py
         let target = shell_word(&format!("{}:{object}", module.replace('/', ".")));
         let options = match server {
             "uvicorn" => "--host 0.0.0.0 --port $PORT --app-dir",
-            _ => "--bind 0.0.0.0:$PORT --pythonpath",
+            _ if files.has("gunicorn.conf.py") => "--bind 0.0.0.0:$PORT --pythonpath",
+            // With one thread, a slow request would also block the health check.
+            _ => "--threads 8 --bind 0.0.0.0:$PORT --pythonpath",
         };
         return Some(PythonStart {
             command: format!("{BIN}/{server} {options} {folder} {target}"),

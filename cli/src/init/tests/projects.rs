@@ -657,3 +657,34 @@ fn a_script_that_launches_a_development_server_is_not_deployed() {
     ];
     check(&files, &["only a development server"], &["npm start"]);
 }
+
+#[test]
+fn vite_builds_for_the_place_where_the_site_is_served() {
+    let config = (
+        "vite.config.js",
+        "export default { base: 'https://pages.test/shop/' }",
+    );
+    let site = |manifest| [("package.json", manifest), ("index.html", ""), config];
+    let (option, note) = ("npm run build -- --base=/", "correct its base path");
+    check(
+        &site(r#"{"scripts": {"build": "tsc && vite build"}}"#),
+        &[option],
+        &[note],
+    );
+    check(
+        &site(r#"{"scripts": {"build": "vite build && cp a dist"}}"#),
+        &[note],
+        &[option],
+    );
+}
+
+#[test]
+fn gunicorn_gets_threads_unless_the_project_configures_it() {
+    let mut files = vec![
+        ("requirements.txt", "flask"),
+        ("app.py", "app = Flask(__name__)"),
+    ];
+    check(&files, &["gunicorn --threads 8"], &[]);
+    files.push(("gunicorn.conf.py", ""));
+    check(&files, &["gunicorn --bind"], &["--threads"]);
+}

@@ -118,7 +118,20 @@ impl NodeProject<'_> {
         if self.installs_alone() {
             self.copy_manifests(&mut build);
         }
-        self.build(&mut build);
+        let homepage = self.manifest["homepage"]
+            .as_str()
+            .filter(|_| self.uses("react-scripts"));
+        let base = self.configured(&["base", "basePath", "baseUrl", "publicPath"]);
+        let base = base
+            .as_deref()
+            .or(homepage)
+            .filter(|base| base.len() > "./".len());
+        // Otherwise the page would load its scripts from elsewhere, and still pass the health check.
+        let is_rebased = base.is_some()
+            && self
+                .script("build")
+                .is_some_and(|script| script.ends_with("vite build"));
+        self.build(&mut build, is_rebased.then_some("--base=/"));
         // `../dist` is relative to a source directory.
         let parts = output
             .folder
@@ -144,20 +157,14 @@ impl NodeProject<'_> {
             "only the files that the build writes to {} are served",
             folder.escape_debug()
         ));
-        let homepage = self.manifest["homepage"]
-            .as_str()
-            .filter(|_| self.uses("react-scripts"));
-        let base = self.configured(&["base", "basePath", "baseUrl", "publicPath"]);
-        if let Some(base) = base
-            .as_deref()
-            .or(homepage)
-            .filter(|base| base.len() > "./".len())
-        {
-            recipe.notes.push(format!(
-                "the site is built for {}, but served at /; correct its base path",
-                base.escape_debug()
-            ));
-        }
+        recipe
+            .notes
+            .extend(base.map(str::escape_debug).map(|base| match is_rebased {
+                true => format!("the site is served at /, so it is not built for {base}"),
+                false => {
+                    format!("the site is built for {base}, but served at /; correct its base path")
+                }
+            }));
         recipe
     }
 }
