@@ -1,6 +1,6 @@
 //! A small HTTP client. Its functions use one connection for each request.
 
-use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -68,8 +68,7 @@ pub fn request(
     })
 }
 
-/// Reuses its connection as a browser does: if that turns out to be closed before any byte of the
-/// response, the request goes to a new one. Nothing else is tried twice.
+/// Reuses its connection until a response announces its end. No request is tried twice.
 #[derive(Debug, Default)]
 pub struct KeepAliveClient(Option<BufReader<TcpStream>>);
 
@@ -79,21 +78,13 @@ impl KeepAliveClient {
     /// # Errors
     /// There was no complete answer.
     pub fn get(&mut self, address: &str, path: &str) -> Result<Answer> {
-        let is_reused = self.0.is_some();
         let mut stream = match self.0.take() {
             Some(stream) => stream,
             None => BufReader::new(TcpStream::connect_timeout(&address.parse()?, PATIENCE)?),
         };
         stream.get_ref().set_read_timeout(Some(PATIENCE))?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n");
-        let sent = stream.get_mut().write_all(request.as_bytes());
-        let is_closed = match sent.and_then(|()| stream.fill_buf().map(<[u8]>::is_empty)) {
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => true,
-            other => other?,
-        };
-        if is_closed && is_reused {
-            return self.get(address, path);
-        }
+        stream.get_mut().write_all(request.as_bytes())?;
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             anyhow::ensure!(stream.read_line(&mut head)? > 0, "the answer ends early");
@@ -104,7 +95,7 @@ impl KeepAliveClient {
             .find_map(|line| line.strip_prefix("Content-Length: "));
         let mut body = vec![0; length.context("no length")?.parse()?];
         stream.read_exact(&mut body)?;
-        self.0 = Some(stream);
+        self.0 = (!head.contains("Connection: close")).then_some(stream);
         Ok(Answer {
             status,
             body: String::from_utf8(body)?,

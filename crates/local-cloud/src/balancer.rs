@@ -1,6 +1,6 @@
 //! The TCP load balancer of one listen address: one scale set, or several of one fleet.
 //!
-//! It forwards bytes and does not parse HTTP. A connection goes to the healthy, non-draining
+//! It forwards bytes, whatever their protocol. A connection goes to the healthy, non-draining
 //! instance with the fewest connections (round robin on ties) and stays there until it ends.
 //! Requests are never repeated. If the chosen instance refuses, another one is dialled, which is
 //! safe because no client data has been forwarded yet. Without a healthy instance the connection is
@@ -17,7 +17,7 @@
 //! or the drain timeout expires. Each is then closed at its first idle moment in which the instance
 //! sent the last bytes (so no response seems outstanding), and after [`CUT_MAX`] at the latest. The
 //! trade-off: a client that keeps a connection past the timeout may send a request just as it
-//! closes. Servers avoid this by announcing the end (`Connection: close`) within the timeout.
+//! closes. To avoid that, its [HTTP responses](keep_alive) announce the end.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,6 +33,9 @@ use oast_daemon::clock::{Clock, SharedClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 
 use super::backend::{ConnectionGuard, PoolBackend};
+use keep_alive::HttpTurns;
+
+mod keep_alive;
 
 /// The timeout for connecting to a local instance.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -208,7 +211,8 @@ impl BackendPool {
         };
         let _ = server.set_nodelay(true);
         entered.count();
-        match relay_both_ways(client, server, &entered.cut, &*self.clock).await {
+        let is_draining = || entered.backend.is_draining();
+        match relay_both_ways(client, server, &is_draining, &entered.cut, &*self.clock).await {
             RelayEnd::Closed | RelayEnd::ClientGone => {}
             RelayEnd::Cut => {
                 self.counters.cut.fetch_add(1, Ordering::Relaxed);
@@ -349,7 +353,7 @@ pub async fn run_direct(
             let never = CancellationToken::new();
             tokio::select! {
                 () = stop.cancelled() => {}
-                _ = relay_both_ways(client, server, &never, &*clock) => {}
+                _ = relay_both_ways(client, server, &|| false, &never, &*clock) => {}
             }
         });
     }
@@ -372,16 +376,19 @@ enum RelayEnd {
 async fn relay_both_ways(
     mut client: TcpStream,
     mut server: TcpStream,
+    is_draining: &(dyn Fn() -> bool + Sync),
     cut: &CancellationToken,
     clock: &dyn Clock,
 ) -> RelayEnd {
-    let moved = RelayActivity::default();
+    let (moved, turns) = (RelayActivity::default(), HttpTurns::default());
     let outcome = {
         let (mut from_client, mut to_client) = client.split();
         let (mut from_server, mut to_server) = server.split();
         let up = async {
-            relay_one_way(&mut from_client, &mut to_server, || {
-                moved.record_transfer(true)
+            relay_one_way(&mut from_client, &mut to_server, |bytes| {
+                moved.record_transfer(true);
+                turns.on_client_bytes(bytes);
+                None
             })
             .await
             .map_err(|side| match side {
@@ -390,8 +397,9 @@ async fn relay_both_ways(
             })
         };
         let down = async {
-            relay_one_way(&mut from_server, &mut to_client, || {
-                moved.record_transfer(false)
+            relay_one_way(&mut from_server, &mut to_client, |bytes| {
+                moved.record_transfer(false);
+                turns.on_server_bytes(bytes, is_draining())
             })
             .await
             .map_err(|side| match side {
@@ -422,10 +430,11 @@ enum RelaySide {
     Write,
 }
 
+/// `inspect` sees each piece, and may return another to send.
 async fn relay_one_way(
     from: &mut (impl AsyncReadExt + Unpin),
     to: &mut (impl AsyncWriteExt + Unpin),
-    note: impl Fn(),
+    inspect: impl Fn(&[u8]) -> Option<Vec<u8>>,
 ) -> Result<(), RelaySide> {
     let mut buffer = vec![0; BUFFER];
     loop {
@@ -434,8 +443,8 @@ async fn relay_one_way(
             // Forward the half-close, because the other direction may still deliver a response.
             return to.shutdown().await.map_err(|_| RelaySide::Write);
         }
-        note();
-        to.write_all(&buffer[..n])
+        let replacement = inspect(&buffer[..n]);
+        to.write_all(replacement.as_deref().unwrap_or(&buffer[..n]))
             .await
             .map_err(|_| RelaySide::Write)?;
     }

@@ -381,6 +381,23 @@ async fn an_idle_connection_is_closed_at_the_drain_timeout_and_not_before() {
     wait(|| server.open() == 0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_keep_alive_client_leaves_a_draining_instance_without_a_failure() {
+    let tasks = tasks();
+    let set = balance(&tasks).await;
+    let old = set.add(&tasks, "0", &Server::start(&tasks, "v1", usize::MAX).await);
+    wait(|| old.takes_connections()).await;
+    let client = Client::start(&tasks, set.address, true);
+    client.past(10).await;
+    let new = set.add(&tasks, "1", &Server::start(&tasks, "v2", usize::MAX).await);
+    wait(|| new.takes_connections()).await;
+    old.set_draining(true);
+    client.past(10).await;
+    assert_eq!(new.active(), 1);
+    old.idle().await;
+    assert_eq!(client.end().await.1, Vec::<String>::new());
+}
+
 /// The goal: a cut does not take an answer away that is still being worked on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_in_flight_at_the_drain_timeout_is_still_answered() {
