@@ -16,7 +16,7 @@ use crate::tree_path::normal_path;
 /// One day in milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Increase this when a change to the boot changes layers.
-const BOOT_VERSION: &str = "1";
+const BOOT_VERSION: &str = "2";
 
 impl ActiveBake<'_> {
     /// The key of a step on the key before it. A settings step has its parent's. The stages that the
