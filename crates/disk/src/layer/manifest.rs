@@ -54,7 +54,15 @@ pub fn mark_revoked(store: &ArtifactStore, manifest: Digest, why: &str) -> Resul
     // The record of a revoked layer is collected like any other.
     match read_record(store, manifest) {
         Ok(record) => store.revoke(record.undated_identity(), why),
-        Err(_) => Ok(()),
+        Err(
+            LayerManifestError::Store(
+                StoreError::Missing { .. }
+                | StoreError::Corrupt { .. }
+                | StoreError::TooLarge { .. },
+            )
+            | LayerManifestError::Foreign { .. },
+        ) => Ok(()),
+        Err(LayerManifestError::Store(err)) => Err(err),
     }
 }
 
