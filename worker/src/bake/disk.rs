@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use super::cache::{CacheError, open_folder};
 use super::sbom::{self, FindingCache};
 use derive::KnownContent;
-use exchange::LargeLayers;
+use exchange::{LargeLayers, may_exchange};
 
 mod derive;
 mod exchange;
@@ -168,8 +168,9 @@ pub struct DiskInputs {
     pub created: Timestamp,
     /// Whether a pull request builds it. No other disk is derived from such a disk.
     pub is_pull_request: bool,
-    /// Whether its bytes must depend on these inputs alone.
-    pub is_reproducible: bool,
+    /// The bakes with which it may exchange large layers, whose file names it can then retain. Without
+    /// any, its bytes depend on these inputs alone.
+    pub exchange_scope: Option<String>,
 }
 
 /// What the pipeline and the image's configuration say about the boot.
@@ -279,7 +280,16 @@ impl DiskCache {
         }
         let maker = DiskToolchain::of(&chain.boot, &self.file_systems)?;
         let counts = 1..=chain.layers.len();
-        Ok(counts.map(|count| disk_key(chain, count, &maker)).collect())
+        let first_large = (1..chain.layers.len()).find(|at| may_exchange(chain, *at));
+        let key = |count: usize| {
+            disk_key(
+                chain,
+                count,
+                first_large.is_some_and(|at| at < count),
+                &maker,
+            )
+        };
+        Ok(counts.map(key).collect())
     }
 
     fn path(&self, key: Digest) -> Utf8PathBuf {
@@ -512,7 +522,12 @@ impl DiskToolchain {
 
 /// The hash of everything that determines the bytes and metadata of the disk for the chain's
 /// `count` lowest layers.
-fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
+fn disk_key(
+    chain: &DiskInputs,
+    count: usize,
+    may_be_exchanged: bool,
+    maker: &DiskToolchain,
+) -> Digest {
     // Destructure the inputs, so that a new field cannot be forgotten here.
     let DiskInputs {
         layers,
@@ -528,7 +543,7 @@ fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
         ends_with_dates: _, // In that layer's key.
         created: _,         // Only in the SBOMs, which are written again if it differs.
         is_pull_request,
-        is_reproducible,
+        exchange_scope,
     } = chain;
     let DiskOptions {
         root_bytes,
@@ -552,7 +567,9 @@ fn disk_key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
     field(&[u8::from(uses_image_initrd)]);
     field(base.as_bytes());
     field(arch.as_str().as_bytes());
-    field(&[u8::from(*is_reproducible)]);
+    if let Some(scope) = exchange_scope.as_ref().filter(|_| may_be_exchanged) {
+        field(scope.as_bytes());
+    }
     if *is_pull_request {
         field(b"of a pull request");
     }

@@ -460,6 +460,12 @@ impl<'a> SandboxBackend<'a> {
         Ok(below)
     }
 
+    /// Names the bakes from whose large layers this one may take files.
+    fn reuse_scope(&self) -> Option<String> {
+        let (owner, request) = (&self.attempt.cache_owner, self.request);
+        (!request.no_cache).then(|| format!("{owner} {} {}", request.trust, request.image))
+    }
+
     /// The version that this bake will replace.
     fn previous_version(&self) -> Option<&BakedImage> {
         let previous = self.attempt.lineage.as_ref()?.previous.as_ref();

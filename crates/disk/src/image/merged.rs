@@ -178,6 +178,7 @@ mod tests {
             TreeChange::Remove(path) => format!("rm {path}"),
             TreeChange::RemoveFolder(path) => format!("rmdir {path}"),
             TreeChange::FreeAttributes(path) => format!("free {path}"),
+            TreeChange::ClearBlock(_) | TreeChange::Redate(_) => unreachable!("{change:?}"),
             TreeChange::Create(entry) => format!("make {}", entry.path),
             TreeChange::Update { entry, .. } => format!("update {}", entry.path),
         };

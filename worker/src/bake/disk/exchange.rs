@@ -30,6 +30,8 @@ pub(super) struct LargeLayers(Mutex<VecDeque<LargeLayer>>);
 
 #[derive(Clone, Copy, Debug)]
 struct LargeLayer {
+    /// The digest of [`DiskInputs::exchange_scope`].
+    scope: Digest,
     /// The key of the disk without it.
     below: Digest,
     /// The key of the disk with it.
@@ -44,32 +46,40 @@ impl LargeLayers {
     }
 }
 
+/// Whether the chain's layer at this position may take the place of another on a disk.
+pub(super) fn may_exchange(chain: &DiskInputs, at: usize) -> bool {
+    let index = &chain.layers[at].index;
+    chain.exchange_scope.is_some()
+        && matches!(chain.boot, BootOrigin::Made(_))
+        && data_files(index).map(|file| file.size).sum::<u64>() >= LARGE_LAYER_BYTES
+        && is_exchangeable(index)
+}
+
 impl DiskCache {
     /// Notes the layers of a finished disk that a later bake can exchange.
     pub(super) fn remember_large_layers(&self, chain: &DiskInputs, keys: &[Digest]) {
         for layer in (1..keys.len()).filter_map(|at| self.large_layer(chain, keys, at)) {
             let mut known = self.large_layers.lock();
-            known.retain(|other| other.below != layer.below);
+            known.retain(|other| (other.scope, other.below) != (layer.scope, layer.below));
             known.push_front(layer);
             known.truncate(REMEMBERED_LAYERS_MAX);
         }
     }
 
     fn large_layer(&self, chain: &DiskInputs, keys: &[Digest], at: usize) -> Option<LargeLayer> {
-        let layer = chain.layers.get(at)?;
-        if chain.is_reproducible
-            || matches!(chain.boot, BootOrigin::Kept(_))
-            || data_files(&layer.index).map(|file| file.size).sum::<u64>() < LARGE_LAYER_BYTES
-            || !is_exchangeable(&layer.index)
-        {
-            return None;
-        }
+        let layer = chain.layers.get(at).filter(|_| may_exchange(chain, at))?;
         let manifests = chain.manifests.iter().rev();
         let mut records =
             manifests.filter_map(|address| manifest::read_record(&self.store, *address).ok());
-        let LayerRecord { index, data, .. } =
-            records.find(|record| record.content() == layer.content)?;
-        Some(LargeLayer {
+        let LayerRecord {
+            index,
+            data,
+            entries,
+            ..
+        } = records.find(|record| record.content() == layer.content)?;
+        // The disk gets only a part of a booted step's layer.
+        (entries == layer.index.entries().len() as u64).then_some(LargeLayer {
+            scope: Digest::of(chain.exchange_scope.as_ref()?.as_bytes()),
             below: keys[at - 1],
             disk: keys[at],
             index,
@@ -85,12 +95,9 @@ impl DiskCache {
         say: &dyn Fn(String),
     ) -> Option<(DiskOrigin, KnownContent)> {
         let at = self.find_origin(chain, keys)?.layers;
-        let old = *self
-            .large_layers
-            .lock()
-            .iter()
-            .find(|layer| layer.below == keys[at - 1])?;
         let new = self.large_layer(chain, keys, at)?;
+        let is_earlier_build = |old: &&LargeLayer| (old.scope, old.below) == (new.scope, new.below);
+        let old = *self.large_layers.lock().iter().find(is_earlier_build)?;
         let origin = DiskOrigin {
             layers: at + 1,
             ..self.find_origin(chain, &[old.disk])?

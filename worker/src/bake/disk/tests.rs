@@ -92,7 +92,7 @@ impl Bench {
             ends_with_dates: false,
             created: Timestamp::default(),
             is_pull_request: false,
-            is_reproducible: false,
+            exchange_scope: None,
         }
     }
 

@@ -111,7 +111,7 @@ impl<'a> SandboxBackend<'a> {
             let binds = mounts.iter().map(|mount| held.bind(mount)).collect();
             upper = self.make_upper(*at, binds).await?;
             for cache in own {
-                cache.finish_step(keys[*at]).map_err(failed)?;
+                in_place(|| cache.finish_step(keys[*at])).map_err(failed)?;
             }
         }
         Ok(upper)

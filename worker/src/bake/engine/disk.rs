@@ -119,7 +119,9 @@ impl SandboxBackend<'_> {
             manifests: Vec::new(),
             ends_with_dates: false,
             created: sbom::creation_time(&self.request.bake, &self.finished),
-            is_reproducible: is_reproducible(&self.request.bake),
+            exchange_scope: self
+                .reuse_scope()
+                .filter(|_| !is_reproducible(&self.request.bake)),
             is_pull_request: self.attempt.is_pull_request,
         }
     }

@@ -148,7 +148,7 @@ impl SandboxBackend<'_> {
     /// A path in the workspace, without what an earlier run of the step has left there.
     fn unused_path(&self, name: &str) -> Result<Utf8PathBuf, AttemptError> {
         let path = self.path(name);
-        match oast_daemon::staging::remove_if_exists(&path) {
+        match in_place(|| oast_daemon::staging::remove_if_exists(&path)) {
             Ok(()) => Ok(path),
             Err(err) => Err(AttemptError::errored(format!("remove {path}: {err}"))),
         }
@@ -349,10 +349,9 @@ impl SandboxBackend<'_> {
     pub(super) fn large_copy_name(&self, at: usize) -> Option<String> {
         let bake = &self.request.bake;
         let is_copy = matches!(bake.steps[at].action, StepAction::Copy(_));
-        let (owner, trust) = (&self.attempt.cache_owner, &self.request.trust);
         let stage = bake.scope.as_ref().map_or("", |scope| &scope.name);
-        (is_copy && !self.request.no_cache)
-            .then(|| format!("{owner} {trust} {} {stage} {at}", self.request.image))
+        let scope = self.reuse_scope().filter(|_| is_copy)?;
+        Some(format!("{scope} {stage} {at}"))
     }
 
     /// Downloads a remote file.

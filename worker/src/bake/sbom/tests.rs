@@ -44,7 +44,7 @@ impl Image {
                 ends_with_dates: false,
                 created: Timestamp::from_millis(1_700_000_000_999),
                 is_pull_request: false,
-                is_reproducible: false,
+                exchange_scope: None,
             },
         }
     }

@@ -77,6 +77,7 @@ impl LargeTree {
             .layers
             .extend((!self.round.is_multiple_of(3)).then(|| self.top.clone()));
         chain.manifests = vec![manifest::store_record(store, &record).unwrap()];
+        chain.exchange_scope = Some("a team".to_owned());
         chain.copied = vec![(1, record.data)];
         (chain, record)
     }
@@ -179,10 +180,10 @@ fn an_exchanged_layer_gives_the_files_of_a_cold_disk_and_no_old_content() {
         tree.write("link/inside", "a directory");
     });
     assert_eq!(tree.disks.lru.entries(CacheEntryKind::Disk).len(), 1);
-    for text in ["one", "two"] {
+    for (text, scope) in [("one", Some("another team")), ("two", None), ("six", None)] {
         tree.write("0/0", text);
         let chain = DiskInputs {
-            is_reproducible: true,
+            exchange_scope: scope.map(str::to_owned),
             ..tree.commit().0
         };
         assert!(!tree.make(&chain));
@@ -203,6 +204,8 @@ fn a_file_that_grows_changes_few_chunks_of_a_large_layer() {
         .filter(|chunk| !old.chunks().contains(chunk))
         .count();
     assert!(changed * 3 < new.chunks().len(), "{changed} chunks");
+    // A revoked copy is recognized by this address, so the sections must never move.
+    assert_eq!(first.data.short(), "3e885481e9da");
 
     let (unpacked, own) = (
         tree.bench.root.join("unpacked"),

@@ -186,7 +186,7 @@ impl Place {
             ends_with_dates: false,
             created: oast_model::time::Timestamp::default(),
             is_pull_request: false,
-            is_reproducible: false,
+            exchange_scope: None,
         }
     }
 
