@@ -140,20 +140,27 @@ impl LayerScanner<'_> {
         layer: &UnpackedLayer,
         data: Digest,
     ) -> Result<Vec<CopiedFile>, MakeError> {
-        let (mut blob, mut files) = (self.store.open_blob(data)?, Vec::new());
-        let (chunks, mut buffer) = (self.store.manifest(data)?, vec![0; 64 << 10]);
         let all: Vec<DataFile<'_>> = data_files(&layer.index).collect();
         // Most sections of a large layer are those of its last build.
-        for section in all.chunk_by(|_, next| !next.begins_section()) {
-            let places: Vec<_> = section.iter().map(|file| file.stored_in(&chunks)).collect();
-            let key = Digest::of(&serde_json::to_vec(&places).expect("digests and numbers"));
-            let hash = |file: &DataFile<'_>| {
-                let hashed = hash_blob_range(&mut blob, file.offset, file.size, &mut buffer);
-                hashed.map_err(io_error_at("read", Utf8Path::new(file.path)))
+        let sections = || all.chunk_by(|_, next| !next.begins_section());
+        let keys: Vec<Digest> = self.cache.get_or_compute("sections", layer.content, || {
+            let chunks = self.store.manifest(data)?;
+            let key = |section: &[DataFile<'_>]| {
+                let places: Vec<_> = section.iter().map(|file| file.stored_in(&chunks)).collect();
+                Digest::of(&serde_json::to_vec(&places).expect("digests and numbers"))
             };
-            let hashes: Vec<FileHashes> = self
-                .cache
-                .get_or_compute("section", key, || section.iter().map(hash).collect())?;
+            Ok::<_, MakeError>(sections().map(key).collect())
+        })?;
+        let (mut files, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
+        for (section, key) in sections().zip(keys) {
+            let hashes: Vec<FileHashes> = self.cache.get_or_compute("section", key, || {
+                let mut blob = self.store.open_blob(data)?;
+                let hash = |file: &DataFile<'_>| {
+                    let hashed = hash_blob_range(&mut blob, file.offset, file.size, &mut buffer);
+                    hashed.map_err(io_error_at("read", Utf8Path::new(file.path)))
+                };
+                section.iter().map(hash).collect()
+            })?;
             files.extend(section.iter().zip(hashes).map(|(file, hashes)| CopiedFile {
                 path: file.path.to_owned(),
                 size: file.size,
