@@ -29,8 +29,9 @@ pub fn cache() -> PathBuf {
     let own = std::env::current_exe().expect("a running test has a file");
     let target = own
         .ancestors()
-        .nth(3)
-        .expect("target/<profile>/deps/<test>");
+        .filter(|path| !path.ends_with("deps"))
+        .nth(2)
+        .expect("target/<profile>/[deps/]<program>");
     target.join("oast-test-cache")
 }
 

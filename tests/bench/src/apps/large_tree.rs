@@ -50,10 +50,12 @@ pub async fn large_tree(oast: &Path, rounds: usize) -> Result<()> {
     ];
     let (mut ours, mut theirs, mut written) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..=rounds {
+        // BuildKit's cache outlives this run.
+        let unique = oast_daemon::random::number();
         let changed = file(round * 7919 % FILES);
         fs::write(
             &changed,
-            format!("// round {round}\n{}", fs::read_to_string(&changed)?),
+            format!("// {unique}\n{}", fs::read_to_string(&changed)?),
         )?;
         let commit = copy.commit("Change a line", &recipes)?;
         theirs.push(buildkit_seconds(copy.folder())?);
