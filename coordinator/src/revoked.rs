@@ -67,8 +67,13 @@ pub async fn run(
 /// # Errors
 /// A marker cannot be written to the store.
 pub fn write_revocation_markers(store: &ArtifactStore, ledger: &Ledger) -> Result<(), StoreError> {
+    let mut result = Ok(());
     for (layer, revocation) in ledger.revoked().iter() {
-        mark_revoked(store, *layer, &revocation.reason)?;
+        match mark_revoked(store, *layer, &revocation.reason) {
+            Err(err) if err.is_unreachable() => return Err(err),
+            // One unreadable record must not leave the other layers usable.
+            marked => result = result.and(marked),
+        }
     }
-    Ok(())
+    result
 }
