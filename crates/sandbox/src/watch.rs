@@ -20,14 +20,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
-use std::mem;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use self::guard::OperationWatch;
 use self::process::{ProcessId, WatchedProcess};
-use self::reply::SyscallReply;
+use self::reply::{SyscallReply, receive_call};
 use super::spec::SandboxSpec;
 
 mod boot_config;
@@ -41,7 +40,8 @@ mod programs;
 mod reply;
 mod settings;
 
-pub(super) use self::filter::install_listener;
+pub(super) use self::egress::handle_service_call;
+pub(super) use self::filter::{install_egress_listener, install_listener};
 use crate::findings::{
     KernelFacility, KernelGuard, KernelOperation, MissingService, OperationOutcome, RootSize,
     WatchReport,
@@ -159,16 +159,9 @@ impl ServiceWatch {
 
     /// Inspects one system call and answers it.
     pub fn handle_syscall(&mut self) {
-        // SAFETY: the kernel requires a zeroed structure to fill, and it contains only integers.
-        let mut call = unsafe { mem::zeroed::<libc::seccomp_notif>() };
-        let listener = self.listener.as_raw_fd();
-        // SAFETY: the structure is the one that the request fills.
-        let status =
-            unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call) };
-        if status != 0 {
-            // The calling process was killed in the meantime.
+        let Some(call) = receive_call(self.listener.as_fd()) else {
             return;
-        }
+        };
         let [first, second, third, ..] = call.data.args;
         let reply = match libc::c_long::from(call.data.nr) {
             libc::SYS_connect => {

@@ -35,7 +35,7 @@ echo kept | tee /tmp/file > /run/file
 curl -s --retry 60 --retry-delay 1 --retry-connrefused localhost:8080
 "#;
 
-fn can_boot() -> bool {
+pub fn can_boot() -> bool {
     let has_groups = cgroup::check_available().is_ok();
     have(has_groups, "a writable cgroup2 hierarchy", "booted steps")
 }

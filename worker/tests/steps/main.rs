@@ -122,6 +122,7 @@ async fn all() -> Result<()> {
         azure::a_marketplace_template_gives_an_image_that_azure_can_provision,
         templates::what_an_installer_is_told_is_a_step,
         network::programs_connect_without_proxy_variables,
+        network::services_connect_without_proxy_variables,
         web::a_file_of_the_web_is_what_its_digest_says,
         web::a_pipeline_cannot_reach_what_trusts_the_worker,
         bases::a_root_file_system_is_a_base,

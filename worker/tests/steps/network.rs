@@ -44,13 +44,55 @@ fn package_archive() -> Result<Vec<u8>> {
         .stdout)
 }
 
-pub async fn programs_connect_without_proxy_variables(shared: &Bench) -> Result<()> {
-    let root = shared.farm.root.join("network");
+/// A bench whose worker knows two names. Its server is `files.test`.
+async fn bench_with_names(shared: &Bench, folder: &str) -> Result<Bench> {
+    let root = shared.farm.root.join(folder);
     fs::create_dir(&root)?;
     fs::set_permissions(&root, fs::Permissions::from_mode(0o711))?;
     let hosts = fs::read_to_string("/etc/hosts")? + "\n127.0.0.1 files.test\n192.0.2.9 real.test\n";
     fs::write(root.join("hosts"), hosts)?;
-    let bench = Bench::new(&root).await?;
+    Bench::new(&root).await
+}
+
+pub async fn services_connect_without_proxy_variables(shared: &Bench) -> Result<()> {
+    if !crate::booted::can_boot() {
+        return Ok(());
+    }
+    let bench = bench_with_names(shared, "service-network").await?;
+    bench.serve("/page", b"served\n".to_vec());
+    let forbidden = TcpListener::bind("127.0.0.1:0")?;
+    forbidden.set_nonblocking(true)?;
+    let other = forbidden.local_addr()?.port();
+    let page = bench.web.replace("127.0.0.1", "files.test") + "/page";
+    bench.file(
+        "fetch.service",
+        format!(
+            "[Service]\nType=oneshot\nDynamicUser=yes\nStandardOutput=append:/srv/fetched\n\
+             ExecStart=/usr/bin/curl -fsS --noproxy * {page}\n\
+             ExecStart=-/usr/bin/curl -fsS --noproxy * -m 10 http://files.test:{other}/\n\
+             [Install]\nWantedBy=multi-user.target\n"
+        ),
+    )?;
+    // The service runs once beside the step's command, and once after a restart without one.
+    let steps = "    - packages: [curl]
+    - copy: { from: fetch.service, to: /etc/systemd/system/ }
+    - run: { machine: true, command: systemctl enable --now fetch && reboot }\n";
+    let done = bench.bake(steps).await?;
+    done.image()?;
+    let fetched = done.text(3, "srv/fetched")?;
+    ensure!(fetched.matches("served").count() == 2, "{fetched}");
+    ensure!(
+        forbidden.accept().is_err(),
+        "the forbidden port was reached"
+    );
+    contains(
+        &done.log,
+        &[&format!("the proxy refused files.test:{other}")],
+    )
+}
+
+pub async fn programs_connect_without_proxy_variables(shared: &Bench) -> Result<()> {
+    let bench = bench_with_names(shared, "network").await?;
     let project = |text: &str| {
         format!(
             "<project><modelVersion>4.0.0</modelVersion>{text}<packaging>pom</packaging></project>"

@@ -14,11 +14,12 @@ use rustix::thread::UnshareFlags;
 
 use super::{BOOT_CALL, units};
 use crate::isolate::proc::{self, ForkSide};
-use crate::isolate::{SyscallContext, SyscallError};
+use crate::isolate::{SyscallContext, SyscallError, wire};
 use crate::memory::{self, MemoryMeter, now_ms};
+use crate::message::FromInside;
 use crate::mounting::{self, MASKED};
 use crate::spec::{DEFAULT_PATH, InitMode, SandboxSpec};
-use crate::{capability, drain, init, seccomp};
+use crate::{capability, drain, init, seccomp, watch};
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 const CONSOLE: &str = "/dev/console";
@@ -58,13 +59,16 @@ impl From<WaitStatus> for SystemEnd {
 struct BootedSystem {
     systemd: Pid,
     handle: OwnedFd,
+    /// Receives the socket calls of systemd and its services, while any of them lives.
+    calls: Option<OwnedFd>,
     end: Option<SystemEnd>,
 }
 
-/// Process 1 of the sandbox. It reaps, measures memory and reads the console whenever it waits.
+/// Process 1 of the sandbox. Whenever it waits, it reaps, measures memory, reads the console and
+/// connects the services.
 pub(super) struct Supervisor<'a> {
     pub spec: &'a SandboxSpec,
-    /// For the session's direct connections.
+    /// For the direct connections of the session and the services.
     pub gates: Option<OwnedFd>,
     /// Set when a wait fails because the step exceeds its memory limit.
     pub is_out_of_memory: bool,
@@ -108,15 +112,19 @@ impl<'a> Supervisor<'a> {
         self.boots += 1;
         fs::create_dir(self.group()).at("mkdir", self.group())?;
         let notify = UnixDatagram::bind(NOTIFY).at("bind", NOTIFY)?;
+        let (ours, theirs) = wire::socket_pair().named("socketpair")?;
         let child = match proc::fork(libc::CLONE_NEWPID | libc::CLONE_NEWNS)? {
             ForkSide::Parent { child } => child,
             ForkSide::Child => {
-                let fault = self.exec_systemd(systemd);
+                let fault = self.exec_systemd(systemd, theirs.as_fd());
                 let _ = rustix::io::write(&self.console_device, format!("{fault}\n").as_bytes());
                 proc::exit(1)
             }
         };
+        drop(theirs);
+        let watched = wire::recv::<FromInside>(&ours).named("receive from systemd's process")?;
         self.system = Some(BootedSystem {
+            calls: watched.and_then(|(_, mut fds)| fds.pop()),
             systemd: child,
             handle: rustix::process::pidfd_open(child, PidfdFlags::empty()).named("pidfd_open")?,
             end: None,
@@ -140,8 +148,8 @@ impl<'a> Supervisor<'a> {
         Path::new(CGROUPS).join(format!("boot-{}", self.boots))
     }
 
-    fn exec_systemd(&self, systemd: &str) -> SyscallError {
-        if let Err(fault) = self.prepare_systemd() {
+    fn exec_systemd(&self, systemd: &str, supervisor: BorrowedFd<'_>) -> SyscallError {
+        if let Err(fault) = self.prepare_systemd(supervisor) {
             return fault;
         }
         let unit = format!("--unit={}", units::BOOT_TARGET);
@@ -156,7 +164,7 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Gives process 1 of a boot its own view of processes and control groups.
-    fn prepare_systemd(&self) -> Result<(), SyscallError> {
+    fn prepare_systemd(&self, supervisor: BorrowedFd<'_>) -> Result<(), SyscallError> {
         join_group(&self.group())?;
         // SAFETY: the flag does not touch the descriptor table.
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWCGROUP) }
@@ -184,6 +192,13 @@ impl<'a> Supervisor<'a> {
             }
         }
         (0..=2).try_for_each(|number| proc::put_at(&self.console_device, number))?;
+        // Without a listener, the services still have the proxy's variables.
+        if self.gates.is_some()
+            && let Ok(listener) = watch::install_egress_listener()
+        {
+            wire::send(supervisor, &FromInside::Watch, &[listener.as_fd()])
+                .named("send to the supervisor")?;
+        }
         self.confine()
     }
 
@@ -313,7 +328,9 @@ impl<'a> Supervisor<'a> {
             PollFd::new(&self.signals, PollFlags::IN),
             PollFd::new(&self.console, PollFlags::IN),
         ];
-        fds.extend(awaited_fd.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
+        let calls = self.system.as_ref().and_then(|it| it.calls.as_ref());
+        let optional = [awaited_fd, calls.map(AsFd::as_fd)].into_iter().flatten();
+        fds.extend(optional.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         let pause = Timespec {
             tv_sec: 0,
             tv_nsec: pause_ms * 1_000_000,
@@ -323,7 +340,10 @@ impl<'a> Supervisor<'a> {
             Err(errno) => return Err(errno).named("poll"),
         }
         let has_output = fds[1].revents().contains(PollFlags::IN);
-        let is_ready = fds.get(2).is_some_and(|fd| !fd.revents().is_empty());
+        let is_ready = awaited_fd.is_some() && !fds[2].revents().is_empty();
+        if let Some(events) = calls.and(fds.last()).map(PollFd::revents) {
+            self.serve_calls(events);
+        }
         if has_output {
             self.read_console();
         }
@@ -334,6 +354,20 @@ impl<'a> Supervisor<'a> {
             return Err(self.failure("it used too much memory"));
         }
         Ok(is_ready)
+    }
+
+    fn serve_calls(&mut self, events: PollFlags) {
+        let (Some(system), Some(gates)) = (&mut self.system, &self.gates) else {
+            return;
+        };
+        match &system.calls {
+            Some(calls) if events.contains(PollFlags::IN) => {
+                watch::handle_service_call(calls.as_fd(), gates.as_fd());
+            }
+            // Its last process has ended, which `poll` would report again and again.
+            Some(_) if !events.is_empty() => system.calls = None,
+            _ => {}
+        }
     }
 
     fn read_console(&mut self) {

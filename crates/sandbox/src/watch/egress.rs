@@ -3,6 +3,7 @@
 //! Process 1 connects the program's socket to a [`ConnectionGate`] and passes the gate to the worker,
 //! which applies the policy. The kernel does the waiting, so timeouts and signals work as usual.
 
+use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -14,12 +15,29 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 
 use super::ports::socket_address;
 use super::process::{WatchedProcess, read_memory};
-use super::reply::SyscallReply;
+use super::reply::{SyscallReply, receive_call};
 use crate::proxy::DNS_PORT;
 use crate::proxy::direct::{ConnectionGate, DirectConnection};
 
 /// The address of `systemd-resolved`, which does not run in a step.
 const STUB_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+
+/// Answers one call of a booted system's services. Their failures are not the step's, so nothing
+/// else is recorded.
+pub(crate) fn handle_service_call(listener: BorrowedFd<'_>, gates: BorrowedFd<'_>) {
+    let Some(call) = receive_call(listener) else {
+        return;
+    };
+    let reply = match libc::c_long::from(call.data.nr) {
+        libc::SYS_connect => redirect_connect(gates, &call),
+        _ => {
+            share_dns_port(&call);
+            None
+        }
+    };
+    let reply = reply.unwrap_or(SyscallReply::Continue);
+    reply.send(listener, &call);
+}
 
 /// Takes over a `connect` to an address outside the sandbox. Returns `None` for any other.
 pub(super) fn redirect_connect(
@@ -28,7 +46,7 @@ pub(super) fn redirect_connect(
 ) -> Option<SyscallReply> {
     let written = address_of(call)?;
     let is_stub = canonical(written) == SocketAddr::new(STUB_RESOLVER, DNS_PORT);
-    if !is_stub && !is_outside(canonical(written)) {
+    if (!is_stub && !is_outside(canonical(written))) || has_own_network(call.pid) {
         return None;
     }
     let socket = socket_of(call)?;
@@ -110,6 +128,13 @@ fn socket_of(call: &libc::seccomp_notif) -> Option<OwnedFd> {
     .ok()?;
     let descriptor = call.data.args[0].try_into().ok()?;
     pidfd_getfd(process, descriptor, PidfdGetfdFlags::empty()).ok()
+}
+
+/// Whether a thread has left the sandbox's network, as a unit with `PrivateNetwork` does.
+fn has_own_network(thread: u32) -> bool {
+    let network_of = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    let networks = network_of("self").zip(network_of(&thread.to_string()));
+    networks.is_some_and(|(ours, theirs)| ours != theirs)
 }
 
 /// Whether the sandbox has no route to an IPv4 address. Connecting a UDP socket sends nothing.

@@ -43,6 +43,11 @@ enum CallSelector {
     Zeros,
 }
 
+const SOCKET_CALLS: [(libc::c_long, CallSelector); 2] = [
+    (libc::SYS_connect, CallSelector::All),
+    (libc::SYS_bind, CallSelector::All),
+];
+
 fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelector)> {
     use CallSelector::{All, AnyBit, Either, Equal, Writing, Zeros};
     // An offline systemctl exits with 0 after ignoring its command.
@@ -50,11 +55,8 @@ fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelecto
         true => All,
         false => AnyBit(0, 0xff),
     };
-    let mut calls = vec![
-        (libc::SYS_connect, All),
-        (libc::SYS_bind, All),
-        (libc::SYS_exit_group, exits),
-    ];
+    let mut calls = SOCKET_CALLS.to_vec();
+    calls.push((libc::SYS_exit_group, exits));
     calls.extend(crate::rename::CALLS.iter().map(|call| (*call, All)));
     let Some(guard) = guard else {
         return calls;
@@ -91,7 +93,7 @@ fn selected_calls(guard: Option<&KernelGuard>) -> Vec<(libc::c_long, CallSelecto
     calls
 }
 
-fn build_filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
+fn build_filter(calls: &[(libc::c_long, CallSelector)]) -> Vec<libc::sock_filter> {
     let one = |code, k, jt, jf| libc::sock_filter { code, jt, jf, k };
     let load = |argument: u32| one(LOAD, ARGUMENTS + 8 * argument, 0, 0);
     let allow = one(RETURN, libc::SECCOMP_RET_ALLOW, 0, 0);
@@ -102,7 +104,7 @@ fn build_filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
         allow,
         one(LOAD, NUMBER, 0, 0),
     ];
-    for (number, selector) in selected_calls(guard) {
+    for (number, selector) in calls.iter().copied() {
         let block = match selector {
             CallSelector::All => vec![notify],
             CallSelector::Equal(argument, value) => {
@@ -151,7 +153,16 @@ fn build_filter(guard: Option<&KernelGuard>) -> Vec<libc::sock_filter> {
 /// Sends this process's and its descendants' system calls to the returned listener, which another
 /// process must read.
 pub(crate) fn install_listener(guard: Option<&KernelGuard>) -> io::Result<OwnedFd> {
-    let mut filter = build_filter(guard);
+    listen_for(&selected_calls(guard))
+}
+
+/// The same for only those calls that the [egress](super::egress) needs.
+pub(crate) fn install_egress_listener() -> io::Result<OwnedFd> {
+    listen_for(&SOCKET_CALLS)
+}
+
+fn listen_for(calls: &[(libc::c_long, CallSelector)]) -> io::Result<OwnedFd> {
+    let mut filter = build_filter(calls);
     let program = libc::sock_fprog {
         len: u16::try_from(filter.len()).unwrap_or_default(),
         filter: filter.as_mut_ptr(),
@@ -191,7 +202,7 @@ mod tests {
 
     /// Whether the kernel would send a call to the watch, by the rules of its filters.
     fn is_sent(guard: Option<&KernelGuard>, number: libc::c_long, arguments: [i32; 3]) -> bool {
-        let filter = build_filter(guard);
+        let filter = build_filter(&selected_calls(guard));
         let (mut place, mut value) = (0, 0);
         loop {
             let step = &filter[place];

@@ -1,4 +1,4 @@
-//! Answers a system call that waits for the watch.
+//! Receives and answers a system call that waits for the watch.
 
 use std::fs::File;
 use std::mem;
@@ -39,6 +39,16 @@ impl SyscallReply {
         };
         respond_to_call(listener, call.id, value);
     }
+}
+
+/// The next waiting call; `None` if its process was killed in the meantime.
+pub(super) fn receive_call(listener: BorrowedFd<'_>) -> Option<libc::seccomp_notif> {
+    // SAFETY: the kernel requires a zeroed structure to fill, and it contains only integers.
+    let mut call = unsafe { mem::zeroed::<libc::seccomp_notif>() };
+    let request = libc::SECCOMP_IOCTL_NOTIF_RECV;
+    // SAFETY: the structure is the one that the request fills.
+    let status = unsafe { libc::ioctl(listener.as_raw_fd(), request, &raw mut call) };
+    (status == 0).then_some(call)
 }
 
 /// Ends a call with a value or an error number. Without a result, the kernel carries it out.
