@@ -112,6 +112,17 @@ impl<'a> ActiveBake<'a> {
         })
     }
 
+    /// The same attempt at one of its stages, whose recipe `request` has.
+    pub(super) fn of_stage(&self, request: &'a BakeRequest) -> ActiveBake<'a> {
+        ActiveBake {
+            context: self.context,
+            attempt: self.attempt,
+            request,
+            tree: self.tree.clone(),
+            key_inputs: KeyInputs::default(),
+        }
+    }
+
     /// The key inputs that the base and all steps share.
     pub fn key_scope(&self) -> KeyScope<'_> {
         KeyScope {

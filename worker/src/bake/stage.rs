@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use camino::Utf8PathBuf;
 use oast_model::bake::CachedLayer;
 use oast_model::container::ContainerConfig;
-use oast_model::pipeline::StageName;
+use oast_model::pipeline::{BakeSpec, StageName};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use crate::runner::AttemptError;
@@ -26,6 +26,10 @@ pub struct FinishedStage {
     pub layers: Vec<CachedLayer>,
     /// For a stage that only collects files of the commit, how many of the last layers hold them.
     pub source_layers: usize,
+    /// Its recipe, with the settings that it inherits.
+    pub recipe: BakeSpec,
+    /// The layer of its base, and of each step.
+    pub steps: Vec<CachedLayer>,
 }
 
 /// The stages of one attempt. Clones share their progress.

@@ -144,6 +144,8 @@ async fn all() -> Result<()> {
         warm::caches_are_a_pipelines_own_and_no_cache_empties_them,
         warm::a_large_tree_keeps_its_unchanged_files_across_a_revert,
         warm::a_step_finds_what_its_own_earlier_step_left_in_a_cache,
+        warm::a_step_finds_what_an_earlier_stage_left_in_a_cache,
+        warm::results_with_generated_names_do_not_pile_up,
         warm::a_changed_file_is_later_than_in_the_version_before,
         warm::histories::every_warm_build_equals_a_cold_one,
         shared::a_layer_that_another_worker_makes_is_waited_for,

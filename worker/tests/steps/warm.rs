@@ -146,6 +146,69 @@ pub async fn a_step_finds_what_its_own_earlier_step_left_in_a_cache(bench: &Benc
     Ok(())
 }
 
+pub async fn a_step_finds_what_an_earlier_stage_left_in_a_cache(bench: &Bench) -> Result<()> {
+    for (cache, start) in [
+        ("/inherited", "from: { stage: build }, steps: [".to_owned()),
+        (
+            "/awaited",
+            format!("from: {BASE}, steps: [copy: {{ stage: build, from: /src, to: /s }},"),
+        ),
+    ] {
+        for (page, last, is_repeated) in [("a", 1, false), ("b", 1, false), ("a", 2, true)] {
+            let steps = format!(
+                "    - copy: {{ stage: pack, from: /seen{last}, to: /seen }}
+  stages:
+    build:
+      from: {BASE}
+      steps:
+        - copy: {{ from: warm, to: /src }}
+        - run: {{ command: busybox cp /src/page {cache}/built, caches: [{cache}] }}
+    pack: {{ {start} run: {{ command: busybox cp {cache}/built /seen{last}, caches: [{cache}] }}] }}\n"
+            );
+            let done = bake_page(bench, page, &steps, Given::default()).await?;
+            let (seen, _) = image_file(bench, &done.image()?, "seen")?;
+            ensure!(seen == page, "{cache} has {seen}:\n{}", done.log);
+            ensure!(
+                done.log.contains("runs first") == is_repeated,
+                "{}",
+                done.log
+            );
+        }
+    }
+    Ok(())
+}
+
+pub async fn results_with_generated_names_do_not_pile_up(bench: &Bench) -> Result<()> {
+    let build = "echo > /dist/index; echo > /dist/app-$(busybox cat /src/page).js";
+    let copy = "busybox cp -r /dist /site; busybox ls /site > /seen";
+    let step = |command: &str| format!("    - run: {{ command: '{command}', caches: [/dist] }}\n");
+    for (pipeline, commands, is_copied) in [
+        ("together", step(&format!("{build}; {copy}")), true),
+        ("apart", step(build) + &step(copy), true),
+        ("kept", step(&format!("{build}; echo > /seen")), false),
+    ] {
+        let steps = format!("    - copy: {{ from: warm, to: /src }}\n{commands}");
+        for (round, page) in ["a", "b", "c"].into_iter().enumerate() {
+            let given = Given {
+                pipeline,
+                ..Given::default()
+            };
+            let done = bake_page(bench, page, &steps, given).await?;
+            let (seen, _) = image_file(bench, &done.image()?, "seen")?;
+            ensure!(
+                !is_copied || seen == format!("app-{page}.js\nindex\n"),
+                "{pipeline}: {seen}"
+            );
+            ensure!(
+                done.log.contains("runs again with an empty cache") == (is_copied && round > 0),
+                "{}",
+                done.log
+            );
+        }
+    }
+    Ok(())
+}
+
 pub async fn a_changed_file_is_later_than_in_the_version_before(bench: &Bench) -> Result<()> {
     let steps = "    - copy: { from: warm, to: /site, owner: \"7:8\" }
     - run: busybox cp /site/page /built; busybox ln /built /linked\n";

@@ -50,8 +50,10 @@ fn copying(stage: &Stage, folder: &Utf8Path, key: &str, content: &str) -> BakeRe
     let layers = vec![layer];
     asked.stages.publish(FinishedStage {
         name,
+        steps: layers.clone(),
         layers,
         source_layers: 0,
+        recipe: asked.bake.clone(),
     });
     let export = StageExport {
         folder: folder.to_owned(),

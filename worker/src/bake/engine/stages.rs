@@ -17,9 +17,9 @@ use oast_model::pipeline::{BakeSpec, BaseImage, CopyFiles, CopySource, StageName
 use oast_model::task::TaskReport;
 use tokio_util::sync::CancellationToken;
 
-use super::{DiskEngine, SandboxBackend};
+use super::{DiskEngine, SandboxBackend, allow_traversal};
 use crate::bake::cloud::CloudBaker;
-use crate::bake::key::{KeyInputs, last_segment};
+use crate::bake::key::last_segment;
 use crate::bake::steps::copy;
 use crate::bake::{
     ActiveBake, BakeContext, BakeRequest, FinishedStage, StageExport, driver, inherit,
@@ -103,13 +103,7 @@ impl DiskEngine {
             done: stages.done.get(name).cloned().unwrap_or_default(),
             ..all.clone()
         };
-        let bake = ActiveBake {
-            context: whole.context,
-            attempt: whole.attempt,
-            request: &request,
-            tree: whole.tree.clone(),
-            key_inputs: KeyInputs::default(),
-        };
+        let bake = whole.of_stage(&request);
         let (workspace, folder) = self.workspace(whole.attempt)?;
         let cancel = CancellationToken::new();
         let keyring = bake.mirror_keyring()?;
@@ -122,6 +116,8 @@ impl DiskEngine {
                 name: name.to_owned(),
                 layers: backend.distinct().into_iter().cloned().collect(),
                 source_layers: backend.source_layers(),
+                recipe: backend.request.bake.clone(),
+                steps: backend.finished,
             });
             Ok(())
         })
@@ -222,6 +218,26 @@ impl SandboxBackend<'_> {
         name: &str,
     ) -> Result<Vec<UnpackedLayer>, AttemptError> {
         self.engine.unpack_stage(self.bake, name).await
+    }
+
+    /// A backend that can run the steps of a finished stage again. `bake` has that stage's recipe.
+    pub(super) fn reopen_stage<'b>(
+        &'b self,
+        bake: &'b ActiveBake<'b>,
+        stage: &FinishedStage,
+    ) -> Result<SandboxBackend<'b>, AttemptError> {
+        let folder = self.path(&format!("stage-{}", stage.name));
+        std::fs::create_dir_all(&folder)
+            .and_then(|()| allow_traversal(folder.as_std_path()))
+            .map_err(|err| AttemptError::errored(format!("make {folder}: {err}")))?;
+        let (keyring, cancel) = (bake.mirror_keyring()?, self.base_context.cancel.clone());
+        let changes = stage.steps.windows(2);
+        let own = changes.filter(|pair| pair[0].key != pair[1].key).count();
+        Ok(SandboxBackend {
+            parents: stage.layers[..stage.layers.len() - own].to_vec(),
+            finished: stage.steps.clone(),
+            ..SandboxBackend::new(self.engine, bake, keyring, folder, cancel)
+        })
     }
 
     /// Whether this backend builds a stage, which gets no disk.

@@ -30,13 +30,14 @@ use oast_sandbox::BindMount;
 use oast_sandbox::isolate::host_id;
 use tokio::sync::OwnedMutexGuard;
 
-pub use self::history::{CacheUser, OpenCache};
+pub use self::history::{CacheUser, OpenCache, StepPosition};
 use super::account;
 use super::copy::CopyError;
 use crate::bake::cache::{CacheError, open_folder};
 
 mod content;
 mod history;
+mod leftovers;
 
 /// An I/O error on a cache directory.
 #[derive(Debug, thiserror::Error)]

@@ -41,6 +41,11 @@ pub(super) fn age_entries(data: &Utf8Path) -> io::Result<()> {
     })
 }
 
+/// Whether an entry is unchanged since the cache was last aged.
+pub(super) fn is_aged(metadata: &Metadata) -> bool {
+    metadata.mtime() < AGED_UNTIL.as_secs().cast_signed()
+}
+
 /// One of the `removed` sources whose name a file of the cache has, as `a.js` has that of `a.ts`.
 /// Compilers leave such results behind.
 pub(super) fn find_orphaned<'a>(
@@ -80,7 +85,8 @@ fn name_stem(path: &str) -> &str {
         .unwrap_or(name)
 }
 
-fn visit_entries(
+/// Calls `visit` for a directory and everything in it.
+pub(super) fn visit_entries(
     data: &Utf8Path,
     visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>,
 ) -> io::Result<()> {

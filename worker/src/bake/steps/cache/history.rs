@@ -7,15 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 
-use camino::Utf8PathBuf;
+use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{Digest, SourceTree};
 use oast_daemon::staging::remove_if_exists;
 use serde::{Deserialize, Serialize};
 
 use super::content::{age_entries, find_orphaned, holds_downloads};
+use super::leftovers::{find_leaked, list_names};
 use super::{CacheMount, HeldFolders};
 
 pub(super) const HISTORY: &str = "history";
+/// The paths that the first bake left in the cache. Absent until a second one uses it.
+const FIRST_NAMES: &str = "first-names";
 
 /// The bake that is about to use a cache.
 #[derive(Clone, Copy, Debug)]
@@ -24,12 +27,23 @@ pub struct CacheUser<'a> {
     pub pipeline: &'a str,
     /// Its task.
     pub task: &'a str,
-    /// Its stage; empty for the image.
-    pub stage: &'a str,
     /// Its commit.
     pub tree: &'a SourceTree,
     /// It takes nothing from other bakes.
     pub no_cache: bool,
+}
+
+/// A step's place in its bake.
+#[derive(Debug)]
+pub struct StepPosition {
+    /// Its stage; empty for the image.
+    pub stage: String,
+    /// Its key.
+    pub key: Digest,
+    /// The keys of its stage's earlier steps.
+    pub below: Vec<Digest>,
+    /// The keys of the steps whose results it takes as up to date, because no sources came since.
+    pub same_sources: Vec<Digest>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -42,11 +56,12 @@ struct CacheHistory {
     last: Option<Digest>,
 }
 
-/// A cache that one stage holds.
+/// A cache that one step holds.
 #[derive(Debug)]
 pub struct OpenCache {
     folder: Utf8PathBuf,
-    stage: String,
+    /// Its path in the step.
+    target: String,
     history: CacheHistory,
     /// It may hold what was built from the commit, and not only downloads.
     has_results: bool,
@@ -74,7 +89,7 @@ impl OpenCache {
         remove_if_exists(&folder.join(HISTORY))?;
         let mut cache = OpenCache {
             folder,
-            stage: user.stage.to_owned(),
+            target: mount.target.to_owned(),
             history: history.unwrap_or_default(),
             has_results: !holds_downloads(mount.target),
             note: None,
@@ -86,7 +101,8 @@ impl OpenCache {
             cache.empty()?;
         }
         if cache.has_results {
-            cache.forget_removed_sources(user, mount.target)?;
+            cache.forget_removed_sources(user)?;
+            cache.record_first_names(user)?;
         }
         user.pipeline.clone_into(&mut cache.history.pipeline);
         user.task.clone_into(&mut cache.history.task);
@@ -94,25 +110,25 @@ impl OpenCache {
         Ok(cache)
     }
 
-    /// Whether the step with this key has run on the cache, and no other in its place since.
-    /// `same_sources` are the steps whose results the next one takes as up to date. If this is one
-    /// of them, no results of another step may be among those.
-    pub fn has_run(&self, key: Digest, same_sources: &[Digest]) -> bool {
-        let steps = self.history.steps.get(&self.stage);
-        let is_mixed =
-            self.has_results && same_sources.contains(&key) && !self.was_left_by(same_sources);
-        steps.is_some_and(|steps| steps.contains(&key)) && !is_mixed
+    /// Whether `step` has run on the cache, and no other in its place since. If `next` takes its
+    /// results as up to date, no results of another step may be among them.
+    pub fn has_run(&self, step: &StepPosition, next: &StepPosition) -> bool {
+        let steps = self.history.steps.get(&step.stage);
+        let is_mixed = self.has_results
+            && next.same_sources.contains(&step.key)
+            && !self.was_left_by(&next.same_sources);
+        steps.is_some_and(|steps| steps.contains(&step.key)) && !is_mixed
     }
 
-    /// Prepares the cache for the step above those with the keys `below`. Blocks.
+    /// Prepares the cache for a step. Blocks.
     ///
     /// # Errors
     /// The directory cannot be changed.
-    pub fn begin_step(&mut self, below: &[Digest], same_sources: &[Digest]) -> io::Result<()> {
-        let is_current = self.was_left_by(same_sources);
+    pub fn begin_step(&mut self, step: &StepPosition) -> io::Result<()> {
+        let is_current = self.was_left_by(&step.same_sources);
         self.history.last = None;
-        let steps = self.history.steps.entry(self.stage.clone()).or_default();
-        steps.retain(|key| below.contains(key));
+        let steps = self.history.steps.entry(step.stage.clone()).or_default();
+        steps.retain(|key| step.below.contains(key));
         self.save()?;
         match is_current {
             true => Ok(()),
@@ -128,14 +144,46 @@ impl OpenCache {
     ///
     /// # Errors
     /// The history cannot be written.
-    pub fn finish_step(&mut self, key: Digest) -> io::Result<()> {
-        let steps = self.history.steps.entry(self.stage.clone()).or_default();
-        steps.push(key);
-        self.history.last = Some(key);
+    pub fn finish_step(&mut self, step: &StepPosition) -> io::Result<()> {
+        let steps = self.history.steps.entry(step.stage.clone()).or_default();
+        steps.push(step.key);
+        self.history.last = Some(step.key);
         self.save()
     }
 
-    fn forget_removed_sources(&mut self, user: CacheUser<'_>, target: &str) -> io::Result<()> {
+    /// Empties the cache if a step's `upper` directory holds what may be a [leftover](super::leftovers)
+    /// of it. Returns that file's path in the step. Blocks.
+    ///
+    /// # Errors
+    /// A directory cannot be read or changed.
+    pub fn empty_if_leaked(&mut self, upper: &Utf8Path) -> io::Result<Option<String>> {
+        let first_names = match fs::read(self.folder.join(FIRST_NAMES)) {
+            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
+            names => names?,
+        };
+        let Some(leaked) = find_leaked(&self.folder.join("data"), &first_names, upper)? else {
+            return Ok(None);
+        };
+        remove_if_exists(&self.folder.join(HISTORY))?;
+        self.history.steps.clear();
+        self.history.last = None;
+        self.remove_files()?;
+        self.save()?;
+        Ok(Some(format!("{}/{}", self.target, leaked.display())))
+    }
+
+    fn record_first_names(&self, user: CacheUser<'_>) -> io::Result<()> {
+        let file = self.folder.join(FIRST_NAMES);
+        if self.history.task == user.task || file.exists() {
+            return Ok(());
+        }
+        match list_names(&self.folder.join("data"))? {
+            names if names.is_empty() => Ok(()),
+            names => fs::write(file, names),
+        }
+    }
+
+    fn forget_removed_sources(&mut self, user: CacheUser<'_>) -> io::Result<()> {
         let name = format!("sources-{}", Digest::of(user.pipeline.as_bytes()));
         let file = self.folder.join(name);
         let stored = fs::read_to_string(&file).unwrap_or_default();
@@ -148,7 +196,8 @@ impl OpenCache {
         if let Some(source) = find_orphaned(&self.folder.join("data"), &removed)? {
             self.empty()?;
             self.note = Some(format!(
-                "the cache at {target} starts empty: it may hold results of {source}, which this commit lacks"
+                "the cache at {} starts empty: it may hold results of {source}, which this commit lacks",
+                self.target
             ));
         }
         fs::write(file, Vec::from_iter(now).join("\0"))
@@ -156,6 +205,11 @@ impl OpenCache {
 
     fn empty(&mut self) -> io::Result<()> {
         self.history = CacheHistory::default();
+        self.remove_files()
+    }
+
+    fn remove_files(&self) -> io::Result<()> {
+        remove_if_exists(&self.folder.join(FIRST_NAMES))?;
         for entry in fs::read_dir(self.folder.join("data"))? {
             let entry = entry?;
             match entry.file_type()?.is_dir() {
