@@ -21,14 +21,13 @@ pub(super) fn has_content_dates(bake: &BakeSpec, index: usize) -> bool {
 }
 
 /// Whether the files that a step copies or mounts are dated by their content. They would then look
-/// older than what an earlier command has dated by the clock, so there must be no such command.
+/// older than what an earlier command has dated by the clock, so the recipe must have no such command.
 pub(super) fn has_content_dated_sources(bake: &BakeSpec, index: usize) -> bool {
     let uses_clock = |earlier: usize| {
         let action = &bake.steps[earlier].action;
         matches!(action, StepAction::Run(_) | StepAction::Ansible(_)) && !sets_epoch(bake, earlier)
     };
-    let inherits_clock = bake.from.stage().is_some() && !bake.env.contains_key(REPRODUCIBLE);
-    is_reproducible(bake) && !inherits_clock && !(0..index).any(uses_clock)
+    is_reproducible(bake) && !(0..index).any(uses_clock)
 }
 
 /// Whether a step copies or mounts files.

@@ -9,7 +9,7 @@ use oast_disk::layer::stack::visible_entry;
 use oast_disk::layer::{LayerNode, manifest, read_index};
 use oast_model::bake::BakedImage;
 
-use crate::bases::system;
+use crate::bases::{golden, system};
 use crate::bench::{Bench, Done, Given, contains};
 
 const BASE: &str = "{ rootfs: { path: base/warm.tar } }";
@@ -206,6 +206,30 @@ pub async fn results_with_generated_names_do_not_pile_up(bench: &Bench) -> Resul
             );
         }
     }
+    Ok(())
+}
+
+pub async fn reproducible_sources_are_newer_than_a_bases_results(bench: &Bench) -> Result<()> {
+    let placeholder = "    - run: echo stub > /result\n";
+    let parent = bake_page(bench, "real", placeholder, Given::default()).await?;
+    let steps = "    - copy: { from: warm, to: /src }
+    - run: if [ /src/page -nt /result ]; then busybox cp /src/page /result; fi
+  env: { SOURCE_DATE_EPOCH: \"1700000000\" }\n";
+    let mut disks = Vec::new();
+    for no_cache in [false, true] {
+        let given = Given {
+            no_cache,
+            ..golden(1, parent.image()?)?
+        };
+        let base = "{ image: golden, channel: stable }";
+        let image = bench.bake_from(base, steps, given).await?.image()?;
+        let (result, _) = image_file(bench, &image, "result")?;
+        ensure!(result == "real", "{result}");
+        let (_, date) = image_file(bench, &image, "src/page")?;
+        ensure!(oast_disk::layer::time::is_from_content(date), "{date:?}");
+        disks.push(image.disk_digest);
+    }
+    ensure!(disks[0] == disks[1], "the image is not reproducible");
     Ok(())
 }
 

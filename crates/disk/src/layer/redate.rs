@@ -4,20 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use oast_artifacts::Digest;
 
 use super::stack::{ancestor_directories, visible_entry};
 use super::unpack::{apply_metadata, io_error};
-use super::{LayerEntry, LayerUnpackError, UnpackedLayer};
+use super::{LayerEntry, LayerIndex, LayerNode, LayerUnpackError, UnpackedLayer};
 use crate::sparse_copy::copy_with_holes;
 
 /// Creates the upper directory `root` with the regular files of `dates`, which has seconds by path.
-/// Nothing else about them or their directories changes.
+/// Nothing else about them or their directories changes. The result can lie above `below`.
 pub fn write_redated(
     below: &[UnpackedLayer],
     dates: &BTreeMap<String, i64>,
     root: &Utf8Path,
     host_base: u32,
-) -> Result<(), LayerUnpackError> {
+) -> Result<UnpackedLayer, LayerUnpackError> {
     let above = dates.keys().flat_map(|path| ancestor_directories(path));
     let folders: BTreeSet<&str> = above.chain([""]).collect();
     for folder in &folders {
@@ -25,6 +26,7 @@ pub fn write_redated(
         fs::create_dir(&path).map_err(|err| io_error("create", &path, err))?;
     }
     let mut first_names: BTreeMap<Utf8PathBuf, Utf8PathBuf> = BTreeMap::new();
+    let mut entries = Vec::new();
     for (name, date) in dates {
         let Some((position, entry)) = visible_entry(below, name) else {
             continue;
@@ -43,11 +45,27 @@ pub fn write_redated(
         written.map_err(|err| io_error("write", &path, err))?;
         apply_metadata(&file, &path, host_base)?;
         first_names.entry(source).or_insert(path);
+        entries.push(LayerEntry {
+            path: name.clone(),
+            ..file
+        });
     }
     for folder in folders.into_iter().rev() {
         if let Some((_, entry)) = visible_entry(below, folder) {
             apply_metadata(entry, &root.join(folder), host_base)?;
+            entries.push(LayerEntry {
+                node: LayerNode::Folder { opaque: false },
+                ..entry.clone()
+            });
         }
     }
-    Ok(())
+    let index = LayerIndex::new(entries);
+    let key = Digest::of(&index.encode());
+    Ok(UnpackedLayer {
+        key,
+        content: key,
+        index: index.into(),
+        root: root.to_owned(),
+        held: None,
+    })
 }

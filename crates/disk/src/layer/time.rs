@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,9 +25,12 @@ pub fn source_mtime_from_digest(digest: [u8; 3]) -> i64 {
     mtime_from_digest(digest) + CONTENT_DATES
 }
 
+/// The seconds that [`source_mtime_from_digest`] can give.
+pub const SOURCE_DATES: Range<i64> = FIXED_TIME + CONTENT_DATES..FIXED_TIME + 2 * CONTENT_DATES;
+
 /// Whether these seconds and nanoseconds may have been derived from content.
 pub fn is_from_content((seconds, nanos): (i64, u32)) -> bool {
-    nanos == 0 && (FIXED_TIME..FIXED_TIME + 2 * CONTENT_DATES).contains(&seconds)
+    nanos == 0 && (FIXED_TIME..SOURCE_DATES.end).contains(&seconds)
 }
 
 /// The current time by the clock of `folder`'s file system. Files written from now on have this

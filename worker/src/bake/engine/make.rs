@@ -69,6 +69,7 @@ impl SandboxBackend<'_> {
     ) -> Result<Utf8PathBuf, AttemptError> {
         let (label, context) = (self.bake.label(at), &self.base_context);
         let mut below = self.below_step(at).await?;
+        below.extend(self.newer_sources(at, &below).await?);
         let folder = self.unused_path(&format!("step-{}", label.number))?;
         let host = self.bake.named_host(at);
         let disk_files = self.disk_files(at, host, &below)?;
@@ -146,7 +147,7 @@ impl SandboxBackend<'_> {
     }
 
     /// A path in the workspace, without what an earlier run of the step has left there.
-    fn unused_path(&self, name: &str) -> Result<Utf8PathBuf, AttemptError> {
+    pub(super) fn unused_path(&self, name: &str) -> Result<Utf8PathBuf, AttemptError> {
         let path = self.path(name);
         match in_place(|| oast_daemon::staging::remove_if_exists(&path)) {
             Ok(()) => Ok(path),
