@@ -28,6 +28,7 @@ pub mod leaks;
 pub mod lookup;
 pub mod registry;
 mod reuse;
+mod reverts;
 pub mod sbom;
 mod stage;
 pub mod steps;

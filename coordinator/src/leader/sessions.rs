@@ -115,6 +115,22 @@ impl Workers for WorkerService {
         Ok(Response::new(wire::FindLayersResponse { layers }))
     }
 
+    async fn get_lineage(
+        &self,
+        request: tonic::Request<wire::GetLineageRequest>,
+    ) -> Result<Response<wire::GetLineageResponse>, Status> {
+        let certificate_name = peer_auth::identify_worker(&self.leader.farm, &request)?;
+        let view = self.leader.farm.read().await;
+        let view = view.map_err(|err| Status::unavailable(err.to_string()))?;
+        let token = Seq::from_u64(request.get_ref().token);
+        let lease = own_lease(&view, token, certificate_name.as_ref());
+        let lineage = lease.and_then(|lease| view.lineage_under(lease));
+        let lineage = lineage.map(|lineage| lineage.pack()).unwrap_or_default();
+        Ok(Response::new(wire::GetLineageResponse {
+            lineage: lineage.into(),
+        }))
+    }
+
     async fn issue_ticket(
         &self,
         request: tonic::Request<wire::IssueTicketRequest>,
@@ -229,11 +245,20 @@ fn cache_of<'v>(
     token: LeaseToken,
     certificate_name: Option<&CertificateName>,
 ) -> CacheView<'v> {
+    view.cache_view(own_lease(view, token, certificate_name))
+}
+
+/// A live lease, if this worker holds it.
+fn own_lease<'v>(
+    view: &'v Ledger,
+    token: LeaseToken,
+    certificate_name: Option<&CertificateName>,
+) -> Option<&'v Lease> {
     let is_own = |lease: &&Lease| {
         certificate_name
             .is_none_or(|certificate_name| certificate_name.name() == lease.worker.as_str())
     };
-    view.cache_view(view.leases().get(&token).filter(is_own))
+    view.leases().get(&token).filter(is_own)
 }
 
 impl LeaderService {

@@ -46,6 +46,7 @@ mod job;
 mod join;
 mod keyring;
 mod lease;
+mod lineage;
 mod listed;
 mod members;
 mod metering;

@@ -25,6 +25,7 @@ packed! {
     crate::budget::LimitFeedback,
     crate::budget::RateLimit,
     TaskAssignment,
+    crate::task::BakeLineage,
     CachedLayer,
     ObservedFleet,
     TaskReport,

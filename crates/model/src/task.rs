@@ -377,8 +377,22 @@ pub struct TaskAssignment {
 pub struct BakeLineage {
     /// Identifies the repository and pipeline within the team. They own the steps' caches.
     pub pipeline: String,
-    /// The version that the bake will replace in its channel, or else the image's newest.
-    pub previous: Option<BakedImage>,
+    /// The images that the bake may replace in its channel, oldest first: the channel's version, or
+    /// else the image's newest, and those that earlier runs have not published yet.
+    pub previous: Vec<PreviousImage>,
+    /// Whether an earlier run may still add to `previous`.
+    pub is_incomplete: bool,
+    /// One of those runs, if a worker is busy with it.
+    pub awaited: Option<RunId>,
+}
+
+/// An image that a bake may replace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreviousImage {
+    /// Its content.
+    pub image: BakedImage,
+    /// A time at which all of its layers existed.
+    pub complete_at: Timestamp,
 }
 
 /// A request for a debug shell in the state before a step. It is not a task: nothing depends on it,

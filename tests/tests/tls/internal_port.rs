@@ -27,6 +27,8 @@ fn expected(service: &str, method: &str) -> Result<&'static str> {
             "oast.worker.v1.Workers",
             "Session" | "FindLayers" | "ClaimLayer" | "ReserveCall" | "CheckMetricsToken" | "Shell",
         ) => "-y-",
+        // Without a lease, the response is empty.
+        ("oast.worker.v1.Workers", "GetLineage") => "-y-",
         // The empty request has no key.
         ("oast.worker.v1.Workers", "IssueTicket") => "-y-",
         // The empty request asks for no chunk, and so needs no lease.

@@ -4,10 +4,13 @@
 //! leader: it answers lookups and claims, and reads the reports. Each rule bakes steps of its own,
 //! so the rules share only the base.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use oast_daemon::metrics::Metric;
 use oast_model::bake::BakedImage;
 use oast_model::pipeline::{BakeStep, BaseImage, CopyFiles, RunStep, StepAction};
-use oast_model::task::NamedImage;
+use oast_model::task::{BakeLineage, NamedImage, PreviousImage};
 
 use super::{BakeContext, BakeRequest};
 use crate::provider::conformance::BrokenRule;
@@ -50,6 +53,7 @@ where
     check!(
         a_cold_bake_claims_runs_and_counts_each_step,
         a_rebake_runs_only_the_steps_from_the_first_change,
+        a_revert_does_not_bring_back_the_old_dates,
         a_new_attempt_continues_on_the_finished_layers,
         a_layer_that_another_worker_claimed_is_waited_for,
         an_abandoned_claim_is_taken_over,
@@ -168,6 +172,34 @@ where
         let third = self.bake(&worker, &request).await?;
         require!(third.executed == [2, 3], third);
         require!(third.layers[..2] == first.layers[..2], third);
+        Ok(())
+    }
+
+    async fn a_revert_does_not_bring_back_the_old_dates(&self) -> RuleResult {
+        let (mut layers, mut bakes) = (Vec::new(), Vec::<ObservedBake>::new());
+        for page in ["one", "two", "one", "one"] {
+            let mut worker = self.harness.worker(&layers);
+            if let Some(before) = bakes.last() {
+                let newest = before.layers.iter().map(|layer| layer.made_at).max();
+                let previous = PreviousImage {
+                    image: before.image()?.clone(),
+                    complete_at: newest.unwrap_or_default() + Duration::from_millis(1),
+                };
+                worker.lineage = Some(Arc::new(BakeLineage {
+                    pipeline: String::new(),
+                    previous: vec![previous],
+                    is_incomplete: false,
+                    awaited: None,
+                }));
+            }
+            let request = self.request([command_step(&format!("echo {page} > /reverted"))]);
+            let bake = self.harness.bake(&worker, &request).await;
+            layers.extend(bake.layers.iter().cloned());
+            bakes.push(bake);
+        }
+        require!(bakes[2].image()?.layers != bakes[0].image()?.layers, bakes);
+        require!(bakes[3].image()?.layers == bakes[2].image()?.layers, bakes);
+        require!(bakes[3].executed.is_empty(), bakes);
         Ok(())
     }
 

@@ -29,6 +29,7 @@ use super::ActiveBake;
 use super::backend::{BakeBackend, BuiltLayer};
 use super::lookup::LayerClaim;
 use super::reuse::{is_stackable, whole_layers};
+use super::reverts::ReplacedLayers;
 use super::steps::run::StepLabel;
 use crate::runner::AttemptError;
 
@@ -57,12 +58,17 @@ pub async fn run_steps(
         bake.request.stages.wait_for(stage).await?;
     }
     let base = backend.resolve_base(bake.request.done.first()).await?;
+    let replaced = match backend.profile().has_cumulative_layers {
+        true => ReplacedLayers::read(bake).await?,
+        false => None,
+    };
     let metrics = &bake.context.metrics;
     let mut driver = BakeDriver {
         bake,
         backend,
         keys: vec![base.key],
-        parent_key: base.parent_key,
+        base_parent_key: base.parent_key,
+        replaced,
         os: base.os,
         looked_up: 0,
         base_layer: base.layer,
@@ -81,6 +87,7 @@ pub async fn run_steps(
             driver.add_keys().await?;
         }
         driver.look_up_layers().await;
+        driver.renew_reverted_keys().await?;
         let cached = driver.next_cached_layers().await?;
         if cached.is_empty() {
             // A layer can be revoked while the step runs.
@@ -101,8 +108,10 @@ struct BakeDriver<'a> {
     backend: &'a mut dyn BakeBackend,
     /// The key at each position, as far as they are known.
     keys: Vec<Digest>,
-    /// The key from which the next one is derived.
-    parent_key: Digest,
+    /// The key from which that of the first step is derived.
+    base_parent_key: Digest,
+    /// The image before, if only running a step again can give its files later dates.
+    replaced: Option<ReplacedLayers>,
     os: OsFamily,
     /// How many keys have been looked up.
     looked_up: usize,
@@ -158,9 +167,14 @@ impl<'a> BakeDriver<'a> {
             }
             let index = self.keys.len() - 1;
             let boots = self.backend.profile().boots_in_sandbox;
-            let key = self.bake.layer_key(index, self.parent_key, self.os, boots);
-            self.parent_key = key.await?;
-            self.keys.push(self.parent_key);
+            let parent = match index {
+                0 => self.base_parent_key,
+                _ => self.keys[index],
+            };
+            let key = self.bake.layer_key(index, parent, self.os, boots).await?;
+            let replaced = self.replaced.as_ref();
+            let replaced = replaced.filter(|_| self.bake.request.done.len() <= index + 1);
+            self.keys.push(replaced.map_or(key, |it| it.key_for(key)));
         }
         Ok(())
     }
@@ -215,6 +229,38 @@ impl<'a> BakeDriver<'a> {
             self.whole = Arc::new(whole.unwrap_or_default());
         }
         self.farm_layers.extend(cached_layers);
+    }
+
+    /// Gives the steps [other keys](super::reverts) from the first one on whose layer is from before
+    /// the replaced image.
+    async fn renew_reverted_keys(&mut self) -> Result<(), AttemptError> {
+        let Some(replaced) = &mut self.replaced else {
+            return Ok(());
+        };
+        let steps = &self.bake.request.bake.steps;
+        let differs = |position: &usize| {
+            !steps[position - 1].action.is_setting() && !replaced.has(self.keys[*position])
+        };
+        let first = (1..self.keys.len()).find(differs);
+        let Some(position) = first.filter(|position| *position >= self.finished.len()) else {
+            return Ok(());
+        };
+        let key = self.keys[position];
+        let layer = self.farm_layers.get(&key).cloned();
+        let layer = layer.or_else(|| self.bake.context.in_flight.get(key));
+        if !self.bake.request.no_cache
+            && layer.is_some_and(|layer| replaced.renew_if_older(self.bake, &layer))
+        {
+            let text = "its cached layer is older than the previous version, so it is not used";
+            let label = self.label(position);
+            let log = &self.bake.attempt.log;
+            log.engine(label.number, format!("{}: {text}", label.title));
+            self.keys.truncate(position);
+            self.looked_up = position;
+            self.add_keys().await?;
+            self.look_up_layers().await;
+        }
+        Ok(())
     }
 
     /// The layers of the next steps, as far as they need no work. Empty if the very next step does.

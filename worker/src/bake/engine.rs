@@ -284,12 +284,13 @@ impl BakeBackend for SandboxBackend<'_> {
     }
 
     async fn finish_image(&mut self) -> Result<BakedImage, AttemptError> {
-        let containers = self.place_containers().await?;
+        let previous = self.previous_images().await;
+        let containers = self.place_containers(&previous).await?;
         let mut layers: Vec<Digest> = self.distinct().iter().map(|layer| layer.manifest).collect();
         let tree = redate::VersionedTree {
             manifests: &layers,
             layers: &self.below().await?,
-            previous: self.previous_version().map_or(&[], |image| &image.layers),
+            previous: previous.iter().map(|image| &image.layers[..]).collect(),
             image_layers: layers.len() + containers.layer_count(),
         };
         let redated = self.redate(tree).await?;
@@ -464,12 +465,6 @@ impl<'a> SandboxBackend<'a> {
     fn reuse_scope(&self) -> Option<String> {
         let (owner, request) = (&self.attempt.cache_owner, self.request);
         (!request.no_cache).then(|| format!("{owner} {} {}", request.trust, request.image))
-    }
-
-    /// The version that this bake will replace.
-    fn previous_version(&self) -> Option<&BakedImage> {
-        let previous = self.attempt.lineage.as_ref()?.previous.as_ref();
-        previous.filter(|image| image.azure.is_none())
     }
 }
 

@@ -15,6 +15,7 @@ use oast_daemon::telemetry::error_chain;
 use oast_model::bake::CachedLayer;
 use oast_model::codec::Packed as _;
 use oast_model::ids::LeaseToken;
+use oast_model::task::BakeLineage;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::workers_client::WorkersClient;
 use tokio::sync::watch;
@@ -56,6 +57,11 @@ pub trait LayerLookup: std::fmt::Debug + Send + Sync + 'static {
 
     /// Claims the right to build a key's layer, as a step of the work under a lease.
     async fn claim(&self, key: Digest, token: LeaseToken, step: u16) -> LayerClaim;
+
+    /// The present lineage of the bake under a lease; `None` if there is no response.
+    async fn lineage(&self, _token: LeaseToken) -> Option<BakeLineage> {
+        None
+    }
 }
 
 /// Looks up layers over the session's connection.
@@ -119,6 +125,19 @@ impl LayerLookup for RemoteLayerLookup {
             Ok(layer) => LayerClaim::Known(Box::new(layer)),
             Err(_) => LayerClaim::Free,
         }
+    }
+
+    async fn lineage(&self, token: LeaseToken) -> Option<BakeLineage> {
+        let mut members = WorkersClient::new(self.channel.borrow().clone()?);
+        let token = token.as_u64();
+        let mut request =
+            authorized_request(self.token.as_ref(), wire::GetLineageRequest { token });
+        request.set_timeout(ANSWER);
+        let answer = with_timeout(&*self.clock, ANSWER, members.get_lineage(request)).await;
+        let answer = answer.ok()?.inspect_err(|status| {
+            debug!(code = ?status.code(), reason = status.message(), "Failed to read a bake's lineage.");
+        });
+        BakeLineage::unpack(&answer.ok()?.into_inner().lineage).ok()
     }
 }
 

@@ -13,7 +13,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_model::bake::{BakedImage, CachedLayer, TrustScope};
 use oast_model::ids::{LeaseToken, RunId, Seq};
 use oast_model::pipeline::{BakeSpec, ImagePins};
-use oast_model::task::{AttemptOutcome, BakeLineage, NamedImage, WorkOrder};
+use oast_model::task::{AttemptOutcome, BakeLineage, NamedImage, PreviousImage, WorkOrder};
 
 use crate::farm::{Farm, Running, baked, git, source_of};
 
@@ -52,6 +52,8 @@ pub struct Given {
     pub pipeline: &'static str,
     /// The version before.
     pub previous: Option<BakedImage>,
+    /// The image of an earlier run, which finishes its bake only after this one has run its steps.
+    pub overlapping: Option<BakedImage>,
 }
 
 pub struct Done {
@@ -245,10 +247,23 @@ impl Bench {
             assignment.secret_versions.insert(name.parse()?, version);
         }
         assignment.is_strict = !given.is_older_image;
-        assignment.lineage = Some(Box::new(BakeLineage {
+        let lineage = |images: &[&Option<BakedImage>], is_incomplete: bool| BakeLineage {
             pipeline: given.pipeline.to_owned(),
-            previous: given.previous,
-        }));
+            previous: (images.iter().copied().flatten())
+                .map(|image| PreviousImage {
+                    image: image.clone(),
+                    complete_at: Default::default(),
+                })
+                .collect(),
+            is_incomplete,
+            awaited: is_incomplete.then_some(RunId(Seq::from_u64(1))),
+        };
+        let assigned = lineage(&[&given.previous], given.overlapping.is_some());
+        if assigned.is_incomplete {
+            let complete = lineage(&[&given.previous, &given.overlapping], false);
+            self.farm.leader.tell_lineages([assigned.clone(), complete]);
+        }
+        assignment.lineage = Some(Box::new(assigned));
         assignment.secrets = given.secrets;
         if let Some(run) = given.run {
             assignment.run = Some(RunId(Seq::from_u64(run)));

@@ -148,6 +148,7 @@ async fn all() -> Result<()> {
         warm::results_with_generated_names_do_not_pile_up,
         warm::reproducible_sources_are_newer_than_a_bases_results,
         warm::a_changed_file_is_later_than_in_the_version_before,
+        warm::a_changed_file_is_later_than_in_an_overlapping_bake,
         warm::histories::every_warm_build_equals_a_cold_one,
         shared::a_layer_that_another_worker_makes_is_waited_for,
         shared::a_revoked_layer_is_taken_by_nobody,

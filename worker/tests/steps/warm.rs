@@ -262,3 +262,19 @@ pub async fn a_changed_file_is_later_than_in_the_version_before(bench: &Bench) -
     }
     Ok(())
 }
+
+pub async fn a_changed_file_is_later_than_in_an_overlapping_bake(bench: &Bench) -> Result<()> {
+    let steps = "    - copy: { from: warm, to: /overlapping }\n";
+    let published = bake_page(bench, "one", steps, Given::default()).await?;
+    let earlier = bake_page(bench, "two", steps, Given::default()).await?;
+    let given = Given {
+        previous: Some(published.image()?),
+        overlapping: Some(earlier.image()?),
+        ..Given::default()
+    };
+    let revert = bake_page(bench, "one", steps, given).await?;
+    let (_, (before, _)) = image_file(bench, &earlier.image()?, "overlapping/page")?;
+    let (text, (after, _)) = image_file(bench, &revert.image()?, "overlapping/page")?;
+    ensure!(text == "one" && after > before, "{}", revert.log);
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! A leader for tests: speaks the worker's language over real connections and remembers
 //! everything it was told. It decides nothing; the test says what is assigned and what ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::fleet::{FleetWatch, ObservedFleet};
 use oast_model::ids::LeaseToken;
-use oast_model::task::{AttemptOutcome, TaskAssignment, TaskReport};
+use oast_model::task::{AttemptOutcome, BakeLineage, TaskAssignment, TaskReport};
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::from_worker::Message as Up;
 use oast_proto::worker::v1::to_worker::Message as Down;
@@ -43,6 +43,8 @@ struct State {
     layers: BTreeMap<String, CachedLayer>,
     /// Who makes a layer, as the test says.
     makers: BTreeMap<String, String>,
+    /// The next responses to `GetLineage`.
+    lineages: VecDeque<BakeLineage>,
     /// Questions about a layer that somebody makes.
     asked: u32,
     observations: Vec<(String, ObservedFleet)>,
@@ -135,6 +137,11 @@ impl Leader {
     /// Knows this layer for its key from now on.
     pub fn know(&self, layer: &CachedLayer) {
         self.with(|state| state.layers.insert(layer.key.to_string(), layer.clone()));
+    }
+
+    /// Answers the next requests for a lineage with these.
+    pub fn tell_lineages(&self, lineages: impl IntoIterator<Item = BakeLineage>) {
+        self.with(|state| state.lineages.extend(lineages));
     }
 
     /// Knows no layer of this key any more.
@@ -362,6 +369,17 @@ impl Workers for Leader {
             known.map(|layer| codec::encode(layer).into()).collect()
         });
         Ok(Response::new(wire::FindLayersResponse { layers }))
+    }
+
+    async fn get_lineage(
+        &self,
+        _request: Request<wire::GetLineageRequest>,
+    ) -> Result<Response<wire::GetLineageResponse>, Status> {
+        let lineage = self.with(|state| state.lineages.pop_front());
+        let lineage = lineage.map(|lineage| codec::encode(&lineage).into());
+        Ok(Response::new(wire::GetLineageResponse {
+            lineage: lineage.unwrap_or_default(),
+        }))
     }
 
     type ShellStream = ReceiverStream<Result<wire::ShellToWorker, Status>>;

@@ -14,6 +14,8 @@ use oast_model::pipeline::{
 };
 use oast_worker::bake::key::{StepEnvironment, last_segment};
 
+use super::stage_copy::STAGE_FILES;
+
 /// Files of the commit, on Linux.
 const FILES: &str = "/run/oast/files";
 /// Files of the commit, on Windows.
@@ -277,8 +279,16 @@ fn copy_linux(script: &mut String, copy: &CopyFiles) {
     }
     if copy.source == CopySource::Commit {
         // The files of a commit have no dates. One for all keeps make from comparing them with each other.
-        script
-            .push_str("find \"$from\" ! -newermt @1 -exec touch -h -d \"@$(date +%s.%N)\" {} +\n");
+        // Those of a cached stage may be older than what they replace, but Python's bytecode records
+        // the dates of its sources.
+        let undated = match copy.from.starts_with(STAGE_FILES) {
+            true => "! -name '*.py'",
+            false => "! -newermt @1",
+        };
+        let _ = writeln!(
+            script,
+            "find \"$from\" {undated} -exec touch -h -d \"@$(date +%s.%N)\" {{}} +"
+        );
     }
     if let Some(mode) = copy.mode {
         // Directories get execute permission wherever they have read permission.

@@ -10,7 +10,7 @@ use oast_model::pipeline::{CopyFiles, StepAction};
 use oast_worker::bake::StageExport;
 
 /// The directory in the archive with the files of stages.
-const STAGE_FILES: &str = ".oast-stages";
+pub(super) const STAGE_FILES: &str = ".oast-stages";
 
 /// The step that the VM runs in place of a `copy` from a stage.
 pub(super) fn from_archive(index: usize, copy: &CopyFiles, export: &StageExport) -> StepAction {

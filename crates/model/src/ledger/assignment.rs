@@ -9,7 +9,6 @@ use crate::artifact::ArtifactRef;
 use crate::azure::guest::GuestNeeds;
 use crate::azure::route::PublishMode;
 use crate::bake::TrustScope;
-use crate::digest::Digest;
 use crate::feature::Feature;
 use crate::fleet::{DeployImage, VersionRef};
 use crate::ids::{LeaseToken, RunId};
@@ -17,8 +16,7 @@ use crate::names::{ChannelName, ImageName, SecretName, TeamName, scoped};
 use crate::pipeline::{BootIn, BootTest, ImageCheck, Pipeline, TestSpec};
 use crate::resource::{RemoteAccess, hosted_repository_name};
 use crate::task::{
-    BakeLineage, BatchAction, NamedImage, RunOrigin, Task, TaskAssignment, TaskKind, TaskOwner,
-    WorkOrder,
+    BatchAction, NamedImage, RunOrigin, Task, TaskAssignment, TaskKind, TaskOwner, WorkOrder,
 };
 
 impl Ledger {
@@ -47,10 +45,7 @@ impl Ledger {
             cache_owner: Some(self.owner_in_task(task)).filter(|owner| owner != task.team.as_str()),
             former_teams: self.former_names_of(&task.team),
             store_id: self.farm().store.clone().map(|store| store.artifacts),
-            lineage: run
-                .filter(|_| matches!(task.kind, TaskKind::Bake))
-                .and_then(|id| self.lineage_of(self.runs.get(&id)?))
-                .map(Box::new),
+            lineage: self.lineage_under(lease).map(Box::new),
             work,
             secrets: BTreeMap::new(),
             farm: self.farm().id.clone(),
@@ -58,30 +53,6 @@ impl Ledger {
                 .and_then(|id| self.runs.get(&id))
                 .is_some_and(|run| run.origin.pull_request().is_some()),
             needs_proof: self.reservation(lease.worker.as_str()).is_some(),
-        })
-    }
-
-    fn lineage_of(&self, run: &Run) -> Option<BakeLineage> {
-        let pipeline = run.pipeline.as_ref()?;
-        let repository = match &run.origin {
-            RunOrigin::Git { url, .. } => url.as_str(),
-            // An upload has only the names in its pipeline.
-            _ => pipeline.publish.image.as_str(),
-        };
-        // A pull request publishes nothing, and must not read what branches made with secrets.
-        let image = self.images.get(&pipeline.publish.image);
-        let image =
-            image.filter(|image| image.team == run.team && run.origin.pull_request().is_none());
-        let previous = image.and_then(|image| {
-            let number = image.channels.get(&pipeline.publish.channel);
-            self.versions.get(&VersionRef {
-                image: image.name.clone(),
-                number: number.copied().unwrap_or(image.newest),
-            })
-        });
-        Some(BakeLineage {
-            pipeline: Digest::of(format!("{repository}\0{}", pipeline.name).as_bytes()).to_string(),
-            previous: previous.map(|version| version.image.clone()),
         })
     }
 
@@ -123,8 +94,8 @@ impl Ledger {
                     .map(|layer| ArtifactRef::Layer(layer.manifest)),
             );
         }
-        if let Some(previous) = lineage.and_then(|lineage| lineage.previous) {
-            all.extend(previous.all_layers().copied().map(ArtifactRef::Layer));
+        for previous in lineage.into_iter().flat_map(|lineage| lineage.previous) {
+            all.extend(previous.image.all_layers().copied().map(ArtifactRef::Layer));
         }
         // The channel may have moved since the worker received the assignment.
         for named in work.named_images() {

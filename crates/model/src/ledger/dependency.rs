@@ -157,6 +157,21 @@ impl DependencyIndex {
         self.runs.get(mark).into_iter().flatten().copied()
     }
 
+    /// The last `count` runs before this one that publish its image, and as many of its repository
+    /// whose pipeline is not known yet.
+    pub(super) fn runs_before(&self, run: &Run, count: usize) -> BTreeSet<RunId> {
+        let marks = [
+            output_channel(run).map(|(image, _)| DependencyKey::Makes(image.clone())),
+            run.repository.clone().map(DependencyKey::ReadsOf),
+        ];
+        let sets = marks
+            .iter()
+            .flatten()
+            .filter_map(|mark| self.runs.get(mark));
+        let runs = sets.flat_map(|runs| runs.range(..run.id).rev().take(count));
+        runs.copied().collect()
+    }
+
     /// All runs that wait for another run.
     fn held(&self) -> impl Iterator<Item = RunId> {
         let marks = self.runs.iter();

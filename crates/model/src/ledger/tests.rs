@@ -46,6 +46,7 @@ mod hooks;
 mod hosted;
 mod image_pins;
 mod lifecycle;
+mod lineage;
 mod members;
 mod metering;
 mod outbox;

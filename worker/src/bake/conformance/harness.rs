@@ -12,7 +12,7 @@ use oast_daemon::task::TaskRegistry;
 use oast_model::bake::{BakedImage, CachedLayer};
 use oast_model::codec::Packed as _;
 use oast_model::ids::{LeaseToken, RunId, Seq, TaskId};
-use oast_model::task::TaskReport;
+use oast_model::task::{BakeLineage, TaskReport};
 use tokio_util::sync::CancellationToken;
 
 use crate::bake::lookup::{LayerClaim, LayerLookup};
@@ -39,6 +39,8 @@ pub struct TestWorker {
     pub context: BakeContext,
     /// The run that its bakes belong to.
     pub run_number: u64,
+    /// What came before its bakes.
+    pub lineage: Option<Arc<BakeLineage>>,
     leader: Arc<ScriptedLeader>,
 }
 
@@ -168,6 +170,7 @@ where
                 metrics: MetricsRegistry::new(),
             },
             run_number: 1,
+            lineage: None,
             leader,
         }
     }
@@ -196,6 +199,7 @@ where
         let attempt = TaskAttempt::standalone(task, lease, log.expect("a new log"));
         let mut attempt = attempt.with_outbox(outbox.clone());
         attempt.run = Some(run);
+        attempt.lineage.clone_from(&worker.lineage);
         let mut bake = ObservedBake {
             result: Box::pin((self.entry)(&attempt, &worker.context, request)).await,
             started: Vec::new(),

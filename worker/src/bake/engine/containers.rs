@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use oast_disk::layer::UnpackedLayer;
 use oast_guest_protocol::layout::CONTAINERS_DIR;
-use oast_model::bake::{BakedContainer, LAYERS_MAX};
+use oast_model::bake::{BakedContainer, BakedImage, LAYERS_MAX};
 use oast_model::pipeline::BakeStep;
 
 use super::SandboxBackend;
@@ -45,8 +45,12 @@ impl PlacedContainers {
 }
 
 impl SandboxBackend<'_> {
-    /// Stores the containers' layers. All stages must have finished.
-    pub(super) async fn place_containers(&self) -> Result<PlacedContainers, AttemptError> {
+    /// Stores the containers' layers. All stages must have finished. `previous` are the images that
+    /// this one may replace.
+    pub(super) async fn place_containers(
+        &self,
+        previous: &[BakedImage],
+    ) -> Result<PlacedContainers, AttemptError> {
         let mut placed = PlacedContainers::default();
         let Some(app) = self.request.bake.app() else {
             return Ok(placed);
@@ -81,13 +85,13 @@ impl SandboxBackend<'_> {
             let steps = self.request.bake.stage(name).map(|stage| &stage.steps[..]);
             let changing = changing_layers(steps.unwrap_or_default());
             let stable = layers.len().saturating_sub(changing);
-            let previous = self
-                .previous_version()
-                .and_then(|image| image.containers.get(name));
+            let previous = previous
+                .iter()
+                .filter_map(|image| image.containers.get(name));
             let tree = VersionedTree {
                 manifests: &manifests,
                 layers: &layers,
-                previous: previous.map_or(&[], |container| &container.layers),
+                previous: previous.map(|container| &container.layers[..]).collect(),
                 image_layers: count,
             };
             if let Some((manifest, layer)) = self.redate(tree).await? {

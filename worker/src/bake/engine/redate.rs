@@ -5,32 +5,74 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, Digest};
-use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::manifest::LayerManifestError;
 use oast_disk::layer::stack::visible_entry;
 use oast_disk::layer::{LayerIndex, LayerNode, UnpackedLayer, time, write_redated};
-use oast_model::bake::LAYERS_MAX;
+use oast_model::bake::{BakedImage, LAYERS_MAX};
+use oast_model::task::BakeLineage;
 
 use super::SandboxBackend;
 use super::keep::{LayerFacts, ParentLayer};
 use crate::bake::cache::CacheError;
 use crate::bake::dates::is_reproducible;
 use crate::bake::indexes::{IndexedLayer, LayerFileHasher};
+use crate::bake::reverts::unreadable_version_warning;
 use crate::runner::AttemptError;
+
+/// How long a bake waits for the image of an earlier run. A run that ends later than that is
+/// unlikely to publish first, and a fix must not wait for a bake that hangs.
+const EARLIER_RUN_WAIT: Duration = Duration::from_secs(10);
+/// How often it asks meanwhile.
+const LINEAGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The layers of an image or of one of its containers, lowest first.
 pub(super) struct VersionedTree<'a> {
     pub manifests: &'a [Digest],
     pub layers: &'a [UnpackedLayer],
-    /// Its manifests in the previous version.
-    pub previous: &'a [Digest],
+    /// Its manifests in each image that this one may replace.
+    pub previous: Vec<&'a [Digest]>,
     /// The number of layers in the whole image.
     pub image_layers: usize,
 }
 
 impl SandboxBackend<'_> {
+    /// The images that this bake may replace, with those of the earlier runs that it overlaps.
+    pub(super) async fn previous_images(&self) -> Vec<BakedImage> {
+        let Some(assigned) = self.attempt.lineage.as_deref() else {
+            return Vec::new();
+        };
+        let mut lineage = assigned.clone();
+        if lineage.is_incomplete && !is_reproducible(&self.request.bake) {
+            self.complete_lineage(&mut lineage).await;
+        }
+        let images = lineage.previous.into_iter().map(|previous| previous.image);
+        images.filter(|image| image.azure.is_none()).collect()
+    }
+
+    async fn complete_lineage(&self, lineage: &mut BakeLineage) {
+        let (finder, clock) = (&self.bake.context.finder, &self.engine.clock);
+        let deadline = clock.monotonic() + EARLIER_RUN_WAIT;
+        loop {
+            if let Some(present) = finder.lineage(self.attempt.lease.token).await {
+                *lineage = present;
+            }
+            let Some(run) = lineage.awaited else {
+                return;
+            };
+            if clock.monotonic() >= deadline {
+                let number = self.bake.label_at(self.request.bake.steps.len()).number;
+                let text = format!(
+                    "run {run} is still baking; if it publishes first, changed files may look older than in its version"
+                );
+                return self.attempt.log.engine(number, text);
+            }
+            clock.sleep(LINEAGE_PAUSE).await;
+        }
+    }
+
     /// Stores the layer with the new dates, if any file needs one.
     pub(super) async fn redate(
         &self,
@@ -53,10 +95,7 @@ impl SandboxBackend<'_> {
             }
             // A new version may be what repairs a lost one.
             Err(err) => {
-                let text = format!(
-                    "warning: changed files may look older than in the previous version, which cannot be read: {}",
-                    error_chain(&err)
-                );
+                let text = unreadable_version_warning(&err);
                 self.attempt.log.engine(number, text);
                 return Ok(None);
             }
@@ -90,11 +129,11 @@ impl SandboxBackend<'_> {
         &self,
         tree: &VersionedTree<'_>,
     ) -> Result<Result<BTreeMap<String, i64>, CacheError>, AttemptError> {
-        let (new, old) = (tree.manifests.to_vec(), tree.previous.to_vec());
+        let new = tree.manifests.to_vec();
+        let previous = Vec::from_iter(tree.previous.iter().map(|old| old.to_vec()));
         let (store, indexes) = (self.engine.store.clone(), self.bake.context.indexes.clone());
         let now = (self.engine.clock.wall().as_millis() / 1000).cast_signed();
         let finding = move || {
-            let shared = new.iter().zip(&old).take_while(|(a, b)| a == b).count();
             // The files of a base keep the dates that their publisher gave them.
             let load = |manifests: &[Digest]| -> Result<Vec<Arc<IndexedLayer>>, CacheError> {
                 let above_base = manifests.iter().skip(1);
@@ -102,13 +141,16 @@ impl SandboxBackend<'_> {
                     .map(|layer| indexes.load(&store, *layer))
                     .collect()
             };
-            later_dates(
-                &store,
-                &load(&new)?,
-                &load(&old)?,
-                shared.saturating_sub(1),
-                now,
-            )
+            let (layers, mut dates) = (load(&new)?, BTreeMap::new());
+            for old in &previous {
+                let shared = new.iter().zip(old).take_while(|(a, b)| a == b).count();
+                let shared = shared.saturating_sub(1);
+                for (path, date) in later_dates(&store, &layers, &load(old)?, shared, now)? {
+                    let latest = dates.entry(path).or_insert(date);
+                    *latest = date.max(*latest);
+                }
+            }
+            Ok(dates)
         };
         Ok(self.engine.tasks.blocking("redate", finding).await?)
     }

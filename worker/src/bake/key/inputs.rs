@@ -34,7 +34,7 @@ impl KeyInputs {
     }
 
     /// Derives a key that has the inputs of `key` and one more.
-    pub(super) fn extend_key(&self, key: Digest, name: &str, value: &str) -> Digest {
+    pub(in crate::bake) fn extend_key(&self, key: Digest, name: &str, value: &str) -> Digest {
         let extended = Digest::of(format!("{key}\n{name}\n{value}").as_bytes());
         let mut parts = self.parts_of(key);
         if !parts.is_empty() {

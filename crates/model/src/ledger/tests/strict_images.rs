@@ -47,14 +47,3 @@ fn a_new_image_is_strict_from_its_first_bake() {
     assert!(bake(&mut world, "c1").is_strict);
     assert!(bake(&mut world, "c2").is_strict);
 }
-
-#[test]
-fn a_bake_learns_its_pipeline_and_the_version_that_it_replaces() {
-    let mut world = World::new(1);
-    let first = bake(&mut world, "c1").lineage.expect("a lineage");
-    let (_, version) = world.ledger.versions().iter().next().expect("a version");
-    let published = version.image.clone();
-    let second = bake(&mut world, "c2").lineage.expect("a lineage");
-    assert_eq!((first.previous, second.previous), (None, Some(published)));
-    assert_eq!(first.pipeline, second.pipeline);
-}
