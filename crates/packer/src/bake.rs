@@ -229,6 +229,70 @@ mod tests {
         }
     }
 
+    /// The sections that `oast init` writes for a template with this source, and what they bake.
+    fn adopt(source: &str, from: &str) -> (String, Result<ExpandedBake, Vec<Diagnostic>>) {
+        let kind = source.split(' ').next().unwrap();
+        let template = format!(
+            "source \"{kind}\" \"web\" {}\nbuild {{ sources = [\"{kind}.web\"] }}",
+            &source[kind.len()..]
+        );
+        let files = BTreeMap::from([
+            ("t.pkr.hcl".to_owned(), template.into_bytes()),
+            ("prod.pkrvars.hcl".to_owned(), Vec::new()),
+        ]);
+        let request = TemplateRequest {
+            template: "t.pkr.hcl".to_owned(),
+            ..TemplateRequest::default()
+        };
+        let read = crate::read(&files, Timestamp(0), &request);
+        let sections = crate::pipeline::pipeline_sections(&read, "t.pkr.hcl", "web");
+        let edited = sections.replace("bake:\n", &format!("bake:\n{from}"));
+        let text = format!("apiVersion: oast/v1\nname: web\nteam: demo\n{edited}");
+        let pipeline = oast_model::pipeline::parse_pipeline("oast.yaml", &text).value;
+        let expanded = expand_template(&pipeline.unwrap().bake, &files, Timestamp(0), true);
+        (sections, expanded.map(Option::unwrap))
+    }
+
+    #[test]
+    fn another_clouds_copy_of_a_vendors_image_becomes_that_release() {
+        let ami = "amazon-ebs {\n source_ami_filter {\n filters = { name = \"debian-12-amd64-*\" }\n }\n }";
+        let arm = "hcloud {\n image = \"ubuntu-24.04\"\n server_type = \"cax11\"\n }";
+        for (source, base, arch) in [
+            (ami, "debian-12", Arch::Amd64),
+            (arm, "ubuntu-24.04", Arch::Arm64),
+        ] {
+            let (sections, expanded) = adopt(source, "");
+            let bake = expanded.unwrap().bake;
+            assert_eq!((bake.from.to_string(), bake.arch), (base.to_owned(), arch));
+            for package in ["cloud-init", "logrotate"] {
+                assert!(lists_package(&bake.packages, package), "{source}");
+            }
+            assert!(sections.contains("# varFiles: [\"prod.pkrvars.hcl\"]"));
+        }
+    }
+
+    #[test]
+    fn a_vendors_image_is_refused_if_the_template_does_more_than_provision_it() {
+        for name in ["rescue", "user_data"] {
+            let source = format!("hcloud {{\n image = \"debian-12\"\n {name} = \"text\"\n }}");
+            let refused = adopt(&source, "").1.unwrap_err();
+            assert!(refused[0].message.contains(name), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn an_older_release_is_named_and_its_replacement_gets_the_vendors_tools() {
+        let source = "googlecompute { source_image_family = \"ubuntu-2004-lts\" }";
+        let (sections, refused) = adopt(source, "");
+        assert!(sections.contains("# from: ubuntu-22.04"), "{sections}");
+        assert!(refused.unwrap_err()[0].message.contains("ubuntu-20.04"));
+        for (from, is_warned) in [("ubuntu-22.04", false), ("debian-12", true)] {
+            let expanded = adopt(source, &format!("  from: {from}\n")).1.unwrap();
+            assert_eq!(expanded.notes.concat().contains("but `from` is"), is_warned);
+            assert!(lists_package(&expanded.bake.packages, "cron"));
+        }
+    }
+
     #[test]
     fn a_source_for_arm64_is_baked_for_arm64_only() {
         let template = r#"

@@ -12,6 +12,7 @@
 //! affect Packer's build VM are named in a note ([`unused`](self::unused)).
 
 mod answers;
+mod clouds;
 pub mod command;
 mod expansion;
 mod installer;
@@ -74,6 +75,8 @@ pub struct BuildRecipe {
     pub span: HclSpan,
     /// The base; `None` if the source was rejected.
     pub base: Option<BaseImage>,
+    /// The base to suggest if there is none.
+    pub nearest_base: Option<BaseImage>,
     /// The source's architecture.
     pub arch: Arch,
     /// The packages to install if the base is bootstrapped from packages.
@@ -347,6 +350,7 @@ pub fn map_builds(
             name: one.full.clone(),
             span: one.used.span,
             base: build_start.base,
+            nearest_base: build_start.nearest_base,
             arch: build_start.arch,
             packages: build_start.packages,
             disk: build_start.disk,

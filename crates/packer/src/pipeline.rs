@@ -22,7 +22,12 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
             "  # The source of {} is not available as it is. Correct it, or choose a base for its steps:",
             recipe.name
         );
-        text.push_str("  # from: debian-12\n");
+        let nearest = recipe.nearest_base.as_ref().map(ToString::to_string);
+        let _ = writeln!(
+            text,
+            "  # from: {}",
+            nearest.as_deref().unwrap_or("debian-12")
+        );
     }
     if chosen.is_some_and(|recipe| recipe.arch == Arch::Arm64) {
         text.push_str("  arch: arm64\n");
@@ -63,6 +68,13 @@ pub fn pipeline_sections(read: &LoadedTemplate, path: &str, name: &str) -> Strin
         .flat_map(|recipe| &recipe.needs)
         .filter_map(|need| need.strip_prefix("var."))
         .collect();
+    if !read.template.optional_value_files.is_empty() {
+        let _ = writeln!(
+            text,
+            "    # Packer reads these only with -var-file. Keep those that you pass:\n    # varFiles: {}",
+            json!(read.template.optional_value_files)
+        );
+    }
     text.push_str(&variable_lines(read, needs));
     for file in chosen.iter().flat_map(|recipe| &recipe.absent) {
         let place = download_entry(file).replace('`', "");

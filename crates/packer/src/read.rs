@@ -35,6 +35,8 @@ pub struct ParsedTemplate {
     pub plugins: Vec<(String, String)>,
     /// Variable files that are loaded automatically.
     pub value_files: Vec<String>,
+    /// The other variable files in or below its directory.
+    pub optional_value_files: Vec<String>,
 }
 
 impl ParsedTemplate {
@@ -175,6 +177,12 @@ pub fn read_template(
             names.truncate(FILES_MAX);
         }
     }
+    let is_optional = |name: &String| {
+        (name.ends_with(".pkrvars.hcl") || name.ends_with(".pkrvars.json"))
+            && !template.value_files.contains(name)
+    };
+    let below = files.below(&template.folder).into_iter();
+    template.optional_value_files = below.filter(is_optional).take(FILES_MAX).collect();
     for name in names {
         if let Some((file, text)) = read_source_text(files, &name, sources, problems) {
             if name.ends_with(".pkr.json") {

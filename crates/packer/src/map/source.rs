@@ -11,6 +11,7 @@ use oast_model::pipeline::{
 };
 use oast_model::units::ByteSize;
 
+use super::clouds::{self, VendorImage};
 use super::mapper::{BuildMapper, MapResult};
 use super::{TemplatePart, installer, seed, vendor};
 use crate::TemplateRequest;
@@ -57,6 +58,7 @@ pub struct ImageDestination {
 #[derive(Debug, Default)]
 pub(super) struct BuildStart {
     pub(super) base: Option<BaseImage>,
+    pub(super) nearest_base: Option<BaseImage>,
     pub(super) packages: Vec<String>,
     /// Its architecture.
     pub(super) arch: Arch,
@@ -95,16 +97,23 @@ pub(super) fn map_source(
     if is_windows {
         mapper.os = OsFamily::Windows;
     }
+    let is_cloud = clouds::is_cloud_source(&settings.label);
+    let vendor_image = VendorImage::of_source(settings);
+    build_start.nearest_base = vendor_image.as_ref().map(VendorImage::nearest_base);
     let base_image = match base {
         Some(base) => {
             warn_about_first_boot(mapper, settings);
+            warn_about_other_distribution(mapper, settings, base, vendor_image.as_ref());
             Ok(base.clone())
         }
         None => match settings.label.as_str() {
             "azure-arm" => map_azure_source(mapper, settings, request.wants_azure_vm),
             "azure-chroot" => map_chroot_source(mapper, settings, request.wants_azure_vm),
             "qemu" => map_qemu_source(mapper, settings, &mut build_start.told),
-            other => Err(refuse_source(mapper, settings, other)),
+            other => match &vendor_image {
+                Some(image) => map_vendor_image(mapper, settings, image),
+                None => Err(refuse_source(mapper, settings, other)),
+            },
         },
     };
     build_start.disk = disk_spec(mapper, settings);
@@ -118,9 +127,10 @@ pub(super) fn map_source(
         }
         if let BaseImage::Distribution { distribution, .. } = base_image {
             let mut packages = vendor::source_packages(&settings.label, distribution);
-            if base.is_none() {
+            // Scripts for a cloud's VM expect its tools on any base.
+            if base.is_none() || is_cloud {
                 packages.extend(vendor::vendor_packages(distribution));
-                if mapper.is_true(settings, "disk_image") {
+                if is_cloud || mapper.is_true(settings, "disk_image") {
                     packages.extend(vendor::OF_CLOUD_IMAGES);
                 }
             }
@@ -142,6 +152,9 @@ pub(super) fn map_source(
         }
         build_start.base = Some(base_image);
     }
+    if base.is_none() && is_cloud && clouds::is_for_arm(settings) {
+        build_start.arch = Arch::Arm64;
+    }
     build_start
 }
 
@@ -162,6 +175,69 @@ fn warn_about_first_boot(mapper: &mut BuildMapper<'_>, source: &BlockSettings) {
         let problem = TemplateProblem::refused(setting.span, message).hint(hint);
         mapper.problems.push(problem.warning());
     }
+}
+
+/// Maps another cloud's copy of a vendor's image to the same release.
+fn map_vendor_image(
+    mapper: &mut BuildMapper<'_>,
+    source: &BlockSettings,
+    image: &VendorImage,
+) -> MapResult<BaseImage> {
+    let base = image.nearest_base();
+    if !image.is_known {
+        let message = format!(
+            "the source starts from {}, which Oast cannot build from packages",
+            image.base()
+        );
+        let hint = format!(
+            "set `from: {base}` next to `packer:`, or give that release's disk in `from.disk`"
+        );
+        return Err(mapper.refuse(source.span, message, hint));
+    }
+    if let Some(rescue) = source.get("rescue") {
+        let message = "with `rescue`, provisioners run in a rescue system and not in the image";
+        return Err(mapper.refuse(rescue.span, message, FROM));
+    }
+    refuse_first_boot(mapper, source)?;
+    Ok(base)
+}
+
+/// Scripts for one distribution often add the other's package sources by their release's name.
+fn warn_about_other_distribution(
+    mapper: &mut BuildMapper<'_>,
+    source: &BlockSettings,
+    base: &BaseImage,
+    image: Option<&VendorImage>,
+) {
+    if let (BaseImage::Distribution { distribution, .. }, Some(image)) = (base, image)
+        && *distribution != image.distribution
+    {
+        let message = format!(
+            "the source starts from {}, but `from` is {base}",
+            image.base()
+        );
+        let hint = format!("set `from: {}`", image.nearest_base());
+        let problem = TemplateProblem::refused(source.span, message).hint(hint);
+        mapper.problems.push(problem.warning());
+    }
+}
+
+/// Rejects the settings that create files at the first boot of Packer's VM.
+fn refuse_first_boot(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> MapResult<()> {
+    for name in [
+        "custom_data",
+        "custom_data_file",
+        "user_data",
+        "user_data_file",
+        "custom_script",
+    ] {
+        if let Some(span) = source.get(name).map(|setting| setting.span) {
+            let message =
+                format!("`{name}` takes effect when a VM boots, but this bake does not boot one");
+            return Err(mapper.refuse(span, message, "use a `shell` provisioner instead"));
+        }
+    }
+    Ok(())
 }
 
 fn is_for_windows(provisioner: &HclBlock) -> bool {
@@ -318,20 +394,7 @@ fn map_azure_source(
     settings: &BlockSettings,
     wants_vm: bool,
 ) -> MapResult<BaseImage> {
-    // These settings create files at the first boot of Packer's VM.
-    for name in [
-        "custom_data",
-        "custom_data_file",
-        "user_data",
-        "user_data_file",
-        "custom_script",
-    ] {
-        if let Some(span) = settings.get(name).map(|setting| setting.span) {
-            let message =
-                format!("`{name}` takes effect when a VM boots, but this bake does not boot one");
-            return Err(mapper.refuse(span, message, "use a `shell` provisioner instead"));
-        }
-    }
+    refuse_first_boot(mapper, settings)?;
     if let Some(span) = settings
         .get("disk_additional_size")
         .map(|setting| setting.span)

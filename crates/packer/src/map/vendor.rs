@@ -31,13 +31,15 @@ const OF_VENDORS: [&str; 20] = [
 ];
 
 /// What Ubuntu's server images add.
-const OF_UBUNTU: [&str; 6] = [
+const OF_UBUNTU: [&str; 8] = [
     "git",
     "netplan.io",
     "patch",
     "rsync",
     "rsyslog",
+    "software-properties-common",
     "ubuntu-release-upgrader-core",
+    "ufw",
 ];
 
 /// What lets the VMs of a cloud image take their user data.
