@@ -51,7 +51,7 @@ pub struct Args {
     /// How the repository is built [default: the first that is detected]
     #[arg(long, value_enum, value_name = "KIND", conflicts_with = "from_packer")]
     project: Option<ProjectKind>,
-    /// Base image [default: debian-12]
+    /// Base image [default: debian-12, or debian-13 if only its PHP will do]
     #[arg(long, value_enum, conflicts_with = "from_packer")]
     base: Option<DebianRelease>,
     /// The address of the fleet's load balancer
@@ -136,7 +136,9 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
         name: &name,
         team: team.as_str(),
         has_master_branch: branch.trim() == "ref: refs/heads/master",
-        release: args.base.unwrap_or(DebianRelease::Debian12),
+        release: args
+            .base
+            .unwrap_or_else(|| project::default_release(&files)),
         listen: args.listen,
     };
     let own_path = format!("{prefix}{PIPELINE_PATH}");
@@ -187,7 +189,8 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
         let up = vec![".."; prefix.matches('/').count()].join("/");
         run_arguments = vec!["--dir".to_owned(), up, "-f".to_owned(), own_path];
     }
-    if files.has(".env") {
+    // Symfony commits its defaults for development under this name.
+    if files.has(".env") && !files.has("symfony.lock") {
         advice.push(format!(
             "Note: keep the secrets of .env out of Git. After `oast apply`, store them with `oast \
              secret import .env --fleet {}`.",

@@ -6,7 +6,8 @@ const DEVELOPMENT_CALLS: &str = "ng serve,ng s,react-scripts start,react-app-rew
     astro preview,gatsby develop,gatsby serve,docusaurus start,vitepress dev,ember serve,remix dev,\
     react-router dev,rsbuild dev,expo start,wrangler dev,strapi develop,live-server,lite-server,\
     browser-sync,nodemon,node-dev,ts-node-dev,tsnd,tsx watch,dotnet watch,manage.py runserver,\
-    flask run,fastapi dev,artisan serve,jekyll serve,eleventy --serve,--watch,--reload";
+    flask run,fastapi dev,artisan serve,jekyll serve,eleventy --serve,spring-boot:run,\
+    cargo:run,jetty:run,quarkus:dev,bootRun,--watch,--reload";
 /// Programs that are development servers unless they get one of [`PRODUCTION_VERBS`].
 const DEVELOPMENT_PROGRAMS: [&str; 4] = ["vite", "parcel", "next", "nuxt"];
 const PRODUCTION_VERBS: [&str; 6] = [

@@ -176,8 +176,9 @@ pub(super) fn farm_yaml(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
         keys.push(format!("serve: {{ port: {port} }}"));
         if recipe.no_http_check.is_none() {
             // Azure's default host is the VM's name, which even a broken service may answer with 400.
+            let host = yaml_scalar(recipe.health_host.as_deref().unwrap_or("localhost"));
             keys.push(format!(
-                "health:\n  http: {{ port: {port}, path: /, host: localhost, status: \"<500\" }}\n  timeout: 5s"
+                "health:\n  http: {{ port: {port}, path: /, host: {host}, status: \"<500\" }}\n  timeout: 5s"
             ));
         }
     }

@@ -95,6 +95,13 @@ impl ProjectKind {
     }
 }
 
+/// The base if the user names none. PHP is the only language that never comes from a registry.
+pub(super) fn default_release(files: &RepositoryFiles) -> DebianRelease {
+    let mut releases = DebianRelease::value_variants().iter().copied();
+    let suitable = releases.find(|release| php::has_required_version(files, *release));
+    suitable.unwrap_or(DebianRelease::Debian12)
+}
+
 /// The recipe of the chosen kind, or of the first that has a service, and what to tell the user.
 pub(super) fn detect_recipe(
     files: &RepositoryFiles,
@@ -142,6 +149,12 @@ pub(super) fn detect_recipe(
                 ));
                 let images = recipe.registry_images().join(" and ");
                 if !images.is_empty() {
+                    // An image may be only for the assets.
+                    let is_for_node = recipe
+                        .registry_images()
+                        .iter()
+                        .all(|it| it.starts_with("node:"));
+                    let kind = if is_for_node { ProjectKind::Node } else { kind };
                     advice.push(format!(
                         "Note: {} {}, so the pipeline uses {images}. Workers must be able to reach \
                          the registry or a mirror.",

@@ -163,6 +163,8 @@ pub(super) struct AppRecipe {
     pub(super) port: Option<u16>,
     /// Why the port gets no HTTP health check.
     pub(super) no_http_check: Option<&'static str>,
+    /// The host name for that check, if the service rejects `localhost`.
+    pub(super) health_host: Option<String>,
     /// The fleet's variables.
     pub(super) env: BTreeMap<&'static str, String>,
     /// What the user should check.

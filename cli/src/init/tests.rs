@@ -1,3 +1,4 @@
+mod assets;
 mod projects;
 
 use std::process::Command;
@@ -10,7 +11,7 @@ fn args(folder: &Path) -> Args {
         name: None,
         team: TeamName::new("demo").ok(),
         project: None,
-        base: Some(DebianRelease::Debian12),
+        base: None,
         listen: SocketAddr::from(([127, 0, 0, 1], 8081)),
         from_packer: None,
     }

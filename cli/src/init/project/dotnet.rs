@@ -14,6 +14,12 @@ pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String
         let text = files.text(path);
         text.contains("Microsoft.NET.Sdk.Web\"") && !text.contains("Microsoft.NET.Test.Sdk")
     });
+    // A solution's site comes before the APIs that it calls.
+    projects.sort_by_key(|path| {
+        let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let pages = ["Pages", "Views", "Components"];
+        files.subdirectory(folder).first(&pages).is_none()
+    });
     let (project, others) = projects
         .split_first()
         .ok_or("no project uses Microsoft.NET.Sdk.Web")?;
@@ -85,7 +91,7 @@ pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String
     recipe.notes.extend(
         others
             .iter()
-            .map(|path| format!("the web project {} is not deployed", path.escape_debug())),
+            .map(|path| format!("the web project {} is not deployed; to deploy it instead, put its names into `dotnet publish` and `command`", path.escape_debug())),
     );
     ProcfileEntries::read(files).note_unused(&mut recipe);
     Ok(recipe)

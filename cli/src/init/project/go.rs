@@ -1,5 +1,6 @@
 //! A Go module becomes one program.
 
+use super::node;
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word};
 use crate::init::repository::RepositoryFiles;
@@ -7,6 +8,8 @@ use crate::init::{port, requirement};
 
 /// Usual names of a server's package, among several programs.
 const SERVER_NAMES: [&str; 4] = ["server", "web", "api", "app"];
+/// Usual names of the directory that a front end's build writes.
+const OUTPUT_NAMES: [&str; 2] = ["build", "dist"];
 
 pub(super) fn go_recipe(
     files: &RepositoryFiles,
@@ -36,12 +39,22 @@ pub(super) fn go_recipe(
         u8::from(needs_c)
     ));
     build.step("workdir: /app");
-    build.copy_source(&[], None);
+    let mut recipe = AppRecipe::default();
+    let assets = embedded_package(files, &sources);
+    match assets.and_then(|folder| node::assets_stage(files, &folder, None, release)) {
+        Some(assets) => {
+            recipe.stages.push((node::ASSETS, assets));
+            build.step(format!(
+                "copy: {{ stage: {}, from: /app, to: /app, exclude: [\"**/node_modules\"] }}",
+                node::ASSETS
+            ));
+        }
+        None => build.copy_source(&[], None),
+    }
     let target = shell_word(format!("./{package}").trim_end_matches('/'));
     let command = format!("go build -o /out/server {target}");
     build.run(&command, Some("/root/.cache"));
 
-    let mut recipe = AppRecipe::default();
     recipe.stages.push(("build", build));
     recipe.runtime.add_user();
     recipe.runtime.copy_source(&["**/*.go"], Some("app"));
@@ -52,6 +65,32 @@ pub(super) fn go_recipe(
     recipe.listen_on(port::in_files(files, &sources).unwrap_or(8080));
     ProcfileEntries::read(files).note_unused(&mut recipe);
     Ok(recipe)
+}
+
+/// The directory of the Node.js package whose output a `go:embed` names, with a final slash. That
+/// output is absent from the repository, or is a placeholder without a page.
+fn embedded_package(files: &RepositoryFiles, sources: &[String]) -> Option<String> {
+    sources.iter().find_map(|source| {
+        let text = files.text(source);
+        let directives = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("//go:embed "));
+        let mut patterns = directives.flat_map(str::split_whitespace);
+        patterns.find_map(|pattern| {
+            let pattern = pattern.trim_matches(['"', '`']).trim_start_matches("all:");
+            let literal = pattern.split('*').next()?.trim_end_matches('/');
+            let path = format!("{}/{literal}", folder_of(source));
+            let path = path.trim_start_matches('/');
+            let is_output = path.split('/').any(|name| OUTPUT_NAMES.contains(&name));
+            if files.has(path) && (!is_output || files.has(&format!("{path}/index.html"))) {
+                return None;
+            }
+            let above = path.rmatch_indices('/').map(|(at, _)| &path[..=at]);
+            let mut folders = above.chain([""]);
+            let package = folders.find(|folder| files.has(&format!("{folder}package.json")));
+            package.map(str::to_owned)
+        })
+    })
 }
 
 fn folder_of(path: &str) -> &str {

@@ -9,6 +9,7 @@ use crate::init::command::{development_note, simple_commands};
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{
     AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, shell_word, with_path,
+    yaml_scalar,
 };
 use crate::init::repository::RepositoryFiles;
 use crate::init::{pin, port, requirement};
@@ -28,7 +29,10 @@ const LTS_NAMES: [(&str, &str); 6] = [
 const INSTALL_SCRIPTS: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
 const MIGRATION_SCRIPTS: [&str; 3] = ["migrate", "db:migrate", "migration:run"];
 const BIN: &str = "/app/node_modules/.bin";
+/// Yarn and pnpm keep their downloads there too.
 const CACHE: Option<&str> = Some("/root/.npm");
+/// The name of the [`assets_stage`].
+pub(super) const ASSETS: &str = "assets";
 
 /// A `package.json` in its repository.
 struct NodeProject<'a> {
@@ -51,22 +55,9 @@ pub(super) fn node_recipe(
     files: &RepositoryFiles,
     release: DebianRelease,
 ) -> Result<AppRecipe, String> {
-    let project = NodeProject {
-        files,
-        manifest: files.json("package.json")?,
-        lock: files.json("package-lock.json").unwrap_or_default(),
-    };
-    let image = project.other_version(release);
-    let image = image.map(|major| format!("node:{major}"));
-    let mut tools = vec!["npm"];
-    if project.has_native_modules() {
-        tools.extend(["g++", "make", "python3"]);
-    }
-    let mut build = RecipeStage::with_tools(image.clone(), &tools);
+    let project = NodeProject::read(files)?;
+    let (mut build, image) = project.tools_stage(release);
     let setup = project.manager().setup;
-    if let Some(setup) = &setup {
-        build.run(setup, CACHE);
-    }
     build.step("workdir: /app");
     let procfile = ProcfileEntries::read(files);
     let (declared, unused) = project.declared_start(procfile.web());
@@ -79,6 +70,9 @@ pub(super) fn node_recipe(
     }
     let start = start.or_else(|| project.main_start(unused.as_deref()));
     let start = start.ok_or(match unused {
+        _ if project.uses("@sveltejs/kit") => {
+            "SvelteKit has only a development server without @sveltejs/adapter-node; use that adapter"
+        }
         Some(_) => "it starts only a development server; add a script `start:prod`",
         None => "it has no `start` script, and there is no server.js or index.js",
     })?;
@@ -123,6 +117,31 @@ pub(super) fn node_recipe(
     Ok(recipe)
 }
 
+/// A stage that runs the script `build` of another language's project, if its `folder` has one. That
+/// is empty or ends with a slash. The project comes from the stage `source`, or else the commit.
+pub(super) fn assets_stage(
+    files: &RepositoryFiles,
+    folder: &str,
+    source: Option<&str>,
+    release: DebianRelease,
+) -> Option<RecipeStage> {
+    let files = files.subdirectory(folder);
+    let project = NodeProject::read(&files).ok()?;
+    project.script("build")?;
+    let (mut stage, _) = project.tools_stage(release);
+    match source {
+        Some(name) => stage.step(format!("copy: {{ stage: {name}, from: /app, to: /app }}")),
+        None => stage.copy_source(&["**/node_modules"], None),
+    }
+    let directory = format!("/app/{folder}");
+    let directory = yaml_scalar(directory.trim_end_matches('/'));
+    stage.step(format!("workdir: {directory}"));
+    let NodeManager { name, install, .. } = project.manager();
+    stage.run(install, CACHE);
+    stage.run(&format!("{name} run build"), None);
+    Some(stage)
+}
+
 /// A command that finds the programs of the dependencies, as it would under npm.
 fn on_path(command: &str) -> String {
     let is_global = |program: &str| ["node", "npm", "pnpm", "yarn"].contains(&program);
@@ -133,6 +152,29 @@ fn on_path(command: &str) -> String {
 }
 
 impl NodeProject<'_> {
+    fn read(files: &RepositoryFiles) -> Result<NodeProject<'_>, String> {
+        Ok(NodeProject {
+            files,
+            manifest: files.json("package.json")?,
+            lock: files.json("package-lock.json").unwrap_or_default(),
+        })
+    }
+
+    /// A stage with Node.js and the package manager, and its registry image if it needs one.
+    fn tools_stage(&self, release: DebianRelease) -> (RecipeStage, Option<String>) {
+        let image = self.other_version(release);
+        let image = image.map(|major| format!("node:{major}"));
+        let mut tools = vec!["npm"];
+        if self.has_native_modules() {
+            tools.extend(["g++", "make", "python3"]);
+        }
+        let mut stage = RecipeStage::with_tools(image.clone(), &tools);
+        if let Some(setup) = &self.manager().setup {
+            stage.run(setup, CACHE);
+        }
+        (stage, image)
+    }
+
     fn script(&self, name: &str) -> Option<&str> {
         self.manifest["scripts"][name].as_str()
     }
@@ -243,12 +285,13 @@ impl NodeProject<'_> {
             (
                 "pnpm",
                 Some(package.to_owned()),
-                "pnpm install --frozen-lockfile",
+                "pnpm install --frozen-lockfile --store-dir /root/.npm/pnpm",
             )
         } else if self.files.text("yarn.lock").contains("\n__metadata:") {
             let version = declared.strip_prefix("yarn@").unwrap_or("4");
             // By default, Yarn writes no node_modules.
-            let install = "yarn config set nodeLinker node-modules && yarn install --immutable";
+            let install = "yarn config set nodeLinker node-modules && \
+                YARN_GLOBAL_FOLDER=/root/.npm/yarn-berry yarn install --immutable";
             (
                 "yarn",
                 Some(format!("@yarnpkg/cli-dist@{version}")),
@@ -258,7 +301,7 @@ impl NodeProject<'_> {
             (
                 "yarn",
                 Some("yarn@1".to_owned()),
-                "yarn install --frozen-lockfile",
+                "yarn install --frozen-lockfile --cache-folder /root/.npm/yarn",
             )
         } else {
             // Scripts may call another manager, although its lock file is missing.

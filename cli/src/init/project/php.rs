@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
+use super::node;
 use crate::init::procfile::ProcfileEntries;
-use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage};
+use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, yaml_list};
 use crate::init::repository::RepositoryFiles;
 use crate::init::web_server::{DocumentRoot, needs_apache};
 use crate::init::{pin, requirement};
@@ -39,6 +40,17 @@ const PACKAGED_EXTENSIONS: [&str; 13] = [
 ];
 const USER: &str = "www-data";
 
+fn required_version(files: &RepositoryFiles) -> String {
+    let manifest = files.json("composer.json").unwrap_or_default();
+    let required = manifest["require"]["php"].as_str();
+    required.unwrap_or_default().to_owned()
+}
+
+/// Whether a release has a version of PHP that the project accepts.
+pub(super) fn has_required_version(files: &RepositoryFiles, release: DebianRelease) -> bool {
+    requirement::allows_series(&required_version(files), &[8, release.pick(2, 4)])
+}
+
 pub(super) fn php_recipe(
     files: &RepositoryFiles,
     release: DebianRelease,
@@ -58,14 +70,13 @@ pub(super) fn php_recipe(
         php: Some(release.pick("8.2", "8.4")),
         uses_apache: needs_apache(files),
     };
-    let mut recipe = root.recipe(|recipe| add_application(files, &manifest, recipe));
+    let mut recipe = root.recipe(|recipe| add_application(files, &manifest, release, recipe));
     recipe.user = Some(USER);
-    let required_version = manifest["require"]["php"].as_str().unwrap_or_default();
-    if !requirement::allows_series(required_version, &[8, minor]) {
+    if !has_required_version(files, release) {
         recipe.notes.push(format!(
             "composer.json requires PHP {}, but {} has 8.{minor}; choose another `--base`, or add \
              a Dockerfile",
-            required_version.escape_debug(),
+            required_version(files).escape_debug(),
             release.name()
         ));
     }
@@ -89,28 +100,42 @@ pub(super) fn php_recipe(
         let migrate = "php bin/console doctrine:migrations:migrate --no-interaction";
         recipe.migrate = files.has("migrations").then(|| migrate.to_owned());
     }
-    if files.has("package.json") && files.text("package.json").contains("\"build\"") {
-        let note = "the assets in package.json are not built; add a stage that builds them";
-        recipe.notes.push(note.to_owned());
-    }
     ProcfileEntries::read(files).add_others(&mut recipe, str::to_owned);
     Ok(recipe)
 }
 
-fn add_application(files: &RepositoryFiles, manifest: &Value, recipe: &mut AppRecipe) {
-    let (extensions, runtime) = (extension_packages(files), &mut recipe.runtime);
-    runtime.packages.extend(extensions.iter().cloned());
-    if manifest.is_null() {
-        return runtime.copy_source(&[], Some(USER));
+fn add_application(
+    files: &RepositoryFiles,
+    manifest: &Value,
+    release: DebianRelease,
+    recipe: &mut AppRecipe,
+) {
+    let extensions = extension_packages(files);
+    recipe.runtime.packages.extend(extensions.iter().cloned());
+    let mut source = None;
+    if !manifest.is_null() {
+        let mut build = RecipeStage::with_tools(None, &["composer", "git", "unzip"]);
+        build.packages.extend(extensions);
+        add_composer_steps(files, manifest, &mut build);
+        recipe.stages.push(("build", build));
+        let vendor = "copy: { stage: build, from: /app/vendor, to: /app/vendor }";
+        recipe.runtime.step(vendor);
+        source = Some("build");
     }
-    let mut build = RecipeStage::with_tools(None, &["composer", "git", "unzip"]);
-    build.packages.extend(extensions);
-    add_composer_steps(files, manifest, &mut build);
-    recipe.stages.push(("build", build));
-    runtime.step("copy: { stage: build, from: /app/vendor, to: /app/vendor }");
-    runtime.step(format!(
-        "copy: {{ stage: build, from: /app, to: /app, exclude: [vendor], owner: {USER} }}"
-    ));
+    // Assets may import files of Composer's packages.
+    if let Some(assets) = node::assets_stage(files, "", source, release) {
+        recipe.stages.push((node::ASSETS, assets));
+        source = Some(node::ASSETS);
+    }
+    let mut excluded = Vec::from_iter((!manifest.is_null()).then_some("vendor"));
+    excluded.extend((source == Some(node::ASSETS)).then_some("node_modules"));
+    match source {
+        None => recipe.runtime.copy_source(&[], Some(USER)),
+        Some(stage) => recipe.runtime.step(format!(
+            "copy: {{ stage: {stage}, from: /app, to: /app, exclude: {}, owner: {USER} }}",
+            yaml_list(&excluded)
+        )),
+    }
 }
 
 /// The packages of the extensions that the application or a dependency requires.
@@ -147,4 +172,8 @@ fn add_composer_steps(files: &RepositoryFiles, manifest: &Value, build: &mut Rec
     }
     build.copy_source(&[], None);
     build.run(&format!("{INSTALL} --optimize-autoloader"), CACHE);
+    // In production, Symfony serves only compiled assets.
+    if manifest["require"].get("symfony/asset-mapper").is_some() {
+        build.run("php bin/console asset-map:compile", None);
+    }
 }

@@ -1,5 +1,8 @@
 //! A Python application runs from a virtual environment that a stage builds.
 
+mod django;
+
+use self::django::DjangoSettings;
 use crate::init::command::{development_note, is_development_server};
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word, with_path};
@@ -95,7 +98,16 @@ pub(super) fn python_recipe(
         ..AppRecipe::default()
     };
     let mut command = start.command;
-    if files.has("manage.py") && has_static_root(files) && !command.contains("collectstatic") {
+    let django = files.has("manage.py").then(|| DjangoSettings::read(files));
+    if let Some(django) = &django {
+        recipe.health_host = django.allowed_host();
+        if django.debugs_by_default() {
+            let note = "Django's DEBUG is on by default, which shows visitors your code and \
+                settings; turn it off before the service is public";
+            recipe.notes.push(note.to_owned());
+        }
+    }
+    if django.is_some_and(|django| django.has_static_root()) && !command.contains("collectstatic") {
         // Collecting loads the settings, which only a fleet has. Without WhiteNoise the service may
         // not need the files, so a failure does not stop it.
         let is_served = declares("whitenoise") || declares("django-heroku");
@@ -130,16 +142,6 @@ fn starts_development_server(files: &RepositoryFiles, command: &str) -> bool {
         })
     };
     is_development_server(command) || command.split(' ').any(calls_run)
-}
-
-/// Whether Django's settings say where to collect static files.
-fn has_static_root(files: &RepositoryFiles) -> bool {
-    let sets_it = |line: &str| line.starts_with("STATIC_ROOT") || line.contains("heroku.settings(");
-    let sources = files.sources(&[".py"]);
-    let mut settings = sources
-        .iter()
-        .filter(|path| path.contains("settings") || path.contains("conf"));
-    settings.any(|path| pin::lines_without_comments(&files.text(path)).any(sets_it))
 }
 
 fn toml_value_at<'a>(table: &'a toml::Table, path: &[&str]) -> Option<&'a toml::Value> {

@@ -118,8 +118,12 @@ fn add_rails(files: &RepositoryFiles, uses: impl Fn(&str) -> bool, recipe: &mut 
         .env
         .extend(variables.map(|(name, value)| (name, value.to_owned())));
     recipe.migrate = files
-        .has("config/database.yml")
-        .then(|| "bundle exec rails db:prepare".to_owned());
+        .first(&["config/database.yml", "db/migrate"])
+        .map(|_| "bundle exec rails db:prepare".to_owned());
+    if recipe.migrate.is_some() && !files.has("config/database.yml") {
+        let note = "there is no config/database.yml; set DATABASE_URL in the fleet's `settings`";
+        recipe.notes.push(note.to_owned());
+    }
     if files.has("app/assets")
         && ["propshaft", "sprockets", "sprockets-rails"]
             .into_iter()

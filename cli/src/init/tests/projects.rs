@@ -4,7 +4,7 @@ use super::drafted;
 
 /// Each `present` text is in the pipeline, the fleet or the advice, and no `absent` one is.
 #[track_caller]
-fn check(files: &[(&str, &str)], present: &[&str], absent: &[&str]) {
+pub(super) fn check(files: &[(&str, &str)], present: &[&str], absent: &[&str]) {
     let (pipeline, farm, advice) = drafted(files);
     let all = format!("{pipeline}\n{farm}\n{advice}");
     for text in present {
@@ -480,6 +480,13 @@ fn a_development_server_is_replaced_or_refused() {
             "vite dev",
             "vite build",
             "@sveltejs/kit",
+            ("a", ""),
+            "@sveltejs/adapter-node; use that adapter",
+        ),
+        (
+            "live-server",
+            "make",
+            "live-server",
             ("a", ""),
             "add a script `start:prod`",
         ),

@@ -64,6 +64,9 @@ impl NodeProject<'_> {
             ("out".to_owned(), false)
         } else if let Some(folder) = folder_in(&PAGE_BUILDS) {
             (folder, false)
+        } else if self.files.has("dist/index.html") && folder_in(&APPLICATION_BUILDS).is_none() {
+            // Themes build with scripts of their own, and commit the result.
+            ("dist".to_owned(), false)
         } else if self.files.sources(&["index.html"]).is_empty()
             && !self.uses("html-webpack-plugin")
             && !self.uses("@rsbuild/core")
