@@ -20,6 +20,9 @@ const TCP_INTERVAL_MS: u64 = 2000;
 /// A failing check is repeated at least this often, so that a new instance is healthy soon.
 const TCP_RETRY_MS: u64 = 200;
 const COMMAND_RETRY_MS: u64 = 1000;
+/// Just after the services have started, the pause is this fraction of the time since then.
+const RETRY_DIVISOR: u64 = 8;
+const SHORTEST_RETRY_MS: u64 = 25;
 const SHORTEST_INTERVAL_MS: u64 = 100;
 const KEPT_OUTPUT: usize = 4096;
 const SCRAPE_INTERVAL_MS: u64 = 900;
@@ -34,12 +37,17 @@ fn due_check(state: &InstanceState) -> Option<&GuestCheck> {
 
 pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
     let mut failures = FailureStreak::default();
+    let mut first_try_ms = 0;
     loop {
         let state = instance.wait(FOREVER_MS, |state| due_check(state).is_some());
         let Some(check) = due_check(&state).cloned() else {
             continue;
         };
         let was_healthy = matches!(state.check, Some(Ok(())));
+        let try_ms = sys::now_ms();
+        if state.check.is_none() {
+            first_try_ms = try_ms;
+        }
         drop(state);
         let (result, interval_ms, retry_ms) = match &check {
             GuestCheck::Tcp { port } => (check_port(*port), TCP_INTERVAL_MS, TCP_RETRY_MS),
@@ -59,6 +67,8 @@ pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
             }
             GuestCheck::Containers => check_containers(instance, was_healthy, &mut failures),
         };
+        let now_ms = sys::now_ms();
+        let retry_ms = retry_pause(now_ms - first_try_ms, now_ms - try_ms, retry_ms);
         let pause_ms = interval_ms.min(if result.is_ok() { FOREVER_MS } else { retry_ms });
         instance.update(|state| {
             let result = Some(result).filter(|_| due_check(state) == Some(&check));
@@ -70,6 +80,13 @@ pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
             state.check.is_none() || due_check(state) != Some(&check)
         }));
     }
+}
+
+/// The pause after a failed check that took `took_ms`. It is no shorter than that, because an
+/// expensive command would otherwise take the processor from the service that it waits for.
+fn retry_pause(waited_ms: u64, took_ms: u64, longest_ms: u64) -> u64 {
+    let pause_ms = (waited_ms / RETRY_DIVISOR).max(took_ms);
+    pause_ms.clamp(SHORTEST_RETRY_MS, longest_ms)
 }
 
 /// Tries IPv4 and then IPv6, because `localhost` means either to a service.
@@ -208,6 +225,13 @@ fn accumulate_counters(tally: &mut BootTally, values: GuestCounters) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failing_check_is_repeated_soon_only_while_it_is_cheap_and_the_services_are_new() {
+        let tries = [(5, 5), (800, 5), (800, 300), (60_000, 5), (5000, 5000)];
+        let pauses = tries.map(|(waited_ms, took_ms)| retry_pause(waited_ms, took_ms, 1000));
+        assert_eq!(pauses, [25, 100, 300, 1000, 1000]);
+    }
 
     #[test]
     fn counters_continue_across_a_restart_and_ignore_a_lagging_process() {
