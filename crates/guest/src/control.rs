@@ -144,16 +144,55 @@ pub(crate) fn wait_until_healthy(machine: &GuestMachine, seconds: u32) -> io::Re
                 return Err(io::Error::other(message));
             }
         }
-        let now_ms = sys::now_ms();
+        // By this process's clock, a late first status would cost a whole further interval.
+        let now_ms = status.uptime_ms;
         healthy_since_ms = status.healthy.then(|| healthy_since_ms.unwrap_or(now_ms));
         match (healthy_since_ms, status.problem) {
             (Some(since_ms), _) if now_ms >= since_ms + STEADY_MS => return Ok(()),
-            (_, Some(problem)) if now_ms >= deadline_ms => {
+            (_, Some(problem)) if sys::now_ms() >= deadline_ms => {
                 return Err(io::Error::other(format!(
                     "not healthy after {seconds} s: {problem}"
                 )));
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+    use crate::machine::make_directory;
+
+    /// Waits for a daemon that sends these statuses at once, and then closes the connection.
+    fn wait_through(statuses: &[(u64, bool)]) -> io::Result<()> {
+        let root = tempfile::tempdir().unwrap();
+        let machine = GuestMachine::at(root.path());
+        make_directory(&machine.run(""), 0o755).unwrap();
+        let listener = UnixListener::bind(machine.control_socket()).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut socket, _) = listener.accept().unwrap();
+                let _: GuestRequest = frame::read(&mut socket, frame::MAX_REQUEST).unwrap();
+                for &(uptime_ms, healthy) in statuses {
+                    let status = Box::new(GuestStatus {
+                        uptime_ms,
+                        healthy,
+                        ..GuestStatus::default()
+                    });
+                    frame::write(&mut socket, &GuestReply::Status(status)).unwrap();
+                }
+            });
+            wait_until_healthy(&machine, 60)
+        })
+    }
+
+    #[test]
+    fn services_are_steady_after_one_healthy_second_however_late_its_first_status_arrives() {
+        wait_through(&[(300, true), (800, true), (1300, true)]).unwrap();
+        wait_through(&[(300, true), (800, true), (1299, true)]).unwrap_err();
+        wait_through(&[(300, true), (800, false), (900, true), (1400, true)]).unwrap_err();
     }
 }
