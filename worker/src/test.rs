@@ -241,12 +241,10 @@ impl ImageTester {
                         namespaces::start(self, attempt, id, image, extra_layers).await?;
                     attempt.log.engine(number, guest.boot_description());
                     let machine = guest.machine.clone();
-                    let outcome = tokio::select! {
+                    tokio::select! {
                         outcome = self.run_checks(attempt, number, test, &machine, began) => outcome,
                         why = guest.ended() => Err(AttemptError::failed(format!("the image stopped: {why}"))),
-                    };
-                    guest.stop().await;
-                    outcome
+                    }
                 };
                 run_holding(traces, trying).await
             }

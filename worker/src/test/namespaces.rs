@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Maximum bytes kept of a command's output.
 const OUTPUT_MAX: usize = 16 << 10;
 
-/// A running image.
+/// A running image. Dropping it kills it, as for a VM: no check concerns the shutdown.
 pub(super) struct NamespaceGuest {
     /// The target for checks.
     pub machine: CheckTarget,
@@ -162,11 +162,6 @@ impl NamespaceGuest {
     /// Completes with the reason if the image exits on its own.
     pub async fn ended(&mut self) -> String {
         self.running.ended().await
-    }
-
-    /// Stops it and cleans up completely.
-    pub async fn stop(self) {
-        self.running.stop().await;
     }
 }
 
