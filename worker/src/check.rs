@@ -53,6 +53,11 @@ const PAGE_MAX: usize = 200;
 const CONNECT: Duration = Duration::from_secs(5);
 /// Maximum length of the command output in a message, taken from its end.
 const SAID_MAX: usize = 400;
+/// Prints the system's state, or nothing on a machine without systemd.
+const SYSTEM_STATE: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
+/// The same, once boot has finished or a moment has passed. The wait is short because an abandoned
+/// command delays later ones in a VM. Its result is ignored, because an old systemd has no `--wait`.
+const AWAITED_SYSTEM_STATE: &str = "[ ! -d /run/systemd/system ] || { timeout 2 systemctl is-system-running --wait >/dev/null 2>&1; systemctl is-system-running; }";
 
 /// The result of a command in a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,12 +144,9 @@ pub async fn wait_for_checks(
     let mut health = None;
     for check in open.into_iter().chain(closed) {
         // A port that opens late is closed at first.
-        while is_closed(&check) && settled.is_none() && since() < limit {
-            if has_settled(clock, machine, limit.saturating_sub(since())).await {
-                settled = Some(since());
-            } else {
-                clock.sleep(PAUSE).await;
-            }
+        if is_closed(&check) && settled.is_none() {
+            let has_booted = wait_for_boot(clock, machine, limit.saturating_sub(since())).await;
+            settled = has_booted.then(since);
         }
         let mut last = "no response".to_owned();
         loop {
@@ -278,8 +280,29 @@ fn is_in_guest(check: &ImageCheck) -> bool {
 
 /// Whether boot has finished. This is always true for a machine without systemd.
 async fn has_settled(clock: &dyn Clock, machine: &CheckTarget, left: Duration) -> bool {
-    const ASK: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
-    match with_timeout(clock, left, machine.shell.run(ASK)).await {
+    reports_finished_boot(clock, machine, SYSTEM_STATE, left).await
+}
+
+/// Returns whether boot has finished within `limit`.
+async fn wait_for_boot(clock: &dyn Clock, machine: &CheckTarget, limit: Duration) -> bool {
+    let end = clock.monotonic() + limit;
+    let left = || end.saturating_sub(clock.monotonic());
+    while !left().is_zero() {
+        if reports_finished_boot(clock, machine, AWAITED_SYSTEM_STATE, left()).await {
+            return true;
+        }
+        clock.sleep(PAUSE).await;
+    }
+    false
+}
+
+async fn reports_finished_boot(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    command: &str,
+    left: Duration,
+) -> bool {
+    match with_timeout(clock, left, machine.shell.run(command)).await {
         Ok(Ok(ran)) => matches!(
             ran.output.trim(),
             "" | "running" | "degraded" | "maintenance"

@@ -12,7 +12,7 @@ use oast_guest_protocol::layout::DAEMON_PATH;
 use oast_guest_protocol::{GuestCheck, GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
 use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
 
-use super::{CheckTarget, GuestOutput, PAUSE, check_display_name, has_settled, shell_quote};
+use super::{CheckTarget, GuestOutput, check_display_name, shell_quote, wait_for_boot};
 use crate::runner::AttemptError;
 
 /// The fleet that services see in a test.
@@ -100,13 +100,6 @@ pub async fn start_app(
     }
     // Otherwise the last part of the test decides whether the failed unit is an allowed one.
     Ok(rest)
-}
-
-async fn wait_for_boot(clock: &dyn Clock, machine: &CheckTarget, limit: Duration) {
-    let end = clock.monotonic() + limit;
-    while clock.monotonic() < end && !has_settled(clock, machine, limit).await {
-        clock.sleep(PAUSE).await;
-    }
 }
 
 async fn run_with_timeout(

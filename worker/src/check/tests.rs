@@ -235,3 +235,25 @@ fn a_page_is_summarized_by_the_start_of_its_text() {
     assert!(page_text_excerpt(&b"long ".repeat(500)).len() <= PAGE_MAX);
     assert_eq!(page_text_excerpt(b""), "");
 }
+
+#[test]
+fn the_awaited_state_is_that_after_the_boot_or_the_current_one_on_an_old_systemd() {
+    for (on_wait, expected) in [
+        ("echo running | tee state", "running\n"),
+        ("echo degraded | tee state; exit 1", "degraded\n"),
+        ("echo 'unrecognized option' >&2; exit 1", "starting\n"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("state"), "starting\n").unwrap();
+        let programs = format!(
+            "timeout() {{ shift; (\"$@\"); }}; \
+             systemctl() {{ if [ \"$2\" = --wait ]; then {on_wait}; else cat state; fi; }}"
+        );
+        let command = AWAITED_SYSTEM_STATE.replace("/run/systemd/system", ".");
+        let ran = std::process::Command::new("/bin/sh")
+            .args(["-c", &format!("exec 2>&1; {programs}; {command}")])
+            .current_dir(&folder)
+            .output();
+        assert_eq!(String::from_utf8(ran.unwrap().stdout).unwrap(), expected);
+    }
+}
