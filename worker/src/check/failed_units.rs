@@ -167,15 +167,26 @@ async fn find_failed_units(
                 }
             }
         }
-        clock.sleep(PAUSE).await;
+        let next = clock.monotonic() + PAUSE;
+        let next = match watched < WATCH_MIN {
+            true => next.min(start + WATCH_MIN),
+            false => next,
+        };
+        clock.sleep_until(next).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+    use std::sync::{Arc, Mutex};
+
+    use futures_util::future::BoxFuture;
+    use oast_daemon::clock::ManualClock;
     use oast_model::units::TimeSpan;
 
     use super::*;
+    use crate::check::{GuestOutput, GuestShell};
 
     const LISTING: &str = "systemd
 degraded
@@ -195,6 +206,38 @@ sys-kernel-config.mount loaded failed failed Kernel Configuration File System
             allow_failed_units: allowed.iter().map(|&unit| unit.to_owned()).collect(),
             setup: Default::default(),
         }
+    }
+
+    /// A healthy machine that takes 200 ms for each listing.
+    #[derive(Debug, Default)]
+    struct SlowListings {
+        clock: ManualClock,
+        asked_at_ms: Mutex<Vec<u128>>,
+    }
+
+    impl GuestShell for SlowListings {
+        fn run<'a>(&'a self, _command: &'a str) -> BoxFuture<'a, Result<GuestOutput, String>> {
+            let now = self.clock.monotonic();
+            self.asked_at_ms.lock().unwrap().push(now.as_millis());
+            self.clock.advance(Duration::from_millis(200));
+            let output = "systemd\nrunning\n".to_owned();
+            Box::pin(async move { Ok(GuestOutput { status: 0, output }) })
+        }
+    }
+
+    #[tokio::test]
+    async fn the_last_listing_of_a_healthy_machine_begins_when_the_second_is_over() {
+        let shell = Arc::new(SlowListings::default());
+        let machine = CheckTarget {
+            dial: Arc::new(IpAddr::from(Ipv4Addr::LOCALHOST)),
+            shell: shell.clone(),
+        };
+        let (clock, test) = (&shell.clock, boot_test(BootIn::Namespaces, &[]));
+        let mut watch = std::pin::pin!(find_failed_units(clock, &machine, &test));
+        while futures_util::FutureExt::now_or_never(&mut watch).is_none() {
+            assert!(clock.advance_to_next());
+        }
+        assert_eq!(*shell.asked_at_ms.lock().unwrap(), [0, 700, 1000]);
     }
 
     #[test]
