@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use futures_util::StreamExt;
-use oast_daemon::clock::{SystemClock, with_timeout};
+use oast_daemon::clock::{ManualClock, SystemClock, with_timeout};
 use oast_daemon::health::HealthRegistry;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
@@ -471,4 +471,19 @@ fn the_local_cloud_accepts_every_layer_count_that_a_bake_can_publish() {
     let most = oast_model::bake::LAYERS_MAX;
     assert_eq!(image(most).validate(), Ok(()));
     assert!(image(most + 1).validate().is_err());
+}
+
+#[tokio::test]
+async fn a_watch_does_not_pause_when_a_set_is_deleted() {
+    let (_guard, dir) = dir();
+    let farm = farm(&dir).await;
+    farm.provider.ensure_set("a", &spec("web")).await.unwrap();
+    let (token, stopped) = (Secret::new(TOKEN.to_owned()), ManualClock::default());
+    let provider = LocalProvider::new(farm.cloud.address, token, Arc::new(stopped)).unwrap();
+    let mut seen = provider.watch("prod");
+    assert_eq!(seen.next().await.unwrap().unwrap().sets.len(), 1);
+    farm.provider.delete_set("b", "web").await.unwrap();
+    let gone = async { while !seen.next().await.unwrap().unwrap().sets.is_empty() {} };
+    with_timeout(&SystemClock, PATIENCE, gone).await.unwrap();
+    farm.end().await;
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::stream::{BoxStream, SelectAll};
 use futures_util::{Stream, StreamExt};
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use oast_daemon::clock::with_timeout;
 use oast_proto::localcloud::v1 as wire;
@@ -82,7 +82,9 @@ impl WatchState {
                         return Ok(observation);
                     }
                 }
-                // A set was deleted or the cloud is down; a new round determines which.
+                // A hook's set is deleted while the first batch waits for its instances.
+                Ok(Err(status)) if status.code() == Code::NotFound => self.round = None,
+                // The cloud is down, which a new round reports.
                 Ok(Err(_)) => {
                     self.provider.clock.sleep(PAUSE).await;
                     self.round = None;
