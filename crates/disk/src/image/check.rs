@@ -90,7 +90,7 @@ pub fn check_disk(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
                 ))
             },
         )?;
-    let sections = uki::check_sections(&loader)
+    let sections = uki::check_sections(&loader.head, loader.len)
         .map_err(|err| bad(format!("its boot loader is invalid: {err}")))?;
     let has = |name: &str| {
         let mut with_content = sections.iter().filter(|section| section.virtual_size > 0);

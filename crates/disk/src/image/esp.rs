@@ -1,5 +1,6 @@
 //! The EFI system partition: a FAT32 file system with the default boot loader and its files.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
@@ -13,6 +14,10 @@ pub(super) const LOADER: &str = "EFI/BOOT/BOOTX64.EFI";
 /// With 512-byte clusters FAT32 needs at least 65,525 of them.
 pub const MIN_BYTES: u64 = 64 << 20;
 const PIECE: usize = 4096;
+/// The pieces of a disk that stay in memory. A file's clusters are read once, and its table often.
+const FETCHED_PIECES_MAX: usize = 64;
+/// The part of a boot loader that is kept for its headers, which have a few KiB.
+const LOADER_HEAD_BYTES: u64 = 1 << 20;
 
 /// An in-memory file system image that allocates only the pieces in use, because most of it stays
 /// empty.
@@ -21,6 +26,8 @@ struct SparseBuffer<'d> {
     at: u64,
     /// The disk that already contains the file system, and its offset. The disk is only read.
     disk: Option<(&'d File, u64)>,
+    /// The pieces that come from the disk, the oldest first.
+    fetched: VecDeque<usize>,
 }
 
 impl<'d> SparseBuffer<'d> {
@@ -30,6 +37,7 @@ impl<'d> SparseBuffer<'d> {
             pieces: vec![None; pieces],
             at: 0,
             disk,
+            fetched: VecDeque::new(),
         })
     }
 
@@ -39,6 +47,12 @@ impl<'d> SparseBuffer<'d> {
             let mut piece = Box::new([0; PIECE]);
             disk.read_exact_at(&mut piece[..], offset + (place * PIECE) as u64)?;
             self.pieces[place] = Some(piece);
+            self.fetched.push_back(place);
+            if self.fetched.len() > FETCHED_PIECES_MAX
+                && let Some(oldest) = self.fetched.pop_front()
+            {
+                self.pieces[oldest] = None;
+            }
         }
         Ok(())
     }
@@ -156,6 +170,14 @@ fn write_zeros(disk: &File, offset: u64, len: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// A boot loader that could be read to its end. It can contain a kernel and an initrd.
+pub struct LoaderHead {
+    /// Its first bytes.
+    pub head: Vec<u8>,
+    /// Its whole length.
+    pub len: u64,
+}
+
 /// Reads the boot loader back. `missing` gets a file existence check and reports absent companion
 /// files.
 pub fn read_boot_loader<T>(
@@ -163,15 +185,33 @@ pub fn read_boot_loader<T>(
     offset: u64,
     len: u64,
     missing: impl FnOnce(&dyn Fn(&str) -> bool) -> T,
-) -> io::Result<(Vec<u8>, T)> {
+) -> io::Result<(LoaderHead, T)> {
     let image = SparseBuffer::new(len, Some((disk, offset)))?;
     let system = FileSystem::new(image, FsOptions::new())?;
-    let mut loader = Vec::new();
-    system
-        .root_dir()
-        .open_file(LOADER)?
-        .read_to_end(&mut loader)?;
+    let (mut file, mut head) = (system.root_dir().open_file(LOADER)?, Vec::new());
+    (&mut file).take(LOADER_HEAD_BYTES).read_to_end(&mut head)?;
+    let len = head.len() as u64 + io::copy(&mut file, &mut io::sink())?;
     let has = |path: &str| system.root_dir().open_file(path).is_ok();
     let missing = missing(&has);
-    Ok((loader, missing))
+    Ok((LoaderHead { head, len }, missing))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_boot_loader_is_read_to_its_end_and_only_its_head_is_kept() {
+        let loader: Vec<u8> = (0..3_000_001_u32).map(|at| (at % 251) as u8).collect();
+        let disk = tempfile::tempfile().unwrap();
+        disk.set_len(MIN_BYTES).unwrap();
+        write_file_system(&disk, 0, MIN_BYTES, 1, vec![(LOADER, loader.clone())]).unwrap();
+        let read = || read_boot_loader(&disk, 0, MIN_BYTES, |has| has(LOADER));
+        let (LoaderHead { head, len }, is_listed) = read().unwrap();
+        assert!(is_listed && head == loader[..1 << 20]);
+        assert_eq!(len, 3_000_001);
+
+        disk.set_len(3 << 20).unwrap();
+        assert!(read().is_err(), "its last clusters are missing");
+    }
 }

@@ -121,11 +121,12 @@ pub fn certificate_table(pe: &[u8]) -> Option<&[u8]> {
 }
 
 /// Checks that the sections are inside the file and do not overlap, in memory or in the file.
-pub fn check_sections(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
-    let rows = section_table(pe)?;
+/// `head` is the beginning of the file, which has `len` bytes.
+pub fn check_sections(head: &[u8], len: u64) -> Result<Vec<SectionRow>, UkiError> {
+    let rows = section_table(head)?;
     let overlap = |row: &SectionRow| Err(UkiError::Overlap(row.name.clone()));
     for (at, row) in rows.iter().enumerate() {
-        if u64::from(row.file_offset) + u64::from(row.file_size) > pe.len() as u64 {
+        if u64::from(row.file_offset) + u64::from(row.file_size) > len {
             return overlap(row);
         }
         for other in &rows[..at] {
@@ -155,7 +156,7 @@ pub fn check_sections(pe: &[u8]) -> Result<Vec<SectionRow>, UkiError> {
 /// sections, both in memory and in the file.
 pub fn build(stub: &[u8], added: &[UkiSection<'_>]) -> Result<Vec<u8>, UkiError> {
     let header = parse_pe_header(stub)?;
-    let rows = check_sections(stub)?;
+    let rows = check_sections(stub, stub.len() as u64)?;
     let get =
         |offset| read_u32_le(stub, header.optional + offset).ok_or(UkiError::NotPe("truncated"));
     let memory_step = get(32)?.max(1);
@@ -169,7 +170,11 @@ pub fn build(stub: &[u8], added: &[UkiSection<'_>]) -> Result<Vec<u8>, UkiError>
     if end_of_table > first_data.unwrap_or(get(60)?).min(get(60)?) as usize {
         return Err(UkiError::NoRoom(added.len()));
     }
-    let mut pe = stub.to_vec();
+    // Growing it would hold two copies of the kernel.
+    let padded = |data: &[u8]| data.len().next_multiple_of(file_step as usize);
+    let added_bytes: usize = added.iter().map(|section| padded(section.data)).sum();
+    let mut pe = Vec::with_capacity(padded(stub) + added_bytes);
+    pe.extend_from_slice(stub);
     let mut address = rows
         .iter()
         .map(|row| {
@@ -211,6 +216,6 @@ pub fn build(stub: &[u8], added: &[UkiSection<'_>]) -> Result<Vec<u8>, UkiError>
     pe[header.optional + 56..header.optional + 60].copy_from_slice(&image.to_le_bytes());
     // The checksum is optional for EFI programs, a stale one is worse than none.
     pe[header.optional + 64..header.optional + 68].fill(0);
-    check_sections(&pe)?;
+    check_sections(&pe, pe.len() as u64)?;
     Ok(pe)
 }
