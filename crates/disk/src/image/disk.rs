@@ -250,6 +250,23 @@ pub fn build_disk(
     finish_with(out, making, checking)
 }
 
+impl ParentDisk<'_> {
+    /// The boot and root partitions in a copy of this disk.
+    pub(super) fn partitions(
+        &self,
+        copy: &File,
+        len: u64,
+    ) -> Result<[gpt::GptEntry; 2], CheckError> {
+        let bad = |what| CheckError::Bad {
+            path: self.path.to_owned(),
+            what,
+        };
+        let partitions = gpt::read_table(copy, len, false).map_err(bad)?;
+        let pair = partitions.try_into();
+        pair.map_err(|_| bad("it does not have the two expected partitions".to_owned()))
+    }
+}
+
 /// Builds and checks the disk of a chain by patching the disk of its lower layers. `out` must not
 /// exist.
 ///
@@ -272,14 +289,7 @@ pub fn patch_disk(
         let len = disk.metadata().map_err(io_at("open", partial))?.len() / MIB * MIB;
         // Drop a VHD parent's footer. The new disk gets its own.
         disk.set_len(len).map_err(io_at("truncate", partial))?;
-        let bad = |what| CheckError::Bad {
-            path: parent.path.to_owned(),
-            what,
-        };
-        let partitions = gpt::read_table(&disk, len, false).map_err(bad)?;
-        let [boot, root] = partitions.as_slice() else {
-            return Err(bad("it does not have the two expected partitions".to_owned()).into());
-        };
+        let [boot, root] = parent.partitions(&disk, len)?;
         let mut start = [0; 512];
         disk.read_exact_at(&mut start, boot.start)
             .map_err(io_at("read", partial))?;

@@ -4,10 +4,10 @@
 //! old layer's other files are overwritten with zeros: they may be secrets that a commit has removed.
 
 use std::collections::HashSet;
+use std::fs::File;
 
 use camino::Utf8Path;
 
-use super::check::check_disk;
 use super::disk::{
     DiskError, DiskOptions, LayerChain, ParentDisk, index_touches_boot, io_at, write_then_rename,
 };
@@ -77,11 +77,13 @@ pub fn exchange_layer(
 
     write_then_rename(out, |partial| {
         (parent.copy)(parent.path, partial).map_err(io_at("copy the disk to", partial))?;
-        let checked = check_disk(partial)?;
+        let disk = File::open(partial).map_err(io_at("open", partial))?;
+        let len = disk.metadata().map_err(io_at("open", partial))?.len();
+        let [_, root] = parent.partitions(&disk, len)?;
         let place = PartitionLocation {
             disk: partial,
-            offset: checked.root_start,
-            len: checked.root_len,
+            offset: root.start,
+            len: root.len,
         };
         let mut removals = removals;
         removals.extend(
