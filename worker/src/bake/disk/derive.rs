@@ -9,6 +9,7 @@
 
 use std::cell::Cell;
 use std::fs::{self, File};
+use std::io;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
@@ -156,6 +157,30 @@ impl DiskCache {
         Ok(DiskOrigin { path, layers, pin })
     }
 
+    /// Moves or copies the origin's disk to `to` and its history to `history`, and removes the layers
+    /// in `undone` from the disk. Returns whether there is a history.
+    pub(super) fn obtain(
+        &self,
+        origin: &DiskOrigin,
+        may_take: bool,
+        undone: &[LayerUndo],
+        to: &Utf8Path,
+        history: &Utf8Path,
+    ) -> io::Result<bool> {
+        // Link the history first, because taking the disk removes its name.
+        let has_history = fs::hard_link(history_path(&origin.path), history).is_ok();
+        if !(may_take && self.lru.take(&origin.pin, to)) {
+            copy_with_holes(&origin.path, to)?;
+            if has_history {
+                fs::remove_file(history)?;
+                fs::copy(history_path(&origin.path), history)?;
+            }
+        }
+        let disk = File::options().write(true).open(to)?;
+        undone.iter().try_for_each(|undo| undo.apply(&disk))?;
+        Ok(has_history)
+    }
+
     /// Derives the disk of as many layers as there are `keys`.
     fn patch(
         &self,
@@ -174,19 +199,9 @@ impl DiskCache {
         let history = StagedPath::of(&history_path(&path));
         let may_take = layers[origin.layers..].iter().all(is_undoable);
         let has_history = Cell::new(false);
-        let obtain = |from: &Utf8Path, to: &Utf8Path| {
-            // Link the history first, because taking the disk removes its name.
-            let is_linked = fs::hard_link(history_path(from), history.path()).is_ok();
-            has_history.set(is_linked);
-            if !(may_take && self.lru.take(&origin.pin, to)) {
-                copy_with_holes(from, to)?;
-                if is_linked {
-                    fs::remove_file(history.path())?;
-                    fs::copy(history_path(from), history.path())?;
-                }
-            }
-            let disk = File::options().write(true).open(to)?;
-            undone.iter().try_for_each(|undo| undo.apply(&disk))
+        let obtain = |_: &Utf8Path, to: &Utf8Path| {
+            let obtained = self.obtain(&origin, may_take, &undone, to, history.path());
+            obtained.map(|is_there| has_history.set(is_there))
         };
         let parent = ParentDisk {
             path: &origin.path,

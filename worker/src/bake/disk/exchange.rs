@@ -1,13 +1,14 @@
 //! Derives a disk from one that has an earlier build of the same large layer, so that one changed
 //! file does not write all others again.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
-use std::fs::{self, File};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use camino::Utf8Path;
 use oast_artifacts::Digest;
 use oast_daemon::staging::StagedPath;
+use oast_daemon::task::current_stop_token;
 use oast_daemon::telemetry::error_chain;
 use oast_disk::image::{
     ExchangeOutcome, ExchangedLayer, LayerUndo, ParentDisk, exchange_layer, is_exchangeable,
@@ -16,7 +17,6 @@ use oast_disk::layer::{
     LARGE_LAYER_BYTES, LayerRecord, data_files, equal_files, manifest, read_index,
 };
 use oast_disk::lru::CacheEntryKind;
-use oast_disk::sparse_copy::copy_with_holes;
 
 use super::derive::{DiskOrigin, KnownContent};
 use super::history::{DiskHistory, extend_history, forget_disk, history_path};
@@ -110,7 +110,8 @@ impl DiskCache {
             data_files(&index).partition(|file| equal.contains(file.path));
         let [kept, erased] =
             [kept, changed].map(|files| files.iter().map(|file| file.size).sum::<u64>());
-        if kept < erased {
+        // A stopped bake must not take the previous disk. Deriving the disk reports the stop.
+        if kept < erased || current_stop_token().is_cancelled() {
             return None;
         }
         let exchanged = ExchangedLayer {
@@ -154,15 +155,10 @@ impl DiskCache {
         let of_old = undone.pop_if(|_| is_undoable);
 
         let history = StagedPath::of(&history_path(&path));
-        let obtain = |from: &Utf8Path, to: &Utf8Path| {
-            if is_undoable {
-                fs::copy(history_path(from), history.path())?;
-            }
-            if !self.lru.take(&origin.pin, to) {
-                copy_with_holes(from, to)?;
-            }
-            let disk = File::options().write(true).open(to)?;
-            undone.iter().try_for_each(|undo| undo.apply(&disk))
+        let has_history = Cell::new(false);
+        let obtain = |_: &Utf8Path, to: &Utf8Path| {
+            let obtained = self.obtain(origin, true, &undone, to, history.path());
+            obtained.map(|is_there| has_history.set(is_there))
         };
         let layers = origin.layers;
         let parent = ParentDisk {
@@ -181,7 +177,9 @@ impl DiskCache {
         let ExchangeOutcome::Done(undo) = outcome else {
             return Ok(None);
         };
-        if let Some((mut whole, later)) = of_old.zip(undo.as_ref()) {
+        if let Some((mut whole, later)) = of_old.zip(undo.as_ref())
+            && has_history.get()
+        {
             whole.extend(later);
             history
                 .verify(|file| {

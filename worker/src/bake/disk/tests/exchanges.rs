@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
+use oast_daemon::task::{run_holding, with_held_resources};
 use oast_disk::layer::{LayerRecord, manifest};
 
 use super::*;
@@ -188,6 +189,23 @@ fn an_exchanged_layer_gives_the_files_of_a_cold_disk_and_no_old_content() {
         };
         assert!(!tree.make(&chain));
     }
+}
+
+#[tokio::test]
+async fn a_stopped_bake_exchanges_nothing_and_leaves_the_previous_disk() {
+    if !have_program("debugfs") {
+        return;
+    }
+    let mut tree = LargeTree::new();
+    let (first, _) = tree.commit();
+    let previous = tree.disks.make(&first, &silent).unwrap();
+    tree.write("0/0", "changed");
+    let (second, _) = tree.commit();
+    let make = || tree.disks.make(&second, &silent);
+    // Work that outlives its holder is stopped.
+    let stopped = run_holding((), async { with_held_resources(make) }).await;
+    assert!(matches!(stopped(), Err(MakeError::Stopped)));
+    assert!(tree.disks.find_by_address(previous.disk).is_some());
 }
 
 #[test]
