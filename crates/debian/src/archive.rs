@@ -296,7 +296,7 @@ impl VerifiedArchives {
         texts: &'t [String],
         architecture: &str,
     ) -> Result<PackageIndex<'t>, AptArchiveError> {
-        let mut packages = PackageIndex::default();
+        let mut packages = PackageIndex::sized_for(texts);
         for ((position, index), text) in self.indices.iter().zip(texts) {
             packages
                 .add(text, architecture, *position)

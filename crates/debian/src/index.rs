@@ -11,6 +11,9 @@ use memchr::memmem::Finder;
 use oast_types::debian_version::{self, VersionRelation};
 use oast_types::suggest::nearest_match;
 
+/// The required fields of a stanza, with its digest, are longer than this.
+const STANZA_BYTES_MIN: usize = 100;
+
 /// One stanza of a Packages index. All fields borrow from the index's text.
 #[derive(Clone, Debug, Default)]
 pub struct IndexedPackage<'a> {
@@ -59,6 +62,21 @@ pub struct PackageIndex<'a> {
 }
 
 impl<'a> PackageIndex<'a> {
+    /// An empty index with room for the stanzas of these texts. Growing to the size of Debian's would
+    /// take three times the memory.
+    pub fn sized_for(texts: &[String]) -> Self {
+        let separator = Finder::new("\n\n");
+        let stanzas = |text: &String| separator.find_iter(text.as_bytes()).count() + 1;
+        // Blank lines must not reserve more than their text could fill.
+        let bounded = |text: &String| stanzas(text).min(text.len() / STANZA_BYTES_MIN);
+        let count = texts.iter().map(bounded).sum();
+        Self {
+            packages: Vec::with_capacity(count),
+            by_name: HashMap::with_capacity(count),
+            providers: HashMap::new(),
+        }
+    }
+
     /// Adds the stanzas of one index that fit `architecture`.
     pub fn add(
         &mut self,
@@ -452,6 +470,22 @@ mod tests {
             "Package: {name}\nVersion: {version}\nArchitecture: amd64\n{more}Filename: p/{name}\n\
              Size: 7\nSHA256: {DIGEST}\n\n"
         )
+    }
+
+    #[test]
+    fn an_index_has_room_for_all_its_texts_and_none_for_blank_lines() {
+        let stanza = format!(
+            "Package: a\nVersion: 1\nArchitecture: all\nFilename: a\nSize: 1\nSHA256: {:064}\n\n",
+            0
+        );
+        let texts = [stanza.repeat(64), stanza.trim_end().to_owned()];
+        let mut index = PackageIndex::sized_for(&texts);
+        for text in &texts {
+            index.add(text, "amd64", 0).unwrap();
+        }
+        assert_eq!((index.len(), index.packages.capacity()), (65, 66));
+        let blank = PackageIndex::sized_for(&["\n".repeat(1000)]);
+        assert_eq!(blank.packages.capacity(), 10);
     }
 
     #[test]
