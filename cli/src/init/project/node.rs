@@ -69,7 +69,7 @@ pub(super) fn node_recipe(
         return Ok(recipe);
     }
     let start = start.or_else(|| project.main_start(unused.as_deref()));
-    let start = start.ok_or(match unused {
+    let start = start.ok_or_else(|| match unused {
         _ if project.uses("@sveltejs/kit") => {
             "SvelteKit has only a development server without @sveltejs/adapter-node; use that adapter"
         }

@@ -341,8 +341,8 @@ impl<'a> Supervisor<'a> {
         }
         let has_output = fds[1].revents().contains(PollFlags::IN);
         let is_ready = awaited_fd.is_some() && !fds[2].revents().is_empty();
-        if let Some(events) = calls.and(fds.last()).map(PollFd::revents) {
-            self.serve_calls(events);
+        if calls.is_some() {
+            self.serve_calls(fds[fds.len() - 1].revents());
         }
         if has_output {
             self.read_console();
