@@ -568,6 +568,29 @@ mod tests {
     }
 
     #[test]
+    fn a_stages_files_get_the_time_of_their_copy_except_pythons_sources() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let from = format!("{STAGE_FILES}/0/files");
+        let files = folder.path().join("run/oast/files").join(&from);
+        std::fs::create_dir_all(&files).expect("a folder");
+        let built = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000);
+        for name in ["page.html", "app.py"] {
+            let file = std::fs::File::create(files.join(name)).expect("a file");
+            file.set_modified(built).expect("a date");
+        }
+        let copy = StepAction::Copy(CopyFiles::new(from, "/srv/app"));
+        let script = render_step(&copy, &state(), OsFamily::Linux);
+        let (_, copying) = script.split_once("from=").expect("a copy");
+        let (status, said) = played(&format!("set -e\nfrom={copying}"), folder.path());
+        assert_eq!(status, 0, "{said}");
+        let date = |name: &str| {
+            let metadata = folder.path().join("srv/app").join(name).metadata();
+            metadata.and_then(|file| file.modified()).expect("copied")
+        };
+        assert!(date("page.html") > built && date("app.py") == built);
+    }
+
+    #[test]
     fn an_upload_follows_the_rules_of_scp() {
         let folder = tempfile::tempdir().expect("a folder");
         let files = folder.path().join("run/oast/files/site");
