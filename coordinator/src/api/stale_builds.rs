@@ -10,7 +10,10 @@ use oast_disk::layer::LayerRecord;
 use oast_model::ledger::Ledger;
 use oast_proto::v1;
 
+use self::upgrade_steps::upgrade_steps;
 use super::ApiService;
+
+mod upgrade_steps;
 
 /// The largest record of a layer.
 const RECORD_BYTES_MAX: u64 = 64 << 10;
@@ -19,8 +22,8 @@ const RECORD_BYTES_MAX: u64 = 64 << 10;
 type KeyParts = BTreeMap<String, String>;
 
 impl ApiService {
-    /// Adds a warning to each of these fleets whose version should be built again. Other checks
-    /// report a store that cannot be read.
+    /// Adds a warning to each of these fleets whose version should be built again, and the steps
+    /// that its next bake requires. Other checks report a store that cannot be read.
     pub(super) async fn warn_of_stale_builds(&self, view: &Ledger, fleets: &mut [v1::Resource]) {
         for resource in fleets {
             let fleet = view.fleets().get(resource.name.as_str());
@@ -47,6 +50,11 @@ impl ApiService {
                     version.version.number
                 ));
             }
+            let steps = upgrade_steps(&parts, version.app.as_deref());
+            let image = version.version.image.bare();
+            resource.warnings.extend(steps.iter().map(|step| {
+                format!("a worker before 0.3.0 built the deployed version of {image}; {step}")
+            }));
         }
     }
 }

@@ -1,0 +1,97 @@
+//! Selects those of the changelog's required actions for 0.3.0 that concern a deployed version.
+
+use oast_disk::layer::LayerRecord;
+use oast_model::pipeline::AppSpec;
+
+use super::KeyParts;
+
+const HTACCESS: &str = "its nginx ignores .htaccess: if the project has such a file, delete \
+    oast.yaml, run `oast init` again, and treat the protected files as disclosed";
+const APP: &str = "in the next one, a `command` stops at its first failing line, and a stop signals \
+    a process only after its parent has ended: add `|| true` where a failure is intended, and let \
+    wrapper scripts pass SIGTERM on";
+const DOCKERFILE: &str = "the next one follows BuildKit for `ARG` after `ENV`, `COPY` onto a link \
+    and `--chmod`: check the Dockerfile if Docker has never built it";
+const MACHINE: &str = "in the next one, a Packer template's base gets the vendor's usual packages, \
+    including cron and an SSH server: remove those that you do not want in a step, and start a \
+    shutdown hook that removes itself in the last machine step";
+const JAVA: &str = "steps now get no MAVEN_OPTS or GRADLE_OPTS: behind a company proxy that does not \
+    tunnel your repository's port, pass `-Dhttp.proxyHost=127.0.0.1 -Dhttp.proxyPort=3128`";
+
+/// The steps for a version with these layers; none once a newer worker has built it.
+pub(super) fn upgrade_steps(layers: &[KeyParts], app: Option<&AppSpec>) -> Vec<&'static str> {
+    let has_part = |name: &str| layers.iter().any(|parts| parts.contains_key(name));
+    let values = |name: &'static str| layers.iter().filter_map(move |parts| parts.get(name));
+    let has_old_boot = values("booted system").any(|version| version == "1");
+    if has_part(LayerRecord::DATES_PART) || !(has_part("step.copy") || has_old_boot) {
+        return Vec::new();
+    }
+    let services = || app.into_iter().flat_map(|app| app.services.values());
+    let has_unit = |part: &str| {
+        services().any(|service| {
+            service
+                .unit
+                .as_ref()
+                .is_some_and(|unit| unit.contains(part))
+        })
+    };
+    let has_commands = services().any(|service| service.command.is_some())
+        || app.is_some_and(|app| !app.commands.is_empty());
+    let builds_java =
+        values("step.run").any(|text| text.contains("mvn") || text.contains("gradle"));
+    let steps = [
+        (has_unit("nginx") && has_unit("-fpm"), HTACCESS),
+        (has_commands, APP),
+        (has_part("step.container"), DOCKERFILE),
+        (has_old_boot, MACHINE),
+        (builds_java, JAVA),
+    ];
+    let steps = steps.into_iter();
+    steps
+        .filter_map(|(applies, step)| applies.then_some(step))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use oast_model::pipeline::parse_pipeline;
+
+    use super::*;
+
+    #[test]
+    fn an_old_version_gets_only_the_steps_that_concern_it() {
+        let php = "{ web: { unit: nginx.service }, php: { unit: php8.2-fpm.service } }";
+        let command = "{ web: { command: serve } }";
+        for (parts, services, expected) in [
+            ("step.copy=.", php, vec![HTACCESS]),
+            (
+                "step.copy=.;step.run=./mvnw package",
+                command,
+                vec![APP, JAVA],
+            ),
+            (
+                "step.copy=.;step.container={}",
+                "{ web: { unit: a.service } }",
+                vec![DOCKERFILE],
+            ),
+            (
+                "booted system=1",
+                "{ web: { unit: nginx.service } }",
+                vec![MACHINE],
+            ),
+            ("booted system=2", command, vec![]),
+            ("step.copy=.;file dates=from the clock", php, vec![]),
+        ] {
+            let text = format!(
+                "apiVersion: oast/v1\nname: web\nteam: demo\nbake: {{ from: debian-12 }}\n\
+                 app: {{ services: {services} }}\npublish: {{ image: web, channel: stable }}\n"
+            );
+            let pipeline = parse_pipeline("oast.yaml", &text).into_result();
+            let pipeline = pipeline.expect("a pipeline");
+            let pairs = parts.split(';').filter_map(|part| part.split_once('='));
+            let layer = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let steps = upgrade_steps(&[layer.collect()], pipeline.app.as_deref());
+            assert_eq!(steps, expected, "{parts}");
+        }
+    }
+}
