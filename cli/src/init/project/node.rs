@@ -25,6 +25,13 @@ const LTS_NAMES: [(&str, &str); 6] = [
     ("lts/jod", "22"),
     ("lts/krypton", "24"),
 ];
+/// The major versions from which common tools need Node.js 20. Only npm's lock file says so.
+const NEED_NODE_20: [(&str, u32); 4] = [
+    ("vite", 7),
+    ("next", 16),
+    ("tailwindcss", 4),
+    ("@angular/core", 20),
+];
 /// Scripts that an installation runs, and that may read any file.
 const INSTALL_SCRIPTS: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
 const MIGRATION_SCRIPTS: [&str; 3] = ["migrate", "db:migrate", "migration:run"];
@@ -243,6 +250,15 @@ impl NodeProject<'_> {
         requirements.extend(direct.filter_map(|(name, _)| {
             self.lock["packages"][format!("node_modules/{name}")]["engines"]["node"].as_str()
         }));
+        let needs_20 = NEED_NODE_20.iter().any(|(name, first)| {
+            let lists = ["dependencies", "devDependencies"].iter();
+            let mut ranges = lists.filter_map(|list| self.manifest[*list][*name].as_str());
+            ranges.any(|range| {
+                let lowest = range.trim_start_matches(['^', '~', '>', '=']);
+                requirement::version_numbers(lowest).first() >= Some(first)
+            })
+        });
+        requirements.extend(needs_20.then_some(">=20.19"));
         let debian = release.pick(18, 20);
         let choose = |requirements: &[&str]| {
             let mut majors = [debian].into_iter().chain(REGISTRY_VERSIONS);

@@ -118,3 +118,22 @@ fn django_is_checked_under_a_name_that_it_accepts() {
         check(&files, present, &[]);
     }
 }
+
+#[test]
+fn a_tool_that_needs_a_newer_node_gets_it_without_npms_lock_file() {
+    let manifest = |version: &str| {
+        format!(
+            r#"{{"scripts": {{"build": "vite build"}}, "devDependencies": {{"vite": "{version}"}}}}"#
+        )
+    };
+    let (new, old) = (manifest("^8.0.8"), manifest("~6.1"));
+    let files = |text| {
+        [
+            ("package.json", text),
+            ("yarn.lock", ""),
+            ("index.html", ""),
+        ]
+    };
+    check(&files(&new), &["\"node:22\""], &[]);
+    check(&files(&old), &[], &["registry"]);
+}

@@ -231,11 +231,11 @@ fn php_gets_its_extensions_and_both_servers() {
         &[
             "php-intl",
             "root /app/public;",
-            "php8.2-fpm.service",
+            "php8.4-fpm.service",
             "artisan migrate",
             "APP_ENV: production",
             "sets DB_CONNECTION",
-            "requires PHP ^8.3",
+            "from: debian-13",
         ],
         &["php-json"],
     );
