@@ -143,6 +143,21 @@ pub struct UnpackedLayer {
     pub held: Option<CachePin>,
 }
 
+impl UnpackedLayer {
+    /// The directory `root` with these entries, as a layer that is in no store.
+    pub(crate) fn unstored(entries: Vec<LayerEntry>, root: &camino::Utf8Path) -> UnpackedLayer {
+        let index = LayerIndex::new(entries);
+        let key = Digest::of(&index.encode());
+        UnpackedLayer {
+            key,
+            content: key,
+            index: index.into(),
+            root: root.to_owned(),
+            held: None,
+        }
+    }
+}
+
 impl AsRef<LayerIndex> for UnpackedLayer {
     fn as_ref(&self) -> &LayerIndex {
         &self.index

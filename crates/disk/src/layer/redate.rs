@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_artifacts::Digest;
 
 use super::stack::{ancestor_directories, visible_entry};
 use super::unpack::{apply_metadata, io_error};
-use super::{LayerEntry, LayerIndex, LayerNode, LayerUnpackError, UnpackedLayer};
+use super::{LayerEntry, LayerNode, LayerUnpackError, UnpackedLayer};
 use crate::sparse_copy::copy_with_holes;
 
 /// Creates the upper directory `root` with the regular files of `dates`, which has seconds by path.
@@ -59,13 +58,5 @@ pub fn write_redated(
             });
         }
     }
-    let index = LayerIndex::new(entries);
-    let key = Digest::of(&index.encode());
-    Ok(UnpackedLayer {
-        key,
-        content: key,
-        index: index.into(),
-        root: root.to_owned(),
-        held: None,
-    })
+    Ok(UnpackedLayer::unstored(entries, root))
 }

@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use camino::Utf8Path;
-use oast_artifacts::{Digest, FIXED_TIME};
+use oast_artifacts::FIXED_TIME;
 
 use super::stack::{ancestor_directories, visible_entry};
 use super::unpack::{apply_metadata, io_error};
-use super::{LayerEntry, LayerIndex, LayerNode, LayerUnpackError, UnpackedLayer};
+use super::{LayerEntry, LayerNode, LayerUnpackError, UnpackedLayer};
 
 /// A path that the engine provides.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,13 +124,5 @@ pub fn scaffold(
     for entry in entries.iter().rev() {
         apply_metadata(entry, &root.join(&entry.path), host_base)?;
     }
-    let index = LayerIndex::new(entries);
-    let key = Digest::of(&index.encode());
-    Ok(UnpackedLayer {
-        key,
-        content: key,
-        index: index.into(),
-        root: root.to_owned(),
-        held: None,
-    })
+    Ok(UnpackedLayer::unstored(entries, root))
 }
