@@ -191,7 +191,10 @@ fn create_root(root: &Utf8Path, host_base: u32) -> Result<RootTree, ImportError>
 }
 
 /// Returns a reader that decompresses the file if it is compressed.
-fn decompressing_reader(file: impl Read + 'static) -> io::Result<Box<dyn Read>> {
+///
+/// # Errors
+/// The file cannot be read.
+pub fn decompressing_reader(file: impl Read + 'static) -> io::Result<Box<dyn Read>> {
     let mut file = BufReader::with_capacity(128 << 10, file);
     let start = file.fill_buf()?;
     let start = &start[..start.len().min(MAGIC_BYTES)];
