@@ -54,6 +54,8 @@ pub struct Given {
     pub previous: Option<BakedImage>,
     /// The image of an earlier run, which finishes its bake only after this one has run its steps.
     pub overlapping: Option<BakedImage>,
+    /// An earlier run never finishes its bake.
+    pub follows_stuck_run: bool,
 }
 
 pub struct Done {
@@ -258,8 +260,9 @@ impl Bench {
             is_incomplete,
             awaited: is_incomplete.then_some(RunId(Seq::from_u64(1))),
         };
-        let assigned = lineage(&[&given.previous], given.overlapping.is_some());
-        if assigned.is_incomplete {
+        let is_incomplete = given.overlapping.is_some() || given.follows_stuck_run;
+        let assigned = lineage(&[&given.previous], is_incomplete);
+        if given.overlapping.is_some() {
             let complete = lineage(&[&given.previous, &given.overlapping], false);
             self.farm.leader.tell_lineages([assigned.clone(), complete]);
         }

@@ -181,8 +181,10 @@ pub async fn a_step_finds_what_an_earlier_stage_left_in_a_cache(bench: &Bench) -
 pub async fn results_with_generated_names_do_not_pile_up(bench: &Bench) -> Result<()> {
     let build = "echo > /dist/index; echo > /dist/app-$(busybox cat /src/page).js";
     let copy = "busybox cp -r /dist /site; busybox ls /site > /seen";
+    let pack = "busybox tar -C /dist -c . | busybox gzip > /site.tgz; busybox gunzip < /site.tgz | busybox tar -t | busybox cut -c3- | busybox grep . | busybox sort > /seen";
     let step = |command: &str| format!("    - run: {{ command: '{command}', caches: [/dist] }}\n");
     for (pipeline, commands, is_copied) in [
+        ("packed", step(&format!("{build}; {pack}")), true),
         ("together", step(&format!("{build}; {copy}")), true),
         ("apart", step(build) + &step(copy), true),
         ("kept", step(&format!("{build}; echo > /seen")), false),
@@ -276,5 +278,19 @@ pub async fn a_changed_file_is_later_than_in_an_overlapping_bake(bench: &Bench) 
     let (_, (before, _)) = image_file(bench, &earlier.image()?, "overlapping/page")?;
     let (text, (after, _)) = image_file(bench, &revert.image()?, "overlapping/page")?;
     ensure!(text == "one" && after > before, "{}", revert.log);
+    ensure!(!revert.log.contains("is still baking"), "{}", revert.log);
+    Ok(())
+}
+
+pub async fn a_fix_does_not_wait_for_a_bake_that_hangs(bench: &Bench) -> Result<()> {
+    let given = Given {
+        follows_stuck_run: true,
+        ..Given::default()
+    };
+    let steps = "    - copy: { from: warm, to: /fixed }\n";
+    let done = bake_page(bench, "fix", steps, given).await?;
+    let (text, _) = image_file(bench, &done.image()?, "fixed/page")?;
+    ensure!(text == "fix", "{text}");
+    ensure!(done.log.contains("is still baking"), "{}", done.log);
     Ok(())
 }

@@ -19,7 +19,7 @@ use super::keep::{LayerFacts, ParentLayer};
 use crate::bake::cache::CacheError;
 use crate::bake::dates::is_reproducible;
 use crate::bake::indexes::{IndexedLayer, LayerFileHasher};
-use crate::bake::reverts::unreadable_version_warning;
+use crate::bake::reverts::{unfinished_run_note, unreadable_version_warning};
 use crate::runner::AttemptError;
 
 /// How long a bake waits for the image of an earlier run. A run that ends later than that is
@@ -64,10 +64,7 @@ impl SandboxBackend<'_> {
             };
             if clock.monotonic() >= deadline {
                 let number = self.bake.label_at(self.request.bake.steps.len()).number;
-                let text = format!(
-                    "run {run} is still baking; if it publishes first, changed files may look older than in its version"
-                );
-                return self.attempt.log.engine(number, text);
+                return self.attempt.log.engine(number, unfinished_run_note(run));
             }
             clock.sleep(LINEAGE_PAUSE).await;
         }
