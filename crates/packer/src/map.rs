@@ -518,18 +518,30 @@ fn report_unmatched_filter(
             return;
         }
     }
-    for (only, pattern) in request.only.iter().zip(filter_patterns(&request.only)) {
+    let unmatched = |key: &str, text: &str, pattern: &PackerPattern| {
         let own = |name: &String| {
             name.rsplit('.')
                 .next()
                 .is_some_and(|name| pattern.matches(name))
         };
-        if !names.iter().any(|name| pattern.matches(name) || own(name)) {
-            let message = format!("`only` refers to `{only}`, but no build has that name");
-            let listed_names = names.iter().filter(|name| !name.contains("{{"));
-            let listed_names: Vec<&str> = listed_names.take(20).map(String::as_str).collect();
-            let hint = format!("the builds are: {}", listed_names.join(", "));
-            problems.push(TemplateProblem::reference(span, message).hint(hint));
+        if names.iter().any(|name| pattern.matches(name) || own(name)) {
+            return None;
+        }
+        let message = format!("`{key}` refers to `{text}`, but no build has that name");
+        let listed_names = names.iter().filter(|name| !name.contains("{{"));
+        let listed_names: Vec<&str> = listed_names.take(20).map(String::as_str).collect();
+        let hint = format!("the builds are: {}", listed_names.join(", "));
+        Some(TemplateProblem::reference(span, message).hint(hint))
+    };
+    for (text, pattern) in request.only.iter().zip(filter_patterns(&request.only)) {
+        if let Some(problem) = unmatched("only", text, &pattern) {
+            problems.push(problem);
+        }
+    }
+    for (text, pattern) in request.except.iter().zip(filter_patterns(&request.except)) {
+        let problem = unmatched("except", text, &pattern);
+        if let Some(problem) = problem.filter(|_| !may_match_processor(template, &pattern)) {
+            problems.push(problem.warning());
         }
     }
     if template.builds.is_empty() && !problems.failed() {
@@ -537,6 +549,16 @@ fn report_unmatched_filter(
         let hint = "the template's builds may be in another file: specify the directory";
         problems.push(TemplateProblem::reference(span, message).hint(hint));
     }
+}
+
+/// Whether a post-processor has a matching type, or a name that is known only once it is evaluated.
+fn may_match_processor(template: &ParsedTemplate, pattern: &PackerPattern) -> bool {
+    let chains = template.builds.iter().flat_map(|build| &build.processors);
+    chains.flatten().any(|block| {
+        block.kind == "dynamic"
+            || block.body.attribute("name").is_some()
+            || block.labels.iter().any(|(label, _)| pattern.matches(label))
+    })
 }
 
 /// Reports a build that refers to an undeclared source.

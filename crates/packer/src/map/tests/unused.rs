@@ -254,6 +254,20 @@ fn a_filter_that_names_no_source_is_reported() {
 }
 
 #[test]
+fn an_exclusion_that_names_nothing_is_reported() {
+    let warnings = |except: &str| {
+        let text = template("qemu", DISK, "post-processor \"manifest\" {}");
+        let request = TemplateRequest {
+            except: vec![except.to_owned()],
+            ..TemplateRequest::default()
+        };
+        said(&load(&[("t.pkr.hcl", &text), ("answers", "x")], request)).join("\n")
+    };
+    assert!(warnings("manifets").contains("`except` refers to `manifets`"));
+    assert_eq!(warnings("manifest"), "");
+}
+
+#[test]
 fn unset_proxy_variables_leave_the_sandboxs_proxy_in_place() {
     let json = r#"{
       "variables": { "http_proxy": "{{env `http_proxy`}}", "rsync_proxy": "{{env `rsync_proxy`}}" },
