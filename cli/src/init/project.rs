@@ -17,6 +17,9 @@ use super::port;
 use super::recipe::{AppRecipe, DebianRelease};
 use super::repository::RepositoryFiles;
 
+const MIGRATIONS_NOTE: &str = "migrations do not run until the fleet has a database and `hooks`, \
+    as its commented lines show; without them, pages can fail although the health check passes";
+
 /// The kinds in the order in which they are tried. Node.js is late, because applications in other
 /// languages often have a `package.json` for their assets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -142,26 +145,15 @@ pub(super) fn detect_recipe(
         match kind.recipe(files, release) {
             Ok(mut recipe) => {
                 choose_health_check(files, &mut recipe);
+                if recipe.migrate.is_some() {
+                    recipe.notes.push(MIGRATIONS_NOTE.to_owned());
+                }
                 let port = recipe.port.map(|port| format!(" on port {port}"));
                 advice.push(format!(
                     "Found {marker} and a service{}.",
                     port.unwrap_or_default()
                 ));
-                let images = recipe.registry_images().join(" and ");
-                if !images.is_empty() {
-                    // An image may be only for the assets.
-                    let is_for_node = recipe
-                        .registry_images()
-                        .iter()
-                        .all(|it| it.starts_with("node:"));
-                    let kind = if is_for_node { ProjectKind::Node } else { kind };
-                    advice.push(format!(
-                        "Note: {} {}, so the pipeline uses {images}. Workers must be able to reach \
-                         the registry or a mirror.",
-                        release.name(),
-                        kind.lack(release)
-                    ));
-                }
+                advice.extend(registry_note(kind, &recipe, release));
                 advice.extend(recipe.notes.iter().map(|note| format!("Note: {note}.")));
                 detected_recipe = Some(recipe);
             }
@@ -181,6 +173,22 @@ pub(super) fn detect_recipe(
     }
     advice.extend(dockerfile::other_names_note(files));
     Ok((detected_recipe, advice))
+}
+
+/// Says why a recipe takes images from a registry, if it does.
+fn registry_note(kind: ProjectKind, recipe: &AppRecipe, release: DebianRelease) -> Option<String> {
+    // Any kind of project may need Node.js for its assets.
+    let images = recipe.registry_images().into_iter();
+    let (node, own): (Vec<&str>, Vec<&str>) = images.partition(|image| image.starts_with("node:"));
+    let used = [(kind, own), (ProjectKind::Node, node)].into_iter();
+    let reasons = used.filter(|(_, images)| !images.is_empty());
+    let reasons = reasons.map(|(kind, images)| {
+        let (lack, images) = (kind.lack(release), images.join(" and "));
+        format!("{} {lack}, so the pipeline uses {images}. ", release.name())
+    });
+    let reasons: String = reasons.collect();
+    (!reasons.is_empty())
+        .then(|| format!("Note: {reasons}Workers must be able to reach the registry or a mirror."))
 }
 
 /// Leaves out the HTTP check where it could never pass, and says so.

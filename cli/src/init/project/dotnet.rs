@@ -88,6 +88,18 @@ pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String
         "the service has only the files that {} publishes",
         project.escape_debug()
     ));
+    let configuration = format!("{}appsettings.json", &project[..project.len() - file.len()]);
+    if files
+        .text(&configuration)
+        .to_lowercase()
+        .contains("(localdb)")
+    {
+        recipe.notes.push(format!(
+            "{} connects to LocalDB, which runs only on Windows; name another server in the \
+             fleet's `settings`, as ConnectionStrings__NAME",
+            configuration.escape_debug()
+        ));
+    }
     recipe.notes.extend(
         others
             .iter()

@@ -101,6 +101,12 @@ pub(super) fn python_recipe(
     let django = files.has("manage.py").then(|| DjangoSettings::read(files));
     if let Some(django) = &django {
         recipe.health_host = django.allowed_host();
+        if !django.allows_any_host() {
+            let note = "Django answers 400 to a host name that is not in ALLOWED_HOSTS; make sure \
+                that it lists your visitors' and the one in `health.http`, or the check passes \
+                without reaching your code";
+            recipe.notes.push(note.to_owned());
+        }
         if django.debugs_by_default() {
             let note = "Django's DEBUG is on by default, which shows visitors your code and \
                 settings; turn it off before the service is public";

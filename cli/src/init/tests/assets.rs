@@ -120,6 +120,50 @@ fn django_is_checked_under_a_name_that_it_accepts() {
 }
 
 #[test]
+fn settings_that_a_service_needs_are_named() {
+    const HOSTS: &str = "not in ALLOWED_HOSTS";
+    const MIGRATIONS: &str = "migrations do not run";
+    let django = |settings| {
+        [
+            ("manage.py", ""),
+            ("shop/wsgi.py", "application = get_wsgi_application()\n"),
+            ("shop/settings.py", settings),
+        ]
+    };
+    check(&django("ALLOWED_HOSTS = [domain]"), &[HOSTS], &[]);
+    check(&django("ALLOWED_HOSTS = ['*']"), &[MIGRATIONS], &[HOSTS]);
+
+    const LOCAL_DB: &str = "Web/appsettings.json connects to LocalDB";
+    let project =
+        r#"<Project Sdk="Microsoft.NET.Sdk.Web"><TargetFramework>net8.0</TargetFramework>"#;
+    let dotnet = |settings| {
+        [
+            ("Shop.sln", ""),
+            ("Web/Web.csproj", project),
+            ("Web/appsettings.json", settings),
+        ]
+    };
+    let local = r#"{"ConnectionStrings": {"Shop": "Server=(LocalDB)\\shop"}}"#;
+    check(&dotnet(local), &[LOCAL_DB], &[]);
+    check(&dotnet("{}"), &[], &[LOCAL_DB, MIGRATIONS]);
+}
+
+#[test]
+fn each_registry_image_has_its_own_reason() {
+    let manifest = r#"{"scripts": {"build": "vite build"}, "devDependencies": {"vite": "^8.0.8"}}"#;
+    let files = [
+        ("go.mod", "module shop\ngo 1.25\n"),
+        (
+            "main.go",
+            "package main\n//go:embed ui/dist\nfunc main() {}",
+        ),
+        ("ui/package.json", manifest),
+    ];
+    let reasons = ["uses golang:1.25. debian-12 has Node.js", "uses node:22. "];
+    check(&files, &reasons, &[]);
+}
+
+#[test]
 fn a_tool_that_needs_a_newer_node_gets_it_without_npms_lock_file() {
     let manifest = |version: &str| {
         format!(

@@ -41,9 +41,8 @@ impl DjangoSettings {
         !values.is_empty() && values.iter().all(is_on)
     }
 
-    /// A name in `ALLOWED_HOSTS`, if that is one fixed list without `localhost`. Django answers other
-    /// names with 400 before it runs the application, so a broken version would pass its check.
-    pub(super) fn allowed_host(&self) -> Option<String> {
+    /// The names in `ALLOWED_HOSTS`, if that is one fixed list.
+    fn fixed_hosts(&self) -> Option<Vec<&str>> {
         let [value] = self.values("ALLOWED_HOSTS")[..] else {
             return None;
         };
@@ -52,7 +51,18 @@ impl DjangoSettings {
             let name = item.trim().strip_prefix(['"', '\''])?;
             Some(name.strip_suffix(['"', '\''])?.trim_start_matches('.'))
         });
-        let names: Vec<&str> = names.collect();
+        Some(names.collect())
+    }
+
+    /// Whether Django certainly answers requests for every host name.
+    pub(super) fn allows_any_host(&self) -> bool {
+        self.fixed_hosts().is_some_and(|names| names.contains(&"*"))
+    }
+
+    /// A name in a fixed `ALLOWED_HOSTS` without `localhost`. Django answers other names with 400
+    /// before it runs the application, so a broken version would pass its check.
+    pub(super) fn allowed_host(&self) -> Option<String> {
+        let names = self.fixed_hosts()?;
         let is_name = |name: &&&str| {
             let is_valid = |c: char| c.is_ascii_alphanumeric() || ".-".contains(c);
             !name.is_empty() && name.chars().all(is_valid)
