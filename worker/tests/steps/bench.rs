@@ -160,6 +160,10 @@ impl Bench {
         Ok(fs::write(path, text)?)
     }
 
+    pub fn remove_file(&self, path: &str) -> Result<()> {
+        Ok(fs::remove_file(self.repository.join(path))?)
+    }
+
     /// Bakes the steps on Debian 12, at line 8 of the pipeline file and after.
     pub async fn bake(&self, steps: &str) -> Result<Done> {
         self.bake_with(steps, Given::default()).await

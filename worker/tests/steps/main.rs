@@ -146,6 +146,7 @@ async fn all() -> Result<()> {
         warm::a_step_finds_what_its_own_earlier_step_left_in_a_cache,
         warm::a_step_finds_what_an_earlier_stage_left_in_a_cache,
         warm::results_with_generated_names_do_not_pile_up,
+        warm::generated_names_do_not_outlive_their_sources,
         warm::reproducible_sources_are_newer_than_a_bases_results,
         warm::a_changed_file_is_later_than_in_the_version_before,
         warm::a_changed_file_is_later_than_in_an_overlapping_bake,

@@ -211,6 +211,40 @@ pub async fn results_with_generated_names_do_not_pile_up(bench: &Bench) -> Resul
     Ok(())
 }
 
+pub async fn generated_names_do_not_outlive_their_sources(bench: &Bench) -> Result<()> {
+    let pack = "busybox tar -C /dist -cf /site.tar .; busybox tar -tf /site.tar > /seen";
+    for (pipeline, name, expected) in [
+        ("suffixed", "${f%.*}-3f2a.js", "page-3f2a.js"),
+        ("hashed", "$(echo $f | busybox md5sum).js", ".js"),
+    ] {
+        let build = format!("cd /src; for f in *; do echo > \"/dist/{name}\"; done");
+        let steps = format!(
+            "    - copy: {{ from: {pipeline}, to: /src }}
+    - run: {{ command: '{build}; {pack}', caches: [/dist] }}\n"
+        );
+        let removed = format!("{pipeline}/style.css");
+        bench.file(&format!("{pipeline}/page.html"), "page")?;
+        bench.file(&removed, "style")?;
+        for count in [2, 1] {
+            let given = Given {
+                pipeline,
+                ..Given::default()
+            };
+            let done = bake_page(bench, "same", &steps, given).await?;
+            let (seen, _) = image_file(bench, &done.image()?, "seen")?;
+            ensure!(
+                seen.matches(".js").count() == count && seen.contains(expected),
+                "{pipeline}: {seen}\n{}",
+                done.log
+            );
+            if count == 2 {
+                bench.remove_file(&removed)?;
+            }
+        }
+    }
+    Ok(())
+}
+
 pub async fn reproducible_sources_are_newer_than_a_bases_results(bench: &Bench) -> Result<()> {
     let placeholder = "    - run: echo stub > /result\n";
     let parent = bake_page(bench, "real", placeholder, Given::default()).await?;

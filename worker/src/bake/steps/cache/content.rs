@@ -46,8 +46,8 @@ pub(super) fn is_aged(metadata: &Metadata) -> bool {
     metadata.mtime() < AGED_UNTIL.as_secs().cast_signed()
 }
 
-/// One of the `removed` sources whose name a file of the cache has, as `a.js` has that of `a.ts`.
-/// Compilers leave such results behind.
+/// One of the `removed` sources whose name a file of the cache has, as `a.js` and `a-3f2a.js` have
+/// that of `a.ts`. Compilers leave such results behind.
 pub(super) fn find_orphaned<'a>(
     data: &Utf8Path,
     removed: &[&'a str],
@@ -58,7 +58,10 @@ pub(super) fn find_orphaned<'a>(
     let mut stems = BTreeSet::new();
     visit_entries(data, &mut |path, metadata| {
         if !metadata.is_dir() {
-            stems.insert(name_stem(&path.to_string_lossy()).to_owned());
+            let path = path.to_string_lossy();
+            let stem = name_stem(&path);
+            let ends = stem.match_indices(['-', '_']).map(|(at, _)| at);
+            stems.extend(ends.chain([stem.len()]).map(|end| stem[..end].to_owned()));
         }
         Ok(())
     })?;

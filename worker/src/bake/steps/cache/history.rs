@@ -17,7 +17,8 @@ use super::leftovers::{find_leaked, list_names};
 use super::{CacheMount, HeldFolders};
 
 pub(super) const HISTORY: &str = "history";
-/// The paths that the first bake left in the cache. Absent until a second one uses it.
+/// The paths that the first bake left in the cache. Absent until a second one uses it, and empty once
+/// a source is gone, because any of them may be its result.
 const FIRST_NAMES: &str = "first-names";
 
 /// The bake that is about to use a cache.
@@ -199,6 +200,8 @@ impl OpenCache {
                 "the cache at {} starts empty: it may hold results of {source}, which this commit lacks",
                 self.target
             ));
+        } else if !removed.is_empty() && fs::read_dir(self.folder.join("data"))?.next().is_some() {
+            fs::write(self.folder.join(FIRST_NAMES), "")?;
         }
         fs::write(file, Vec::from_iter(now).join("\0"))
     }

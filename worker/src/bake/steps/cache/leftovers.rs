@@ -3,8 +3,9 @@
 //! A tool that puts a hash or a version into a name adds `app-2.js`, and leaves `app-1.js` beside it.
 //! A file that a tool leaves alone because it is up to date looks the same. So an old entry counts only
 //! if its directory has gained a name since the cache's first build, and the step's result has both:
-//! in one directory, or named in one file, as in an archive or a program that embeds them. A wrong
-//! guess costs one build with an empty cache.
+//! in one directory, or named in one file, as in an archive or a program that embeds them. Once a
+//! source is deleted, a name that this build has written counts like a new one. A wrong guess
+//! costs one build with an empty cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -32,7 +33,7 @@ type EntryTraits = (OsString, Option<u64>);
 struct CachedEntry {
     path: PathBuf,
     traits: EntryTraits,
-    /// The cache's first build did not leave it.
+    /// The cache's first build did not leave it. Without that build's names: it is not old.
     is_added: bool,
     /// This build has not written it.
     is_old: bool,
@@ -73,13 +74,16 @@ pub(super) fn find_leaked(
     first_names: &[u8],
     upper: &Utf8Path,
 ) -> io::Result<Option<PathBuf>> {
-    let first_names: BTreeSet<&[u8]> = first_names.split(|byte| *byte == 0).collect();
+    let names: BTreeSet<&[u8]> = first_names.split(|byte| *byte == 0).collect();
     let mut entries = Vec::new();
     visit_inside(data, &mut |path, metadata| {
         entries.push(CachedEntry {
             path: path.to_owned(),
             traits: traits_of(path, metadata),
-            is_added: !first_names.contains(path.as_os_str().as_bytes()),
+            is_added: match first_names.is_empty() {
+                true => !is_aged(metadata),
+                false => !names.contains(path.as_os_str().as_bytes()),
+            },
             is_old: is_aged(metadata),
         });
     })?;
