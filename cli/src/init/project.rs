@@ -13,12 +13,9 @@ mod site;
 use anyhow::bail;
 use clap::ValueEnum as _;
 
-use super::port;
-use super::recipe::{AppRecipe, DebianRelease};
+use super::recipe::{AppRecipe, DebianRelease, RecipeService};
 use super::repository::RepositoryFiles;
-
-const MIGRATIONS_NOTE: &str = "migrations do not run until the fleet has a database and `hooks`, \
-    as its commented lines show; without them, pages can fail although the health check passes";
+use super::{pin, port};
 
 /// The kinds in the order in which they are tried. Node.js is late, because applications in other
 /// languages often have a `package.json` for their assets.
@@ -145,9 +142,7 @@ pub(super) fn detect_recipe(
         match kind.recipe(files, release) {
             Ok(mut recipe) => {
                 choose_health_check(files, &mut recipe);
-                if recipe.migrate.is_some() {
-                    recipe.notes.push(MIGRATIONS_NOTE.to_owned());
-                }
+                note_database_steps(files, &mut recipe);
                 let port = recipe.port.map(|port| format!(" on port {port}"));
                 advice.push(format!(
                     "Found {marker} and a service{}.",
@@ -189,6 +184,39 @@ fn registry_note(kind: ProjectKind, recipe: &AppRecipe, release: DebianRelease) 
     let reasons: String = reasons.collect();
     (!reasons.is_empty())
         .then(|| format!("Note: {reasons}Workers must be able to reach the registry or a mirror."))
+}
+
+/// Says what a service with a database still needs.
+fn note_database_steps(files: &RepositoryFiles, recipe: &mut AppRecipe) {
+    let migrates = |service: &RecipeService| match service {
+        RecipeService::Command(command) => command.contains("migrat"),
+        RecipeService::Unit(_) | RecipeService::Entrypoint => false,
+    };
+    if recipe.migrate.is_some() && !recipe.services.values().any(migrates) {
+        let note = "migrations do not run until the fleet has a database and `hooks`, as its \
+            commented lines show; without them, pages can fail although the health check passes";
+        recipe.notes.push(note.to_owned());
+    }
+    let manifests = [
+        "go.mod",
+        "package.json",
+        "Gemfile",
+        "pom.xml",
+        ".env.example",
+    ];
+    let manifests = files.existing(&manifests).into_iter().map(str::to_owned);
+    let mut paths = manifests.chain(files.sources(&["settings.py", ".csproj"]));
+    let names_sqlite = |path: &String| {
+        let text = files.text(path).to_lowercase();
+        pin::lines_without_comments(&text).any(|line| line.contains("sqlite"))
+    };
+    if let Some(path) = paths.find(names_sqlite) {
+        recipe.notes.push(format!(
+            "{} names SQLite, but each version runs on new instances, without the files that the \
+             old ones wrote; keep your data in a database server",
+            path.escape_debug()
+        ));
+    }
 }
 
 /// Leaves out the HTTP check where it could never pass, and says so.

@@ -133,6 +133,15 @@ fn settings_that_a_service_needs_are_named() {
     check(&django("ALLOWED_HOSTS = [domain]"), &[HOSTS], &[]);
     check(&django("ALLOWED_HOSTS = ['*']"), &[MIGRATIONS], &[HOSTS]);
 
+    const SQLITE: &str = "shop/settings.py names SQLite";
+    check(&django("ENGINE = 'db.sqlite3'"), &[SQLITE], &[]);
+    let procfile = [(
+        "Procfile",
+        "web: python manage.py migrate && gunicorn shop.wsgi",
+    )];
+    let migrating = [&django("# sqlite")[..], &procfile].concat();
+    check(&migrating, &[], &[MIGRATIONS, SQLITE]);
+
     const LOCAL_DB: &str = "Web/appsettings.json connects to LocalDB";
     let project =
         r#"<Project Sdk="Microsoft.NET.Sdk.Web"><TargetFramework>net8.0</TargetFramework>"#;
