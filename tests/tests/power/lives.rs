@@ -22,6 +22,8 @@ const SAYS: &str = "acknowledged ";
 /// The power fails within this time after an acknowledgement, in milliseconds: most of what a store
 /// writes between two syncs is on its way then.
 const WITHIN_MS: u64 = 60;
+/// By this factor the power fails more often, until a loss has taken something.
+const EXTENSION: u64 = 6;
 
 /// How often the power fails: `usual`, or as the environment says.
 pub fn losses(usual: u64) -> Result<u64> {
@@ -78,7 +80,8 @@ pub fn run(test: &str, losses: u64, most: u64, mortal: bool) -> Result<()> {
     let disk = Forgetful::new(&data, &folder.path().join("kept"))?;
     let (mut acknowledged, mut changed, mut nameless) = (0, 0, 0);
     let (mut life, mut deaths) = (1, 0);
-    while life <= losses {
+    // A loss may come when everything is synced, and the test proves nothing if all of them do.
+    while life <= losses || (changed == 0 && life <= losses * EXTENSION) {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["--exact", test, "--nocapture"])
             .envs(disk.environment(&library))
@@ -124,6 +127,7 @@ pub fn run(test: &str, losses: u64, most: u64, mortal: bool) -> Result<()> {
         changed += loss.changed;
         nameless += loss.nameless;
     }
+    let losses = life - 1;
     println!(
         "{losses} power losses, {acknowledged} acknowledged; {changed} files were set back, {nameless} had no name any more: nothing lost"
     );

@@ -11,7 +11,6 @@ use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::LayerRecord;
 use oast_disk::layer::manifest::{LayerManifestError, read_record};
 use oast_model::bake::CachedLayer;
-use oast_model::ids::RunId;
 use oast_model::time::Timestamp;
 
 use super::ActiveBake;
@@ -36,13 +35,8 @@ impl ReplacedLayers {
     /// Reads the newest image that the bake may replace, if there is one.
     pub(super) async fn read(bake: &ActiveBake<'_>) -> Result<Option<Self>, AttemptError> {
         let lineage = bake.attempt.lineage.as_ref();
-        let Some(lineage) = lineage.filter(|_| !is_reproducible(&bake.request.bake)) else {
-            return Ok(None);
-        };
-        if let Some(run) = lineage.awaited {
-            bake.log_base(unfinished_run_note(run));
-        }
-        let Some(previous) = lineage.previous.last() else {
+        let previous = lineage.and_then(|lineage| lineage.previous.last());
+        let Some(previous) = previous.filter(|_| !is_reproducible(&bake.request.bake)) else {
             return Ok(None);
         };
         let (store, manifests) = (bake.context.store.clone(), previous.image.layers.clone());
@@ -104,12 +98,5 @@ pub(super) fn unreadable_version_warning(err: &(dyn std::error::Error + 'static)
     format!(
         "warning: changed files may look older than in the previous version, which cannot be read: {}",
         error_chain(err)
-    )
-}
-
-/// The log's line for a bake that goes on without the image of an earlier run.
-pub(super) fn unfinished_run_note(run: RunId) -> String {
-    format!(
-        "run {run} is still baking; if it publishes first, changed files may look older than in its version"
     )
 }
