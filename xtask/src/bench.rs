@@ -30,7 +30,9 @@ fn run_cargo_bench(workspace: &CargoWorkspace, name: &str, args: &[&str]) -> Res
 
 /// Measures one changed line of each example, from the push to a fleet, beside `buildah`.
 pub fn measure_apps(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
-    run_farm_bench(workspace, "apps", args)
+    let mut bench = build_bench(workspace, "apps")?;
+    bench.envs(test::registry_variable(workspace)?);
+    run_to_completion(bench.args(args))
 }
 
 /// Measures one changed line in a large tree, beside BuildKit.

@@ -186,6 +186,12 @@ pub fn browser_tools(workspace: &CargoWorkspace) -> Result<PathBuf> {
     judges::provide(workspace, &judges::TOOLS)
 }
 
+/// The variable that tells tests where Docker's registry is, unless that is installed.
+pub fn registry_variable(workspace: &CargoWorkspace) -> Result<Option<(&'static str, PathBuf)>> {
+    let folder = unpacked::provide(workspace, &unpacked::REGISTRY)?;
+    Ok(folder.map(|folder| (unpacked::REGISTRY.variable, folder)))
+}
+
 /// The directory with Microsoft's blob emulator, which is installed if missing.
 pub fn azurite(workspace: &CargoWorkspace) -> Result<PathBuf> {
     needs::provide(&[&needs::NPM])?;

@@ -29,7 +29,7 @@ const PROMETHEUS: UnpackedTool = UnpackedTool {
 };
 
 /// Serves container images on loopback.
-const REGISTRY: UnpackedTool = UnpackedTool {
+pub const REGISTRY: UnpackedTool = UnpackedTool {
     package: "docker-registry",
     program: "docker-registry",
     variable: "OAST_DOCKER_REGISTRY",
