@@ -283,5 +283,7 @@ features! {
         PermanentErrors = "permanent-errors",
         /// A health check can accept every status below 500.
         LenientHealth = "lenient-health",
+        /// A run waits for a later one that was baked without knowing its image.
+        OvertakenBakes = "overtaken-bakes",
     }
 }

@@ -380,10 +380,8 @@ pub struct BakeLineage {
     /// The images that the bake may replace in its channel, oldest first: the channel's version, or
     /// else the image's newest, and those that earlier runs have not published yet.
     pub previous: Vec<PreviousImage>,
-    /// Whether an earlier run may still add to `previous`.
+    /// Whether an earlier run may still add to `previous`. That ends with the bake's last step.
     pub is_incomplete: bool,
-    /// One of those runs, if a worker is busy with it.
-    pub awaited: Option<RunId>,
 }
 
 /// An image that a bake may replace.

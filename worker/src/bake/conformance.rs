@@ -189,7 +189,6 @@ where
                     pipeline: String::new(),
                     previous: vec![previous],
                     is_incomplete: false,
-                    awaited: None,
                 }));
             }
             let request = self.request([command_step(&format!("echo {page} > /reverted"))]);

@@ -284,7 +284,7 @@ impl BakeBackend for SandboxBackend<'_> {
     }
 
     async fn finish_image(&mut self) -> Result<BakedImage, AttemptError> {
-        let previous = self.previous_images().await;
+        let previous = self.previous_images().await?;
         let containers = self.place_containers(&previous).await?;
         let mut layers: Vec<Digest> = self.distinct().iter().map(|layer| layer.manifest).collect();
         let tree = redate::VersionedTree {

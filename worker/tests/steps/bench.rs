@@ -54,8 +54,8 @@ pub struct Given {
     pub previous: Option<BakedImage>,
     /// The image of an earlier run, which finishes its bake only after this one has run its steps.
     pub overlapping: Option<BakedImage>,
-    /// An earlier run never finishes its bake.
-    pub follows_stuck_run: bool,
+    /// An earlier run is open, and the leader never says what became of it.
+    pub lacks_final_lineage: bool,
 }
 
 pub struct Done {
@@ -262,9 +262,8 @@ impl Bench {
                 })
                 .collect(),
             is_incomplete,
-            awaited: is_incomplete.then_some(RunId(Seq::from_u64(1))),
         };
-        let is_incomplete = given.overlapping.is_some() || given.follows_stuck_run;
+        let is_incomplete = given.overlapping.is_some() || given.lacks_final_lineage;
         let assigned = lineage(&[&given.previous], is_incomplete);
         if given.overlapping.is_some() {
             let complete = lineage(&[&given.previous, &given.overlapping], false);

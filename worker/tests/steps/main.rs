@@ -150,7 +150,7 @@ async fn all() -> Result<()> {
         warm::reproducible_sources_are_newer_than_a_bases_results,
         warm::a_changed_file_is_later_than_in_the_version_before,
         warm::a_changed_file_is_later_than_in_an_overlapping_bake,
-        warm::a_fix_does_not_wait_for_a_bake_that_hangs,
+        warm::a_bake_does_not_guess_which_versions_it_replaces,
         warm::histories::every_warm_build_equals_a_cold_one,
         shared::a_layer_that_another_worker_makes_is_waited_for,
         shared::a_revoked_layer_is_taken_by_nobody,

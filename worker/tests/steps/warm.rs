@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use oast_disk::layer::stack::visible_entry;
 use oast_disk::layer::{LayerNode, manifest, read_index};
 use oast_model::bake::BakedImage;
+use oast_model::task::AttemptOutcome;
 
 use crate::bases::{golden, system};
 use crate::bench::{Bench, Done, Given, contains};
@@ -312,19 +313,19 @@ pub async fn a_changed_file_is_later_than_in_an_overlapping_bake(bench: &Bench) 
     let (_, (before, _)) = image_file(bench, &earlier.image()?, "overlapping/page")?;
     let (text, (after, _)) = image_file(bench, &revert.image()?, "overlapping/page")?;
     ensure!(text == "one" && after > before, "{}", revert.log);
-    ensure!(!revert.log.contains("is still baking"), "{}", revert.log);
     Ok(())
 }
 
-pub async fn a_fix_does_not_wait_for_a_bake_that_hangs(bench: &Bench) -> Result<()> {
+pub async fn a_bake_does_not_guess_which_versions_it_replaces(bench: &Bench) -> Result<()> {
     let given = Given {
-        follows_stuck_run: true,
+        lacks_final_lineage: true,
         ..Given::default()
     };
-    let steps = "    - copy: { from: warm, to: /fixed }\n";
-    let done = bake_page(bench, "fix", steps, given).await?;
-    let (text, _) = image_file(bench, &done.image()?, "fixed/page")?;
-    ensure!(text == "fix", "{text}");
-    ensure!(done.log.contains("is still baking"), "{}", done.log);
+    let steps = "    - copy: { from: warm, to: /unanswered }\n";
+    let outcome = bake_page(bench, "one", steps, given).await?.outcome;
+    ensure!(
+        matches!(&outcome, AttemptOutcome::Errored { reason, .. } if reason.contains("no member")),
+        "{outcome:?}"
+    );
     Ok(())
 }

@@ -14,6 +14,8 @@
 //! A producer may also end before the dependent run is read. Its repository therefore keeps a record
 //! of recent pushes that published nothing, and the outcome does not depend on the order.
 //!
+//! A run that has its image can wait too, for a later run that [overtook it](super::lineage).
+//!
 //! Once a run waits for no other, [`super::input_version`] selects the versions for its commit.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,6 +172,15 @@ impl DependencyIndex {
             .filter_map(|mark| self.runs.get(mark));
         let runs = sets.flat_map(|runs| runs.range(..run.id).rev().take(count));
         runs.copied().collect()
+    }
+
+    /// The next `count` runs after this one that publish its image.
+    pub(super) fn runs_after(&self, run: &Run, count: usize) -> impl Iterator<Item = RunId> {
+        let mark = output_channel(run).map(|(image, _)| DependencyKey::Makes(image.clone()));
+        let runs = mark.and_then(|mark| self.runs.get(&mark));
+        let id = run.id;
+        let later = runs.into_iter().flat_map(move |runs| runs.range(id..));
+        later.copied().filter(move |other| *other != id).take(count)
     }
 
     /// All runs that wait for another run.
@@ -391,6 +402,11 @@ fn update_dependency(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
     let Some(run) = ledger.runs.get(&id) else {
         return;
     };
+    if run.image().is_some() {
+        let after = ledger.overtaking_run(run);
+        set_awaited_run(ledger, cx, id, after);
+        return;
+    }
     if let Some(reason) = failed_input(ledger, run) {
         run::conclude(ledger, cx, id, EndStatus::Skipped, reason, Vec::new());
         return;
@@ -402,8 +418,20 @@ fn update_dependency(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
         run::conclude(ledger, cx, id, EndStatus::Skipped, reason, Vec::new());
         return;
     }
+    if set_awaited_run(ledger, cx, id, after) && after.is_none() {
+        run::resume_after_dependency(ledger, cx, id);
+    }
+}
+
+/// Makes a run wait for another one, or for none. Returns whether that is a change.
+fn set_awaited_run(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    id: RunId,
+    after: Option<RunId>,
+) -> bool {
     let Some(run) = ledger.runs.get_mut(&id).filter(|run| run.after != after) else {
-        return;
+        return false;
     };
     run.after = after;
     run.changed = cx.seq;
@@ -412,8 +440,8 @@ fn update_dependency(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
             // Touch the task so that it is reindexed.
             let _ = ledger.tasks.get_mut(&task);
         }
-        run::resume_after_dependency(ledger, cx, id);
     }
+    true
 }
 
 /// Handles the end of a run: its dependents either continue or have lost their input.
@@ -428,7 +456,7 @@ pub(super) fn on_run_ended(ledger: &mut Ledger, cx: &ApplyContext, over: &Run) {
             None => marks.held().collect(),
         };
         for id in waiting_runs {
-            let run = ledger.runs.get(&id).filter(|run| run.after.is_some());
+            let run = ledger.runs.get(&id).filter(|run| run.awaits_inputs());
             if let Some(image) = run.and_then(|run| lost_input(ledger, run, over)) {
                 let reason = skip_reason(over.id, image, &outcome);
                 run::conclude(ledger, cx, id, EndStatus::Skipped, reason, Vec::new());

@@ -1,15 +1,21 @@
 //! Tells a bake which images it may replace, so that its changed files get later dates than theirs.
 //!
-//! Only earlier runs count, because a run that publishes after a later one moves no channel.
+//! Only earlier runs count, because a run that publishes after a later one moves no channel. An
+//! earlier run whose image comes too late to be taken into account waits until the later run has
+//! published or ended. So a fix never waits for a bake that hangs.
 
 use super::{Lease, Ledger, Run};
 use crate::digest::Digest;
+use crate::feature::Feature;
 use crate::fleet::VersionRef;
-use crate::pipeline::PublishSpec;
-use crate::task::{BakeLineage, PreviousImage, RunOrigin, Task, TaskKind, TaskOwner};
+use crate::ids::RunId;
+use crate::pipeline::{BakeEngine, PublishSpec};
+use crate::task::{
+    BakeLineage, PreviousImage, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskOwner,
+};
 
-/// How many open runs before a bake are examined, for its image and for its repository.
-const EARLIER_RUNS_MAX: usize = 8;
+/// How many open runs before or after a run are examined, for its image and for its repository.
+const NEARBY_RUNS_MAX: usize = 8;
 
 impl Ledger {
     /// The present lineage of the bake under a lease; none for other work.
@@ -29,7 +35,6 @@ impl Ledger {
             pipeline: Digest::of(format!("{repository}\0{}", pipeline.name).as_bytes()).to_string(),
             previous: Vec::new(),
             is_incomplete: false,
-            awaited: None,
         };
         // A pull request publishes nothing, and must not read what branches made with secrets.
         if run.origin.pull_request().is_some() {
@@ -37,25 +42,59 @@ impl Ledger {
         }
         let published = self.published_before(run, &pipeline.publish);
         lineage.previous.extend(published);
-        let candidates = self.known.marks.runs_before(run, EARLIER_RUNS_MAX);
+        let candidates = self.known.marks.runs_before(run, NEARBY_RUNS_MAX);
         let candidates = candidates.iter().filter_map(|id| self.runs.get(id));
         for other in candidates.filter(|other| may_publish_like(other, run, &pipeline.publish)) {
-            let mut tasks = other.tasks.iter().filter_map(|id| self.tasks.get(id));
             if let Some(image) = other.image() {
                 // A retry can take its image from another run.
-                let bake = tasks.find(|task| task.kind == TaskKind::Bake);
+                let baked_at = self.bake_task(other).and_then(|task| task.ended_at);
                 lineage.previous.push(PreviousImage {
                     image: image.clone(),
-                    complete_at: (bake.and_then(|task| task.ended_at)).unwrap_or(other.started_at),
+                    complete_at: baked_at.unwrap_or(other.started_at),
                 });
             } else {
-                lineage.is_incomplete = true;
-                if tasks.any(|task: &Task| task.token().is_some()) {
-                    lineage.awaited = Some(other.id);
-                }
+                lineage.is_incomplete =
+                    self.has(Feature::OvertakenBakes) && !has_finished_steps(task);
             }
         }
         Some(lineage)
+    }
+
+    /// A later run that must publish or end before `run` may continue with the image that it has
+    /// just baked.
+    pub(super) fn overtaking_run(&self, run: &Run) -> Option<RunId> {
+        let publish = &run.pipeline.as_ref()?.publish;
+        let current = self.channel(&publish.image, &publish.channel);
+        let current = current.and_then(|number| {
+            let image = publish.image.clone();
+            self.versions.get(&VersionRef { image, number })
+        });
+        let is_superseded = current.is_some_and(|version| version.run > run.id);
+        if !self.has(Feature::OvertakenBakes)
+            || run.origin.pull_request().is_some()
+            || is_superseded
+        {
+            return None;
+        }
+        let own = self.bake_task(run)?;
+        let is_ahead = |other: &Run| {
+            let engine = other.pipeline.as_ref().map(|pipeline| pipeline.bake.engine);
+            self.bake_task(other).is_some_and(|task| {
+                has_finished_steps(task)
+                    || (engine == Some(BakeEngine::AzureVm) && may_have_older_layers(task, own))
+            })
+        };
+        let later = self.known.marks.runs_after(run, NEARBY_RUNS_MAX);
+        let mut later = later.filter_map(|id| self.runs.get(&id));
+        let ahead = later.find(|other| {
+            may_publish_like(other, run, publish) && (other.image().is_some() || is_ahead(other))
+        });
+        ahead.map(|other| other.id)
+    }
+
+    fn bake_task(&self, run: &Run) -> Option<&Task> {
+        let mut tasks = run.tasks.iter().filter_map(|id| self.tasks.get(id));
+        tasks.find(|task| task.kind == TaskKind::Bake)
     }
 
     fn published_before(&self, run: &Run, publish: &PublishSpec) -> Option<PreviousImage> {
@@ -71,6 +110,36 @@ impl Ledger {
             complete_at: version.published_at,
         })
     }
+}
+
+/// Whether a bake has come to the point at which it reads its lineage for the last time.
+fn has_finished_steps(bake: &Task) -> bool {
+    bake.steps.last().and_then(StepRecord::layer).is_some()
+}
+
+/// Whether a bake in a VM, which reads its lineage only at its start, has a layer that is older than
+/// the `earlier` bake's at the same place, or may yet take one from the cache.
+fn may_have_older_layers(bake: &Task, earlier: &Task) -> bool {
+    let is_older = |(own, other): (&StepRecord, &StepRecord)| {
+        let layers = own.layer().zip(other.layer());
+        layers.is_some_and(|(own, other)| {
+            own.manifest != other.manifest && own.made_at <= other.made_at
+        })
+    };
+    let is_executed = |step: &StepRecord| {
+        matches!(
+            step.phase,
+            StepPhase::Running { .. } | StepPhase::Done { cached: false, .. }
+        )
+    };
+    image_steps(bake).zip(image_steps(earlier)).any(is_older)
+        || (bake.token().is_some() && !image_steps(bake).any(is_executed))
+}
+
+/// The steps of the image itself, after its base.
+fn image_steps(bake: &Task) -> impl Iterator<Item = &StepRecord> {
+    let own = bake.steps.iter().filter(|step| step.stage.is_none());
+    own.skip(1)
 }
 
 /// Whether `other` may still move the channel that `run` publishes to.

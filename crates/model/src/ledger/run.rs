@@ -89,7 +89,8 @@ pub struct Run {
     pub trace: Option<TraceSpan>,
     /// The finished run that this one retries.
     pub retry_of: Option<RunId>,
-    /// The run that must publish an input image before this one bakes.
+    /// The run that must publish first: an input image before this one bakes, or its own image if it
+    /// overtook this one's bake.
     pub after: Option<RunId>,
     /// Its stages, each after its predecessors.
     pub stages: Vec<RunStage>,
@@ -127,6 +128,11 @@ pub struct RunRecord {
 }
 
 impl Run {
+    /// Whether its bake waits for a run that builds one of its input images.
+    pub fn awaits_inputs(&self) -> bool {
+        self.after.is_some() && self.image().is_none()
+    }
+
     /// The run's trace span.
     pub fn span(&self) -> TraceSpan {
         let name = format!("{} of {}", self.id, self.started_at);

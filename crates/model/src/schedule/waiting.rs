@@ -36,6 +36,8 @@ pub enum WaitReason {
         /// The image that it builds; `None` until its pipeline is read.
         image: Option<ImageName>,
     },
+    /// A later run for the same channel has overtaken its bake, and publishes first.
+    Overtaken(RunId),
     /// The team has reached its quota.
     Quota {
         /// The team.
@@ -142,6 +144,10 @@ impl fmt::Display for WaitReason {
                 f,
                 "waiting for run {run}, which may build a required image: \
                  that run's pipeline has not been read yet"
+            ),
+            WaitReason::Overtaken(run) => write!(
+                f,
+                "waiting for run {run}, which is newer and baked faster, to publish first"
             ),
             WaitReason::Quota {
                 team,
@@ -303,7 +309,12 @@ fn hold_reason(ledger: &Ledger, task: &Task) -> WaitReason {
     let TaskOwner::Run(run) = task.owner else {
         return WaitReason::Next;
     };
-    if let Some(maker) = ledger.runs().get(&run).and_then(|run| run.after) {
+    if let Some(own) = ledger.runs().get(&run)
+        && let Some(maker) = own.after
+    {
+        if !own.awaits_inputs() {
+            return WaitReason::Overtaken(maker);
+        }
         let maker_run = ledger.runs().get(&maker);
         let maker_run = maker_run.and_then(|maker_run| maker_run.pipeline.as_ref());
         return WaitReason::Maker {

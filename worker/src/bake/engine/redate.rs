@@ -19,12 +19,11 @@ use super::keep::{LayerFacts, ParentLayer};
 use crate::bake::cache::CacheError;
 use crate::bake::dates::is_reproducible;
 use crate::bake::indexes::{IndexedLayer, LayerFileHasher};
-use crate::bake::reverts::{unfinished_run_note, unreadable_version_warning};
+use crate::bake::reverts::unreadable_version_warning;
 use crate::runner::AttemptError;
 
-/// How long a bake waits for the image of an earlier run. A run that ends later than that is
-/// unlikely to publish first, and a fix must not wait for a bake that hangs.
-const EARLIER_RUN_WAIT: Duration = Duration::from_secs(10);
+/// How long a bake asks for its final lineage.
+const LINEAGE_WAIT: Duration = Duration::from_secs(10);
 /// How often it asks meanwhile.
 const LINEAGE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -40,31 +39,32 @@ pub(super) struct VersionedTree<'a> {
 
 impl SandboxBackend<'_> {
     /// The images that this bake may replace, with those of the earlier runs that it overlaps.
-    pub(super) async fn previous_images(&self) -> Vec<BakedImage> {
+    pub(super) async fn previous_images(&self) -> Result<Vec<BakedImage>, AttemptError> {
         let Some(assigned) = self.attempt.lineage.as_deref() else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
         let mut lineage = assigned.clone();
         if lineage.is_incomplete && !is_reproducible(&self.request.bake) {
-            self.complete_lineage(&mut lineage).await;
+            self.complete_lineage(&mut lineage).await?;
         }
         let images = lineage.previous.into_iter().map(|previous| previous.image);
-        images.filter(|image| image.azure.is_none()).collect()
+        Ok(images.filter(|image| image.azure.is_none()).collect())
     }
 
-    async fn complete_lineage(&self, lineage: &mut BakeLineage) {
+    /// Asks until the farm knows that the steps are finished. It holds back any image that comes later.
+    async fn complete_lineage(&self, lineage: &mut BakeLineage) -> Result<(), AttemptError> {
         let (finder, clock) = (&self.bake.context.finder, &self.engine.clock);
-        let deadline = clock.monotonic() + EARLIER_RUN_WAIT;
+        let deadline = clock.monotonic() + LINEAGE_WAIT;
         loop {
-            if let Some(present) = finder.lineage(self.attempt.lease.token).await {
+            let present = finder.lineage(self.attempt.lease.token).await;
+            if let Some(present) = present.filter(|present| !present.is_incomplete) {
                 *lineage = present;
+                return Ok(());
             }
-            let Some(run) = lineage.awaited else {
-                return;
-            };
             if clock.monotonic() >= deadline {
-                let number = self.bake.label_at(self.request.bake.steps.len()).number;
-                return self.attempt.log.engine(number, unfinished_run_note(run));
+                return Err(AttemptError::errored(
+                    "no member said which versions this one replaces",
+                ));
             }
             clock.sleep(LINEAGE_PAUSE).await;
         }

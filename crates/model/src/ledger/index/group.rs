@@ -171,7 +171,7 @@ impl ConcurrencyGroups {
 
 /// A run's group membership, if any.
 fn group_membership(ledger: &Ledger, run: &Run) -> Option<GroupMember> {
-    if run.after.is_some() {
+    if run.awaits_inputs() {
         // The run that it waits for may be in the same group.
         return None;
     }

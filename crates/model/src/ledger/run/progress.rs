@@ -223,6 +223,10 @@ pub(in crate::ledger) fn task_succeeded(
         }
         WorkOutput::Baked(mut image) => {
             image.ancestry = ancestry::of_bake(ledger, id, task).map(Box::new);
+            let run = ledger.runs.get(&id).expect("found above");
+            if let Some(later) = ledger.overtaking_run(run) {
+                open_run(ledger, id).after = Some(later);
+            }
             StageOutput::Image(Box::new(image))
         }
         WorkOutput::Scanned(scans) => {

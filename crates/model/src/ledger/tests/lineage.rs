@@ -1,7 +1,9 @@
 //! A bake learns which images it may replace.
 
 use super::*;
-use crate::task::BakeLineage;
+use crate::schedule::{SchedulingRules, WaitReason, wait_reason};
+use crate::shared::SharedValue;
+use crate::task::{BakeLineage, StepPhase, StepRecord};
 
 /// Leases the open task of a run.
 fn lease(world: &mut World, run: RunId) -> LeaseToken {
@@ -40,6 +42,36 @@ fn images(lineage: &BakeLineage) -> Vec<&BakedImage> {
     lineage.previous.iter().map(|one| &one.image).collect()
 }
 
+fn newest_world() -> World {
+    let mut world = World::new(1);
+    world.farm(Command::RaiseVersion { to: VERSION });
+    world
+}
+
+/// The run for which the open task of `run` waits, because it was overtaken.
+fn overtaker(world: &World, run: RunId) -> Option<RunId> {
+    let tasks = &world.ledger.runs.get(&run).expect("an open run").tasks;
+    let task = world.ledger.tasks.get(tasks.last().expect("a task"));
+    let (task, rules) = (task.expect("an open task"), SchedulingRules::default());
+    match wait_reason(&world.ledger, task, &[], &rules, world.now) {
+        WaitReason::Overtaken(later) => Some(later),
+        _ => None,
+    }
+}
+
+fn cancel(world: &mut World, run: RunId) {
+    let reason = String::new();
+    world.farm(Command::CancelRun { run, reason });
+}
+
+/// The run whose version the channel has.
+fn channel_run(world: &World) -> RunId {
+    let publish = pipeline().publish;
+    let number = world.ledger.channel(&publish.image, &publish.channel);
+    let version = world.version(number.expect("a version"));
+    world.ledger.versions.get(&version).expect("published").run
+}
+
 #[test]
 fn a_bake_learns_its_pipeline_and_the_version_that_it_replaces() {
     let mut world = World::new(1);
@@ -59,17 +91,17 @@ fn a_bake_learns_its_pipeline_and_the_version_that_it_replaces() {
 
 #[test]
 fn a_bake_follows_an_earlier_run_until_that_has_its_image() {
-    let mut world = World::new(1);
+    let mut world = newest_world();
     let (earlier, later) = (world.push("c1"), world.push("c2"));
     let token = begin_bake(&mut world, later);
-    let unread = lineage(&world, token);
-    assert_eq!((unread.is_incomplete, unread.awaited), (true, None));
+    assert!(lineage(&world, token).is_incomplete);
 
     let earlier_token = begin_bake(&mut world, earlier);
-    assert_eq!(lineage(&world, token).awaited, Some(earlier));
+    assert!(lineage(&world, token).is_incomplete);
     assert!(!lineage(&world, earlier_token).is_incomplete);
 
     finish(&mut world, earlier_token);
+    assert_eq!(overtaker(&world, earlier), None);
     let baked = lineage(&world, token);
     let run = world.ledger.runs.get(&earlier).expect("an open run");
     let image = run.image().expect("an image");
@@ -77,4 +109,102 @@ fn a_bake_follows_an_earlier_run_until_that_has_its_image() {
     let readable = world.ledger.readable_artifacts(token);
     let layer = crate::artifact::ArtifactRef::Layer(image.layers[0]);
     assert!(readable.contains(&layer));
+}
+
+#[test]
+fn an_image_that_comes_after_a_later_bakes_last_step_is_published_after_it() {
+    let mut world = newest_world();
+    let (earlier, later) = (world.push("c1"), world.push("c2"));
+    let tokens = [earlier, later].map(|run| begin_bake(&mut world, run));
+    let work = world.ledger.assignment(tokens[1]).expect("work").work;
+    let output = Box::new(world.carry_out(tokens[1], work));
+    let last_look = lineage(&world, tokens[1]);
+    assert!(last_look.previous.is_empty() && !last_look.is_incomplete);
+
+    finish(&mut world, tokens[0]);
+    assert_eq!(overtaker(&world, earlier), Some(later));
+    let report = TaskReport::Finished(AttemptOutcome::Succeeded(output));
+    world.worker(tokens[1], report).expect("accepted");
+    assert_eq!(overtaker(&world, earlier), Some(later));
+    world.settle();
+    let runs = world.ledger.versions.iter().map(|(_, version)| version.run);
+    assert_eq!(Vec::from_iter(runs), [later, earlier]);
+    assert_eq!(channel_run(&world), later);
+}
+
+#[test]
+fn an_overtaken_run_goes_on_when_the_later_ones_end_without_a_version() {
+    let mut world = newest_world();
+    let runs = ["c1", "c2", "c3"].map(|commit| world.push(commit));
+    let tokens = runs.map(|run| begin_bake(&mut world, run));
+    for token in tokens.into_iter().rev() {
+        finish(&mut world, token);
+    }
+    assert_eq!(overtaker(&world, runs[0]), Some(runs[1]));
+    cancel(&mut world, runs[1]);
+    assert_eq!(overtaker(&world, runs[0]), Some(runs[2]));
+    cancel(&mut world, runs[2]);
+    world.settle();
+    assert_eq!(channel_run(&world), runs[0]);
+}
+
+#[test]
+fn below_cluster_version_5_an_overtaken_run_does_not_wait() {
+    let mut world = World::new(1);
+    world.farm(Command::RaiseVersion { to: 4 });
+    let runs = ["c1", "c2"].map(|commit| world.push(commit));
+    let tokens = runs.map(|run| begin_bake(&mut world, run));
+    finish(&mut world, tokens[1]);
+    finish(&mut world, tokens[0]);
+    assert_eq!(overtaker(&world, runs[0]), None);
+}
+
+#[test]
+fn a_bake_in_a_vm_overtakes_unless_its_own_layers_are_newer() {
+    let step = |phase: StepPhase| StepRecord {
+        title: String::new(),
+        phase,
+        reads: None,
+        stage: None,
+        started_at: None,
+    };
+    let done = |content: &[u8], millis: u64, cached: bool| StepPhase::Done {
+        token: Seq::ZERO,
+        layer: SharedValue::new(CachedLayer {
+            key: Digest::of(content),
+            parent: None,
+            below: None,
+            manifest: Digest::of(content),
+            size: 1,
+            title: String::new(),
+            worker: name("w1"),
+            made_at: Timestamp::from_millis(millis),
+        }),
+        cached,
+        took_ms: 1,
+    };
+    let running = || StepPhase::Running {
+        token: Seq::ZERO,
+        since: Timestamp::default(),
+    };
+    for (first, second, is_ahead) in [
+        (done(b"new", 30, false), running(), false),
+        (done(b"own", 20, true), running(), false),
+        (done(b"reverted", 10, true), running(), true),
+        (StepPhase::Pending, StepPhase::Pending, true),
+    ] {
+        let mut world = newest_world();
+        (world.engine, world.reaches) = (BakeEngine::AzureVm, vec!["azure"]);
+        let runs = ["c1", "c2"].map(|commit| world.push(commit));
+        let tokens = runs.map(|run| begin_bake(&mut world, run));
+        let phases = [vec![done(b"own", 20, false)], vec![first, second]];
+        for (token, phases) in tokens.into_iter().zip(phases) {
+            let task = world.ledger.leases.get(&token).expect("a lease").task;
+            let task = world.ledger.tasks.get_mut(&task).expect("a task");
+            task.steps.extend(phases.into_iter().map(step));
+        }
+        let earlier = world.ledger.runs.get(&runs[0]).expect("an open run");
+        let ahead = world.ledger.overtaking_run(earlier);
+        assert_eq!(ahead, is_ahead.then_some(runs[1]));
+    }
 }
