@@ -79,16 +79,16 @@ impl Ledger {
         let own = self.bake_task(run)?;
         let is_ahead = |other: &Run| {
             let engine = other.pipeline.as_ref().map(|pipeline| pipeline.bake.engine);
-            self.bake_task(other).is_some_and(|task| {
+            // A retry has results before it starts, and may wait for this run's concurrency group.
+            let started = self.bake_task(other).filter(|it| !it.attempts.is_empty());
+            started.is_some_and(|task| {
                 has_finished_steps(task)
                     || (engine == Some(BakeEngine::AzureVm) && may_have_older_layers(task, own))
             })
         };
         let later = self.known.marks.runs_after(run, NEARBY_RUNS_MAX);
         let mut later = later.filter_map(|id| self.runs.get(&id));
-        let ahead = later.find(|other| {
-            may_publish_like(other, run, publish) && (other.image().is_some() || is_ahead(other))
-        });
+        let ahead = later.find(|other| may_publish_like(other, run, publish) && is_ahead(other));
         ahead.map(|other| other.id)
     }
 

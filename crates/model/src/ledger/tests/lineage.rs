@@ -3,7 +3,7 @@
 use super::*;
 use crate::schedule::{SchedulingRules, WaitReason, wait_reason};
 use crate::shared::SharedValue;
-use crate::task::{BakeLineage, StepPhase, StepRecord};
+use crate::task::{BakeLineage, EndStatus, StepPhase, StepRecord};
 
 /// Leases the open task of a run.
 fn lease(world: &mut World, run: RunId) -> LeaseToken {
@@ -146,6 +146,27 @@ fn an_overtaken_run_goes_on_when_the_later_ones_end_without_a_version() {
     cancel(&mut world, runs[2]);
     world.settle();
     assert_eq!(channel_run(&world), runs[0]);
+}
+
+#[test]
+fn a_retry_that_has_not_started_overtakes_no_bake() {
+    let mut world = newest_world();
+    let failed = world.push("c1");
+    let token = begin_bake(&mut world, failed);
+    finish(&mut world, token);
+    let mut record = world.ledger.run_record(failed).expect("an open run");
+    record.run.ending = Some(EndStatus::Cancelled);
+    cancel(&mut world, failed);
+
+    let run = world.push("c2");
+    let token = begin_bake(&mut world, run);
+    let mut retry = RetryRun::of(&record, None).expect("a retry");
+    world.farm(Command::RetryRun(Box::new(retry.clone())));
+    retry.baked = None;
+    world.farm(Command::RetryRun(Box::new(retry)));
+    assert_eq!(world.ledger.runs.len(), 3);
+    finish(&mut world, token);
+    assert_eq!(overtaker(&world, run), None);
 }
 
 #[test]
