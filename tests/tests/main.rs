@@ -30,6 +30,7 @@ mod no_space;
 mod notifications;
 mod opentofu;
 mod operations;
+mod overlapping;
 mod packages;
 mod placement;
 mod power;

@@ -204,6 +204,12 @@ where
         rows.map(|(key, row)| (key, &*row.value))
     }
 
+    /// The records whose keys are less than `end`, in key order.
+    pub fn iter_before(&self, end: K) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        let rows = self.rows.range(..end);
+        rows.map(|(key, row)| (key, &*row.value))
+    }
+
     /// All keys in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
         self.rows.keys()

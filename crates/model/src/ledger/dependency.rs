@@ -159,21 +159,6 @@ impl DependencyIndex {
         self.runs.get(mark).into_iter().flatten().copied()
     }
 
-    /// The last `count` runs before this one that publish its image, and as many of its repository
-    /// whose pipeline is not known yet.
-    pub(super) fn runs_before(&self, run: &Run, count: usize) -> BTreeSet<RunId> {
-        let marks = [
-            output_channel(run).map(|(image, _)| DependencyKey::Makes(image.clone())),
-            run.repository.clone().map(DependencyKey::ReadsOf),
-        ];
-        let sets = marks
-            .iter()
-            .flatten()
-            .filter_map(|mark| self.runs.get(mark));
-        let runs = sets.flat_map(|runs| runs.range(..run.id).rev().take(count));
-        runs.copied().collect()
-    }
-
     /// The next `count` runs after this one that publish its image.
     pub(super) fn runs_after(&self, run: &Run, count: usize) -> impl Iterator<Item = RunId> {
         let mark = output_channel(run).map(|(image, _)| DependencyKey::Makes(image.clone()));

@@ -14,8 +14,10 @@ use crate::task::{
     BakeLineage, PreviousImage, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskOwner,
 };
 
-/// How many open runs before or after a run are examined, for its image and for its repository.
+/// How many open runs for the same image are considered, before and after a run.
 const NEARBY_RUNS_MAX: usize = 8;
+/// Among how many of the farm's open runs the earlier ones are searched. A view has no index of them.
+const SEARCHED_RUNS_MAX: usize = 1024;
 
 impl Ledger {
     /// The present lineage of the bake under a lease; none for other work.
@@ -42,9 +44,12 @@ impl Ledger {
         }
         let published = self.published_before(run, &pipeline.publish);
         lineage.previous.extend(published);
-        let candidates = self.known.marks.runs_before(run, NEARBY_RUNS_MAX);
-        let candidates = candidates.iter().filter_map(|id| self.runs.get(id));
-        for other in candidates.filter(|other| may_publish_like(other, run, &pipeline.publish)) {
+        let earlier = self.runs.iter_before(run.id).rev().take(SEARCHED_RUNS_MAX);
+        let earlier = earlier.filter(|(_, other)| may_publish_like(other, run, &pipeline.publish));
+        for (_, other) in Vec::from_iter(earlier.take(NEARBY_RUNS_MAX))
+            .into_iter()
+            .rev()
+        {
             if let Some(image) = other.image() {
                 // A retry can take its image from another run.
                 let baked_at = self.bake_task(other).and_then(|task| task.ended_at);
@@ -148,7 +153,7 @@ fn may_publish_like(other: &Run, run: &Run, publish: &PublishSpec) -> bool {
         Some(theirs) => {
             (&theirs.publish.image, &theirs.publish.channel) == (&publish.image, &publish.channel)
         }
-        None => other.path == run.path,
+        None => (&other.repository, &other.path) == (&run.repository, &run.path),
     };
     is_alike
         && other.team == run.team

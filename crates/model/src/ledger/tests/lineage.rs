@@ -33,8 +33,9 @@ fn begin_bake(world: &mut World, run: RunId) -> LeaseToken {
     lease(world, run)
 }
 
+/// Reads a copy of the ledger, as members do. It lacks the indexes that only commands use.
 fn lineage(world: &World, token: LeaseToken) -> BakeLineage {
-    let assignment = world.ledger.assignment(token).expect("work");
+    let assignment = world.ledger.clone().assignment(token).expect("work");
     *assignment.lineage.expect("a lineage")
 }
 
