@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use oast_daemon::testing::closed_address;
 use oast_tests::cli::Cli;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
@@ -57,7 +58,7 @@ fn without_a_farm_the_commands_say_how_to_name_one() -> Result<()> {
     let done = cli.run(&["list", "runs"])?;
     done.failed(done.code, &["OAST_ADDR"])?;
     ensure!(done.code != 0, "{done:?}");
-    let nobody = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let nobody = closed_address().to_string();
     let cli = cli.env("OAST_ADDR", &nobody).env("OAST_TOKEN", "x");
     cli.run(&["list", "runs"])?
         .failed(3, &["no member of the farm responded"])
@@ -190,7 +191,7 @@ async fn a_farm_rejects_bad_input_and_keeps_working() -> Result<()> {
         return Ok(());
     };
     // A mirror that nobody answers at; the machine's own configuration is out of reach.
-    let gone = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let gone = closed_address();
     let keyring = tempfile::NamedTempFile::new()?;
     let extra = format!(
         "[bake]\napt_root = \"/nonexistent\"\n[[bake.mirrors]]\nurl = \"http://{gone}/debian\"\nkeyrings = [{:?}]\n",

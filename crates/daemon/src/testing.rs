@@ -1,4 +1,5 @@
-//! Support for tests: visible skips, and a runner for test programs that have their own `main`.
+//! Support for tests: visible skips, a closed port, and a runner for test programs that have their
+//! own `main`.
 //!
 //! `cargo xtask test` reads the skips from the file that `OAST_SKIP_LOG` names. It counts those
 //! tests as skipped, which fails CI.
@@ -12,9 +13,13 @@ use std::fmt::Debug;
 use std::fs::OpenOptions;
 use std::future::poll_fn;
 use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
+
+use tokio::net::TcpSocket;
 
 use crate::config::process_env;
 
@@ -58,6 +63,20 @@ pub fn have_program(program: &str) -> bool {
         program,
         std::thread::current().name().unwrap_or("a test"),
     )
+}
+
+/// A loopback address that refuses connections. This process holds the port without listening,
+/// because the kernel may give a released port to the server of another test.
+#[must_use]
+pub fn closed_address() -> SocketAddr {
+    static SOCKET: LazyLock<TcpSocket> = LazyLock::new(|| {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        let bound = socket.bind((Ipv4Addr::UNSPECIFIED, 0).into());
+        bound.expect("a free port");
+        socket
+    });
+    let port = SOCKET.local_addr().expect("a bound socket").port();
+    (Ipv4Addr::LOCALHOST, port).into()
 }
 
 /// The names of the scenarios that failed.
@@ -206,6 +225,15 @@ mod tests {
             runner.failure_summary(),
             "failure of disk::fails: \"disk::fails\"\nfailure of disk::panics: it panicked\n"
         );
+    }
+
+    #[test]
+    fn a_closed_address_refuses_connections_and_no_server_can_take_it() {
+        use std::io::ErrorKind;
+        let refused = std::net::TcpStream::connect(closed_address()).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        let taken = std::net::TcpListener::bind(closed_address()).unwrap_err();
+        assert_eq!(taken.kind(), ErrorKind::AddrInUse);
     }
 
     #[tokio::test]

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Mutex;
 
 use oast_daemon::clock::SystemClock;
+use oast_daemon::testing::closed_address;
 use oast_model::units::TimeSpan;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -112,18 +113,13 @@ fn http(port: u16, contains: Option<&str>) -> ImageCheck {
     })
 }
 
-async fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().port()
-}
-
 #[tokio::test]
 async fn every_kind_of_check_passes_once_it_is_true_and_closed_ports_are_last() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("it's here").display().to_string();
     std::fs::write(&path, "one\ntwo * $HOME\nthree\n").unwrap();
     let port = server().await;
-    let closed = free_port().await;
+    let closed = closed_address().port();
     let shell = Here::answers(vec![
         ("is-active", Err("the machine is not up")),
         ("is-active", Ok((3, "activating\n"))),
@@ -156,7 +152,7 @@ async fn a_failed_check_reports_its_last_observation() {
         (ImageCheck::Closed { port }, "the port is open"),
         (
             ImageCheck::Tcp {
-                port: free_port().await,
+                port: closed_address().port(),
             },
             "refused",
         ),
@@ -216,7 +212,7 @@ async fn a_crash_looping_service_fails_the_check_early_with_its_error() {
     ]);
     let checks = [
         ImageCheck::SystemdUnit("app.service".to_owned()),
-        http(free_port().await, None),
+        http(closed_address().port(), None),
     ];
     let unmet = tried(shell, &checks, LONG).await.unwrap_err();
     assert!(unmet.after < LONG / 2, "{unmet}");

@@ -7,20 +7,19 @@
     reason = "what was measured is in the test's output"
 )]
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use oast_artifacts::NoteAct;
 use oast_azure::compute::{disks, galleries, parse_model};
 use oast_azure::{ArmCall, ArmName};
 use oast_daemon::clock::Clock as _;
+use oast_daemon::testing::closed_address;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
 use oast_worker::provider::{
     ErrorKind, FleetProvider, HealthCheck, ImageRef, OperationTarget, ProviderError,
     ProvisioningPhase, SetSpec,
 };
 use serde_json::{Value, json};
-use tokio::net::TcpSocket;
 
 #[path = "../../../azure/tests/azure/bench.rs"]
 #[allow(dead_code, reason = "the other crate's tests use the rest")]
@@ -190,22 +189,12 @@ async fn cleanup_deletes_only_disks_and_interfaces_among_untagged_resources() {
     assert!(farm.there("/galleries").contains(&"kept".to_owned()));
 }
 
-/// A port that this process holds without listening, so health checks reach no other program.
-fn closed_port() -> u16 {
-    static SOCKET: LazyLock<TcpSocket> = LazyLock::new(|| {
-        let socket = TcpSocket::new_v4().expect("a socket");
-        socket.bind(([0, 0, 0, 0], 0).into()).expect("a port");
-        socket
-    });
-    SOCKET.local_addr().expect("an address").port()
-}
-
 fn spec(fleet: &str, subnet: &str, orchestration: OrchestrationMode) -> SetSpec {
     SetSpec {
         name: format!("{fleet}--web"),
         fleet: fleet.to_owned(),
         listen: "20.0.0.1:80".parse().ok(),
-        service_port: closed_port(),
+        service_port: closed_address().port(),
         health: HealthCheck {
             port: None,
             options: Default::default(),

@@ -325,8 +325,7 @@ pub async fn an_outage_is_transient_and_replaces_no_declared_source(bench: &Benc
     bench.server.fault(&security, Fault::Status(503));
     expect_failure(bench, &context, true, &[&security]).await?;
 
-    let closed = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-    context.fetch.proxy = Some(closed.to_string());
+    context.fetch.proxy = Some(oast_daemon::testing::closed_address().to_string());
     expect_failure(bench, &context, true, &[PUBLIC, "check the network"]).await
 }
 

@@ -310,9 +310,7 @@ async fn a_damaged_package_is_refused_and_not_kept(bench: &Bench) -> Result<()> 
 async fn an_unreachable_mirror_is_named(bench: &Bench) -> Result<()> {
     let mut request = bench.request("ubuntu");
     if let Some(mirror) = &mut request.mirror {
-        // Bound and dropped, so nobody listens there.
-        let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        mirror.url = format!("http://{free}/ubuntu");
+        mirror.url = format!("http://{}/ubuntu", oast_daemon::testing::closed_address());
     }
     let error = oast_debian::resolve_base(&request, &bench.context("nobody"))
         .await

@@ -42,7 +42,7 @@ impl CanaryCase {
 
     /// A fleet with the default drain timeout and health interval.
     fn fleet(&self, subnet: &str) -> FleetSpec {
-        let port = crate::closed_port();
+        let port = oast_daemon::testing::closed_address().port();
         let fleet = from_value(json!({
             "name": "shop", "team": "shop", "provider": "azure",
             "sets": [{"name": "web", "region": REGION, "count": 1}],
