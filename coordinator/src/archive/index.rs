@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use oast_daemon::panic::contain_panic;
 use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::fleet::VersionRef;
@@ -388,10 +389,14 @@ impl ArchiveIndex {
                 .open();
             db.map_err(ArchiveError::Index)
         };
-        let db = match open() {
+        // sled panics on some damage, such as a missing page.
+        let opened = match contain_panic(open) {
+            Ok(opened) => opened.map_err(|error| format_error_chain(&error)),
+            Err(panic) => Err(panic.to_string()),
+        };
+        let db = match opened {
             Ok(db) => db,
             Err(error) => {
-                let error = format_error_chain(&error);
                 tracing::warn!(
                     error,
                     "The index of finished runs cannot be opened; rebuilding it."

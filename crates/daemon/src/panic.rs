@@ -2,11 +2,13 @@
 //!
 //! Consensus code panics when continuing could lose or corrupt data. Unwinding only one thread
 //! would leave a member that still responds but no longer applies entries. The hook reports the
-//! location on stderr and in the log, then aborts. Tests do not install it.
+//! location on stderr and in the log, then aborts. Tests do not install it. Only a panic inside
+//! [`contain_panic`] becomes an error instead.
 
 use std::backtrace::Backtrace;
 use std::cell::Cell;
 use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use tracing::error;
@@ -19,6 +21,29 @@ const LOG_GRACE: Duration = Duration::from_secs(2);
 
 thread_local! {
     static DOING: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A panic that ended one piece of work.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("panicked: {message}")]
+pub struct ContainedPanic {
+    /// The panic's message.
+    pub message: String,
+}
+
+/// Runs `work`, whose panic does not end the process. The caller must discard what it may have left
+/// half changed.
+///
+/// # Errors
+/// It panicked.
+pub fn contain_panic<T>(work: impl FnOnce() -> T) -> Result<T, ContainedPanic> {
+    let was_contained = IS_CONTAINED.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(work));
+    IS_CONTAINED.set(was_contained);
+    result.map_err(|payload| ContainedPanic {
+        message: message_of(payload.as_ref()),
+    })
 }
 
 /// Runs `work`. If it panics, `advice` explains the cause and the fix. This is for libraries that
@@ -56,6 +81,9 @@ pub fn abort_on_panic() {
             std::io::stderr(),
             "oast: bug: thread {thread} panicked at {place}: {message}\n{trace}"
         );
+        if IS_CONTAINED.get() {
+            return;
+        }
         if let Some(advice) = panic_advice() {
             let _ = writeln!(std::io::stderr(), "oast: {advice}");
             // The machine failed, so the service manager must wait for an operator.
@@ -100,9 +128,11 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_in_any_thread_prints_its_location_and_aborts_the_process() {
+    fn a_panic_that_is_not_contained_prints_its_location_and_aborts_the_process() {
         if std::env::var_os(CHILD).is_some() {
             super::abort_on_panic();
+            let contained = super::contain_panic(|| panic!("page {} is missing", 3));
+            assert_eq!(contained.unwrap_err().message, "page 3 is missing");
             // The join would turn the panic into an ordinary error, if the hook let it.
             let thread = std::thread::Builder::new().name("applier".to_owned());
             let ended = thread
@@ -111,7 +141,7 @@ mod tests {
             unreachable!("the process has aborted: {ended:?}");
         }
         let own = std::env::current_exe().expect("the path of this test");
-        let name = "panic::tests::a_panic_in_any_thread_prints_its_location_and_aborts_the_process";
+        let name = "panic::tests::a_panic_that_is_not_contained_prints_its_location_and_aborts_the_process";
         let out = Command::new(own)
             .args(["--exact", name, "--nocapture"])
             .env(CHILD, "1")

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use oast_daemon::panic::contain_panic;
 use raft::eraftpb::{ConfState, HardState};
 
 use super::core::{CoreError, RaftCore};
@@ -494,7 +495,9 @@ pub fn open_or_rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
         .ok_or_else(|| MemberOpenError::LogLost {
             place: log.place().to_owned(),
         })?;
-    match load_current::<M, _, _>(log, &meta, root)? {
+    // sled panics on some damage, such as a missing page.
+    let loaded = contain_panic(|| load_current::<M, _, _>(log, &meta, root));
+    match loaded.unwrap_or_else(|panic| Ok(Err(panic.to_string())))? {
         Ok(loaded) => Ok(loaded),
         Err(problem) => {
             tracing::warn!(
@@ -608,8 +611,11 @@ fn rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
             .map(|record| record.map_err(|e| format_error_chain(&e))),
     )
     .map_err(MemberOpenError::Load)?;
-    if let Err(error) = root.salvage(&mut state, &meta.state_dir) {
-        let error = format_error_chain(&error);
+    let salvaged = match contain_panic(|| root.salvage(&mut state, &meta.state_dir)) {
+        Ok(salvaged) => salvaged.map_err(|error| format_error_chain(&error)),
+        Err(panic) => Err(panic.to_string()),
+    };
+    if let Err(error) = salvaged {
         tracing::warn!(
             error,
             "The history of the old state is unusable; the other members have a copy."

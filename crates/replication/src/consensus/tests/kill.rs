@@ -59,6 +59,7 @@ async fn acknowledged_commands_survive_sigkill() {
     let directory = tempfile::tempdir().unwrap();
     let mut acknowledged = Vec::new();
     for lines in LINES {
+        let errors = tempfile::NamedTempFile::new().unwrap();
         let mut child = Process::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
@@ -67,13 +68,16 @@ async fn acknowledged_commands_survive_sigkill() {
             .arg("--nocapture")
             .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped())
+            .stderr(errors.reopen().unwrap())
             .spawn()
             .unwrap();
         let mut seen = 0;
         let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
         while seen < lines {
             let Some(Ok(line)) = output.next() else {
-                panic!("the child ended by itself")
+                let errors = std::fs::read_to_string(&errors).unwrap();
+                let start: Vec<&str> = errors.lines().take(12).collect();
+                panic!("the child ended by itself: {start:?}\n{errors}")
             };
             if let Some((_, value)) = line.split_once("acknowledged ") {
                 acknowledged.push(value.parse::<u64>().unwrap());

@@ -144,6 +144,33 @@ async fn a_damaged_state_is_rebuilt() {
     assert!(!state.exists(), "the damaged one is swept");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_state_that_makes_sled_panic_is_rebuilt_in_the_same_start() {
+    const SEGMENT: usize = 4096;
+    let mut group = Group::of_three(39, options());
+    group.converge().await;
+    group.stop(3);
+    let source = tempfile::tempdir().unwrap();
+    let config = sled::Config::new().path(&source).segment_size(SEGMENT);
+    let db = config.flush_every_ms(None).open().unwrap();
+    for key in 0..100_u8 {
+        db.insert([key], vec![key; 64]).unwrap();
+    }
+    db.flush().unwrap();
+    // The first pages are lost, and later ones are not.
+    let mut pages = std::fs::read(source.path().join("db")).unwrap();
+    pages[..SEGMENT].fill(0);
+    let state = group.path(3).join("state-000001");
+    std::fs::remove_dir_all(&state).unwrap();
+    std::fs::create_dir(&state).unwrap();
+    std::fs::copy(source.path().join("conf"), state.join("conf")).unwrap();
+    std::fs::write(state.join("db"), pages).unwrap();
+
+    group.start(3);
+    group.converge().await;
+    assert!(group.path(3).join("state-000002").is_dir());
+}
+
 /// A log whose disk fails when it is told to.
 struct Failing {
     log: EngineLog,
