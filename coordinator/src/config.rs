@@ -20,7 +20,7 @@ use oast_model::ledger::VERSION;
 use oast_model::names::TeamName;
 use oast_model::resource::RetentionPolicy;
 use oast_model::resource::check::{DAYS_KEPT_MAX, RUNS_KEPT_MAX};
-use oast_model::retention::{DAYS_KEPT, RUNS_KEPT};
+use oast_model::resource::{DAYS_KEPT, RUNS_KEPT};
 use oast_model::schedule::RESERVE;
 use oast_replication::consensus::change::is_address;
 use oast_server::{MetricsAccess, PortLimits};

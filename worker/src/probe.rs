@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use oast_daemon::clock::{Clock, with_timeout};
 use oast_model::fleet::{GateOutcome, GateReading};
+use oast_model::gates::LogCounts;
 use oast_model::names::InstanceName;
 use oast_model::pipeline::{HttpCheck, MetricGate};
 use oast_model::resource::FleetSpec;
-use oast_model::rollout::LogCounts;
 use tokio::net::TcpStream;
 
 use crate::fleet::probe_options;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use oast_azure::ArmName;
 use oast_azure::analytics::AnalyticsClient;
-use oast_model::rollout::LogCounts;
+use oast_model::gates::LogCounts;
 use oast_worker::probe::{LogQueryService, MetricSample};
 use serde_json::Value;
 

@@ -123,6 +123,14 @@ pub struct BakedImage {
 }
 
 impl BakedImage {
+    /// The first of its scans that rejected it, or else the last.
+    pub fn decisive_scan(&self) -> Option<&ScanResult> {
+        let failed = self.scans.iter().find(|scan| scan.failure.is_some());
+        failed.or_else(|| self.scans.last())
+    }
+}
+
+impl BakedImage {
     /// Its own layers, the base first, then those of the stages that it took files from.
     pub fn source_layers(&self) -> impl Iterator<Item = &Digest> {
         let ancestry = self.ancestry.iter();

@@ -35,6 +35,7 @@ pub mod excerpt;
 pub mod feature;
 pub mod fleet;
 mod format;
+pub mod gates;
 pub mod insights;
 pub mod keystrokes;
 pub mod ledger;

@@ -17,21 +17,7 @@ use crate::names::TeamName;
 use crate::resource::RetentionPolicy;
 use crate::time::Timestamp;
 
-/// Default number of finished runs kept per team.
-pub const RUNS_KEPT: u32 = 10_000;
-/// Default number of days that finished runs are kept.
-pub const DAYS_KEPT: u32 = 90;
-
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
-impl Default for RetentionPolicy {
-    fn default() -> RetentionPolicy {
-        RetentionPolicy {
-            runs: RUNS_KEPT,
-            days: DAYS_KEPT,
-        }
-    }
-}
 
 /// A history record as the leader found it.
 #[derive(Clone, Debug, PartialEq, Eq)]

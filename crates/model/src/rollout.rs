@@ -10,13 +10,10 @@
 //! after a crash. [`forecast`] runs the same planner to completion, so a preview matches an
 //! undisturbed rollout. [`check`] independently validates such a plan.
 
-mod analysis;
 mod charts;
 mod check;
-mod compare;
 mod forecast;
 mod hooks;
-mod log_errors;
 mod plan;
 mod quota;
 mod readiness;
@@ -30,12 +27,9 @@ mod unhealthy;
 mod waits;
 mod window;
 
-pub use analysis::{CanaryEvidence, judge_canary};
-pub use charts::{GateChart, GateFigure, gate_charts, gate_figures};
+pub use charts::{GateChart, gate_charts};
 pub use check::check;
-pub use compare::{CanaryComparison, FLOOR, SampleCounts, compare};
 pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
-pub use log_errors::{LogCounts, LogSide, compare_log_errors};
 pub use plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, plan};
 pub use quota::{describe_shortage, early_deletions};
 pub use readiness::describe_obstacles;

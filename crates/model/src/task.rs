@@ -16,7 +16,9 @@ use crate::digest::Digest;
 use crate::feature::FeatureSet;
 use crate::fleet::{GateReading, VersionRef};
 use crate::ids::{LeaseToken, RolloutId, RunId, TaskId};
-use crate::names::{ChannelName, FleetName, InstanceName, SecretName, TeamName, WorkerName};
+use crate::names::{
+    ChannelName, FleetName, ImageName, InstanceName, SecretName, TeamName, WorkerName, scoped,
+};
 use crate::pipeline::{BakeSpec, ImagePins, Pipeline, StageName, StartConditions};
 use crate::reason::EndReason;
 use crate::release::{ReleaseRef, SettingsRevision};
@@ -423,6 +425,21 @@ pub struct NamedImage {
     /// The reason, if the version is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<String>,
+}
+
+impl NamedImage {
+    /// Explains that a team's pipeline names a channel that it cannot use. The text does not tell
+    /// whether another team has that image.
+    pub fn describe_missing(team: &str, image: &ImageName, channel: &ChannelName) -> String {
+        match scoped::split_team(image.as_str()) {
+            (Some(owner), name) if owner != team => format!(
+                "{image}@{channel}, and team {owner} shares no {name}@{channel} with team {team}; `oast image list` shows what is shared, and an administrator of {owner} can run `oast image share {image} --with {team}`"
+            ),
+            (_, name) => format!(
+                "{name}@{channel}, and team {team} has published no image {name} in channel {channel}; publish it first"
+            ),
+        }
+    }
 }
 
 /// A worker's progress report.

@@ -12,10 +12,10 @@ use oast_model::fleet::{
     CpuLoad, FigureHistory, FigureIncreases, FleetLoad, FleetWatch, GateOutcome, GateProbe,
     GateReading, InstanceView, ObservedFleet, QueriedLoad, ReleaseFigures,
 };
+use oast_model::gates::{CanaryEvidence, judge_canary};
 use oast_model::ids::RolloutId;
 use oast_model::pipeline::RolloutGate;
 use oast_model::resource::{FleetSpec, ScalePolicy, ScaleQuery};
-use oast_model::rollout::{CanaryEvidence, judge_canary};
 
 use crate::probe::{InstanceSelection, MetricSample, PrometheusServer, QueryLanguage};
 

@@ -11,8 +11,8 @@ use oast_model::azure::queries::LogQuery;
 use oast_model::fleet::{
     GateOutcome, GateProbe, GateReading, InstanceState, InstanceView, ObservedFleet,
 };
+use oast_model::gates::{LogCounts, compare_log_errors};
 use oast_model::pipeline::{LogErrorsGate, RolloutGate};
-use oast_model::rollout::{LogCounts, compare_log_errors};
 
 use crate::probe::LogQueryService;
 

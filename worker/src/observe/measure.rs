@@ -16,9 +16,9 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::secret::redact_urls;
 use oast_http::{HttpClient, HttpOptions, HttpRequest};
 use oast_model::fleet::{GateOutcome, GateProbe, GateReading, ObservedFleet};
+use oast_model::gates::{CanaryComparison, FLOOR, SampleCounts, compare};
 use oast_model::pipeline::{CompareGate, Decimal, MetricGate, RolloutGate, WebhookGate};
 use oast_model::resource::FleetSpec;
-use oast_model::rollout::{CanaryComparison, FLOOR, SampleCounts, compare};
 use serde_json::json;
 
 use super::{ObserverOptions, PROBE_INTERVAL};
@@ -404,7 +404,7 @@ mod tests {
     #[test]
     fn readings_of_queries_have_their_figures_for_a_chart() {
         let figure_of = |gate: &RolloutGate, reading: GateReading| {
-            let figures = oast_model::rollout::gate_figures(gate, &reading.measured);
+            let figures = oast_model::gates::gate_figures(gate, &reading.measured);
             (figures[0].old, figures[0].new, figures[0].max)
         };
         let mut history = GateHistory::new(second(0));

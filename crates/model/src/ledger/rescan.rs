@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     ApplyContext, AuditRecord, CommandRejection, CommandReply, ImageVersion, Ledger, lease,
 };
-use crate::bake::{BakedImage, ScanResult};
 use crate::feature::{Feature, FeatureSet};
 use crate::fleet::VersionRef;
 use crate::ids::TaskId;
@@ -103,14 +102,6 @@ impl RescanState {
             None => interval,
         });
         self.task.is_none() && wait.is_some_and(|wait| self.since + wait <= now)
-    }
-}
-
-impl BakedImage {
-    /// The first of its scans that rejected it, or else the last.
-    pub fn decisive_scan(&self) -> Option<&ScanResult> {
-        let failed = self.scans.iter().find(|scan| scan.failure.is_some());
-        failed.or_else(|| self.scans.last())
     }
 }
 

@@ -98,21 +98,6 @@ pub(super) fn other_owner<'n>(team: &TeamName, image: &'n ImageName) -> Option<&
     owner.filter(|owner| *owner != team.as_str())
 }
 
-impl NamedImage {
-    /// Explains that a team's pipeline names a channel that it cannot use. The text does not tell
-    /// whether another team has that image.
-    pub fn describe_missing(team: &str, image: &ImageName, channel: &ChannelName) -> String {
-        match scoped::split_team(image.as_str()) {
-            (Some(owner), name) if owner != team => format!(
-                "{image}@{channel}, and team {owner} shares no {name}@{channel} with team {team}; `oast image list` shows what is shared, and an administrator of {owner} can run `oast image share {image} --with {team}`"
-            ),
-            (_, name) => format!(
-                "{name}@{channel}, and team {team} has published no image {name} in channel {channel}; publish it first"
-            ),
-        }
-    }
-}
-
 impl Ledger {
     /// The image that `OWNER/NAME` means, regardless of its grants. It follows renames and moves.
     pub fn image_by_shared_name(&self, name: &ImageName) -> Option<&ImageRecord> {

@@ -15,6 +15,10 @@ const DESCRIPTION_BYTES_MAX: usize = 4_096;
 pub const MEMBERS_MAX: usize = 10_000;
 /// The largest quota.
 const QUOTA_MAX: u32 = 1_000_000;
+/// Default number of finished runs kept per team.
+pub const RUNS_KEPT: u32 = 10_000;
+/// Default number of days that finished runs are kept.
+pub const DAYS_KEPT: u32 = 90;
 /// The maximum number of finished runs that a team can keep.
 pub const RUNS_KEPT_MAX: u32 = 10_000_000;
 /// The maximum number of days for which a team can keep finished runs.
@@ -200,6 +204,15 @@ pub struct RetentionPolicy {
     /// Number of days to keep a run.
     #[key(NumberIn("the number of days", 1, DAYS_KEPT_MAX), default = Self::default().days)]
     pub days: u32,
+}
+
+impl Default for RetentionPolicy {
+    fn default() -> RetentionPolicy {
+        RetentionPolicy {
+            runs: RUNS_KEPT,
+            days: DAYS_KEPT,
+        }
+    }
 }
 
 /// A member of the team. Set either `user` or `group`.

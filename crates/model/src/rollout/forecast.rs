@@ -6,9 +6,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::PROGRESS_DEADLINE;
-use super::analysis::period_of;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use crate::fleet::{ObservedFleet, ReleaseRef};
+use crate::gates::period_of;
 use crate::ledger::{BatchKind, FleetRecord, HookTime, RolloutHook};
 use crate::names::{FleetName, InstanceName};
 use crate::pipeline::RolloutGate;

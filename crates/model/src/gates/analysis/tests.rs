@@ -142,7 +142,7 @@ fn canary(keys: &str, old: u64, change: Change) -> (GateOutcome, u64, String) {
 fn a_reading_has_the_figures_of_both_releases_for_a_chart() {
     let (_, _, measured) = canary("{}", 3, |_, _| {});
     let gate = RolloutGate::Compare(parse("{}").unwrap());
-    let figures = crate::rollout::gate_figures(&gate, &measured);
+    let figures = crate::gates::gate_figures(&gate, &measured);
     let memory = figures.iter().find(|figure| figure.name == "Memory");
     let memory = memory.expect(&measured);
     assert_eq!(

@@ -95,4 +95,67 @@ mod tests {
             }
         }
     }
+
+    /// Numbers that look random and are the same every time.
+    struct Dice(u64);
+
+    impl Dice {
+        fn unit(&mut self) -> f64 {
+            self.0 ^= self.0 << 13;
+            self.0 ^= self.0 >> 7;
+            self.0 ^= self.0 << 17;
+            ((self.0 >> 11) as f64 + 0.5) / (1_u64 << 53) as f64
+        }
+
+        /// How many of so many requests fail.
+        fn failed(&mut self, requests: f64, rate: f64) -> f64 {
+            let (mut at, mut failed) = (0.0, 0.0);
+            loop {
+                at += (self.unit().ln() / (1.0 - rate).ln()).floor() + 1.0;
+                if at > requests {
+                    return failed;
+                }
+                failed += 1.0;
+            }
+        }
+    }
+
+    /// The share of series that are called worse, and the mean number of requests on each side until
+    /// there is an answer.
+    fn judged(dice: &mut Dice, base: f64, times: f64, series: u32) -> (f64, f64) {
+        let mut worse = 0.0;
+        let mut requests = 0.0;
+        for _ in 0..series {
+            let step = (0.45 / base).round();
+            let (mut old, mut new) = (SampleCounts::default(), SampleCounts::default());
+            loop {
+                for (side, rate) in [(&mut old, base), (&mut new, base * times)] {
+                    side.errors += dice.failed(step, rate);
+                    side.requests += step;
+                }
+                match compare(old, new, FLOOR) {
+                    CanaryComparison::Unknown(_) => continue,
+                    CanaryComparison::Worse => worse += 1.0,
+                    CanaryComparison::Same => {}
+                }
+                requests += old.requests;
+                break;
+            }
+        }
+        (worse / f64::from(series), requests / f64::from(series))
+    }
+
+    #[test]
+    fn a_doubled_error_rate_is_caught_and_an_equal_one_seldom_blamed() {
+        let mut dice = Dice(0x2545_f491_4f6c_dd1d);
+        for base in [0.001, 0.003, 0.01, 0.03, 0.05] {
+            let (blamed, usual) = judged(&mut dice, base, 1.0, 2_000);
+            let (caught, sooner) = judged(&mut dice, base, 2.0, 2_000);
+            println!(
+                "{base}: {blamed:.4} blamed after {usual:.0}, {caught:.4} caught after {sooner:.0}"
+            );
+            assert!(blamed <= 0.02, "{base}: {blamed}");
+            assert!(caught >= 0.95, "{base}: {caught}");
+        }
+    }
 }

@@ -30,7 +30,7 @@ const MAX_RATIO: f64 = 2.0;
 const PERIODS_IN_DOUBT: u32 = 3;
 
 /// The least time for which a batch is measured.
-pub(super) fn period_of(gate: &CompareGate) -> Duration {
+pub fn period_of(gate: &CompareGate) -> Duration {
     gate.period.map_or(PERIOD, |period| period.duration())
 }
 

@@ -167,7 +167,7 @@ mod tests {
     fn a_reading_has_the_rates_of_both_versions_for_a_chart() {
         let gate = parse("").expect("a gate");
         let (_, measured) = compare_log_errors(&gate, &side(1, 5, 25), &side(3, 5, 20));
-        let figures = crate::rollout::gate_figures(&RolloutGate::LogErrors(gate), &measured);
+        let figures = crate::gates::gate_figures(&RolloutGate::LogErrors(gate), &measured);
         assert_eq!((figures[0].old, figures[0].new), (Some(4.0), 5.0));
         assert!(figures[0].max > Some(8.0), "{measured}");
     }
