@@ -341,7 +341,7 @@ mod tests {
         let run = "r-160".parse().unwrap();
         for message in [
             "shop:2 was rolled back on fleet `stg` and is barred there".to_owned(),
-            oast_model::ledger::RetryProblem::Published { run }.to_string(),
+            oast_ledger::state::RetryProblem::Published { run }.to_string(),
         ] {
             let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", &message)).hint;
             assert!(hint.unwrap().contains("oast rollout retry"), "{message}");

@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use oast_ledger::state::{AUDIT, AuditRecord, RolloutRecord, RunRecord};
 use oast_model::codec::{self, DecodeError, Packed};
 use oast_model::ids::{RolloutId, RunId, Seq};
-use oast_model::ledger::{AUDIT, AuditRecord, RolloutRecord, RunRecord};
 use oast_model::names::TeamName;
 use oast_model::time::Timestamp;
 use oast_replication::consensus::format_error_chain;

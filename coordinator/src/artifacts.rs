@@ -17,10 +17,10 @@ use oast_artifacts::{
 };
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::state::{AuditRecord, CleanupChange, Ledger};
 use oast_model::cleanup::CleanupRecord;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
-use oast_model::ledger::{AuditRecord, CleanupChange, Ledger};
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::note_request::Act;
 use oast_proto::worker::v1::object::Name as Named;

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::state::{Command, CommandRequest, JoinWorker};
 use oast_model::digest::Digest;
-use oast_model::ledger::{Command, CommandRequest, JoinWorker};
 use oast_model::names::WorkerName;
 use oast_model::principal::Principal;
 use oast_proto::worker::v1 as wire;

@@ -15,8 +15,8 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
+use oast_ledger::state::{AppliedCommand, CommandReply, FleetRecord, Ledger, Rollout, Run};
 use oast_model::ids::{RolloutId, RunId, Seq};
-use oast_model::ledger::{AppliedCommand, CommandReply, FleetRecord, Ledger, Rollout, Run};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::task::Task;
 
@@ -250,8 +250,8 @@ impl ChangeFeed {
 mod tests {
     use std::collections::BTreeMap;
 
+    use oast_ledger::state::{Command, CommandRequest, SubmitRun};
     use oast_model::digest::Digest;
-    use oast_model::ledger::{Command, CommandRequest, SubmitRun};
     use oast_model::principal::Principal;
     use oast_model::resource::{Resource, TeamSpec};
     use oast_model::task::{RunOrigin, StepPhase, StepRecord};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use oast_artifacts::{ArtifactStore, NoteAct, NoteOutcome, StoreError};
 use oast_daemon::random;
 use oast_daemon::task::TaskRegistry;
-use oast_model::ledger::{CleanupWrite, Command, CommandRequest};
+use oast_ledger::state::{CleanupWrite, Command, CommandRequest};
 use oast_model::principal::Principal;
 
 use crate::ledger_client::{LedgerClient, LedgerReadError, WriteError};

@@ -15,13 +15,13 @@ use oast_daemon::config::{
 };
 use oast_daemon::telemetry::LogConfig;
 use oast_identity::config::{OidcConfig, WorkloadConfig};
+use oast_ledger::schedule::RESERVE;
+use oast_ledger::state::VERSION;
 use oast_model::feature::Feature;
-use oast_model::ledger::VERSION;
 use oast_model::names::TeamName;
 use oast_model::resource::RetentionPolicy;
 use oast_model::resource::check::{DAYS_KEPT_MAX, RUNS_KEPT_MAX};
 use oast_model::resource::{DAYS_KEPT, RUNS_KEPT};
-use oast_model::schedule::RESERVE;
 use oast_replication::consensus::change::is_address;
 use oast_server::{MetricsAccess, PortLimits};
 use oast_tls::LEAF_LIFE;

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use oast_daemon::metrics::{CounterFamily, Metric};
 use oast_daemon::task::TaskPolicy;
+use oast_ledger::state::{Command, ExportChange, ExportState, ExportTarget};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Command, ExportChange, ExportState, ExportTarget};
 use oast_outbox::export::ExportDestination;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};

@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::retry::{RandomJitter, RetryPolicy};
-use oast_model::ids::Seq;
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandRejection, CommandReply, CommandRequest, Ledger, StorePlacement,
 };
+use oast_model::ids::Seq;
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;
 use oast_proto::peer::v1::peer_client::PeerClient;

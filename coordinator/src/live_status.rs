@@ -1,11 +1,11 @@
-//! Supplies the functions of [`oast_model::status`] with the time and the leader's observations.
+//! Supplies the functions of [`oast_ledger::status`] with the time and the leader's observations.
 //! The API and the metrics both read statuses through it.
 
+use oast_ledger::rollout::{RolloutWait, WaitContext, evaluate_window_gates};
+use oast_ledger::state::{FleetRecord, Ledger, Rollout, Run};
+use oast_ledger::status::{self, FleetStatus, StatusSummary};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{FleetRecord, Ledger, Rollout, Run};
 use oast_model::names::FleetName;
-use oast_model::rollout::{RolloutWait, WaitContext, evaluate_window_gates};
-use oast_model::status::{self, FleetStatus, StatusSummary};
 use oast_model::time::Timestamp;
 
 use crate::leader::live_state::LeaderSight;

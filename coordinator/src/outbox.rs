@@ -20,13 +20,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric, MetricsRegistry};
-use oast_model::codec;
-use oast_model::delivery::{DeliveryPlanner, NoticeText, PlannedDelivery};
-use oast_model::digest::Digest;
-use oast_model::ledger::{
+use oast_ledger::delivery::{DeliveryPlanner, NoticeText, PlannedDelivery};
+use oast_ledger::state::{
     Command, DELIVERIES_MAX, DeliveryFailure, DeliveryResult, DestinationSpec, Ledger,
     OutboxDestination, OutboxKey, OutboxMessage,
 };
+use oast_model::codec;
+use oast_model::digest::Digest;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -35,7 +35,7 @@ use crate::secrets::SecretStore;
 pub use notifier::Notifier;
 pub(crate) use notifier::OutgoingNotice;
 
-/// The longest attempt. It must be shorter than [`oast_model::ledger::REPEAT_AFTER`].
+/// The longest attempt. It must be shorter than [`oast_ledger::state::REPEAT_AFTER`].
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(25);
 /// The time between two plans while messages wait, and between two attempts to use the ledger.
 const TURN: Duration = Duration::from_millis(250);

@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::principal::{AccessVerb, PrincipalKind};
 use oast_model::time::Timestamp;
 use oast_tls::{CertificateName, CertificateRole};
@@ -144,7 +144,7 @@ pub fn may_read_metrics(view: &Ledger, hash: &str, now: Timestamp) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use oast_model::ledger::{Command, CommandRequest};
+    use oast_ledger::state::{Command, CommandRequest};
     use oast_model::principal::{Principal, TeamRole};
     use prost::Message as _;
     use prost_types::FileDescriptorSet;

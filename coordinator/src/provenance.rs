@@ -22,11 +22,11 @@ use oast_attest::provenance::{
     RunDetails, SPDX,
 };
 use oast_daemon::secret::redact_urls;
+use oast_ledger::state::Ledger;
+use oast_ledger::state::audit_chain::SealPayload;
 use oast_model::bake::{BakedImage, CachedLayer, ENGINE_VERSION};
 use oast_model::codec;
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::Ledger;
-use oast_model::ledger::audit_chain::SealPayload;
 use oast_model::names::WorkerName;
 use oast_model::pipeline::StageName;
 use oast_model::task::{RunOrigin, Task, TaskOwner};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::time::Timestamp;
 use tracing::warn;
 

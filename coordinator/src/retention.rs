@@ -2,7 +2,7 @@
 //! leader.
 //!
 //! ```text
-//! every PAUSE: read a page of history -> oast_model::retention -> PruneHistory -> next page
+//! every PAUSE: read a page of history -> oast_ledger::retention -> PruneHistory -> next page
 //! ```
 //!
 //! Sweeps run back to back, from the oldest record to the newest. Each reads at most
@@ -15,11 +15,11 @@ use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::retention::{AuditCandidate, HistoryCandidate, RetentionSweep, old_audits};
+use oast_ledger::state::{AUDIT, AuditRecord, Command, ROLLOUT, RUN, RolloutRecord, RunRecord};
 use oast_model::codec::{self, DecodeError, Packed as _};
 use oast_model::ids::RunId;
-use oast_model::ledger::{AUDIT, AuditRecord, Command, ROLLOUT, RUN, RolloutRecord, RunRecord};
 use oast_model::resource::RetentionPolicy;
-use oast_model::retention::{AuditCandidate, HistoryCandidate, RetentionSweep, old_audits};
 use oast_model::time::Timestamp;
 use oast_replication::store::state::{HistoryReader, StateError, is_tombstone};
 use tokio_util::sync::CancellationToken;

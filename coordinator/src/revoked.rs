@@ -10,7 +10,7 @@ use oast_artifacts::{ArtifactStore, StoreError};
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::manifest::mark_revoked;
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 

@@ -26,11 +26,11 @@ use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
 use oast_git_host::GitHostConnector;
-use oast_model::feature::Feature;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AuditRecord, Ciphertext, Command, CommandReply, CommandRequest, Ledger, SecretScope,
     SecretUpkeep, SecretVersionId, StoreSecret, VaultOrigin,
 };
+use oast_model::feature::Feature;
 use oast_model::names::{SecretName, TeamName};
 use oast_model::principal::Principal;
 use oast_model::task::TaskAssignment;

@@ -22,7 +22,7 @@ use oast_artifacts::StoreBackend;
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::random;
 use oast_daemon::task::TaskRegistry;
-use oast_model::ledger::StoreIdentity;
+use oast_ledger::state::StoreIdentity;
 use oast_model::names::scoped::external_name;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;

@@ -6,12 +6,12 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
-use oast_model::codec::{self, DecodeError, Packed as _};
-use oast_model::ids::Seq;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AppliedCommand, Command, CommandRejection, CommandReply, CommandRequest, HistoryRecord, Ledger,
     RetainedKind, TouchedRecords, VERSION,
 };
+use oast_model::codec::{self, DecodeError, Packed as _};
+use oast_model::ids::Seq;
 use oast_model::names::{FleetName, TeamName};
 use oast_model::resource::ResourceKind;
 use oast_model::time::Timestamp;
@@ -51,7 +51,7 @@ impl LedgerMachine {
     pub(crate) fn relocate_store(
         &mut self,
         url: Option<String>,
-        identity: oast_model::ledger::StoreIdentity,
+        identity: oast_ledger::state::StoreIdentity,
     ) {
         self.ledger.relocate_store(url, identity);
     }
@@ -318,11 +318,11 @@ fn doomed_fleet(ledger: &Ledger, command: &Command) -> Option<(FleetName, TeamNa
 impl ReplyCodec for LedgerMachine {
     fn encode_answer(answer: &AppliedCommand) -> Vec<u8> {
         // Each member learns the touched records by applying the command itself.
-        (answer.seq, answer.result.clone()).pack()
+        codec::encode(&(answer.seq, &answer.result))
     }
 
     fn decode_answer(bytes: &[u8]) -> Result<AppliedCommand, String> {
-        let (seq, result) = <(Seq, Result<CommandReply, CommandRejection>)>::unpack(bytes)
+        let (seq, result) = codec::decode::<(Seq, Result<CommandReply, CommandRejection>)>(bytes)
             .map_err(|err| oast_replication::consensus::format_error_chain(&err))?;
         Ok(AppliedCommand {
             seq,

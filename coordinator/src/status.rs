@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use oast_artifacts::{BackendError, StoreError};
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::state::{CommandRejection, ForeignPosition};
 use oast_model::document::suggest;
-use oast_model::ledger::{CommandRejection, ForeignPosition};
 use oast_model::principal::AccessDenied;
 use oast_model::wording::reword_stored_text;
 use oast_replication::consensus::replica::ReplicaReadError;

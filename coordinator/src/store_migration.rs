@@ -23,8 +23,8 @@ use std::time::Duration;
 use oast_artifacts::{ArtifactStore, LocalSpace, StoreBackend, StoreError};
 use oast_daemon::metrics::{Metric, MetricsRegistry};
 use oast_daemon::task::{JobLost, TaskPolicy, TaskRegistry};
+use oast_ledger::state::{Ledger, MigrationPhase, StoreMigration};
 use oast_model::ids::Seq;
-use oast_model::ledger::{Ledger, MigrationPhase, StoreMigration};
 
 use crate::git::{HostedError, HostedRepositories};
 use crate::leader::live_state::LeaderSight;

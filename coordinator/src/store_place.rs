@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use camino::Utf8Path;
 use oast_artifacts::{DirectoryBackend, StoreBackend};
 use oast_daemon::metrics::MetricsRegistry;
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 
 /// The file that tells a folder's other users, such as a local cloud, where the store has gone.
 pub(crate) const MOVED_TO: &str = "moved-to";

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
-use oast_model::ledger::{Ledger, MigrationPhase, StorePlacement};
+use oast_ledger::state::{Ledger, MigrationPhase, StorePlacement};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use crate::ledger_client::{FarmView, LedgerClient, LedgerReadError};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use oast_ledger::state::{Ledger, TOKEN_USES_MAX};
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
-use oast_model::ledger::{Ledger, TOKEN_USES_MAX};
 use oast_model::principal::{Principal, PrincipalKind};
 use oast_model::time::Timestamp;
 

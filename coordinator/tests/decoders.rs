@@ -14,9 +14,9 @@ use std::cell::Cell;
 use std::path::PathBuf;
 
 use oast_coordinator::decoders::{self, NamedDecoder};
+use oast_ledger::state::{CommandRejection, CommandReply};
 use oast_model::codec;
 use oast_model::ids::Seq;
-use oast_model::ledger::{CommandRejection, CommandReply};
 use oast_proto::peer::v1 as wire;
 use oast_replication::consensus::entry;
 use oast_replication::store::identity::MemberIdentity;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use oast_model::ledger::VERSION;
+use oast_ledger::state::VERSION;
 use oast_proto::v1::{GetVersionRequest, ListRunsRequest, SubmitRunRequest, WatchRunRequest};
 use oast_tests::api::{Api, call};
 use oast_tests::documents::{PIPELINE, TEAM};

@@ -17,7 +17,7 @@ const ASK: &str = "OAST_RECORD";
 /// Crate and test, in the order they are run.
 const TESTS: [(&str, &str); 2] = [
     (
-        "oast-model",
+        "oast-ledger",
         "recording_the_same_commands_gives_the_same_bytes",
     ),
     (

@@ -1,8 +1,8 @@
 //! The audit log API.
 
 use oast_attest::key::VerifyingKey;
+use oast_ledger::state::AuditRecord;
 use oast_model::ids::Seq;
-use oast_model::ledger::AuditRecord;
 use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
 use oast_proto::v1;
 use tonic::{Code, Status};

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use oast_ledger::state::{RolloutRecord, RunPhase, RunRecord, ScopedKind};
 use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{RolloutRecord, RunPhase, RunRecord, ScopedKind};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_model::task::RunOrigin;
@@ -347,7 +347,7 @@ struct ChangeBatch {
 }
 
 /// Pipeline, repository, branch.
-fn names_of(run: &oast_model::ledger::Run) -> [String; 3] {
+fn names_of(run: &oast_ledger::state::Run) -> [String; 3] {
     let branch = match &run.origin {
         RunOrigin::Git { branch, .. } => branch.clone(),
         RunOrigin::Upload { .. } => String::new(),

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use oast_ledger::state::{Command, CommandReply, FleetRecord, Ledger, ScopedKind};
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::{Command, CommandReply, FleetRecord, Ledger, ScopedKind};
 use oast_model::names::{ChannelName, FleetName, ImageName};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;

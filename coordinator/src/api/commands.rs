@@ -1,9 +1,9 @@
 //! The methods of `Fleets` for hooks, jobs and manual commands.
 
-use oast_model::ids::{ExecutionId, RolloutId};
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandExecution, CommandReply, CommandStart, ExecutionCause, FleetRecord, Ledger,
 };
+use oast_model::ids::{ExecutionId, RolloutId};
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
 use oast_model::task::{CommandEnd, CommandStage, InstanceCommand, Task};

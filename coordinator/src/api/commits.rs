@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
 use oast_daemon::task::TaskPolicy;
+use oast_ledger::state::{ImageVersion, Run};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
-use oast_model::ledger::{ImageVersion, Run};
 use oast_model::names::{FleetName, PipelineName, RepositoryName, TeamName};
 use oast_model::resource::hosted_repository_name;
 use oast_model::task::RunOrigin;

@@ -9,8 +9,8 @@ use oast_daemon::secret::Secret;
 use oast_git_host::{
     GitHostClient, GitHostError, HostApi, HostPermission, WebhookTarget, app_webhook_secret,
 };
+use oast_ledger::state::ScopedKind;
 use oast_model::feature::Feature;
-use oast_model::ledger::ScopedKind;
 use oast_model::names::scoped;
 use oast_model::principal::AccessVerb;
 use oast_model::resource::{GitHostAddress, RepositorySpec};

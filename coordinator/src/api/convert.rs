@@ -3,20 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::fleet::{GateOutcome, InstanceState, ObservedFleet};
-use oast_model::ledger::{
+use oast_ledger::rollout::{RolloutWait, WaitContext, instance_names};
+use oast_ledger::schedule::{self, SchedulableWorker, SchedulingRules};
+use oast_ledger::state::{
     BatchKind, BatchPhase, FleetProgress, FleetRecord, HookState, ImageRecord, ImageVersion,
     Ledger, OperatorStamp, PolicyUse, Rollout, RolloutHook, RolloutRecord, Run, RunRecord,
     StageKind, StageState, VersionSource,
 };
-use oast_model::pipeline::{BakeSpec, StepAction};
-use oast_model::resource::FleetPolicy;
-use oast_model::rollout::{RolloutWait, WaitContext, instance_names};
-use oast_model::schedule::{self, SchedulableWorker, SchedulingRules};
-use oast_model::status::{self, FleetStatus, InstanceCondition, StatusSummary, ending_name};
-pub(super) use oast_model::status::{
+use oast_ledger::status::{self, FleetStatus, InstanceCondition, StatusSummary, ending_name};
+pub(super) use oast_ledger::status::{
     rollout_phase_name as rollout_phase, run_phase_name as run_phase,
 };
+use oast_model::fleet::{GateOutcome, InstanceState, ObservedFleet};
+use oast_model::pipeline::{BakeSpec, StepAction};
+use oast_model::resource::FleetPolicy;
 use oast_model::task::{
     AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskPhase,
 };
@@ -592,7 +592,7 @@ pub(super) fn rollout_to_proto(record: &RolloutRecord) -> v1::Rollout {
 }
 
 fn batch_to_proto(
-    batch: &oast_model::ledger::RolloutBatch,
+    batch: &oast_ledger::state::RolloutBatch,
     record: &RolloutRecord,
     soak: oast_model::units::TimeSpan,
 ) -> v1::Batch {

@@ -11,8 +11,8 @@ mod exec;
 mod logs;
 mod usage;
 
+use oast_ledger::state::{FleetRecord, Ledger};
 use oast_model::fleet::{InstanceView, ObservedFleet, VersionRef};
-use oast_model::ledger::{FleetRecord, Ledger};
 use oast_model::pipeline::OsFamily;
 use oast_model::release::{ReleaseRef, SettingsRevision};
 use oast_proto::v1;

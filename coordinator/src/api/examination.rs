@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
+use oast_ledger::state::{FleetRecord, Ledger, Run};
 use oast_model::fleet::ObservedFleet;
 use oast_model::ids::RunId;
-use oast_model::ledger::{FleetRecord, Ledger, Run};
 use oast_model::names::FleetName;
 use oast_model::principal::Principal;
 use oast_model::reason::FleetOutcome;

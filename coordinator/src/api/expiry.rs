@@ -1,9 +1,9 @@
 //! Why versions are kept, and the deletions in a gallery that have not finished.
 
+use oast_ledger::schedule::{WaitReason, wait_reason};
+use oast_ledger::state::{ImageRecord, Ledger, PendingRemoval, RunningVersions, ScopedKind};
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::{ImageRecord, Ledger, PendingRemoval, RunningVersions, ScopedKind};
 use oast_model::names::{ImageName, scoped};
-use oast_model::schedule::{WaitReason, wait_reason};
 use oast_model::task::TaskPhase;
 use oast_proto::v1;
 use tonic::Status;

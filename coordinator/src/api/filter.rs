@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oast_model::ledger::{Rollout, RolloutPhase, Run, RunPhase};
+use oast_ledger::state::{Rollout, RolloutPhase, Run, RunPhase};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::task::{EndStatus, RunOrigin};
 use oast_model::time::Timestamp;

@@ -1,6 +1,6 @@
 //! The secrets of fleets in the `Resources` service.
 
-use oast_model::ledger::{Command, FleetRecord, FleetSecret, Ledger, SecretScope};
+use oast_ledger::state::{Command, FleetRecord, FleetSecret, Ledger, SecretScope};
 use oast_model::names::{FleetName, SecretName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;

@@ -1,7 +1,7 @@
 //! Ends a fleet's streams when it moves to another team. The caller's token keeps its roles, so
 //! [`ApiService::stream_to`] alone would let a shell or a followed log continue.
 
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::{AccessVerb, Principal, authorize_access};
 use tonic::{Code, Status};

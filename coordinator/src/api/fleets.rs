@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use oast_ledger::state::{Command, CommandReply, FleetRecord, RolloutRecord, ScopedKind};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
-use oast_model::ledger::{Command, CommandReply, FleetRecord, RolloutRecord, ScopedKind};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;

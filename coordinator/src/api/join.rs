@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oast_daemon::random;
-use oast_model::ledger::{Command, JoinToken};
+use oast_ledger::state::{Command, JoinToken};
 use oast_model::names::WorkerName;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;

@@ -1,8 +1,8 @@
 //! Tells the user what a deletion leaves behind. Each function reads the state before the deletion.
 
+use oast_ledger::state::{FleetRecord, Ledger, RetainedKind, ScopedKind};
 use oast_model::azure::DataDiskOptions;
 use oast_model::feature::Feature;
-use oast_model::ledger::{FleetRecord, Ledger, RetainedKind, ScopedKind};
 use oast_model::principal::Principal;
 use oast_model::resource::ResourceKind;
 
@@ -112,8 +112,8 @@ pub(super) fn of_release(view: &Ledger, kind: RetainedKind) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use oast_ledger::state::{Command, CommandRequest, RolloutPhase};
     use oast_model::ids::{RolloutId, Seq};
-    use oast_model::ledger::{Command, CommandRequest, RolloutPhase};
     use oast_model::resource;
     use oast_model::time::Timestamp;
     use serde_json::{from_value, json};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oast_daemon::metrics::Metric;
-use oast_model::ledger::Command;
+use oast_ledger::state::Command;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::operator_client::OperatorClient;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use oast_model::ledger::{Ledger, ScopedKind};
+use oast_ledger::state::{Ledger, ScopedKind};
 use oast_model::names::scoped::{self, NameLookup};
 use oast_model::names::{NameError, TeamName};
 use tonic::Status;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oast_daemon::clock::with_timeout;
 use oast_daemon::random;
-use oast_model::delivery::{DestinationProblem, NoticeText};
+use oast_ledger::delivery::{DestinationProblem, NoticeText};
 use oast_model::names::TeamName;
 use oast_model::principal::AccessVerb;
 use oast_model::resource::{NotificationRule, Resource};

@@ -1,6 +1,6 @@
 //! Decides whether to offer an action, by trying its command on a copy of the ledger.
 
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandRejection, CommandReply, Ledger, Rollout, RolloutControl,
 };
 use oast_model::wording::reword_stored_text;

@@ -2,8 +2,8 @@
 
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
+use oast_ledger::state::{AccessToken, AuditRecord, Command, GROUPS_MAX, Ledger, UserIdentity};
 use oast_model::feature::Feature;
-use oast_model::ledger::{AccessToken, AuditRecord, Command, GROUPS_MAX, Ledger, UserIdentity};
 use oast_model::principal::{AccessVerb, Principal, PrincipalKind, TeamRole};
 use oast_proto::v1;
 use oast_proto::v1::operator_client::OperatorClient;

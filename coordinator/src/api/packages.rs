@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oast_artifacts::Digest;
 use oast_attest::package::{ListedPackage, PackageQuery};
+use oast_ledger::state::Ledger;
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::Ledger;
 use oast_proto::v1;
 use tonic::Status;
 

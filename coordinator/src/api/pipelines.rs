@@ -1,8 +1,8 @@
 //! Lists pipelines with the status of their branches.
 
+use oast_ledger::status::{BranchStatus, PipelineStatus};
 use oast_model::names::TeamName;
 use oast_model::principal::AccessVerb;
-use oast_model::status::{BranchStatus, PipelineStatus};
 use oast_proto::v1;
 use tonic::Status;
 

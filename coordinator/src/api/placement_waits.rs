@@ -1,9 +1,9 @@
 //! Tells users that no worker meets a placement: in lists of runs, and when a Team is applied.
 
+use oast_ledger::schedule::{is_unplaceable, wait_reason};
+use oast_ledger::state::Ledger;
 use oast_model::ids::RunId;
-use oast_model::ledger::Ledger;
 use oast_model::resource::TeamSpec;
-use oast_model::schedule::{is_unplaceable, wait_reason};
 use oast_model::site::PlacementRule;
 use oast_model::task::Task;
 use oast_proto::v1;

@@ -1,6 +1,6 @@
 //! The API behind `oast apply --prune`.
 
-use oast_model::ledger::{Command, PruneTarget};
+use oast_ledger::state::{Command, PruneTarget};
 use oast_model::resource::ResourceKind;
 use oast_proto::v1;
 use tonic::Status;

@@ -1,11 +1,11 @@
 //! What applying a fleet means for its settings: the plan, the rollout, or why they wait.
 
-use oast_model::ledger::{
+use oast_ledger::rollout::forecast;
+use oast_ledger::state::{
     CommandRejection, FleetRecord, Ledger, RolloutRequest, RolloutSettings, SettingsIntent,
 };
 use oast_model::release::SettingsMismatch;
 use oast_model::resource::{FleetSpec, Resource};
-use oast_model::rollout::forecast;
 use oast_proto::v1;
 use tonic::{Code, Status};
 

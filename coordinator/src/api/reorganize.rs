@@ -1,7 +1,7 @@
 //! Renames teams, moves objects between them, and reads the former names of teams in requests.
 
 use oast_daemon::metrics::{Counter, Metric, MetricsRegistry};
-use oast_model::ledger::{Command, Ledger, Reorganization, ScopedKind};
+use oast_ledger::state::{Command, Ledger, Reorganization, ScopedKind};
 use oast_model::names::{TeamName, scoped};
 use oast_model::principal::AccessVerb;
 use oast_model::resource::Resource;

@@ -3,8 +3,8 @@
 //! Its steps depend on each other: a fleet needs its team and that team's new quota, and a team can be
 //! deleted only after its fleets. So they are tried together, on one copy of the ledger.
 
+use oast_ledger::state::Command;
 use oast_model::feature::Feature;
-use oast_model::ledger::Command;
 use oast_model::principal::AccessVerb;
 use oast_model::resource::ResourceKind;
 use oast_proto::v1;

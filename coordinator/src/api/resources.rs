@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
-use oast_model::delivery::delivery_problems;
+use oast_ledger::delivery::delivery_problems;
+use oast_ledger::state::{Command, CommandReply, Ledger, RetainedKind, ScopedKind, VaultStatus};
 use oast_model::feature::Feature;
 use oast_model::ids::RolloutId;
-use oast_model::ledger::{Command, CommandReply, Ledger, RetainedKind, ScopedKind, VaultStatus};
 use oast_model::names::{SecretName, TeamName, scoped};
 use oast_model::pipeline::RolloutGate;
 use oast_model::pipeline::rules::{self, PatternSubject};

@@ -1,6 +1,6 @@
 //! `Fleets.RestartFleet`.
 
-use oast_model::ledger::{Command, CommandReply};
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::names::FleetName;
 use oast_proto::v1;
 use tonic::Status;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use oast_daemon::clock::with_timeout;
+use oast_ledger::state::{Command, CommandReply, Ledger};
 use oast_model::bake::CachedLayer;
 use oast_model::digest::Digest;
-use oast_model::ledger::{Command, CommandReply, Ledger};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use tonic::Status;

@@ -1,17 +1,17 @@
 //! Rollout control in the `Fleets` service: pause, resume, approve, plan and freeze.
 
-use oast_model::feature::Feature;
-use oast_model::fleet::VersionRef;
-use oast_model::ids::RolloutId;
-use oast_model::ledger::{
+use oast_ledger::rollout::{
+    RolloutPlan, check, describe_obstacles, describe_shortage, early_deletions, forecast,
+};
+use oast_ledger::state::{
     BatchKind, ByHand, Command, CommandRejection, FleetRecord, Ledger, OperatorStamp, PlanId,
     PolicyVerdict, RolloutControl, RolloutPhase, RolloutSettings,
 };
+use oast_model::feature::Feature;
+use oast_model::fleet::VersionRef;
+use oast_model::ids::RolloutId;
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
-use oast_model::rollout::{
-    RolloutPlan, check, describe_obstacles, describe_shortage, early_deletions, forecast,
-};
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -75,7 +75,7 @@ impl ApiService {
             reason: request.frozen.then_some(reason),
         };
         let write_result = self.write(caller, id, command).await?;
-        let changed = write_result.answer != oast_model::ledger::CommandReply::Unchanged;
+        let changed = write_result.answer != oast_ledger::state::CommandReply::Unchanged;
         Ok(v1::FreezeResponse { changed })
     }
 

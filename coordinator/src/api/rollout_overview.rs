@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use oast_model::fleet::GateOutcome;
-use oast_model::ids::RolloutId;
-use oast_model::ledger::{Rollout, RolloutPhase};
-use oast_model::reason::FleetOutcome;
-use oast_model::rollout::{
+use oast_ledger::rollout::{
     GateChart, TrackInput, TrackStop, approval_effect, gate_charts, rejection_effect,
     remaining_work, track_stops,
 };
+use oast_ledger::state::{Rollout, RolloutPhase};
+use oast_model::fleet::GateOutcome;
+use oast_model::ids::RolloutId;
+use oast_model::reason::FleetOutcome;
 use oast_proto::v1;
 use oast_proto::v1::fleets_client::FleetsClient;
 use tonic::Status;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
-use oast_model::ledger::{Ledger, RefHead, SubmitRun};
+use oast_ledger::state::{Ledger, RefHead, SubmitRun};
 use oast_model::pipeline::rules::TAG_PREFIX;
 use oast_model::resource::RepositorySpec;
 use oast_model::task::{RunOrigin, RunRef};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_artifacts::Digest;
+use oast_ledger::state::{Command, CommandRequest, RunPhase, RunRecord, ScopedKind};
 use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{Command, CommandRequest, RunPhase, RunRecord, ScopedKind};
 use oast_model::principal::AccessVerb;
 use oast_model::task::{EndStatus, StepPhase, TaskKind, TaskPhase};
 use oast_proto::v1;

@@ -1,7 +1,7 @@
 //! Converts the state of a fleet's autoscaling.
 
-use oast_model::autoscale::ScalingOutlook;
-use oast_model::ledger::{FleetRecord, SizeChange};
+use oast_ledger::autoscale::ScalingOutlook;
+use oast_ledger::state::{FleetRecord, SizeChange};
 use oast_proto::v1;
 
 /// `None` for a fleet without `scale`. Only the leader has an outlook.

@@ -1,6 +1,6 @@
 //! The scans of published versions.
 
-use oast_model::ledger::{Command, CommandReply, ImageVersion};
+use oast_ledger::state::{Command, CommandReply, ImageVersion};
 use oast_proto::v1;
 use tonic::Status;
 

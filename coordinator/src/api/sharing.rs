@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::fleet::VersionRef;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AudienceChange, Command, FleetRecord, ImageAudience, ImageRecord, ImageVersion, Ledger,
     ScopedKind, UsageState,
 };
+use oast_model::fleet::VersionRef;
 use oast_model::names::{ChannelName, ImageName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;

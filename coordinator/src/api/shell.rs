@@ -1,8 +1,8 @@
 //! `OpenShell`: connects a user to a debug shell on a worker.
 
 use futures_util::StreamExt as _;
+use oast_ledger::state::{RunRecord, ShellScope};
 use oast_model::ids::RunId;
-use oast_model::ledger::{RunRecord, ShellScope};
 use oast_model::principal::AccessVerb;
 use oast_model::task::{ShellOrder, StepPhase, TaskKind};
 use oast_proto::v1;

@@ -7,7 +7,7 @@ use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_identity::loopback::{self, CALLBACK_PATH, LoopbackTarget};
 use oast_identity::{AdmittedIdentity, IdentityError, SignIn as Providers};
-use oast_model::ledger::{AccessToken, Command};
+use oast_ledger::state::{AccessToken, Command};
 use oast_model::principal::{Principal, PrincipalKind};
 use oast_proto::v1;
 use oast_proto::v1::sign_in_server::SignIn;

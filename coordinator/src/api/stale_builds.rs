@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_disk::layer::LayerRecord;
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_proto::v1;
 
 use self::upgrade_steps::upgrade_steps;

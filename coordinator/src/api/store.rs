@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use oast_ledger::state::StoreIdentity;
 use oast_model::feature::Feature;
-use oast_model::ledger::StoreIdentity;
 use oast_proto::v1;
 use tonic::{Code, Status};
 

@@ -1,7 +1,7 @@
 //! Operator calls that begin, cancel and show the store's migration to an account.
 
 use oast_daemon::telemetry::error_chain;
-use oast_model::ledger::{Command, MigrationPhase, PlacementChange};
+use oast_ledger::state::{Command, MigrationPhase, PlacementChange};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::operator_client::OperatorClient;

@@ -14,13 +14,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use oast_model::digest::Digest;
-use oast_model::feature::Feature;
-use oast_model::ids::RunId;
-use oast_model::ledger::{
+use oast_ledger::state::{
     BRANCH_BYTES_MAX, Command, CommandReply, CommandRequest, Ledger, RetryProblem, RetryRun,
     ScopedKind, SubmitRun,
 };
+use oast_model::digest::Digest;
+use oast_model::feature::Feature;
+use oast_model::ids::RunId;
 use oast_model::names::RepositoryName;
 use oast_model::pipeline::rules::TextRule;
 use oast_model::principal::AccessVerb;

@@ -1,8 +1,8 @@
 //! The team that a caller acts for, which decides what its bare names mean.
 
 use axum::http::HeaderMap;
+use oast_ledger::state::Ledger;
 use oast_model::feature::Feature;
-use oast_model::ledger::Ledger;
 use oast_model::names::TeamName;
 use tonic::Status;
 use tonic::metadata::MetadataMap;

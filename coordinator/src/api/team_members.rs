@@ -1,6 +1,6 @@
 //! The API for the members of a team, and for the tokens that they leave behind.
 
-use oast_model::ledger::{Command, Ledger, MemberAction, MemberName, TeamMemberChange};
+use oast_ledger::state::{Command, Ledger, MemberAction, MemberName, TeamMemberChange};
 use oast_model::names::TeamName;
 use oast_model::principal::{AccessVerb, TeamRole};
 use oast_model::resource::{self, Resource, TeamSpec, file};

@@ -1,6 +1,6 @@
 //! The API for the bindings of user names to provider accounts.
 
-use oast_model::ledger::Command;
+use oast_ledger::state::Command;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use tonic::Status;

@@ -1,9 +1,9 @@
 //! Explains what active rollouts are waiting for: freezes, windows and, on the leader, gate
 //! measurements.
 
-use oast_model::ledger::{Ledger, Rollout, RolloutRecord, Run};
-use oast_model::rollout::RolloutWait;
-use oast_model::status;
+use oast_ledger::rollout::RolloutWait;
+use oast_ledger::state::{Ledger, Rollout, RolloutRecord, Run};
+use oast_ledger::status;
 use oast_proto::v1;
 
 use super::{ApiService, convert, offers};

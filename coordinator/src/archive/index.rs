@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use oast_daemon::panic::contain_panic;
+use oast_ledger::state::{AuditRecord, Ledger, Rollout, RolloutPhase, Run, RunPhase};
+use oast_ledger::status::RolloutOutcome;
 use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{AuditRecord, Ledger, Rollout, RolloutPhase, Run, RunPhase};
 use oast_model::names::{FleetName, TeamName};
-use oast_model::status::RolloutOutcome;
 use oast_model::task::{EndStatus, RunOrigin};
 use oast_model::time::Timestamp;
 use oast_replication::consensus::format_error_chain;

@@ -4,10 +4,10 @@
 
 use std::sync::{MutexGuard, PoisonError};
 
+use oast_ledger::state::{Ledger, Run};
+use oast_ledger::status::{self, FinishedRun, LatestResults, PipelineStatus, StatusSummary};
 use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{Ledger, Run};
 use oast_model::names::TeamName;
-use oast_model::status::{self, FinishedRun, LatestResults, PipelineStatus, StatusSummary};
 
 use super::{ArchiveError, HistoryArchive, IndexSelector, RunSummary};
 

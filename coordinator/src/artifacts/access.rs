@@ -1,10 +1,10 @@
 //! Authorizes a certificate-authenticated worker's store access, based on its leases.
 
 use oast_artifacts::SegmentKey;
+use oast_ledger::state::{Ledger, RunRecord};
 use oast_model::artifact::ArtifactRef;
 use oast_model::feature::Feature;
 use oast_model::ids::{ExecutionId, LeaseToken, RunId, TaskId};
-use oast_model::ledger::{Ledger, RunRecord};
 use oast_model::task::{Task, command_log_folder};
 use oast_model::time::Timestamp;
 use oast_proto::worker::v1::AppendLogRequest;

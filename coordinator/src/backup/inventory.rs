@@ -12,7 +12,7 @@ use oast_artifacts::{
     ArtifactStore, BackendError, ObjectInfo, StoreBackend, StoreError, StoreObject,
     for_each_parallel,
 };
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 
 use super::index::{BackupArea, BackupEntry, BackupGap, LOGS, is_relative_name};
 use crate::retention::artifacts::referenced_addresses;

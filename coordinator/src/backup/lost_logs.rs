@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use oast_ledger::state::{Ledger, RunRecord};
 use oast_model::codec::DecodeError;
-use oast_model::ledger::{Ledger, RunRecord};
 use oast_replication::store::state::{HistoryReader, StateError};
 
 use super::index::{BackupEntry, LOGS};

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oast_artifacts::{StoreBackend, WriteCondition};
-use oast_model::ledger::StoreIdentity;
+use oast_ledger::state::StoreIdentity;
 use oast_replication::store::disk;
 
 use super::error::FarmBackupError::{self, Refused};

@@ -16,8 +16,8 @@ use oast_artifacts::{
 };
 use oast_daemon::metrics::{Metric, MetricsRegistry};
 use oast_daemon::task::TaskRegistry;
+use oast_ledger::state::Ledger;
 use oast_model::feature::Feature;
-use oast_model::ledger::Ledger;
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use oast_daemon::metrics::Metric;
-use oast_model::ledger::{ExportState, ExportTarget};
+use oast_ledger::state::{ExportState, ExportTarget};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
+use oast_ledger::state::{ExportState, ExportTarget};
 use oast_model::codec;
-use oast_model::ledger::{ExportState, ExportTarget};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

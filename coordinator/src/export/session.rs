@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use oast_daemon::clock::SharedClock;
+use oast_ledger::state::{ExportChange, ExportState, ExportTarget};
 use oast_model::ids::RunId;
-use oast_model::ledger::{ExportChange, ExportState, ExportTarget};
 use oast_outbox::export::{ActivityEncoder, ExportBody, FarmActivity, LogProgress, SendOutcome};
 use oast_proto::v1;
 use oast_proto::v1::change::What;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use oast_daemon::metrics::{Metric, MetricsRegistry};
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::task::CommandEnd;
 
 use super::status::{LabelledValues, ObjectGauges};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use oast_daemon::metrics::{CounterFamily, Metric, MetricsRegistry};
-use oast_model::autoscale::ScalingOutlook;
+use oast_ledger::autoscale::ScalingOutlook;
 use oast_model::fleet::ReleaseFigures;
 use oast_model::resource::FleetSpec;
 

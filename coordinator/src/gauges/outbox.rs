@@ -1,8 +1,8 @@
 //! The outbox's backlog and problems as metrics.
 
 use oast_daemon::metrics::{Metric, MetricsRegistry};
-use oast_model::delivery::delivery_problems;
-use oast_model::ledger::{Ledger, OutboxDestination};
+use oast_ledger::delivery::delivery_problems;
+use oast_ledger::state::{Ledger, OutboxDestination};
 
 use super::status::{LabelledValues, ObjectGauges};
 use crate::ledger_client::LedgerClient;

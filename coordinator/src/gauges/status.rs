@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
 use oast_daemon::task::TaskRegistry;
-use oast_model::status::{PipelineStatus, StatusSummary};
+use oast_ledger::status::{PipelineStatus, StatusSummary};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -190,7 +190,7 @@ fn default_branch_series(pipelines: &[PipelineStatus]) -> LabelledValues {
 
 #[cfg(test)]
 mod tests {
-    use oast_model::status::StatusLevel;
+    use oast_ledger::status::StatusLevel;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The gauge of the members that teams list.
 
 use oast_daemon::metrics::{Metric, MetricsRegistry};
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::principal::TeamRole;
 
 use super::status::{LabelledValues, ObjectGauges};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use oast_daemon::metrics::{Metric, MetricsRegistry};
-use oast_model::ledger::Ledger;
+use oast_ledger::schedule::{SchedulableWorker, is_unplaceable};
+use oast_ledger::state::Ledger;
 use oast_model::meter::UsageMonth;
 use oast_model::priority::PriorityBand;
-use oast_model::schedule::{SchedulableWorker, is_unplaceable};
 use oast_model::time::Timestamp;
 
 use super::status::{LabelledValues, ObjectGauges};

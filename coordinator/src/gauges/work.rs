@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use oast_daemon::metrics::{Gauge, GaugeFamily, Metric, MetricsRegistry};
+use oast_ledger::state::{Ledger, UsageState};
+use oast_ledger::status::{self, InstanceCondition};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{Ledger, UsageState};
 use oast_model::names::FleetName;
 use oast_model::priority::PriorityBand;
-use oast_model::status::{self, InstanceCondition};
 use oast_model::task::TaskPhase;
 use oast_model::time::Timestamp;
 
@@ -275,7 +275,7 @@ fn count_to_f64(tasks: usize) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use oast_model::ledger::{Command, CommandRequest};
+    use oast_ledger::state::{Command, CommandRequest};
     use oast_model::principal::Principal;
     use oast_model::resource;
 

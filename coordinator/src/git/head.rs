@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use oast_model::ledger::{Command, CommandRequest, HostedAction, HostedChange, Ledger};
+use oast_ledger::state::{Command, CommandRequest, HostedAction, HostedChange, Ledger};
 use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;
 use tracing::warn;

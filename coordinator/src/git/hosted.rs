@@ -26,8 +26,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, StoreError};
 use oast_daemon::metrics::{Counter, Gauge, Metric, MetricsRegistry};
 use oast_daemon::task::{JobLost, TaskRegistry};
+use oast_ledger::state::{CommandRejection, HostedBlob};
 use oast_model::digest::Digest;
-use oast_model::ledger::{CommandRejection, HostedBlob};
 
 pub use import::ImportStats;
 pub(super) use workspace::Workspace;

@@ -12,10 +12,10 @@ use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry::error_chain;
 use oast_git_host::OpenPullRequest;
-use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandReply, CommandRequest, Ledger, OtherRefsScan, RefChange, ScanStep,
 };
+use oast_model::ids::{RunId, Seq};
 use oast_model::names::RepositoryName;
 use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;

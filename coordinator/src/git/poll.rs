@@ -15,11 +15,11 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry::error_chain;
-use oast_model::feature::Feature;
-use oast_model::ids::RunId;
-use oast_model::ledger::{
+use oast_ledger::state::{
     BranchListing, Command, CommandRequest, Ledger, RefLookup, RepositoryRecord,
 };
+use oast_model::feature::Feature;
+use oast_model::ids::RunId;
 use oast_model::names::RepositoryName;
 use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;

@@ -16,11 +16,11 @@ use futures_util::future::join_all;
 use oast_daemon::credentials::GitCredentials;
 use oast_daemon::random;
 use oast_git_host::GitHostError;
-use oast_model::feature::Feature;
-use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{
+use oast_ledger::state::{
     BranchScan, Command, CommandReply, CommandRequest, Ledger, RepositoryRecord, ScanReport,
 };
+use oast_model::feature::Feature;
+use oast_model::ids::{RunId, Seq};
 use oast_model::names::RepositoryName;
 use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;

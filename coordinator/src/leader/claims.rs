@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::Ledger;
 use oast_model::digest::Digest;
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::Ledger;
 use oast_model::names::WorkerName;
 use oast_model::pipeline::StageName;
 use oast_model::task::StepRecord;
@@ -65,9 +65,9 @@ fn open_step(ledger: &Ledger, token: LeaseToken, step: u16) -> Option<&StepRecor
 mod tests {
     use std::collections::BTreeMap;
 
+    use oast_ledger::state::{Command, CommandReply, CommandRequest, SubmitRun};
     use oast_model::bake::CachedLayer;
     use oast_model::ids::RunId;
-    use oast_model::ledger::{Command, CommandReply, CommandRequest, SubmitRun};
     use oast_model::pipeline::parse_pipeline;
     use oast_model::principal::Principal;
     use oast_model::resource::{Resource, TeamSpec};

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use oast_daemon::build_info::BuildInfo;
-use oast_model::autoscale::ScalingOutlook;
+use oast_ledger::autoscale::ScalingOutlook;
+use oast_ledger::schedule::{SchedulableWorker, SchedulingRules};
+use oast_ledger::state::ShellScope;
 use oast_model::digest::Digest;
 use oast_model::fleet::{ObservedFleet, ReleaseFigures};
-use oast_model::ledger::ShellScope;
 use oast_model::names::{FleetName, WorkerName};
-use oast_model::schedule::{SchedulableWorker, SchedulingRules};
 use oast_model::task::ShellOrder;
 use oast_model::time::Timestamp;
 use oast_proto::worker::v1::open_shell::Diagnosis;

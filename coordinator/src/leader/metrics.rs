@@ -1,8 +1,8 @@
 //! Metrics for the leader's decisions.
 
 use oast_daemon::metrics::{Counter, CounterFamily, HistogramFamily, Metric, MetricsRegistry};
+use oast_ledger::state::{Command, Ledger, Rollout};
 use oast_model::ids::TaskId;
-use oast_model::ledger::{Command, Ledger, Rollout};
 use oast_model::priority::PriorityBand;
 use oast_model::task::TaskPhase;
 use oast_model::time::Timestamp;

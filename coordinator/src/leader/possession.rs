@@ -56,10 +56,10 @@ mod tests {
     use oast_daemon::clock::SystemClock;
     use oast_daemon::metrics::MetricsRegistry;
     use oast_daemon::task::TaskRegistry;
+    use oast_ledger::state::{Command, VERSION};
     use oast_model::bake::ScanResult;
     use oast_model::codec::Packed as _;
     use oast_model::ids::Seq;
-    use oast_model::ledger::{Command, VERSION};
     use oast_model::task::{TaskReport, WorkOutput};
     use oast_model::time::Timestamp;
     use oast_proto::worker::v1 as wire;

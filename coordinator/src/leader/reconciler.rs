@@ -28,13 +28,13 @@ mod turn;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use oast_ledger::rollout::UnhealthyInstances;
+use oast_ledger::schedule::{FreeSlot, PendingGrants, SchedulingRules};
+use oast_ledger::state::{Command, Ledger};
 use oast_model::digest::Digest;
 use oast_model::fleet::{FleetWatch, ObservedFleet};
 use oast_model::ids::{LeaseToken, TaskId};
-use oast_model::ledger::{Command, Ledger};
 use oast_model::names::{FleetName, ImageName, PipelineName, SetName, TeamName, WorkerName};
-use oast_model::rollout::UnhealthyInstances;
-use oast_model::schedule::{FreeSlot, PendingGrants, SchedulingRules};
 use oast_model::task::TaskAssignment;
 use oast_model::time::Timestamp;
 use oast_replication::consensus::time::LedgerTime;

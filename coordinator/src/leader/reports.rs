@@ -10,12 +10,12 @@
 //! ([`Replica::propose`](oast_replication::consensus::replica::RaftReplica::propose)) and ends the
 //! session before the next group is sent.
 
+use oast_ledger::state::{Command, CommandRejection, CommandRequest};
 use oast_model::artifact::ArtifactRef;
 use oast_model::bake::BakedImage;
 use oast_model::codec::Packed as _;
 use oast_model::feature::Feature;
 use oast_model::ids::{LeaseToken, Seq};
-use oast_model::ledger::{Command, CommandRejection, CommandRequest};
 use oast_model::names::WorkerName;
 use oast_model::principal::Principal;
 use oast_model::task::{AttemptOutcome, TaskReport, WorkOutput};

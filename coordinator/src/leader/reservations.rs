@@ -12,9 +12,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use oast_model::ledger::{Command, SubmitRun};
+use oast_ledger::schedule::FreeSlot;
+use oast_ledger::state::{Command, SubmitRun};
 use oast_model::priority::PriorityBand;
-use oast_model::schedule::FreeSlot;
 use oast_model::task::Task;
 use tokio::sync::Notify;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use oast_daemon::clock::with_timeout;
+use oast_ledger::state::{Command, ShellScope};
 use oast_model::codec::Packed as _;
 use oast_model::digest::Digest;
 use oast_model::feature::{Feature, UsesFeatures};
-use oast_model::ledger::{Command, ShellScope};
 use oast_model::names::{FleetName, WorkerName};
 use oast_model::task::ShellOrder;
 use oast_proto::worker::v1 as wire;

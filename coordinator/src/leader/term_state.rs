@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_daemon::build_info::BuildInfo;
-use oast_model::autoscale::ScalingOutlook;
+use oast_ledger::autoscale::ScalingOutlook;
+use oast_ledger::schedule::SchedulableWorker;
+use oast_ledger::state::{FleetRecord, Ledger};
 use oast_model::digest::Digest;
 use oast_model::feature::FeatureSet;
 use oast_model::fleet::{FleetWatch, ObservedFleet};
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::{FleetRecord, Ledger};
 use oast_model::names::{FleetName, TeamName, WorkerName};
-use oast_model::schedule::SchedulableWorker;
 use oast_model::site::PlacementRule;
 use oast_model::time::Timestamp;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::{GuestPublicKey, GuestRight, GuestTicket, InstanceIdentity};
+use oast_ledger::state::{Ledger, TicketPurpose};
 use oast_model::feature::Feature;
 use oast_model::ids::Seq;
-use oast_model::ledger::{Ledger, TicketPurpose};
 use oast_model::resource::FleetSpec;
 use oast_proto::worker::v1 as wire;
 use oast_tls::CertificateName;

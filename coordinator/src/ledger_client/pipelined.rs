@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use oast_daemon::retry::{RandomJitter, RetryBackoff, RetryPolicy};
-use oast_model::ledger::{Command, CommandRequest};
+use oast_ledger::state::{Command, CommandRequest};
 use oast_model::principal::Principal;
 use oast_proto::peer::v1::peer_client::PeerClient;
 use oast_replication::consensus::handle::{BatchedOutcome, ReplicaHandle};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::ledger::{Ledger, VERSION};
+use oast_ledger::state::{Ledger, VERSION};
 
 /// Why something may not be proposed yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use oast_model::ledger::{VERSION, table_name};
+use oast_ledger::state::{VERSION, table_name};
 use oast_replication::consensus::format_error_chain;
 use oast_replication::consensus::machine::{StateMachine as _, StateView as _};
 use oast_replication::store::backup::{BackupError, BackupHeader, BackupReader};

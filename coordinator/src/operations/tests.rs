@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use oast_daemon::clock::{SystemClock, with_timeout};
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest, SubmitRun};
 use oast_model::digest::Digest;
 use oast_model::ids::{RunId, Seq};
-use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest, SubmitRun};
 use oast_model::principal::Principal;
 use oast_model::resource::{Resource, TeamSpec};
 use oast_model::task::RunOrigin;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::ledger::Command;
+use oast_ledger::state::Command;
 use oast_replication::consensus::replica::ReplicaStatus;
 use tokio_util::sync::CancellationToken;
 

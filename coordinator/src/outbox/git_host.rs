@@ -4,8 +4,8 @@ use oast_git_host::{
     CheckAnnotation, CheckReport, CommitState, CommitStatus, DeploymentReport, DeploymentState,
     GitHostClient, GitHostError, HostFailure,
 };
-use oast_model::delivery::{self, PlannedDelivery};
-use oast_model::ledger::{
+use oast_ledger::delivery::{self, PlannedDelivery};
+use oast_ledger::state::{
     DeliveryFailure, OutboxDestination, OutboxMessage, OutboxSubject, ReportedRollout, ReportedRun,
     ReportedState, RolloutStanding, StageKind,
 };

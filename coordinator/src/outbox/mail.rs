@@ -8,7 +8,7 @@ use mail_builder::MessageBuilder;
 use mail_builder::headers::raw::Raw;
 use oast_daemon::secret::Secret;
 use oast_http::{HttpDialer, HttpStream, ProxyDestination, TrustStore, printable_line};
-use oast_model::ledger::DeliveryFailure;
+use oast_ledger::state::DeliveryFailure;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::notifier::misconfigured_failure;

@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use oast_daemon::secret::Secret;
-use oast_model::delivery::NoticeText;
+use oast_ledger::delivery::NoticeText;
 use oast_model::time::Timestamp;
 use ring::hmac;
 use serde_json::{Value, json};

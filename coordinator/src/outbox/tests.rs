@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use oast_daemon::config::parse_config;
 use oast_daemon::secret::Secret;
 use oast_http::testing::ScriptedServer;
-use oast_model::ledger::TeamNotice;
+use oast_ledger::state::TeamNotice;
 use oast_model::resource::{NotificationEvent, NotificationMedium, NotificationRule};
 use oast_model::time::Timestamp;
 use serde_json::Value;

@@ -20,9 +20,9 @@ use oast_artifacts::{
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::error_chain;
-use oast_model::ledger::{Command, CommandRequest, FORGET_MAX, Ledger};
+use oast_ledger::retention::{oldest_store_user, unpublished_layers, unused_layers};
+use oast_ledger::state::{Command, CommandRequest, FORGET_MAX, Ledger};
 use oast_model::principal::Principal;
-use oast_model::retention::{oldest_store_user, unpublished_layers, unused_layers};
 use oast_model::time::Timestamp;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};

@@ -2,8 +2,8 @@
 
 use oast_artifacts::SegmentKey;
 use oast_daemon::clock::SystemClock;
+use oast_ledger::state::{CommandReply, SubmitRun};
 use oast_model::ids::RunId;
-use oast_model::ledger::{CommandReply, SubmitRun};
 use oast_model::task::RunOrigin;
 
 use super::artifacts::ArtifactCollector;

@@ -4,7 +4,7 @@ use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::GuestKeyPair;
-use oast_model::ledger::{CommandReply, InstanceAuthority, Ledger, SecretUpkeep};
+use oast_ledger::state::{CommandReply, InstanceAuthority, Ledger, SecretUpkeep};
 use tracing::{info, warn};
 
 use super::seal::SealError;

@@ -1,7 +1,7 @@
 //! The values of fleets' secrets. They exist only in the ledger, from cluster version 4.
 
 use oast_daemon::secret::Secret;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AuditRecord, Ciphertext, Command, Ledger, SecretScope, SecretVersionId, StoreSecret,
     VaultOrigin,
 };

@@ -3,7 +3,7 @@
 use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
 use oast_git_host::{GitHostClient, GitHostError, HostApi, HostLogin, HostProject};
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::names::{SecretName, TeamName};
 use oast_model::resource::{GitHostKind, RepositorySpec};
 use oast_model::task::{TaskAssignment, WorkOrder};

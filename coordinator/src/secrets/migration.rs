@@ -16,11 +16,11 @@ use std::time::Duration;
 use oast_attest::dsse;
 use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
-use oast_model::feature::Feature;
-use oast_model::ids::Seq;
-use oast_model::ledger::{
+use oast_ledger::state::{
     CommandReply, KeyChangeCause, Ledger, SecretRecord, SecretUpkeep, SecretVersionId,
 };
+use oast_model::feature::Feature;
+use oast_model::ids::Seq;
 use oast_model::names::{SecretName, TeamName};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use oast_daemon::health::ComponentHealth;
 use oast_daemon::metrics::{Metric, MetricsRegistry};
+use oast_ledger::state::Ledger;
 use oast_model::feature::Feature;
-use oast_model::ledger::Ledger;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 

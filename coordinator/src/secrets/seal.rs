@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use oast_attest::hash::to_hex;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_model::ledger::Ciphertext;
+use oast_ledger::state::Ciphertext;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use super::SecretError;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use oast_attest::key::{SigningKey, VerifyingKey};
 use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
-use oast_model::feature::Feature;
-use oast_model::ledger::{
+use oast_ledger::state::{
     Ciphertext, Command, KeyChangeCause, Ledger, SecretUpkeep, SigningKeyChange,
 };
+use oast_model::feature::Feature;
 use tracing::info;
 
 use super::{SecretError, SecretStore, folder, scoped_place};

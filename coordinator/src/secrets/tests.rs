@@ -186,7 +186,7 @@ async fn the_secrets_of_a_renamed_team_stay_readable_also_under_a_new_key() {
         .unwrap();
     member.secret("db", b"value").await;
     let ((team, name), to) = (names("db"), "billing".parse::<TeamName>().unwrap());
-    let change = oast_model::ledger::Reorganization::Rename {
+    let change = oast_ledger::state::Reorganization::Rename {
         team,
         to: to.clone(),
     };

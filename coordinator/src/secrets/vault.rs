@@ -21,11 +21,11 @@ use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskPolicy;
 use oast_daemon::telemetry::error_chain;
-use oast_model::feature::Feature;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AuditRecord, Command, CommandReply, CommandRequest, Ledger, SecretRecord, SecretUpkeep,
     VaultOrigin, VaultStatus,
 };
+use oast_model::feature::Feature;
 use oast_model::names::{FleetName, SecretName, TeamName};
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;

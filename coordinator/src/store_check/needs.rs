@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use oast_artifacts::Digest;
+use oast_ledger::state::Ledger;
 use oast_model::artifact::ArtifactRef;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
-use oast_model::ledger::Ledger;
 
 /// Something that cannot be used without its artifacts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use oast_artifacts::StoreBackend;
 use oast_daemon::task;
 use oast_daemon::telemetry::error_chain;
-use oast_model::ledger::{Command, MigrationPhase, PlacementChange, StoreMigration};
+use oast_ledger::state::{Command, MigrationPhase, PlacementChange, StoreMigration};
 use tracing::{info, warn};
 
 use super::copy::{self, CopyPass, StoreCopier};

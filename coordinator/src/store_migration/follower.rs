@@ -8,11 +8,11 @@ use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
 use oast_daemon::task::TaskPolicy;
 use oast_daemon::telemetry::error_chain;
-use oast_model::ids::Seq;
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandRejection, CommandRequest, MigrationPhase, PlacementChange, StoreMigration,
     StorePlacement,
 };
+use oast_model::ids::Seq;
 use oast_model::principal::Principal;
 use tracing::{info, warn};
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use oast_model::delivery::delivery_problems;
+use oast_ledger::delivery::delivery_problems;
 use oast_model::excerpt;
 use oast_proto::v1;
 use oast_proto::v1::resources_server::Resources;

@@ -2,8 +2,8 @@
 //!
 //! Templates escape `<`, `>` and `"` in users' text, so these characters always belong to markup.
 
+use oast_ledger::state::Ledger;
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::Ledger;
 use oast_model::terminal;
 
 /// How [`super::words::version_link`] starts and ends a label.

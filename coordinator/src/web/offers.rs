@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oast_model::ledger::{ByHand, Command, RetryRun, RolloutControl};
+use oast_ledger::state::{ByHand, Command, RetryRun, RolloutControl};
 
 use super::actions::PageAction;
 use super::visitor::PageVisitor;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
+use oast_ledger::state::{FleetRecord, rollback_details};
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::{FleetRecord, rollback_details};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 

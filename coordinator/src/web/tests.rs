@@ -1,8 +1,8 @@
 //! Pages over a real member.
 
 use oast_artifacts::{LogStream, SegmentKey};
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet};
-use oast_model::ledger::{Command, CommandReply};
 
 use crate::api::tests::{FLEET, Member, http};
 

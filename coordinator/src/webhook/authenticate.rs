@@ -10,7 +10,7 @@ use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
 use oast_git_host::{HostApi, app_delivery_repository, verify_webhook};
-use oast_model::ledger::ScopedKind;
+use oast_ledger::state::ScopedKind;
 use oast_model::resource::RepositorySpec;
 
 use super::{WebhookReply, WebhookRoute, WebhookState, busy_reply, webhook_reply};

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry::error_chain;
 use oast_git_host::BranchPush;
-use oast_model::ledger::{BranchScan, Ledger};
+use oast_ledger::state::{BranchScan, Ledger};
 use oast_model::names::RepositoryName;
 use oast_model::resource::RepositorySpec;
 

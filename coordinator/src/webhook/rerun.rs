@@ -1,11 +1,11 @@
 //! The re-run buttons of GitHub's checks.
 
 use axum::http::StatusCode;
-use oast_model::ids::RunId;
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandReply, CommandRequest, Ledger, RetryProblem, RetryRun, Run, RunRecord,
     SubmitRun,
 };
+use oast_model::ids::RunId;
 use oast_model::principal::Principal;
 use oast_model::resource::RepositorySpec;
 

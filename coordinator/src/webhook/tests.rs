@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use base64::Engine as _;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use oast_model::ledger::Command;
+use oast_ledger::state::Command;
 use oast_proto::v1;
 use sha2::Sha256;
 
@@ -153,7 +153,7 @@ impl Remote {
 /// A member of the newest cluster version whose repository `web` is there.
 async fn watching(url: &str, more: &str) -> Member {
     let member = member().await;
-    for to in 2..=oast_model::ledger::VERSION {
+    for to in 2..=oast_ledger::state::VERSION {
         member.lead(Command::RaiseVersion { to }).await;
     }
     let repository = format!(

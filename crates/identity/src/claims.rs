@@ -1,7 +1,7 @@
 //! The claims of an ID token.
 
 use jsonwebtoken::dangerous::insecure_decode;
-use oast_model::ledger::GROUPS_MAX;
+use oast_ledger::state::GROUPS_MAX;
 use oast_model::pipeline::rules::glob_matches;
 use serde::Deserialize;
 use serde_json::{Map, Value};

@@ -4,7 +4,7 @@
 //! take a name that is recognizably a job's. Subjects have no common form, so a job whose subject a
 //! user holds anyway gets a prefix that no user can have.
 
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::pipeline::rules::glob_matches;
 use oast_model::principal::user_key;
 

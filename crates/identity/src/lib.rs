@@ -6,7 +6,7 @@
 //! ```
 //!
 //! This crate handles provider discovery and keys, the sign-in flows, and token claims. It does not
-//! issue the farm's own tokens or decide permissions, which come from teams (`oast_model::ledger`).
+//! issue the farm's own tokens or decide permissions, which come from teams (`oast_ledger::state`).
 //! Every call blocks, so the caller provides the threads.
 //!
 //! Start reading at [`SignIn`].
@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oast_daemon::secret::Secret;
+use oast_ledger::state::{Ledger, ListedKinds, ProviderAccount, UserIdentity};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Ledger, ListedKinds, ProviderAccount, UserIdentity};
 use oast_model::names::TeamName;
 use oast_model::principal::{TeamRole, same_user};
 

@@ -1,6 +1,6 @@
 //! Farm-wide roles from the lists `admins`, `operators` and `viewers`.
 
-use oast_model::ledger::{Ledger, ListedKind, ListedKinds, UserIdentity};
+use oast_ledger::state::{Ledger, ListedKind, ListedKinds, UserIdentity};
 use oast_model::principal::{TeamRole, same_user};
 
 use crate::config::OidcConfig;

@@ -17,7 +17,7 @@ use oast_daemon::secret::Secret;
 use oast_identity::config::{OidcConfig, WorkloadConfig};
 use oast_identity::loopback::challenge_of;
 use oast_identity::{AdmittedIdentity, IdentityError, SignIn};
-use oast_model::ledger::{Command, CommandRequest, Ledger};
+use oast_ledger::state::{Command, CommandRequest, Ledger};
 use oast_model::principal::{Principal, TeamRole};
 use oast_model::resource::{Resource, ResourceKind, TeamSpec};
 use oast_model::time::Timestamp;

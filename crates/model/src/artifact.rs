@@ -22,7 +22,7 @@ impl BakedImage {
 
 impl DeployImage {
     /// Its layers and disk.
-    pub(crate) fn artifacts(&self) -> impl Iterator<Item = ArtifactRef> {
+    pub fn artifacts(&self) -> impl Iterator<Item = ArtifactRef> {
         let layers = self.layers.iter().copied().map(ArtifactRef::Layer);
         layers.chain([ArtifactRef::Blob(self.disk)])
     }

@@ -42,7 +42,7 @@ impl GuestKind {
 
     /// The kind of VM that a run requires from its first bake on, because an image that cannot be
     /// tested need not be built.
-    pub(crate) fn of(pipeline: &Pipeline) -> Option<GuestKind> {
+    pub fn of(pipeline: &Pipeline) -> Option<GuestKind> {
         let bake = &pipeline.bake;
         if bake.engine != BakeEngine::Disk {
             return None;

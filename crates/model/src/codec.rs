@@ -35,7 +35,7 @@ fn encode_into<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) {
 /// Encodes many values, each into an exactly sized vector. A vector that grows during encoding is
 /// copied half a dozen times, and a ledger encodes several records for every command.
 #[derive(Debug, Default)]
-pub(crate) struct RecordEncoder {
+pub struct RecordEncoder {
     room: Vec<u8>,
 }
 
@@ -44,7 +44,7 @@ impl RecordEncoder {
     ///
     /// # Panics
     /// See [`encode`].
-    pub(crate) fn encode<T: Serialize + ?Sized>(&mut self, before: &[u8], value: &T) -> Vec<u8> {
+    pub fn encode<T: Serialize + ?Sized>(&mut self, before: &[u8], value: &T) -> Vec<u8> {
         self.room.clear();
         self.room.extend_from_slice(before);
         encode_into(&mut self.room, value);

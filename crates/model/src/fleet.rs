@@ -3,7 +3,7 @@
 mod figures;
 mod guest;
 mod history;
-pub(crate) mod instances;
+pub mod instances;
 mod release;
 
 use std::fmt;

@@ -1,13 +1,12 @@
-//! The farm's data model and decision logic, as pure functions.
+//! The data that members, workers and clients share, and the pure functions on it.
 //!
-//! [`ledger`] is the replicated state and the commands that change it. [`schedule`] assigns tasks
-//! to workers, [`rollout`] plans batches, and [`principal`] authorizes requests. [`pipeline`] and
-//! [`resource`] parse and validate the files that users write.
+//! [`pipeline`] and [`resource`] parse and validate the files that users write. [`task`] is what a
+//! worker is told and reports, [`gates`] judges measurements, and [`principal`] authorizes requests.
 //!
 //! The crate has no clock, randomness or I/O. The time and observations are arguments, and
 //! decisions are return values, so replicas agree and tests can replay them.
 //!
-//! Start reading at `apply` in [`ledger`].
+//! Start reading at [`pipeline`].
 
 #![cfg_attr(
     test,
@@ -20,25 +19,20 @@
 
 pub mod admission;
 pub mod artifact;
-pub mod autoscale;
 pub mod azure;
 pub mod bake;
-pub mod board;
 pub mod budget;
 pub mod class;
 pub mod cleanup;
 pub mod codec;
 pub mod container;
-pub mod delivery;
 pub mod document;
 pub mod excerpt;
 pub mod feature;
 pub mod fleet;
 mod format;
 pub mod gates;
-pub mod insights;
 pub mod keystrokes;
-pub mod ledger;
 pub mod meter;
 mod packed;
 pub mod pipeline;
@@ -47,13 +41,8 @@ pub mod priority;
 pub mod reason;
 pub mod release;
 pub mod resource;
-pub mod retention;
-pub mod rollout;
-pub mod schedule;
 pub mod shared;
 pub mod site;
-pub mod status;
-pub mod table;
 pub mod task;
 pub mod wording;
 

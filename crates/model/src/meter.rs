@@ -115,7 +115,7 @@ pub struct TeamMeter {
 
 impl TeamMeter {
     /// Counts a lease that lasted from `from` to `to`.
-    pub(crate) fn add_lease(&mut self, from: Timestamp, to: Timestamp, has_vm: bool) {
+    pub fn add_lease(&mut self, from: Timestamp, to: Timestamp, has_vm: bool) {
         self.spread(from, to, |usage, ms| {
             usage.slot_ms = usage.slot_ms.saturating_add(ms);
             if has_vm {
@@ -125,7 +125,7 @@ impl TeamMeter {
     }
 
     /// Counts the holdings up to `now`. A clock that was set back counts no time twice.
-    pub(crate) fn advance(&mut self, now: Timestamp) {
+    pub fn advance(&mut self, now: Timestamp) {
         let (from, holdings) = (self.counted_until, self.holdings);
         self.counted_until = from.max(now);
         if holdings == TeamHoldings::default() {
@@ -140,7 +140,7 @@ impl TeamMeter {
     }
 
     /// Changes the holdings from `now` on.
-    pub(crate) fn hold(&mut self, holdings: TeamHoldings, now: Timestamp) {
+    pub fn hold(&mut self, holdings: TeamHoldings, now: Timestamp) {
         self.advance(now);
         self.holdings = holdings;
         // This records the new peaks.

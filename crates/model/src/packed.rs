@@ -1,21 +1,20 @@
-//! Implements [`Packed`] for the large values that other crates encode and decode.
+//! Implements [`Packed`](crate::codec::Packed) for the large values that other crates encode and decode.
 
 use crate::bake::CachedLayer;
-use crate::codec::{DecodeError, Packed, decode, encode};
 use crate::fleet::{FleetWatch, ObservedFleet};
-use crate::ids::Seq;
-use crate::ledger::{CommandRejection, CommandReply, CommandRequest, RolloutRecord, RunRecord};
 use crate::task::{ShellOrder, TaskAssignment, TaskReport};
 
+/// Implements [`Packed`](crate::codec::Packed) for types of the calling crate.
+#[macro_export]
 macro_rules! packed {
     ($($value:ty),+ $(,)?) => {$(
-        impl Packed for $value {
+        impl $crate::codec::Packed for $value {
             fn pack(&self) -> Vec<u8> {
-                encode(self)
+                $crate::codec::encode(self)
             }
 
-            fn unpack(bytes: &[u8]) -> Result<Self, DecodeError> {
-                decode(bytes)
+            fn unpack(bytes: &[u8]) -> Result<Self, $crate::codec::DecodeError> {
+                $crate::codec::decode(bytes)
             }
         }
     )+};
@@ -29,10 +28,6 @@ packed! {
     CachedLayer,
     ObservedFleet,
     TaskReport,
-    CommandRequest,
-    RolloutRecord,
-    RunRecord,
     ShellOrder,
     FleetWatch,
-    (Seq, Result<CommandReply, CommandRejection>),
 }

@@ -260,7 +260,7 @@ fn lower_role(principal: &Principal, needed: TeamRole) -> String {
 
 impl AccessDenied {
     /// The text that members before cluster version 3 store for this denial.
-    pub(crate) fn in_version_2_wording(self, principal: &Principal, verb: AccessVerb) -> Self {
+    pub fn in_version_2_wording(self, principal: &Principal, verb: AccessVerb) -> Self {
         let by_role = principal.kind == PrincipalKind::User
             && !matches!(verb, AccessVerb::Report | AccessVerb::Lead);
         let Some(own) = principal.own_team().filter(|_| by_role) else {

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A band is served before every lower one, and teams share capacity within a band (see
-//! [`crate::schedule`]). The two highest bands are reserved for the farm and cannot be requested.
+//! [`oast_ledger::schedule`]). The two highest bands are reserved for the farm and cannot be requested.
 
 use std::fmt;
 

@@ -17,7 +17,7 @@ const REGIONS_MAX: usize = 64;
 /// The maximum number of workers and worker fleets that a placement lists.
 const WORKERS_MAX: usize = 256;
 /// Follows the fleet's name in the names of its machines.
-pub(crate) const FLEET_SEPARATOR: &str = "--";
+pub const FLEET_SEPARATOR: &str = "--";
 /// Starts the capability by which a worker announces a label. Earlier members ignore it.
 const LABEL_PREFIX: &str = "label:";
 
@@ -52,13 +52,13 @@ pub fn check_labels<'l>(labels: impl Iterator<Item = &'l str>) -> Result<(), Str
 }
 
 /// The entries of `placement.workers` that would name a worker: its own name and its fleet's.
-pub(crate) fn entries_for(worker: &str) -> [Option<&str>; 2] {
+pub fn entries_for(worker: &str) -> [Option<&str>; 2] {
     let fleet = worker.rsplit_once(FLEET_SEPARATOR).map(|(fleet, _)| fleet);
     [Some(worker), fleet]
 }
 
 /// Whether an entry of `placement.workers` names this worker, or the fleet that it is a machine of.
-pub(crate) fn is_named_by(worker: &str, entry: &str) -> bool {
+pub fn is_named_by(worker: &str, entry: &str) -> bool {
     entries_for(worker).contains(&Some(entry))
 }
 
@@ -195,7 +195,7 @@ impl PlacementRule {
     }
 
     /// The workers and worker fleets that its placements list.
-    pub(crate) fn listed_workers(&self) -> impl Iterator<Item = &str> {
+    pub fn listed_workers(&self) -> impl Iterator<Item = &str> {
         self.workers.iter().flatten().map(WorkerName::as_str)
     }
 

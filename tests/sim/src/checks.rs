@@ -27,7 +27,7 @@ pub mod submissions;
 pub mod triggers;
 pub mod votes;
 
-use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest};
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest};
 use oast_model::task::TaskReport;
 
 /// A violation, described in one sentence.

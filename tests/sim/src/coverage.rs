@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use oast_model::ledger::{Command, CommandRejection, CommandReply};
+use oast_ledger::state::{Command, CommandRejection, CommandReply};
 
 /// Counts by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

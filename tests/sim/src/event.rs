@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use oast_ledger::state::CommandRequest;
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::CommandRequest;
 use oast_replication::consensus::change::{ChangeError, ChangeOutcome};
 use oast_replication::consensus::replica::GossipMessage;
 use oast_replication::consensus::roster::PeerHeader;

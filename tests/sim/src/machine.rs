@@ -4,11 +4,11 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use oast_coordinator::state_machine::{LedgerMachine, LedgerView};
-use oast_model::fleet::VersionRef;
-use oast_model::ids::LeaseToken;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AppliedCommand, Command, CommandRequest, HostedAction, Ledger, PlacementChange,
 };
+use oast_model::fleet::VersionRef;
+use oast_model::ids::LeaseToken;
 use oast_model::principal::{Principal, TeamRole};
 use oast_model::resource::Resource;
 use oast_model::task::{AttemptOutcome, TaskReport, WorkOutput};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use oast_model::ledger::{Ledger, ScopedKind, VERSION};
+use oast_ledger::state::{Ledger, ScopedKind, VERSION};
 use oast_replication::consensus::options::RaftOptions;
 
 use crate::queue::{MS, Micros, SECOND};

@@ -1,6 +1,6 @@
 //! The requests that clients send to members, and their responses.
 
-use oast_model::ledger::{CommandRejection, CommandReply, CommandRequest};
+use oast_ledger::state::{CommandRejection, CommandReply, CommandRequest};
 use oast_model::names::TeamName;
 
 /// A request in flight.

@@ -23,7 +23,7 @@ mod work;
 
 use std::collections::BTreeMap;
 
-use oast_model::ledger::VERSION;
+use oast_ledger::state::VERSION;
 use oast_replication::consensus::open::MemberOpenError;
 use raft::eraftpb::MessageType;
 

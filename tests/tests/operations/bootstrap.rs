@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use oast_model::ledger::VERSION;
+use oast_ledger::state::VERSION;
 use oast_tests::cli::Cli;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::{Farm, Plan, START};

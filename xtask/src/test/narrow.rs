@@ -137,7 +137,7 @@ fn is_part_of(file: &Path, target: &CargoTarget) -> bool {
     target.kind == ["test"] && (file == target.src_path || file.starts_with(modules))
 }
 
-/// `ledger::run` for `src/ledger/run.rs`.
+/// `state::runs` for `src/state/runs.rs`.
 fn module_path(file: &Path) -> String {
     let file = file.with_extension("");
     let parts: Vec<_> = file
@@ -189,12 +189,12 @@ mod tests {
             let commands = build_commands(&workspace, &suites);
             Some(commands.concat().join(" "))
         };
-        let model = "test --no-run --package oast --package oast-model --lib";
+        let ledger = "test --no-run --package oast --package oast-ledger --lib";
         for (names, expected) in [
-            (&["oast-model"][..], model),
-            (&["the_version_rises_once"], model),
-            (&["ledger::version::tests::the_version"], model),
-            (&["oast-model", "the_recorded_log"], model),
+            (&["oast-ledger"][..], ledger),
+            (&["the_version_rises_once"], ledger),
+            (&["state::version::tests::the_version"], ledger),
+            (&["oast-ledger", "the_recorded_log"], ledger),
             (&["oast"], "test --no-run --workspace --bin oast"),
             (
                 &["a_0_1_0_farm_continues"],

@@ -12,6 +12,7 @@ use crate::workspace::CargoWorkspace;
 const ARROWS: &[(&str, &[&str])] = &[
     ("oast-model-derive", &[]),
     ("oast-model", &["oast-types", "oast-model-derive"]),
+    ("oast-ledger", &["oast-model"]),
     ("oast-proto", &[]),
     ("oast-artifacts", &["oast-types"]),
     ("oast-attest", &[]),
@@ -29,7 +30,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-server", &["oast-daemon", "oast-tls", "oast-types"]),
     ("oast-types", &[]),
     ("oast-daemon", &["oast-types"]),
-    ("oast-identity", &["oast-http", "oast-daemon", "oast-model"]),
+    (
+        "oast-identity",
+        &["oast-http", "oast-daemon", "oast-ledger", "oast-model"],
+    ),
     (
         "oast-replication",
         &["oast-tls", "oast-types", "oast-daemon", "oast-proto"],
@@ -89,6 +93,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-attest",
             "oast-daemon",
             "oast-identity",
+            "oast-ledger",
             "oast-model",
         ],
     ),
@@ -156,6 +161,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-attest",
             "oast-daemon",
             "oast-identity",
+            "oast-ledger",
             "oast-model",
             "oast-packer",
         ],
@@ -177,6 +183,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-proto",
             "oast-artifacts",
             "oast-daemon",
+            "oast-ledger",
             "oast-model",
         ],
     ),
@@ -199,6 +206,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-worker",
             "oast-proto",
             "oast-daemon",
+            "oast-ledger",
             "oast-model",
         ],
     ),
@@ -219,8 +227,9 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 /// Crates that must not be reachable from a crate through normal dependencies, at any depth.
 const UNREACHABLE: [(&str, &[&str], &str); 6] = [
+    // This also covers the model, on which it depends.
     (
-        "oast-model",
+        "oast-ledger",
         &[
             "async-std",
             "axum",
@@ -253,7 +262,7 @@ const UNREACHABLE: [(&str, &[&str], &str); 6] = [
             "ureq",
             "walkdir",
         ],
-        "model decides and touches nothing: no I/O, no clock, no randomness, no runtime",
+        "the ledger and the model decide and touch nothing: no I/O, no clock, no randomness, no runtime",
     ),
     (
         "oast-packer",
@@ -269,7 +278,7 @@ const UNREACHABLE: [(&str, &[&str], &str); 6] = [
     ),
     (
         "oast-worker",
-        &["azure_core", "raft", "raft-engine", "sled"],
+        &["azure_core", "oast-ledger", "raft", "raft-engine", "sled"],
         "a worker knows no Raft and holds no farm state; what Azure's client costs to compile is azure-farm's to pay",
     ),
     (
@@ -296,7 +305,7 @@ const UNREACHABLE: [(&str, &[&str], &str); 6] = [
     ),
 ];
 
-/// Crates that an edit of the ledger must not recompile.
+/// Crates that an edit of the model must not recompile.
 const BELOW_MODEL: [&str; 5] = [
     "oast-daemon",
     "oast-debian",
@@ -331,7 +340,7 @@ pub fn check_direct(workspace: &CargoWorkspace) -> Vec<TidyProblem> {
 /// Checks each crate's transitive dependencies, with the features that it is actually built with.
 pub fn check_transitive(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     let mut problems = Vec::new();
-    let why = "an edit of the ledger must not recompile it: use oast-types";
+    let why = "an edit of the model must not recompile it: use oast-types";
     let below_model = BELOW_MODEL.map(|package| (package, &["oast-model"][..], why));
     for (package, forbidden, why) in UNREACHABLE.into_iter().chain(below_model) {
         let mut tree = cargo_command();

@@ -18,7 +18,7 @@ struct BannedPattern {
     why: &'static str,
 }
 
-const MODEL: &[&str] = &["crates/model/", "crates/types/"];
+const MODEL: &[&str] = &["crates/ledger/", "crates/model/", "crates/types/"];
 /// The worker and the crates that write into its caches.
 const WORKER: &[&str] = &[
     "crates/debian/",
@@ -160,6 +160,7 @@ const BANS: &[BannedPattern] = &[
             "crates/daemon/",
             "crates/debian/",
             "crates/disk/",
+            "crates/ledger/",
             "crates/local-cloud/",
             "crates/model/",
             "proto/",

@@ -34,7 +34,7 @@ const HOSTS: [&str; 4] = [
 const NAMES_ARCHIVES: &str = "crates/debian/src/distribution.rs";
 
 /// Crates whose code may name no host.
-const PRODUCT: [&str; 16] = [
+const PRODUCT: [&str; 17] = [
     "crates/http/",
     "crates/server/",
     "crates/tls/",
@@ -48,6 +48,7 @@ const PRODUCT: [&str; 16] = [
     "cli/",
     "coordinator/",
     "crates/daemon/",
+    "crates/ledger/",
     "crates/model/",
     "proto/",
     "worker/",

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, EVIDENCE_BATCHES, LogSegmentError};
 use oast_daemon::clock::with_timeout;
+use oast_ledger::state::BatchPhase;
 use oast_model::ids::Seq;
-use oast_model::ledger::BatchPhase;
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::Principal;
 use oast_proto::v1;

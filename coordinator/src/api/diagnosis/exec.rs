@@ -2,8 +2,8 @@
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use oast_ledger::state::Command;
 use oast_model::fleet::{InstanceView, ObservedFleet};
-use oast_model::ledger::Command;
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;

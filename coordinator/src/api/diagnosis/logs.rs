@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use oast_ledger::state::{FleetRecord, Ledger};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{FleetRecord, Ledger};
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
 use oast_model::release::ReleaseRef;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::status::InstanceCondition;
 use oast_model::fleet::{GuestReport, InstanceView};
 use oast_model::names::FleetName;
-use oast_model::status::InstanceCondition;
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use tonic::Status;

@@ -10,7 +10,7 @@ use oast_disk::inspect::diff::compare_packages;
 use oast_disk::inspect::layer_diff::{
     LayerDiff, LayerDiffError, collapse_directories, compare_layers,
 };
-use oast_model::ledger::{FleetRecord, ImageVersion, Ledger, RevisionRecord};
+use oast_ledger::state::{FleetRecord, ImageVersion, Ledger, RevisionRecord};
 use oast_model::release::{SettingChange, SettingsRevision};
 use oast_proto::v1;
 use oast_replication::consensus::format_error_chain;

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use oast_ledger::insights::{DeliveryFigures, FinishedRollout};
+use oast_ledger::state::FleetRecord;
 use oast_model::ids::{RunId, Seq};
-use oast_model::insights::{DeliveryFigures, FinishedRollout};
-use oast_model::ledger::FleetRecord;
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_model::time::Timestamp;

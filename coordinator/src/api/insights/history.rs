@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_artifacts::Digest;
+use oast_ledger::insights::{RunTiming, find_slowdowns, step_trends, with_newest_titles};
+use oast_ledger::state::{Run, RunPhase, RunRecord};
 use oast_model::ids::{RunId, Seq};
-use oast_model::insights::{RunTiming, find_slowdowns, step_trends, with_newest_titles};
-use oast_model::ledger::{Run, RunPhase, RunRecord};
 use oast_model::names::{RepositoryName, scoped};
 use oast_model::pipeline::InputKind;
 use oast_model::task::{EndStatus, RunOrigin, TaskKind};

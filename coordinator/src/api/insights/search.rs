@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use oast_ledger::state::{FleetRecord, ImageVersion, Ledger, RolloutPhase, VersionSource};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, RunId};
-use oast_model::ledger::{FleetRecord, ImageVersion, Ledger, RolloutPhase, VersionSource};
 use oast_model::names::scoped;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1::fleets_server::Fleets;

@@ -1,7 +1,7 @@
 //! The board, the release page and the rollback dialog.
 
+use oast_ledger::state::Command;
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::Command;
 use oast_proto::v1;
 
 use super::group::{PIPELINE, publish, publish_pipeline};

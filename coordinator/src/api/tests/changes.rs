@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::ids::Seq;
-use oast_model::ledger::{Command, CommandReply};
 use oast_proto::v1;
 use oast_proto::v1::change::What;
 use tonic::{Code, Streaming};

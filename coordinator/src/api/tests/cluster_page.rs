@@ -1,6 +1,6 @@
 //! What the cluster page shows of the farm's data, and to whom.
 
-use oast_model::ledger::{Command, ExportChange, ExportTarget};
+use oast_ledger::state::{Command, ExportChange, ExportTarget};
 use oast_proto::v1;
 
 use super::{ADMIN, Member, http};

@@ -1,8 +1,8 @@
 //! Logs, commands, usage and pages through a follower. The test plays the worker.
 
 use futures_util::StreamExt as _;
+use oast_ledger::state::{Command, VERSION};
 use oast_model::fleet::{GuestReport, InstanceState, InstanceView, ObservedFleet, ServiceReport};
-use oast_model::ledger::{Command, VERSION};
 use oast_proto::v1;
 use oast_proto::v1::exec_input::Input;
 use oast_proto::v1::exec_output::Output;

@@ -1,6 +1,6 @@
 //! Reasons for keeping versions, deletions in a gallery, and what a deletion leaves behind.
 
-use oast_model::ledger::{Command, VERSION};
+use oast_ledger::state::{Command, VERSION};
 use oast_proto::v1;
 use tonic::Code;
 

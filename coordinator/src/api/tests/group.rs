@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oast_daemon::clock::{Clock, SystemClock, with_timeout};
+use oast_ledger::state::{Command, CommandReply, CommandRequest};
 use oast_model::bake::{BakedImage, SbomDigests};
 use oast_model::digest::Digest;
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{Command, CommandReply, CommandRequest};
 use oast_model::pipeline::Arch;
 use oast_model::principal::Principal;
 use oast_model::task::{AttemptOutcome, SourceOutput, TaskReport, WorkOutput};

@@ -59,7 +59,7 @@ async fn the_next_team_to_name_a_deleted_repository_never_gets_its_history() {
         let member = Member::start().await;
         let upgrade = async || {
             for to in 1..=3 {
-                let raise = oast_model::ledger::Command::RaiseVersion { to };
+                let raise = oast_ledger::state::Command::RaiseVersion { to };
                 member.lead(raise).await;
             }
         };
@@ -126,8 +126,8 @@ async fn a_push_is_recorded_under_its_token_and_runs_no_hook() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repository_without_main_clones_and_runs_its_default_branch() {
     let member = Member::start().await;
-    for to in 2..=oast_model::ledger::VERSION {
-        let raise = oast_model::ledger::Command::RaiseVersion { to };
+    for to in 2..=oast_ledger::state::VERSION {
+        let raise = oast_ledger::state::Command::RaiseVersion { to };
         member.lead(raise).await;
     }
     let site = repository("site", "payments", "site");

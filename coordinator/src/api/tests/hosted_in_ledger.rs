@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandRequest, HostedAction, HostedBlob, HostedChange, HostedRecord, LFS_BATCH_MAX,
     PlacementChange, StoreIdentity, VERSION,
 };

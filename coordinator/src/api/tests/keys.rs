@@ -1,8 +1,8 @@
 //! What the keys of a bake were made of.
 
+use oast_ledger::state::{Command, CommandReply, CommandRequest};
 use oast_model::bake::CachedLayer;
 use oast_model::digest::Digest;
-use oast_model::ledger::{Command, CommandReply, CommandRequest};
 use oast_model::principal::Principal;
 use oast_model::task::{AttemptOutcome, SourceOutput, TaskReport, WorkOutput};
 use oast_model::time::Timestamp;

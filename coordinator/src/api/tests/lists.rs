@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use oast_daemon::task::TaskRegistry;
+use oast_ledger::state::{Command, CommandReply, PrunedRecord, RefLookup};
 use oast_model::ids::RunId;
-use oast_model::ledger::{Command, CommandReply, PrunedRecord, RefLookup};
 use oast_proto::v1;
 use oast_replication::store::space::{SpaceGauge, SpaceLevel};
 use tokio_util::sync::CancellationToken;

@@ -1,8 +1,8 @@
 //! Tailing logs.
 
 use oast_artifacts::{LogStream, SegmentKey};
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::{Command, CommandReply};
 use oast_proto::v1;
 
 use super::{ADMIN, Member};

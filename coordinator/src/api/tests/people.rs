@@ -1,6 +1,6 @@
 //! People, whose teams say what they may do.
 
-use oast_model::ledger::{Command, ProviderAccount, UserIdentity};
+use oast_ledger::state::{Command, ProviderAccount, UserIdentity};
 use oast_model::principal::TeamRole;
 use oast_proto::v1;
 use tonic::Code;

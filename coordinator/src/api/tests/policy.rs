@@ -1,7 +1,7 @@
 //! A fleet's rollout policy through the API.
 
+use oast_ledger::state::{Command, VERSION};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{Command, VERSION};
 use oast_proto::v1;
 use tonic::Code;
 

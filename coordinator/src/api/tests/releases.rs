@@ -1,7 +1,7 @@
 //! Settings and the secrets of fleets through the API.
 
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{Command, CommandReply};
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -192,7 +192,7 @@ async fn a_fleets_secret_is_stored_encrypted_and_reaches_only_the_lease_of_its_r
     );
 
     // A repair gets the version of the good release.
-    let repair = oast_model::ledger::BeginBatch {
+    let repair = oast_ledger::state::BeginBatch {
         fleet: "web-prod".parse().unwrap(),
         generation: now.generation,
         rollout: None,
@@ -216,7 +216,7 @@ async fn a_fleets_secret_is_stored_encrypted_and_reaches_only_the_lease_of_its_r
     let mut assignment = view.assignment(token).unwrap();
     assert!(member.secrets.fill(&view, &mut assignment).is_empty());
     assert_eq!(assignment.secrets["db"], VALUE);
-    let stored: Vec<u8> = oast_model::ledger::Ledger::records(&view)
+    let stored: Vec<u8> = oast_ledger::state::Ledger::records(&view)
         .flat_map(|(_, value)| value)
         .collect();
     assert!(!String::from_utf8_lossy(&stored).contains("walnut-7"));

@@ -1,6 +1,6 @@
 //! Applying resources, setting secrets.
 
-use oast_model::ledger::Command;
+use oast_ledger::state::Command;
 use oast_proto::v1;
 use tonic::Code;
 
@@ -122,7 +122,7 @@ async fn a_secret_value_is_stored_but_never_written_to_the_state_or_the_log() {
 async fn a_secret_keeps_its_value_when_the_ledger_rejects_the_change() {
     let member = Member::with_two_teams().await;
     member.secret("npm", b"old").await;
-    let patterns = (0..=oast_model::ledger::BRANCHES_MAX).map(|number| format!("b{number}"));
+    let patterns = (0..=oast_ledger::state::BRANCHES_MAX).map(|number| format!("b{number}"));
     let set = v1::SetSecretRequest {
         team: "payments".into(),
         name: "npm".into(),

@@ -1,6 +1,6 @@
 //! Revoking a layer through the API.
 
-use oast_model::ledger::Command;
+use oast_ledger::state::Command;
 use oast_proto::v1;
 use tonic::Code;
 

@@ -1,7 +1,7 @@
 //! Submitting, listing, uploading.
 
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::ids::RunId;
-use oast_model::ledger::{Command, CommandReply};
 use oast_proto::v1;
 use tonic::Code;
 

@@ -1,8 +1,8 @@
 //! What the owner of a shared image and its users see of each other, in the API and on pages.
 
+use oast_ledger::state::{Command, CommandReply, RefLookup};
 use oast_model::digest::Digest;
 use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet};
-use oast_model::ledger::{Command, CommandReply, RefLookup};
 use oast_proto::v1;
 use tonic::{Code, Status};
 

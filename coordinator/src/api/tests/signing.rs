@@ -4,7 +4,7 @@ use oast_attest::checksum::ChecksumFile;
 use oast_attest::dsse;
 use oast_attest::hash::sha256_hex;
 use oast_attest::key::VerifyingKey;
-use oast_model::ledger::{AuditRecord, Command};
+use oast_ledger::state::{AuditRecord, Command};
 use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! Statuses and offered actions, through the API and the pages.
 
+use oast_ledger::state::{Command, CommandReply, RefLookup};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::{Command, CommandReply, RefLookup};
 use oast_model::task::{AttemptOutcome, CommitSummary};
 use oast_proto::v1;
 

@@ -3,11 +3,11 @@
 use oast_artifacts::StoreObject;
 use oast_daemon::clock::SystemClock;
 use oast_daemon::task::TaskRegistry;
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::bake::CachedLayer;
 use oast_model::cleanup::{CleanupRecord, attempt_record_name};
 use oast_model::digest::Digest;
 use oast_model::ids::{LeaseToken, RunId};
-use oast_model::ledger::{Command, CommandReply};
 use oast_model::task::{AttemptOutcome, SourceOutput, TaskReport, WorkOutput};
 use oast_model::time::Timestamp;
 use oast_proto::v1;

@@ -1,7 +1,7 @@
 //! Watches: level-triggered, resumable, ending.
 
+use oast_ledger::state::{Command, CommandReply};
 use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet};
-use oast_model::ledger::{Command, CommandReply};
 use oast_proto::v1;
 use tonic::Code;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use oast_ledger::state::ExportState;
 use oast_model::ids::Seq;
-use oast_model::ledger::ExportState;
 use oast_model::time::Timestamp;
 use oast_proto::v1;
 use oast_proto::v1::change::What;

@@ -1,5 +1,5 @@
+use oast_ledger::state::ExportProgress;
 use oast_model::ids::Seq;
-use oast_model::ledger::ExportProgress;
 use oast_model::time::Timestamp;
 use oast_proto::v1;
 use oast_proto::v1::change::What;

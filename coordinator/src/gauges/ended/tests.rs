@@ -1,5 +1,5 @@
 use oast_daemon::clock::{SystemClock, with_timeout};
-use oast_model::ledger::CommandReply;
+use oast_ledger::state::CommandReply;
 use oast_proto::v1::CancelRunRequest;
 
 use super::*;

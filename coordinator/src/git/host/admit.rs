@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use base64::Engine as _;
 use oast_daemon::secret::Secret;
-use oast_model::ledger::{AuditRecord, CommandRejection, ScopedKind};
+use oast_ledger::state::{AuditRecord, CommandRejection, ScopedKind};
 use oast_model::names::{RepositoryName, TeamName};
 use oast_model::principal::{AccessVerb, Principal, authorize_access};
 use oast_model::resource::RepositorySpec;

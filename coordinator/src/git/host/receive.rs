@@ -1,7 +1,7 @@
 //! Finishes a push: commits it, records it in the audit log, and starts its runs.
 
+use oast_ledger::state::OtherRefsScan;
 use oast_model::ids::RunId;
-use oast_model::ledger::OtherRefsScan;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout};
 use tracing::{info, warn};

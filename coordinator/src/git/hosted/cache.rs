@@ -14,8 +14,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, StoreError};
 use oast_daemon::staging::{StagedPath, remove_if_exists};
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::state::HostedBlob;
 use oast_model::digest::Digest;
-use oast_model::ledger::HostedBlob;
 use tokio::sync::Semaphore;
 use tracing::warn;
 

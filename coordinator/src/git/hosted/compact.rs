@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use oast_model::ledger::{FIRST_HEAD, HostedAction, HostedBlob};
+use oast_ledger::state::{FIRST_HEAD, HostedAction, HostedBlob};
 use oast_model::names::TeamName;
 
 use super::workspace::RefTable;

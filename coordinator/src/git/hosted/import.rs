@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_model::ledger::{
+use oast_ledger::state::{
     HostedAction, HostedRefUpdate, LFS_BATCH_MAX, Ledger, check_hosted_limits,
 };
 use oast_model::names::TeamName;

@@ -8,8 +8,8 @@ use camino::Utf8Path;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use oast_artifacts::{ArtifactStore, StoreError, StoreObject, for_each_parallel};
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::state::{HostedAction, HostedBlob};
 use oast_model::digest::Digest;
-use oast_model::ledger::{HostedAction, HostedBlob};
 use tracing::warn;
 
 use super::{HostedError, HostedRepositories, OpenWrite};

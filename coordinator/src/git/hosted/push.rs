@@ -1,7 +1,7 @@
 //! Makes a push that git has accepted in a workspace durable and visible.
 
 use oast_daemon::telemetry::error_chain;
-use oast_model::ledger::{CommandRejection, HostedAction};
+use oast_ledger::state::{CommandRejection, HostedAction};
 use tracing::warn;
 
 use super::workspace::{read_refs, ref_updates_between};

@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use oast_daemon::telemetry::error_chain;
-use oast_model::ledger::{HOSTED_WRITE_TTL, HostedAction, Ledger};
+use oast_ledger::state::{HOSTED_WRITE_TTL, HostedAction, Ledger};
 use tracing::{info, warn};
 
 use super::HostedRepositories;

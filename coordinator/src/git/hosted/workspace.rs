@@ -10,7 +10,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use futures_util::future::join_all;
 use oast_daemon::staging::ScratchFolder;
 use oast_daemon::task::{TaskPolicy, in_place};
-use oast_model::ledger::{FIRST_HEAD, HostedBlob, HostedRef, HostedRefUpdate, Ledger};
+use oast_ledger::state::{FIRST_HEAD, HostedBlob, HostedRef, HostedRefUpdate, Ledger};
 use tokio::process::Command;
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use oast_daemon::random;
 use oast_daemon::task::TaskPolicy;
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandRejection, CommandRequest, HostedAction, HostedChange, HostedRefUpdate,
 };
 use oast_model::names::TeamName;

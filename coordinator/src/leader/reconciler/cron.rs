@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use oast_model::ledger::{CronState, Ledger};
+use oast_ledger::state::{CronState, Ledger};
 use oast_model::names::{PipelineName, TeamName};
 use oast_model::pipeline::cron;
 use oast_model::time::Timestamp;
@@ -100,9 +100,9 @@ fn next_after((text, zone): &(String, String), after: Timestamp) -> Option<Times
 
 #[cfg(test)]
 mod tests {
+    use oast_ledger::state::SubmitRun;
     use oast_model::codec;
     use oast_model::digest::Digest;
-    use oast_model::ledger::SubmitRun;
     use oast_model::task::RunOrigin;
 
     use super::*;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use oast_ledger::state::{Command, EXPIRE_MAX, Ledger, RunningVersions};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Command, EXPIRE_MAX, Ledger, RunningVersions};
 use oast_model::names::ImageName;
 use oast_model::resource::ProviderKind;
 

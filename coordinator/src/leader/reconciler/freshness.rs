@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_ledger::state::{BatchPhase, FleetRecord, Ledger, Rollout};
 use oast_model::ids::{LeaseToken, TaskId};
-use oast_model::ledger::{BatchPhase, FleetRecord, Ledger, Rollout};
 use oast_model::names::FleetName;
 
 /// An actor that may change instances.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oast_model::ledger::{Command, CommandStart, JobState, Ledger};
+use oast_ledger::state::{Command, CommandStart, JobState, Ledger};
 use oast_model::names::FleetName;
 use oast_model::time::Timestamp;
 

@@ -11,9 +11,9 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use oast_model::ledger::{Command, Ledger};
+use oast_ledger::schedule::{PoolDemand, instance_of, pool_demands};
+use oast_ledger::state::{Command, Ledger};
 use oast_model::names::{FleetName, SetName, WorkerName};
-use oast_model::schedule::{PoolDemand, instance_of, pool_demands};
 use oast_model::time::Timestamp;
 use tracing::info;
 
@@ -94,7 +94,8 @@ impl LeaderReconciler {
         let busy = self.term_state.sessions().filter_map(|(_, connected)| {
             let session = &connected.session;
             let number = instance_of(&session.worker, &need.fleet, &need.set)?;
-            let granted = |grant: &oast_model::schedule::LeaseGrant| grant.worker == session.worker;
+            let granted =
+                |grant: &oast_ledger::schedule::LeaseGrant| grant.worker == session.worker;
             let holds = index.load_of(&session.worker, session.incarnation) > 0
                 || self.overlay.grants().any(granted);
             holds.then_some(number)

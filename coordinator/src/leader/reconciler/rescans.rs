@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use oast_ledger::state::{Command, Ledger};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Command, Ledger};
 use oast_model::time::Timestamp;
 
 use super::{LeaderReconciler, ProposalKey};

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
+use oast_ledger::state::{FleetRecord, Ledger};
 use oast_model::ids::Seq;
-use oast_model::ledger::{FleetRecord, Ledger};
 use oast_model::names::FleetName;
 
 use super::TURN_MAX;

@@ -1,10 +1,10 @@
-//! Autoscales the fleets that have `scale`. [`oast_model::autoscale`] decides.
+//! Autoscales the fleets that have `scale`. [`oast_ledger::autoscale`] decides.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oast_model::autoscale::{DemandMemory, ScalingInput};
-use oast_model::ledger::{Command, Ledger};
+use oast_ledger::autoscale::{DemandMemory, ScalingInput};
+use oast_ledger::state::{Command, Ledger};
 use oast_model::names::FleetName;
 use oast_model::time::Timestamp;
 use tracing::info;

@@ -1,7 +1,7 @@
 //! Keeps the ledger's record of each worker's region and labels.
 
+use oast_ledger::state::{Command, Ledger};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Command, Ledger};
 
 use super::{LeaderReconciler, ProposalKey};
 

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_daemon::build_info::BuildInfo;
+use oast_ledger::schedule::SchedulableWorker;
+use oast_ledger::state::{
+    CommandReply, CommandRequest, FleetRecord, RolloutRequest, SubmitRun, UnreleasedLease,
+};
 use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::feature::{FeatureSet, WorkerFeatures};
-use oast_model::ledger::{
-    CommandReply, CommandRequest, FleetRecord, RolloutRequest, SubmitRun, UnreleasedLease,
-};
 use oast_model::pipeline::{OnFailure, RolloutStrategy};
 use oast_model::principal::Principal;
 use oast_model::resource::{Resource, TeamSpec};
-use oast_model::schedule::SchedulableWorker;
 use oast_model::task::RunOrigin;
 
 use super::*;

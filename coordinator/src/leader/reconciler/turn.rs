@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use oast_ledger::rollout::{
+    PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, plan,
+};
+use oast_ledger::schedule::{assign_tasks, unsupported_leases};
+use oast_ledger::state::{
+    BatchKind, BatchPhase, ByHand, Command, CommandStart, FleetRecord, Ledger,
+};
 use oast_model::feature::{Feature, FeatureSet};
 use oast_model::fleet::{FleetWatch, GateProbe, ObservedFleet, VersionRef};
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::{
-    BatchKind, BatchPhase, ByHand, Command, CommandStart, FleetRecord, Ledger,
-};
 use oast_model::names::FleetName;
-use oast_model::rollout::{
-    PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, plan,
-};
-use oast_model::schedule::{assign_tasks, unsupported_leases};
 use oast_model::time::Timestamp;
 use tracing::info;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use oast_daemon::task::TaskRegistry;
-use oast_model::ledger::{Command, PlacementChange, StoreIdentity};
+use oast_ledger::state::{Command, PlacementChange, StoreIdentity};
 use tracing::info;
 
 use super::StoreLocation;

@@ -2,7 +2,7 @@ use std::fs;
 
 use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::health::HealthRegistry;
-use oast_model::ledger::{Command, VERSION};
+use oast_ledger::state::{Command, VERSION};
 use oast_proto::v1;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;

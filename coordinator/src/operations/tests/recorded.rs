@@ -1,6 +1,6 @@
 //! Files that an earlier build wrote: log entries, a backup, a snapshot file.
 //!
-//! `crates/model/src/ledger/tests/recorded.rs` proves that commands keep their meaning; this proves that
+//! `crates/ledger/src/state/tests/recorded.rs` proves that commands keep their meaning; this proves that
 //! the files around them stay readable: the envelope of a log entry, and the two kinds of file that
 //! hold a whole ledger. `coordinator/testdata/ledger/`:
 //!
@@ -125,7 +125,7 @@ fn recorded_entries_and_files_lead_to_the_same_state() {
 /// The commands that `model` recorded.
 fn model_log() -> Vec<(u64, EncodedCommand)> {
     let recording = RECORDINGS[RECORDINGS.len() - 1];
-    let file = format!("../crates/model/testdata/ledger/log-{recording}.bin");
+    let file = format!("../crates/ledger/testdata/ledger/log-{recording}.bin");
     let bytes = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
     let (mut log, mut at) = (Vec::new(), 0);
     while at < bytes.len() {

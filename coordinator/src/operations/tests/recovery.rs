@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::lock::DirLock;
-use oast_model::ledger::{Command, CommandRequest};
+use oast_ledger::state::{Command, CommandRequest};
 use oast_model::principal::Principal;
 use oast_replication::consensus::machine::StateView as _;
 use oast_replication::consensus::replica::ProposeError;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
-use oast_model::ledger::CommandRequest;
+use oast_ledger::state::CommandRequest;
 use oast_model::principal::Principal;
 use oast_replication::consensus::replica::{ProposeError, ReplicaStatus};
 use oast_replication::store::space::{SpaceGauge, SpaceLevel};

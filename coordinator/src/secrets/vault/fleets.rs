@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use oast_daemon::telemetry::error_chain;
+use oast_ledger::state::{Command, Ledger, ScopedKind, SecretScope, VaultOrigin};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Command, Ledger, ScopedKind, SecretScope, VaultOrigin};
 use oast_model::names::{FleetName, SecretName, scoped};
 use oast_model::time::Timestamp;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oast_daemon::clock::{SharedClock, SystemClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_model::ledger::{Command, CommandReply, CommandRequest};
+use oast_ledger::state::{Command, CommandReply, CommandRequest};
 use oast_model::principal::Principal;
 use oast_replication::consensus::driver::{self, MemberSetup, RunningMember};
 use oast_replication::consensus::halt::HaltPolicy;

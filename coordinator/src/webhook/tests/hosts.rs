@@ -26,7 +26,7 @@ impl Connected {
     /// `more` are further keys of the Repository, each with its comma.
     async fn start_with(api: HostApi, as_app: bool, more: &str) -> Connected {
         let member = Member::start().await;
-        for to in 2..=oast_model::ledger::VERSION {
+        for to in 2..=oast_ledger::state::VERSION {
             member.lead(Command::RaiseVersion { to }).await;
         }
         let (host, folder) = (TestHost::start(api), tempfile::tempdir().unwrap());

@@ -1,7 +1,6 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::ledger::VERSION;
 use crate::{pipeline, resource};
 
 fn set<const N: usize>(features: [Feature; N]) -> FeatureSet {
@@ -21,7 +20,6 @@ fn names_are_unique_and_released_versions_are_closed() {
     for feature in Feature::ALL {
         assert_eq!(Feature::from_name(feature.name()), Some(*feature));
     }
-    assert_eq!(FeatureSet::up_to(VERSION), FeatureSet::ALL);
     let counts = [1, 2, 3, 4].map(|version| FeatureSet::up_to(version).iter().count());
     assert_eq!(counts, [0, 15, 45, 104]);
 }

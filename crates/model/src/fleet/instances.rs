@@ -40,7 +40,7 @@ pub fn spare_names(fleet: &FleetSpec, strategy: &RolloutStrategy) -> Vec<Instanc
 /// A fleet's surge instances with their sets. They are numbered after the regular instances and
 /// distributed round-robin over the sets. With `scale`, their names and order follow `maxCount`, so
 /// that a scale-out during a rollout neither takes nor moves them.
-pub(crate) fn surge_instances<'f>(
+pub fn surge_instances<'f>(
     fleet: &'f FleetSpec,
     strategy: &RolloutStrategy,
     total: NonZeroU32,

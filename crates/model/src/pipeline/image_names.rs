@@ -8,7 +8,7 @@ use crate::names::ImageName;
 
 impl Pipeline {
     /// The names of all images that the bake and the tests use.
-    pub(crate) fn input_names_mut(&mut self) -> impl Iterator<Item = &mut ImageName> {
+    pub fn input_names_mut(&mut self) -> impl Iterator<Item = &mut ImageName> {
         let mut bases = vec![&mut self.bake.from];
         let mut steps: Vec<&mut BakeStep> = Vec::new();
         for stage in &mut self.bake.stages {

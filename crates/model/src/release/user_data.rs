@@ -28,7 +28,7 @@ pub fn settings_document(release: &ReleaseSettings, azure: &AzureInstances) -> S
 
 /// The most bytes of user data that an instance can need. `settings` is `None` if its version has
 /// the guest daemon.
-pub(crate) fn user_data_size(
+pub fn user_data_size(
     azure: &AzureInstances,
     settings: Option<&FleetSettings>,
     reference: impl Fn(&SecretName) -> Option<String>,

@@ -29,7 +29,7 @@ const DRAIN_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
 const IDLE_MAX: TimeSpan = TimeSpan::from_secs(7 * 24 * 60 * 60);
 /// The maximum combined length of a worker fleet's name and a set's name. Both are part of the
 /// Azure VM name, which identifies the worker.
-pub(crate) const WORKER_NAMES_MAX: usize = 38;
+pub const WORKER_NAMES_MAX: usize = 38;
 const SET_NAME: NameFormat = NameFormat("a scale set name");
 
 /// Scale sets of identical instances behind one address that follow one image channel.
@@ -440,7 +440,7 @@ impl FleetSpec {
     }
 
     /// Why one of these gates can never have a result on this fleet.
-    pub(crate) fn unmeasurable_gate(&self, gates: &[RolloutGate]) -> Option<String> {
+    pub fn unmeasurable_gate(&self, gates: &[RolloutGate]) -> Option<String> {
         if lacks_http_port(&self.listen, &self.serve, &self.health, gates) {
             let name = &self.name;
             return Some(format!("fleet `{name}`: {NO_HTTP_PORT}; remove the gate"));

@@ -156,7 +156,8 @@ impl FleetPolicy {
 // Stored text, in the audit log: replicas of all versions must produce the same bytes below.
 
 impl PrecedingFleet {
-    pub(crate) fn describe(&self) -> String {
+    /// Its words in the audit log.
+    pub fn describe(&self) -> String {
         match self.duration.as_millis() {
             0 => self.fleet.to_string(),
             _ => format!("{} for {}", self.fleet, self.duration),
@@ -165,7 +166,8 @@ impl PrecedingFleet {
 }
 
 impl AcceptedSources {
-    pub(crate) fn describe(&self) -> String {
+    /// Its words in the audit log.
+    pub fn describe(&self) -> String {
         let mut branches = match self.branches.as_slice() {
             [] => "any branch".to_owned(),
             globs => format!("branch {}", globs.join(" or ")),
@@ -186,7 +188,7 @@ impl AcceptedSources {
 }
 
 /// Names a gate without its URL, which may hold a credential.
-pub(crate) fn describe_gate(gate: &RolloutGate) -> String {
+pub fn describe_gate(gate: &RolloutGate) -> String {
     let kind = gate.as_str();
     match gate {
         RolloutGate::Approval(approval) => {

@@ -22,7 +22,7 @@ const POLL_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
 /// The URL prefix of a repository that the farm hosts.
 const HOSTED: &str = "farm:";
 /// The default branches to assume if a remote names none, in order.
-pub(crate) const USUAL_BRANCHES: [&str; 2] = ["main", "master"];
+pub const USUAL_BRANCHES: [&str; 2] = ["main", "master"];
 /// The characters that make a branch's name a glob. Git allows none of them in a name.
 const GLOB_CHARACTERS: [char; 4] = ['*', '?', '[', '\\'];
 
@@ -205,7 +205,7 @@ pub fn hosted_repository_name(url: &str) -> Option<&str> {
 }
 
 /// Returns the URL of a repository that the farm hosts.
-pub(crate) fn hosted_url(key: &str) -> String {
+pub fn hosted_url(key: &str) -> String {
     format!("{HOSTED}{key}")
 }
 

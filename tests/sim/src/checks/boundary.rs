@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::Ledger;
 use oast_model::digest::Digest;
-use oast_model::ledger::Ledger;
 use oast_model::names::TeamName;
 use oast_model::task::{TaskAssignment, WorkOrder};
 

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::ids::{ExecutionId, RolloutId};
-use oast_model::ledger::{
+use oast_ledger::state::{
     AppliedCommand, Command, CommandRequest, CommandStart, HookTime, Ledger, RolloutControl,
     RolloutPhase,
 };
+use oast_model::ids::{ExecutionId, RolloutId};
 
 use super::Wrong;
 

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_ledger::state::Ledger;
 use oast_model::feature::Feature;
 use oast_model::ids::{LeaseToken, TaskId};
-use oast_model::ledger::Ledger;
 use oast_model::names::{FleetName, InstanceName};
 
 use super::Wrong;

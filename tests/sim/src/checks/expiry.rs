@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_ledger::state::{Command, ImageVersion, Ledger};
 use oast_model::fleet::{ObservedFleet, VersionRef};
-use oast_model::ledger::{Command, ImageVersion, Ledger};
 use oast_model::names::{FleetName, ImageName, InstanceName};
 
 use super::Wrong;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::digest::Digest;
-use oast_model::ids::Seq;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AppliedCommand, Command, CommandRequest, HostedAction, HostedChange, Ledger, MigrationPhase,
     PlacementChange,
 };
+use oast_model::digest::Digest;
+use oast_model::ids::Seq;
 
 use super::Wrong;
 

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger};
 use oast_model::ids::{LeaseToken, TaskId};
-use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger};
 use oast_model::task::{AttemptOutcome, TaskReport};
 
 use super::Wrong;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oast_model::ledger::{
+use oast_ledger::state::{
     Ledger, NOTICE_BURST, OutboxDestination, OutboxEntry, OutboxKey, OutboxMessage,
 };
 use oast_model::time::Timestamp;

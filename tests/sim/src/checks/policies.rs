@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oast_model::fleet::VersionRef;
-use oast_model::ids::{RolloutId, RunId};
-use oast_model::ledger::{
+use oast_ledger::state::{
     AppliedCommand, Command, CommandReply, CommandRequest, Ledger, Rollout, RolloutControl,
     ScopedKind,
 };
+use oast_model::fleet::VersionRef;
+use oast_model::ids::{RolloutId, RunId};
 use oast_model::names::{FleetName, ImageName, RepositoryName};
 use oast_model::pipeline::{ApprovalTime, RolloutGate};
 use oast_model::principal::TeamRole;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger};
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger};
 use oast_model::names::RepositoryName;
 use oast_model::task::{TaskAssignment, TaskKind, WorkOrder};
 

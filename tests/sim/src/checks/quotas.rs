@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::names::TeamName;
 use oast_model::priority::PriorityBand;
 

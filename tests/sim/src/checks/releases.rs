@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::{AppliedCommand, Ledger};
 use oast_model::fleet::SettingsRevision;
-use oast_model::ledger::{AppliedCommand, Ledger};
 use oast_model::names::FleetName;
 use oast_model::task::{TaskAssignment, WorkOrder};
 

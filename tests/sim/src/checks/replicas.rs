@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_ledger::state::Ledger;
 use oast_model::azure::route::{CopyRoute, FastCopies};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
-use oast_model::ledger::Ledger;
 use oast_model::task::WorkOrder;
 
 use super::Wrong;

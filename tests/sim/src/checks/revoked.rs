@@ -1,7 +1,7 @@
 //! Revoked content appears in no layer that the farm hands out, in no open bake, and in no version
 //! that is not marked as revoked.
 
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 
 use super::Wrong;
 

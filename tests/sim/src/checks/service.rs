@@ -17,13 +17,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use oast_model::feature::Feature;
-use oast_model::ids::TaskId;
-use oast_model::ledger::{
+use oast_ledger::rollout::instance_names;
+use oast_ledger::state::{
     AppliedCommand, Command, CommandReply, CommandRequest, FleetRecord, Ledger,
 };
+use oast_model::feature::Feature;
+use oast_model::ids::TaskId;
 use oast_model::names::{FleetName, InstanceName};
-use oast_model::rollout::instance_names;
 use oast_model::task::BatchAction;
 
 use super::Wrong;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::Ledger;
 use oast_model::ids::Seq;
-use oast_model::ledger::Ledger;
 use oast_model::names::{ImageName, TeamName, scoped};
 use oast_model::task::TaskAssignment;
 

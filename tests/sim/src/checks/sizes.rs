@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_model::ledger::{
+use oast_ledger::rollout::{PROGRESS_DEADLINE, instance_names};
+use oast_ledger::state::{
     AppliedCommand, BeginBatch, Command, CommandRequest, FleetRecord, Ledger,
 };
 use oast_model::names::{FleetName, InstanceName, SetName};
-use oast_model::rollout::{PROGRESS_DEADLINE, instance_names};
 use oast_model::task::BatchAction;
 
 use super::Wrong;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest};
 use oast_model::ids::{LeaseToken, Seq, TaskId};
-use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest};
 use oast_model::task::TaskReport;
 
 use super::Wrong;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::{AppliedCommand, CommandRejection, CommandReply, CommandRequest, Ledger};
 use oast_model::ids::RunId;
-use oast_model::ledger::{AppliedCommand, CommandRejection, CommandReply, CommandRequest, Ledger};
 
 use super::Wrong;
 

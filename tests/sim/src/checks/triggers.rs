@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger, Run};
 use oast_model::feature::Feature;
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger, Run};
 use oast_model::names::RepositoryName;
 use oast_model::task::{AttemptOutcome, RunOrigin, TaskOwner, TaskReport};
 

@@ -9,11 +9,11 @@ mod reorganizing;
 mod settings;
 mod store;
 
-use oast_model::ids::RunId;
-use oast_model::ledger::{
+use oast_ledger::state::{
     Command, CommandRejection, CommandReply, CommandRequest, Ledger, RolloutControl, RolloutPhase,
     SubmitRun,
 };
+use oast_model::ids::RunId;
 use oast_model::principal::{Principal, TeamRole};
 use oast_model::priority::Priority;
 use oast_model::resource::{

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::{Command, CommandStart, Ledger, RolloutControl};
 use oast_model::ids::{ExecutionId, LeaseToken};
-use oast_model::ledger::{Command, CommandStart, Ledger, RolloutControl};
 use oast_model::names::FleetName;
 use oast_model::pipeline::{AppCommand, Pipeline};
 use oast_model::resource::{FleetHook, FleetHooks, FleetJob, HookCondition};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use oast_coordinator::leader::reconciler::{
     LeaderAction, ProposalOutcome, TurnInput, WorkerMessage,
 };
-use oast_model::ledger::{AppliedCommand, CommandRequest};
+use oast_ledger::state::{AppliedCommand, CommandRequest};
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;
 use oast_replication::consensus::driver::{make_snapshot, prepare_snapshot};
@@ -368,7 +368,7 @@ impl World {
             && request.command.submission().is_some()
         {
             let run = oast_model::ids::RunId(node.view.seq().next());
-            let answer = oast_model::ledger::CommandReply::Run(run);
+            let answer = oast_ledger::state::CommandReply::Run(run);
             self.reply(id, ask, Reply::Applied(Ok(answer)));
         }
     }

@@ -1,8 +1,8 @@
 //! After healing, the system must converge: no run, lease or rollout is open, every member has the
 //! same state and the whole history, and every fleet matches the ledger.
 
+use oast_ledger::rollout::instance_names;
 use oast_model::feature::Feature;
-use oast_model::rollout::instance_names;
 use oast_model::task::{Task, TaskKind, TaskPhase};
 use oast_replication::store::state::StateStore as _;
 

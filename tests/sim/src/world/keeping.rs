@@ -5,7 +5,7 @@
 use oast_coordinator::leader::reconciler::ProposalKey;
 use oast_coordinator::operations::space::best_successor;
 use oast_coordinator::operations::version::highest_common_version;
-use oast_model::ledger::{Command, CommandRequest};
+use oast_ledger::state::{Command, CommandRequest};
 use oast_model::principal::Principal;
 use oast_replication::consensus::replica::ProposeError;
 use oast_replication::store::space::SpaceLevel;

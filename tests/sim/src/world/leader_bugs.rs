@@ -1,9 +1,9 @@
 //! Planted bugs in the leader's decisions: proposals and orders that the real one does not make.
 
+use oast_ledger::rollout::instance_names;
+use oast_ledger::state::{Command, Ledger, RunningVersions};
 use oast_model::fleet::{ObservedFleet, VersionRef};
-use oast_model::ledger::{Command, Ledger, RunningVersions};
 use oast_model::names::FleetName;
-use oast_model::rollout::instance_names;
 use oast_model::task::{BatchAction, WorkOrder};
 
 use crate::bugs::{Bug, planted};

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 
 use oast_coordinator::state_machine::ArchivedRecord;
-use oast_model::codec;
-use oast_model::ids::RolloutId;
-use oast_model::ledger::{
+use oast_ledger::state::{
     AppliedCommand, Command, CommandReply, CommandRequest, Ledger, PrunedRecord, RUN,
     Reorganization, Rollout, RolloutRecord, RunRecord, ScopedKind,
 };
+use oast_model::codec;
+use oast_model::ids::RolloutId;
 use oast_replication::consensus::entry;
 use oast_replication::consensus::machine::{CommandPosition, StateChanges, StateMachine as _};
 use oast_replication::store::log::LogStore as _;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::delivery::DeliveryPlanner;
-use oast_model::ledger::{
+use oast_ledger::delivery::DeliveryPlanner;
+use oast_ledger::state::{
     Command, CommandRequest, DELIVERIES_MAX, DeliveryFailure, DeliveryResult, OutboxEntry,
     OutboxKey,
 };

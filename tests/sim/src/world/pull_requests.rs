@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use oast_model::ledger::{Command, Ledger, OtherRefsScan, ScanStep, ScopedKind};
+use oast_ledger::state::{Command, Ledger, OtherRefsScan, ScanStep, ScopedKind};
 use oast_model::task::PullRequestHead;
 
 use crate::bugs::{Bug, planted};

@@ -1,6 +1,6 @@
 //! A release on its way from the leader to an instance.
 
-use oast_model::ledger::Ledger;
+use oast_ledger::state::Ledger;
 use oast_model::task::TaskAssignment;
 
 use crate::bugs::{Bug, planted};

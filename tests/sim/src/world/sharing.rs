@@ -1,6 +1,6 @@
 //! Worlds in which `team-0` shares its image, and `team-1` builds on it.
 
-use oast_model::ledger::{AudienceChange, Command, ImageAudience, Ledger, ScopedKind};
+use oast_ledger::state::{AudienceChange, Command, ImageAudience, Ledger, ScopedKind};
 use oast_model::pipeline::{BaseImage, Pipeline};
 use oast_model::task::{NamedImage, TaskAssignment, WorkOrder};
 

@@ -1,7 +1,7 @@
 //! Pushes to the Git remotes, and delivers webhooks late or repeatedly.
 
+use oast_ledger::state::{Command, RefLookup, ScopedKind};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Command, RefLookup, ScopedKind};
 
 use crate::bugs::{Bug, planted};
 use crate::recipe::{Recipe, name};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use oast_ledger::state::Ledger;
 use oast_model::azure::route::{FastCopies, PublishMode};
 use oast_model::bake::{BakedImage, CachedLayer};
 use oast_model::digest::Digest;
@@ -10,7 +11,6 @@ use oast_model::fleet::{
     FleetWatch, GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet,
 };
 use oast_model::ids::{LeaseToken, RunId};
-use oast_model::ledger::Ledger;
 use oast_model::pipeline::{Arch, Pipeline, StartConditions, StepChain};
 use oast_model::task::{
     AttemptOutcome, SourceOutput, TaskAssignment, TaskReport, WorkOrder, WorkOutput,

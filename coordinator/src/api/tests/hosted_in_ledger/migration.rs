@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 use oast_artifacts::NoteAct;
-use oast_model::ledger::MigrationPhase;
+use oast_ledger::state::MigrationPhase;
 
 use super::*;
 use crate::git::ImportStats;

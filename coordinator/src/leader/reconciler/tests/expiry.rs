@@ -13,7 +13,7 @@ fn the_first_azure_worker_is_recorded_once_the_cluster_version_allows_it() {
         farm.settle(actions).contains(&Command::RecordGallery)
     };
     assert!(!records(&mut farm, "azure"));
-    for to in 1..=oast_model::ledger::VERSION {
+    for to in 1..=oast_ledger::state::VERSION {
         farm.apply(Command::RaiseVersion { to });
     }
     assert!(!records(&mut farm, "local"));

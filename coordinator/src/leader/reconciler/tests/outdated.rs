@@ -11,7 +11,7 @@ const MISSING: Feature = Feature::DriftReports;
 /// A farm of the newest version whose only worker lacks [`MISSING`].
 fn farm_with_outdated_worker() -> Farm {
     let mut farm = Farm::new();
-    for to in 1..=oast_model::ledger::VERSION {
+    for to in 1..=oast_ledger::state::VERSION {
         farm.apply(Command::RaiseVersion { to });
     }
     let session = farm.connect();

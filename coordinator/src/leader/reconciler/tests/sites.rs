@@ -32,7 +32,7 @@ fn upgraded_farm() -> Farm {
     let connected = farm.reconciler.term_state.session_mut(session);
     let worker = &mut connected.expect("connected").session;
     worker.capabilities.insert("bake".to_owned());
-    for to in 1..=oast_model::ledger::VERSION {
+    for to in 1..=oast_ledger::state::VERSION {
         farm.apply(Command::RaiseVersion { to });
     }
     farm

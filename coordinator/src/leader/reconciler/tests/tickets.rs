@@ -1,6 +1,6 @@
 //! Only a fleet's watcher and the holders of its leases are entitled to a ticket.
 
-use oast_model::ledger::{BeginBatch, TicketPurpose};
+use oast_ledger::state::{BeginBatch, TicketPurpose};
 use oast_model::task::BatchAction;
 use oast_proto::worker::v1::IssueTicketRequest;
 

@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn an_unhealthy_instance_is_replaced_after_five_minutes_once_a_worker_can_do_that() {
     let mut farm = Farm::new();
-    for to in 1..=oast_model::ledger::VERSION {
+    for to in 1..=oast_ledger::state::VERSION {
         farm.apply(Command::RaiseVersion { to });
     }
     let web = farm.declare_web();

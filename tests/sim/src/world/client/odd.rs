@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use oast_model::digest::Digest;
-use oast_model::feature::Feature;
-use oast_model::fleet::VersionRef;
-use oast_model::ids::{RolloutId, RunId, Seq};
-use oast_model::ledger::{
+use oast_ledger::state::{
     ByHand, Ciphertext, Command, JoinToken, JoinWorker, KeyChangeCause, Ledger, MemberAction,
     MemberName, PruneTarget, RetryRun, RolloutControl, RunRecord, ScopedKind, SecretScope,
     SigningKeyChange, StoreSecret, SubmitRun, TeamMemberChange,
 };
+use oast_model::digest::Digest;
+use oast_model::feature::Feature;
+use oast_model::fleet::VersionRef;
+use oast_model::ids::{RolloutId, RunId, Seq};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::TeamRole;
 use oast_model::resource::{FleetSpec, Resource, ResourceKind};

@@ -1,7 +1,7 @@
 //! Client requests in farms whose teams have a second fleet: policies, promotions and overrides.
 
+use oast_ledger::state::{ByHand, Command, ScopedKind, SubmitRun};
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::{ByHand, Command, ScopedKind, SubmitRun};
 use oast_model::names::{FleetName, RepositoryName, TeamName};
 use oast_model::pipeline::{ApprovalGate, ApprovalTime, OnFailure, RolloutGate, RolloutStrategy};
 use oast_model::principal::TeamRole;

@@ -2,7 +2,7 @@
 //! Unless the fleets are on Azure, the two keep to different regions. All other requests keep using the
 //! first names.
 
-use oast_model::ledger::{
+use oast_ledger::state::{
     Ciphertext, Command, Reorganization, ScopedKind, SecretScope, StoreSecret,
 };
 use oast_model::names::TeamName;

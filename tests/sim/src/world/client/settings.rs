@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use oast_model::ledger::{ByHand, Ciphertext, Command, ScopedKind, SecretScope, StoreSecret};
+use oast_ledger::state::{ByHand, Ciphertext, Command, ScopedKind, SecretScope, StoreSecret};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::resource::{FleetSettings, Resource, SettingValue};
 

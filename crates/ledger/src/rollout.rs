@@ -1,0 +1,43 @@
+//! The rollout planner: a pure function from observed state to the next action.
+//!
+//! ```text
+//! fleet, policy, observation --selection--> the next batch --plan--> the leader's next proposal
+//!                                  '-- assuming each succeeds --> forecast: all batches in advance
+//! ```
+//!
+//! [`plan`] takes a fleet, its active rollout and a provider's observation, and returns what to
+//! propose now. It does not depend on event order: the same inputs give the same result, including
+//! after a crash. [`forecast`] runs the same planner to completion, so a preview matches an
+//! undisturbed rollout. [`check`] independently validates such a plan.
+
+mod charts;
+mod check;
+mod forecast;
+mod hooks;
+mod plan;
+mod quota;
+mod readiness;
+mod remaining;
+mod selection;
+mod services;
+#[cfg(test)]
+mod tests;
+mod track;
+mod unhealthy;
+mod waits;
+mod window;
+
+pub use oast_model::fleet::instances::{instance_names, spare_names, spares_max, unavailable};
+
+pub use charts::{GateChart, gate_charts};
+pub use check::check;
+pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
+pub use plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, plan};
+pub use quota::{describe_shortage, early_deletions};
+pub use readiness::describe_obstacles;
+pub use remaining::{RemainingWork, remaining_work};
+pub use track::{StopState, TrackInput, TrackStop, approval_effect, rejection_effect, track_stops};
+pub use unhealthy::{ReplacementInput, UnhealthyInstances};
+pub use waits::{RolloutWait, WaitContext};
+pub use window::evaluate_window_gates;
+pub(crate) use window::is_window_open;

@@ -1,0 +1,829 @@
+//! Plans a fleet's next action. See the parent module.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use oast_model::fleet::instances::{instance_names, unavailable};
+use oast_model::fleet::{
+    GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet, VersionRef,
+};
+use oast_model::ids::RolloutId;
+use oast_model::names::{FleetName, InstanceName};
+use oast_model::pipeline::RolloutGate;
+use oast_model::resource::DriftPolicy;
+use oast_model::task::BatchAction;
+use oast_model::time::Timestamp;
+use oast_model::units::TimeSpan;
+
+use super::hooks::{HookStep, next_step, running_hook};
+use super::quota::describe_shortage;
+use super::readiness::hold_back;
+use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
+use super::services::{ServiceVerdict, judge_services};
+use super::unhealthy::{HealthDecision, HealthSituation, ReplacementInput, replaced_in_batch};
+use super::waits::RolloutWait;
+use crate::state::{
+    BatchKind, BatchPhase, BatchTerms, BeginBatch, FleetRecord, HookStart, HookTime, OperatorStamp,
+    PolicyWait, Rollout, RolloutBatch, RolloutPhase,
+};
+
+/// The default deadline of a batch, excluding its soak.
+pub const PROGRESS_DEADLINE: TimeSpan = TimeSpan::from_secs(60 * 60);
+
+/// The planner's inputs.
+#[derive(Clone, Copy, Debug)]
+pub struct PlannerInput<'a> {
+    /// The fleet.
+    pub fleet: &'a FleetRecord,
+    /// Its open rollout.
+    pub rollout: Option<&'a Rollout>,
+    /// Instances of open repairs.
+    pub in_repair: &'a [InstanceName],
+    /// The provider's observation. It is not older than the leader's term.
+    pub seen: &'a ObservedFleet,
+    /// The leader's clock.
+    pub now: Timestamp,
+    /// When this leader took over or the provider's last outage ended. Downtime of the farm or the
+    /// provider does not count against progress deadlines.
+    pub since: Timestamp,
+    /// The freeze that applies, if any.
+    pub frozen: Option<&'a OperatorStamp>,
+    /// The rollout's windows, evaluated with the leader's clock.
+    pub windows: &'a [GateReading],
+    /// The fleet's good version is revoked.
+    pub revoked: bool,
+    /// The rollout's target version is revoked.
+    pub withdrawn: bool,
+    /// Why the fleet's policy keeps its queued request waiting.
+    pub policy_wait: Option<&'a PolicyWait>,
+    /// Cluster version 2 is in effect.
+    pub version_2: bool,
+    /// `None` below the cluster version that replaces instances with the same version.
+    pub replacement: Option<ReplacementInput<'a>>,
+}
+
+/// What to do next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlannerDecision {
+    /// Start this batch.
+    Begin(BeginBatch),
+    /// Run the rollout's next hook.
+    Hook(HookStart),
+    /// Record the verdict on a soaking batch.
+    Judge {
+        /// The rollout.
+        rollout: RolloutId,
+        /// Its batch.
+        batch: u32,
+        /// Whether the batch passed and the rollout may continue.
+        open: bool,
+        /// The reason, in one sentence.
+        reason: String,
+        /// The gate readings.
+        readings: Vec<GateReading>,
+        /// The batch did not pass only because a gate has no result.
+        undecided: bool,
+    },
+    /// Nothing is left to do.
+    Conclude {
+        /// The rollout.
+        rollout: RolloutId,
+        /// Instances that are protected and stay as they are.
+        skipped: Vec<InstanceName>,
+    },
+    /// Roll back: it takes too long, it exceeds a quota, or its version was revoked.
+    GiveUp {
+        /// The rollout.
+        rollout: RolloutId,
+        /// The reason, in one sentence.
+        reason: String,
+        /// The infrastructure is at fault, not the version.
+        errored: bool,
+    },
+    /// Start a rollout to this version, or of the fleet's queued request or applied settings.
+    Start(FleetName, Option<VersionRef>),
+    /// Nothing to do now; plan again at the given time or on the next change.
+    Wait {
+        /// The reason shown to users.
+        reason: String,
+        /// The time at which the decision may change without any other event.
+        until: Option<Timestamp>,
+    },
+    /// The fleet is in its desired state.
+    Rest,
+}
+
+/// Decides the next action for a fleet.
+pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
+    if let Some(error) = &situation.seen.error {
+        return wait_decision(format!("the provider is not responding: {error}"));
+    }
+    match situation.rollout {
+        None if situation.fleet.deleting => plan_teardown(situation),
+        Some(rollout) => plan_rollout(situation, rollout),
+        None if situation.fleet.releases.pending.is_some() => {
+            PlannerDecision::Start(situation.fleet.spec.name.clone(), None)
+        }
+        None if situation.version_2 && situation.fleet.requested.is_some() => {
+            plan_queued(situation)
+        }
+        None => plan_repair(situation),
+    }
+}
+
+/// Starts the queued request. While the policy keeps it waiting, the fleet is repaired as usual.
+fn plan_queued(situation: &PlannerInput<'_>) -> PlannerDecision {
+    let Some(waiting) = situation.policy_wait else {
+        return PlannerDecision::Start(situation.fleet.spec.name.clone(), None);
+    };
+    match plan_repair(situation) {
+        PlannerDecision::Rest | PlannerDecision::Wait { .. } => PlannerDecision::Wait {
+            reason: waiting.to_string(),
+            until: waiting.until,
+        },
+        repair => repair,
+    }
+}
+
+fn wait_decision(reason: impl Into<String>) -> PlannerDecision {
+    PlannerDecision::Wait {
+        reason: reason.into(),
+        until: None,
+    }
+}
+
+/// Deletes the scale sets of a deleted fleet, once no other work is changing them.
+fn plan_teardown(situation: &PlannerInput<'_>) -> PlannerDecision {
+    match situation.fleet.has_tasks() {
+        false => repair_decision(situation, Vec::new(), BatchAction::Remove),
+        true => wait_decision("its scale sets are being deleted"),
+    }
+}
+
+fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecision {
+    // One of its layers was revoked, so further batches would be rejected.
+    let goes_on = !matches!(
+        rollout.phase,
+        RolloutPhase::RollingBack | RolloutPhase::Paused
+    );
+    if situation.withdrawn && goes_on {
+        return PlannerDecision::GiveUp {
+            rollout: rollout.id,
+            reason: format!("{} was revoked", rollout.to),
+            errored: false,
+        };
+    }
+    let replica = rollout.missing_replica();
+    if goes_on && replica.is_some_and(|replica| replica.is_lost) {
+        return PlannerDecision::GiveUp {
+            rollout: rollout.id,
+            reason: format!("the full replica of {} was not created", rollout.to),
+            errored: true,
+        };
+    }
+    if let Some(batch) = rollout.open_batch() {
+        if let Some(repair) = repair_during_rollout(situation, rollout, &batch.instances) {
+            return repair;
+        }
+        return match batch.phase {
+            BatchPhase::Soaking { since } => evaluate_batch(situation, rollout, since),
+            _ => wait_for_batch(situation, rollout, batch),
+        };
+    }
+    let last = rollout.batches.last().map(|batch| &batch.phase);
+    if matches!(last, Some(BatchPhase::Failed { .. })) && !saw_last_batch(situation.seen, rollout) {
+        return wait_decision("checking what the failed batch left behind");
+    }
+    if let Some(reason) = blocking_reason(situation, rollout).or_else(|| running_hook(situation)) {
+        return repair_during_rollout(situation, rollout, &[])
+            .unwrap_or_else(|| wait_decision(reason));
+    }
+    let Some(target_release) = rollout.wanted_release() else {
+        return wait_decision("there is no version to roll back to");
+    };
+    if let Some(decision) = hold_back(rollout, situation.seen, situation.now) {
+        return decision;
+    }
+    if rollout.phase == RolloutPhase::Planned
+        && !rollout.skips_waits()
+        // It was checked before the first hook, whose instance may still count against the quota.
+        && !rollout.hooks.has_begun()
+        && let Some(reason) = describe_shortage(&situation.fleet.spec, &rollout.strategy, situation.seen)
+    {
+        return PlannerDecision::GiveUp {
+            rollout: rollout.id,
+            reason,
+            errored: true,
+        };
+    }
+    if let Some(repair) = create_added_instances(situation, rollout) {
+        return repair;
+    }
+    if let Some(decision) = plan_hook(situation, rollout, HookTime::Before) {
+        return decision;
+    }
+    let input = SelectionInput {
+        fleet: &situation.fleet.spec,
+        strategy: &rollout.strategy,
+        seen: situation.seen,
+        releases: &situation.fleet.releases,
+        wanted: &target_release,
+        rollout: Some(rollout),
+        in_repair: situation.in_repair,
+        haste: rollout.phase == RolloutPhase::RollingBack || rollout.skips_waits(),
+        serves: rollout.from.is_some(),
+    };
+    let conclude = |skipped| match replica {
+        Some(replica) => wait_for_replica(situation, rollout, replica.reason()),
+        None => {
+            plan_hook(situation, rollout, HookTime::After).unwrap_or(PlannerDecision::Conclude {
+                rollout: rollout.id,
+                skipped,
+            })
+        }
+    };
+    let Some(selector) = BatchSelector::of(&input) else {
+        return conclude(Vec::new());
+    };
+    let choice = match selector.next() {
+        NextBatch::Batch(choice) => choice,
+        // A restart leaves the other instances alone, but they may be using up its budget.
+        NextBatch::Blocked(why) if rollout.is_restart() => {
+            return match plan_repair(situation) {
+                PlannerDecision::Begin(repair) if repair.action != BatchAction::Remove => {
+                    PlannerDecision::Begin(repair)
+                }
+                _ => wait_decision(why),
+            };
+        }
+        NextBatch::Blocked(why) => return wait_decision(why),
+        NextBatch::Nothing => {
+            let protected = selector.protected().into_iter().map(|(name, _)| name);
+            return conclude(protected.filter(|name| rollout.covers(name)).collect());
+        }
+    };
+    let forward = rollout.phase != RolloutPhase::RollingBack;
+    let first = rollout.phase == RolloutPhase::Planned;
+    let instances = selector.names(&choice);
+    if let Some(replica) = replica.filter(|_| choice.act != PlannedAction::Hold) {
+        let obstacles = replica.for_batch(&situation.fleet.spec, instances.len());
+        if obstacles.fast_route().is_none() {
+            let reason = replica.reason().unwrap_or_else(|| obstacles.reason());
+            return wait_for_replica(situation, rollout, Some(reason));
+        }
+    }
+    let replaces = match situation.replacement.is_some() && choice.act != PlannedAction::Hold {
+        true => replaced_in_batch(situation.fleet, situation.seen, rollout, &instances),
+        false => BTreeMap::new(),
+    };
+    PlannerDecision::Begin(BeginBatch {
+        fleet: rollout.fleet.clone(),
+        generation: situation.fleet.generation,
+        rollout: Some(rollout.id),
+        instances,
+        action: match choice.act {
+            PlannedAction::Deploy | PlannedAction::Prepare | PlannedAction::Admit => {
+                BatchAction::Deploy(target_release.version.clone())
+            }
+            PlannedAction::Hold => BatchAction::Hold,
+        },
+        unavailable: unavailable(&situation.fleet.spec, situation.seen),
+        terms: match situation.version_2 {
+            true => BatchTerms {
+                canary: choice.canary && forward && !first,
+                held: choice.act == PlannedAction::Prepare,
+                soak: Some(choice.soak).filter(|soak| *soak != rollout.strategy.soak && forward),
+                spare: selector.spares_serving(),
+                windows: match forward {
+                    true => situation.windows.to_vec(),
+                    false => Vec::new(),
+                },
+                replaces,
+            },
+            false => BatchTerms::default(),
+        },
+    })
+}
+
+/// Starts the next hook of this time, or waits until it can. `None` if these hooks are done.
+fn plan_hook(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    time: HookTime,
+) -> Option<PlannerDecision> {
+    Some(match next_step(situation, rollout, time)? {
+        HookStep::Start(start) => PlannerDecision::Hook(start),
+        HookStep::Replica(reason) => wait_for_replica(situation, rollout, Some(reason)),
+        HookStep::Wait(reason) => {
+            repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait_decision(reason))
+        }
+    })
+}
+
+/// Repairs the fleet while the full replica is made. That takes minutes, so the instances that a
+/// failed batch left out of service return to the good version.
+fn wait_for_replica(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    reason: Option<String>,
+) -> PlannerDecision {
+    let last = rollout.batches.last();
+    let failed = last.filter(|batch| matches!(batch.phase, BatchPhase::Failed { .. }));
+    if let (Some(failed), Some(good)) = (failed, &situation.fleet.good) {
+        let is_stranded = |instance_view: &InstanceView| {
+            let is_down = matches!(
+                instance_view.state,
+                InstanceState::Stopped | InstanceState::Failed
+            );
+            let is_standby = rollout.strategy.blue_green;
+            (is_down && instance_view.version.as_ref() == Some(&rollout.to))
+                || (is_left_drained(instance_view, good) && !is_standby)
+        };
+        let stranded: Vec<InstanceName> = instance_names(&situation.fleet.spec)
+            .filter(|name| failed.instances.contains(name) && !situation.in_repair.contains(name))
+            .filter(|name| situation.seen.instance(name).is_some_and(is_stranded))
+            .collect();
+        if !stranded.is_empty() {
+            return repair_decision(situation, stranded, BatchAction::Deploy(good.clone()));
+        }
+    }
+    repair_during_rollout(situation, rollout, &[])
+        .unwrap_or_else(|| wait_decision(RolloutWait::Replica(reason).to_string()))
+}
+
+/// Whether the observation started after the last batch ended. An older one may show an instance
+/// mid-replacement, or as serving although an interrupted batch left it drained.
+pub(super) fn saw_last_batch(observation: &ObservedFleet, rollout: &Rollout) -> bool {
+    let is_last_batch = |(id, batch): (RolloutId, u32)| {
+        id == rollout.id
+            && usize::try_from(batch).is_ok_and(|batch| batch + 1 == rollout.batches.len())
+    };
+    observation.probed.is_some_and(is_last_batch)
+}
+
+/// Checks whether user actions or windows block the next batch. Nothing blocks a rollback.
+fn blocking_reason(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<String> {
+    let waits = RolloutWait::between(rollout, situation.frozen, situation.windows)?;
+    Some(waits.advice(&rollout.fleet))
+}
+
+/// Waits for a running batch, up to its deadline.
+fn wait_for_batch(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    batch: &RolloutBatch,
+) -> PlannerDecision {
+    let limit = rollout
+        .strategy
+        .progress_deadline
+        .unwrap_or(PROGRESS_DEADLINE);
+    let took = situation.now.since(batch.began_at.max(situation.since));
+    if rollout.phase != RolloutPhase::RollingBack && took > limit.duration() {
+        return PlannerDecision::GiveUp {
+            rollout: rollout.id,
+            reason: format!("no progress for {limit}: its batch is still being replaced"),
+            // A worker reports an unhealthy instance itself, at the health deadline.
+            errored: true,
+        };
+    }
+    wait_decision("a batch is being replaced")
+}
+
+/// Whether an instance is healthy and up to date but out of rotation.
+fn is_left_drained(instance_view: &InstanceView, good: &VersionRef) -> bool {
+    let well = instance_view.state == InstanceState::Running && instance_view.healthy;
+    well && !instance_view.in_rotation && instance_view.version.as_ref() == Some(good)
+}
+
+fn evaluate_batch(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    since: Timestamp,
+) -> PlannerDecision {
+    let place = rollout.batches.len() - 1;
+    let evaluated_names = rollout.evaluated_instances(place);
+    let place = u32::try_from(place).unwrap_or(u32::MAX);
+    let batch = rollout
+        .batches
+        .last()
+        .expect("an open batch is the last one");
+    if !saw_last_batch(situation.seen, rollout) {
+        return wait_decision("the batch's instances have not been observed yet");
+    }
+    let readings = situation.seen.readings.clone();
+    let judge = |open: bool, reason: String, undecided: bool| PlannerDecision::Judge {
+        rollout: rollout.id,
+        batch: place,
+        open,
+        reason,
+        readings: readings.clone(),
+        undecided,
+    };
+    let verdict = |open: bool, reason: String| judge(open, reason, false);
+    let promoted = rollout.is_promoted(place);
+    let end = since + batch.soak.unwrap_or(rollout.strategy.soak).duration();
+    let limit = rollout
+        .strategy
+        .progress_deadline
+        .unwrap_or(PROGRESS_DEADLINE);
+    let stands_still = |reason: String, undecided: bool| {
+        let since = end.max(situation.since);
+        match situation.now.since(since) > limit.duration() {
+            true => judge(
+                false,
+                format!("no progress for {limit}: {reason}"),
+                undecided,
+            ),
+            false => wait_decision(reason),
+        }
+    };
+    let starting = |reading: &GateReading| {
+        let gate_instance = reading.instance.as_ref();
+        let gate_instance = gate_instance.and_then(|name| situation.seen.instance(name));
+        gate_instance.is_some_and(|seen| seen.state == InstanceState::Creating)
+    };
+    // A crash comes before the gates that it fails, because it names the cause.
+    let mut unknown_services = None;
+    if batch.kind != BatchKind::Rollback && !promoted {
+        let views = evaluated_names
+            .iter()
+            .filter_map(|name| situation.seen.instance(name));
+        for found in views.filter_map(|view| judge_services(view, since)) {
+            match found {
+                ServiceVerdict::Failed(reason) => return verdict(false, reason),
+                ServiceVerdict::Unknown(reason) => unknown_services = Some(reason),
+            }
+        }
+    }
+    if let Some(shut) = readings
+        .iter()
+        .find(|reading| reading.outcome == GateOutcome::Shut && !promoted && !starting(reading))
+    {
+        return verdict(false, format!("gate shut: {}", shut.measured));
+    }
+    for name in evaluated_names {
+        match situation.seen.instance(name) {
+            None => return verdict(false, format!("instance {name} is gone")),
+            Some(seen) if seen.version.as_ref() != Some(&batch.version) => {
+                return verdict(
+                    false,
+                    format!("instance {name} no longer runs {}", batch.version),
+                );
+            }
+            Some(seen) if matches!(seen.state, InstanceState::Stopped | InstanceState::Failed) => {
+                return verdict(false, format!("instance {name} stopped: {}", seen.note));
+            }
+            // The machine, cloud or farm was restarted; the instance's health will be known soon.
+            Some(seen) if seen.state == InstanceState::Creating => {
+                return stands_still(format!("instance {name} is starting"), false);
+            }
+            Some(seen) if !seen.healthy => {
+                if let Some(ServiceVerdict::Unknown(reason)) = judge_services(seen, since) {
+                    return stands_still(reason, false);
+                }
+                let fault = seen.guest.as_ref().and_then(GuestReport::fault);
+                let why = fault.map(|why| format!(": {why}")).unwrap_or_default();
+                return verdict(false, format!("instance {name} became unhealthy{why}"));
+            }
+            Some(_) => {}
+        }
+    }
+    if batch.kind == BatchKind::Rollback {
+        // The previous version was good, so it needs neither a soak nor gates.
+        return verdict(true, "rolled back and healthy".into());
+    }
+    if promoted {
+        return verdict(true, "healthy and promoted".into());
+    }
+    if situation.now < end {
+        return PlannerDecision::Wait {
+            reason: format!("soaking until {end}"),
+            until: Some(end),
+        };
+    }
+    let pending =
+        unknown_services.or_else(|| pending_gate(rollout, evaluated_names.len(), &readings));
+    let Some(reason) = pending else {
+        return verdict(true, "healthy through the soak, all gates passed".into());
+    };
+    stands_still(reason, true)
+}
+
+/// Explains which gate keeps the batch waiting because it lacks a passing reading for each
+/// instance.
+pub(super) fn pending_gate(
+    rollout: &Rollout,
+    instances: usize,
+    readings: &[GateReading],
+) -> Option<String> {
+    for (gate, place) in rollout.gates.iter().zip(0_u16..) {
+        let of_gate = || readings.iter().filter(|reading| reading.gate == place);
+        let open = of_gate().filter(|reading| reading.outcome == GateOutcome::Open);
+        let needed = match gate {
+            RolloutGate::Http(_) => instances,
+            RolloutGate::Prometheus(_)
+            | RolloutGate::LogAnalytics(_)
+            | RolloutGate::Compare(_)
+            | RolloutGate::LogErrors(_)
+            | RolloutGate::Webhook(_) => 1,
+            // These gates are checked before a batch, not after it.
+            RolloutGate::Approval(_) | RolloutGate::Window(_) => 0,
+        };
+        if open.count() < needed {
+            let mut unknown = of_gate().filter(|reading| reading.outcome != GateOutcome::Open);
+            let measured = unknown.next().map(|reading| reading.measured.as_str());
+            return Some(format!(
+                "gate {} ({}) is unknown: {}",
+                place + 1,
+                gate.as_str(),
+                measured.unwrap_or("it has not been evaluated yet")
+            ));
+        }
+    }
+    None
+}
+
+/// Instances that are missing, stopped or without a release, with the action that restores them.
+fn lost_instances<'a>(
+    situation: &'a PlannerInput<'_>,
+    good: &'a VersionRef,
+) -> impl Iterator<Item = (InstanceName, BatchAction)> + 'a {
+    let lost = move |name: &InstanceName| match situation.seen.instance(name) {
+        None => Some(BatchAction::Deploy(good.clone())),
+        Some(seen) if matches!(seen.state, InstanceState::Stopped | InstanceState::Failed) => {
+            let to = situation.rollout.map(Rollout::new_release);
+            let mut target_releases = situation.fleet.good_release().into_iter().chain(to);
+            match target_releases.any(|release| situation.fleet.runs(seen, &release)) {
+                true => Some(BatchAction::Restart),
+                false => Some(BatchAction::Deploy(good.clone())),
+            }
+        }
+        // The batch delivers the release, and replaces the instance only if it runs another version.
+        Some(seen) if seen.lacks_release() => Some(BatchAction::Deploy(good.clone())),
+        Some(_) => None,
+    };
+    instance_names(&situation.fleet.spec)
+        .filter(|name| !situation.in_repair.contains(name))
+        .filter_map(move |name| lost(&name).map(|action| (name, action)))
+}
+
+/// Repairs during a soak or a wait for users. Lost and newly requested instances get the known good
+/// version, and the rollout updates them later.
+fn repair_during_rollout(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    batch: &[InstanceName],
+) -> Option<PlannerDecision> {
+    let good = situation.fleet.good.as_ref()?;
+    if !situation.version_2 || rollout.phase == RolloutPhase::RollingBack {
+        return None;
+    }
+    let mut beside = lost_instances(situation, good).filter(|(name, _)| !batch.contains(name));
+    let Some((name, action)) = beside.next() else {
+        // An unhealthy instance of the new version is the rollout's business, and evidence if it
+        // has paused. A replacement would also end the standby of a blue-green switch.
+        let release = situation.fleet.releases.good.of(good);
+        let is_eligible = |instance_view: &InstanceView| {
+            let is_old =
+                situation.fleet.runs(instance_view, &release) && !rollout.strategy.blue_green;
+            (is_old || rollout.is_restart()) && !batch.contains(&instance_view.name)
+        };
+        let decision = replace_unhealthy(situation, good, is_eligible);
+        return decision.filter(|decision| matches!(decision, PlannerDecision::Begin(_)));
+    };
+    let same = beside.filter(|(_, other)| *other == action);
+    let instances = std::iter::once(name).chain(same.map(|(name, _)| name));
+    Some(repair_decision(situation, instances.collect(), action))
+}
+
+/// Creates the instances of a scale-out on the good release before the next batch would give them the
+/// unproven one. Instances that cannot be created hold the rollout up until its progress deadline.
+fn create_added_instances(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+) -> Option<PlannerDecision> {
+    let limit = rollout.strategy.progress_deadline;
+    let until = situation.fleet.scaling.grew_at()? + limit.unwrap_or(PROGRESS_DEADLINE).duration();
+    let is_due = situation.now < until && !situation.revoked;
+    let good = situation.fleet.good.as_ref().filter(|_| is_due)?;
+    let observed_instances = situation
+        .seen
+        .instances
+        .iter()
+        .map(|observed_instances| &observed_instances.name);
+    let known_instances: std::collections::BTreeSet<_> =
+        observed_instances.chain(situation.in_repair).collect();
+    let names = instance_names(&situation.fleet.spec);
+    let missing: Vec<InstanceName> = names
+        .filter(|name| !known_instances.contains(name))
+        .collect();
+    (!missing.is_empty() && rollout.phase != RolloutPhase::RollingBack)
+        .then(|| repair_decision(situation, missing, BatchAction::Deploy(good.clone())))
+}
+
+/// Plans repairs without a rollout, in order: restore missing, stopped or drained instances, replace
+/// unhealthy ones, move drifted ones to the good version, then delete surplus ones.
+fn plan_repair(situation: &PlannerInput<'_>) -> PlannerDecision {
+    let fleet = situation.fleet;
+    let Some(good) = &fleet.good else {
+        // A first rollout that failed may have left instances.
+        return plan_removal(situation, 0);
+    };
+    if let Some(repair) = restore_instances(situation, good) {
+        return repair;
+    }
+    match replace_unhealthy(situation, good, |_| true) {
+        Some(replacement @ PlannerDecision::Begin(_)) => replacement,
+        waiting => match plan_drift_repair(situation, good) {
+            PlannerDecision::Rest => waiting.unwrap_or(PlannerDecision::Rest),
+            other => other,
+        },
+    }
+}
+
+/// Replaces the eligible instances that stay unhealthy, or says why they wait.
+fn replace_unhealthy(
+    situation: &PlannerInput<'_>,
+    good: &VersionRef,
+    is_eligible: impl Fn(&InstanceView) -> bool,
+) -> Option<PlannerDecision> {
+    let health = HealthSituation {
+        input: situation.replacement?,
+        fleet: situation.fleet,
+        seen: situation.seen,
+        in_repair: situation.in_repair,
+        now: situation.now,
+        since: situation.since,
+        revoked: situation.revoked,
+    };
+    Some(match health.decide(is_eligible)? {
+        HealthDecision::Wait(reason, until) => PlannerDecision::Wait { reason, until },
+        HealthDecision::Replace(replaces) => {
+            let instances = replaces.keys().cloned().collect();
+            let mut batch = repair_batch(situation, instances, BatchAction::Deploy(good.clone()));
+            batch.terms.replaces = replaces;
+            PlannerDecision::Begin(batch)
+        }
+    })
+}
+
+/// Restores missing, stopped or drained instances; `None` if there are none.
+fn restore_instances(situation: &PlannerInput<'_>, good: &VersionRef) -> Option<PlannerDecision> {
+    let fleet = situation.fleet;
+    // A cancelled batch drained it, or a drain call arrived late. Nothing else would return it to
+    // service.
+    let drained = instance_names(&fleet.spec)
+        .filter(|name| !situation.in_repair.contains(name))
+        .filter(|name| {
+            let instance_view = situation.seen.instance(name);
+            instance_view.is_some_and(|instance_view| is_left_drained(instance_view, good))
+        })
+        .map(|name| (name, BatchAction::Deploy(good.clone())));
+    let broken: Vec<(InstanceName, BatchAction)> =
+        lost_instances(situation, good).chain(drained).collect();
+    let (_, action) = broken.first().cloned()?;
+    let instances = broken
+        .into_iter()
+        .filter(|(_, other)| *other == action)
+        .map(|(name, _)| name)
+        .collect();
+    Some(repair_decision(situation, instances, action))
+}
+
+/// Moves drifted instances to the good version, within the budget because they may be serving.
+/// Drift comes from a set that was smaller during a rollout, from protection, from a failed
+/// rollback, or from changes outside the farm.
+fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> PlannerDecision {
+    let fleet = situation.fleet;
+    let foreign = |name: &InstanceName| {
+        let instance_view = situation.seen.instance(name);
+        let other = |instance_view: &InstanceView| {
+            let runs =
+                instance_view.state == InstanceState::Running && instance_view.protected.is_none();
+            runs && fleet.has_drifted(instance_view)
+        };
+        instance_view.is_some_and(other) && !situation.in_repair.contains(name)
+    };
+    let mut foreign: Vec<InstanceName> = instance_names(&fleet.spec)
+        .filter(|name| foreign(name))
+        .collect();
+    let Some(total) = NonZeroU32::new(fleet.total()) else {
+        return plan_removal(situation, 0);
+    };
+    let budget = fleet.strategy.max_unavailable.of(total);
+    if foreign.is_empty() {
+        return plan_removal(situation, total.get() - budget);
+    }
+    // Drift that is only reported lasts, and must not keep a scale-in from taking effect.
+    if fleet.spec.scale.is_some()
+        && let removal @ PlannerDecision::Begin(_) = plan_removal(situation, total.get() - budget)
+    {
+        return removal;
+    }
+    let names: Vec<String> = foreign.iter().map(ToString::to_string).collect();
+    let release = fleet.releases.good.of(good);
+    let message = format!("{} does not run {release}", names.join(", "));
+    if situation.revoked {
+        return wait_decision(format!(
+            "{message}, which is revoked: roll out another version"
+        ));
+    }
+    if fleet.spec.drift == DriftPolicy::Report {
+        return wait_decision(message);
+    }
+    let out = unavailable(&fleet.spec, situation.seen);
+    let beside = situation
+        .in_repair
+        .iter()
+        .filter(|name| !out.contains(name));
+    let used_budget = out.len() + beside.count();
+    let free = (budget as usize).saturating_sub(used_budget);
+    let size = fleet.strategy.batch.of(total).max(1) as usize;
+    let (idle, serving): (Vec<_>, Vec<_>) = foreign.drain(..).partition(|name| out.contains(name));
+    if budget == 0 && idle.is_empty() && situation.version_2 {
+        // Replacing them needs surge instances, which only a rollout creates.
+        return PlannerDecision::Start(fleet.spec.name.clone(), Some(good.clone()));
+    }
+    let room = size.saturating_sub(idle.len()).min(free);
+    let instances: Vec<InstanceName> = idle
+        .into_iter()
+        .take(size)
+        .chain(serving.into_iter().take(room))
+        .collect();
+    if instances.is_empty() {
+        return wait_decision(format!("at most {budget} instances may be out of service"));
+    }
+    repair_decision(situation, instances, BatchAction::Deploy(good.clone()))
+}
+
+/// Deletes surplus instances left by a surge or a scale-in, provided that enough others serve.
+fn plan_removal(situation: &PlannerInput<'_>, least: u32) -> PlannerDecision {
+    if !situation.version_2 {
+        return PlannerDecision::Rest;
+    }
+    let own: std::collections::BTreeSet<InstanceName> =
+        instance_names(&situation.fleet.spec).collect();
+    // Instances that other work is deleting or replacing may still serve, but not for long.
+    let observed_instances = situation.seen.instances.iter();
+    let observed_instances = observed_instances
+        .filter(|observed_instances| !situation.in_repair.contains(&observed_instances.name));
+    let serve = observed_instances
+        .clone()
+        .filter(|observed_instances| observed_instances.available())
+        .count();
+    let mut free = serve.saturating_sub(least as usize);
+    let extra =
+        observed_instances.filter(|observed_instances| !own.contains(&observed_instances.name));
+    let mut names = Vec::new();
+    for extra in extra {
+        if extra.available() {
+            if free == 0 {
+                continue;
+            }
+            free -= 1;
+        }
+        names.push(extra.name.clone());
+    }
+    match names.is_empty() {
+        true => PlannerDecision::Rest,
+        false => repair_decision(situation, names, BatchAction::Remove),
+    }
+}
+
+fn repair_decision(
+    situation: &PlannerInput<'_>,
+    instances: Vec<InstanceName>,
+    action: BatchAction,
+) -> PlannerDecision {
+    PlannerDecision::Begin(repair_batch(situation, instances, action))
+}
+
+fn repair_batch(
+    situation: &PlannerInput<'_>,
+    instances: Vec<InstanceName>,
+    action: BatchAction,
+) -> BeginBatch {
+    let fleet = situation.fleet;
+    let mut terms = BatchTerms::default();
+    if let BatchAction::Deploy(good) = &action {
+        let good = fleet.releases.good.of(good);
+        let instance_names: std::collections::BTreeSet<&InstanceName> = instances.iter().collect();
+        let is_outdated = |view: &&InstanceView| {
+            let is_free = instance_names.contains(&view.name) && view.protected.is_none();
+            is_free && fleet.releases.has_other_settings(view, &good)
+        };
+        let outdated = situation.seen.instances.iter().filter(is_outdated);
+        terms.replaces = outdated
+            .map(|view| (view.name.clone(), view.replaced))
+            .collect();
+    }
+    BeginBatch {
+        fleet: fleet.spec.name.clone(),
+        generation: fleet.generation,
+        rollout: None,
+        instances,
+        action,
+        unavailable: unavailable(&fleet.spec, situation.seen),
+        terms,
+    }
+}

@@ -1,0 +1,38 @@
+//! Judges the services of a soaking instance by its guest daemon's report.
+
+use oast_model::fleet::{InstanceView, ServiceCondition, ServiceReport};
+use oast_model::time::Timestamp;
+
+/// Why an instance's services do not let its batch pass.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ServiceVerdict {
+    /// The batch fails.
+    Failed(String),
+    /// There is no result yet.
+    Unknown(String),
+}
+
+/// Checks an instance in a soak that began at `since`. `None` leaves the verdict to its health.
+pub(super) fn judge_services(view: &InstanceView, since: Timestamp) -> Option<ServiceVerdict> {
+    let (name, report) = (&view.name, view.guest.as_ref()?);
+    let has_exited = |service: &&ServiceReport| {
+        let is_down = service.state.has_crashed() && report.unreachable.is_none();
+        is_down || service.restarted_at.is_some_and(|time| time >= since)
+    };
+    if let Some(service) = report.services.iter().find(has_exited) {
+        return Some(ServiceVerdict::Failed(format!(
+            "instance {name}: service {} exited during the soak{}",
+            service.name,
+            service.cause()
+        )));
+    }
+    if let Some(why) = &report.unreachable {
+        // A machine that hangs also fails the provider's check, which ends the batch.
+        let reason = format!("the state of the services on instance {name} is unknown: {why}");
+        return view.healthy.then_some(ServiceVerdict::Unknown(reason));
+    }
+    // The machine was rebooted.
+    let starting = report.inactive_service()?;
+    let reason = format!("service {} on instance {name} is starting", starting.name);
+    (starting.state == ServiceCondition::Starting).then_some(ServiceVerdict::Unknown(reason))
+}

@@ -1,0 +1,247 @@
+//! The status of a fleet and of its instances.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
+
+use super::progress::of_rollout_phase;
+use super::{StatusLevel, StatusSummary};
+use crate::rollout::{describe_obstacles, instance_names};
+use crate::state::{BatchPhase, FleetRecord, Ledger, Rollout, RolloutPhase};
+
+/// Whether an instance serves, and if not, why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum InstanceCondition {
+    /// Running, healthy and in rotation.
+    Serving,
+    /// Healthy, but out of rotation.
+    Drained,
+    /// Running, but its health check fails.
+    Unhealthy,
+    /// Being created or replaced.
+    Creating,
+    /// Exited or crashed.
+    Stopped,
+    /// Could not be created.
+    Failed,
+    /// Declared, but the provider does not have it.
+    Missing,
+}
+
+impl InstanceCondition {
+    /// The condition of an instance that exists.
+    pub fn of(instance: &InstanceView) -> InstanceCondition {
+        match instance.state {
+            InstanceState::Running if instance.available() => InstanceCondition::Serving,
+            InstanceState::Running if instance.healthy => InstanceCondition::Drained,
+            InstanceState::Running => InstanceCondition::Unhealthy,
+            InstanceState::Creating => InstanceCondition::Creating,
+            InstanceState::Stopped => InstanceCondition::Stopped,
+            InstanceState::Failed => InstanceCondition::Failed,
+        }
+    }
+
+    /// The name in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            InstanceCondition::Serving => "serving",
+            InstanceCondition::Drained => "drained",
+            InstanceCondition::Unhealthy => "unhealthy",
+            InstanceCondition::Creating => "creating",
+            InstanceCondition::Stopped => "stopped",
+            InstanceCondition::Failed => "failed",
+            InstanceCondition::Missing => "missing",
+        }
+    }
+}
+
+/// The status of a fleet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FleetStatus {
+    /// Its most severe condition, with the reasons of all conditions.
+    pub summary: StatusSummary,
+    /// The status of its active rollout, or else of its last one.
+    pub rollout: Option<StatusSummary>,
+    /// The number of instances in each condition; None while they are not observed.
+    pub instances: Option<BTreeMap<InstanceCondition, u32>>,
+    /// The revoked versions that it runs or is meant to run.
+    pub revoked: BTreeSet<VersionRef>,
+}
+
+impl FleetStatus {
+    /// The number of instances that are known to serve.
+    pub fn serving(&self) -> u32 {
+        let counts = self.instances.as_ref();
+        let serving = counts.and_then(|counts| counts.get(&InstanceCondition::Serving));
+        serving.copied().unwrap_or(0)
+    }
+}
+
+/// The status of a fleet, given the provider's observation and the active rollout with its status.
+pub fn of_fleet(
+    ledger: &Ledger,
+    fleet: &FleetRecord,
+    observation: Option<&ObservedFleet>,
+    active: Option<(&Rollout, StatusSummary)>,
+) -> FleetStatus {
+    let provider_error = observation.and_then(|observation| observation.error.as_deref());
+    let observation = observation.filter(|observation| observation.error.is_none());
+    let revoked = revoked_versions(ledger, fleet, observation);
+    // Among conditions of the same level, the earlier one names the state.
+    let mut conditions: Vec<StatusSummary> = revoked
+        .iter()
+        .map(|version| {
+            let reason = format!("runs the revoked version {version}");
+            StatusSummary::new("revoked", StatusLevel::Critical, reason)
+        })
+        .collect();
+    conditions.extend(match &active {
+        Some((rollout, status)) => Some(active_condition(rollout, status)),
+        None => last_condition(fleet),
+    });
+    let rollout = active.as_ref().map(|(rollout, _)| *rollout);
+    match observation {
+        Some(observation) => conditions.extend(instance_conditions(fleet, observation, rollout)),
+        None if fleet.target.is_some() => {
+            let reason = match provider_error {
+                Some(_) => "its provider is not responding",
+                None => "the state of its instances is unknown",
+            };
+            conditions.push(StatusSummary::new("unknown", StatusLevel::Warning, reason));
+        }
+        None => {}
+    }
+    conditions.extend(
+        observation
+            .and_then(describe_obstacles)
+            .map(|reason| StatusSummary::new("misconfigured", StatusLevel::Warning, reason)),
+    );
+    if let Some(frozen) = ledger.frozen(&fleet.spec.name)
+        && conditions.iter().all(|other| other.state != "frozen")
+    {
+        let reason = format!("frozen {frozen}");
+        conditions.push(StatusSummary::new("frozen", StatusLevel::Notice, reason));
+    }
+    if fleet.deleting {
+        // Its instances are meant to disappear.
+        conditions.retain(|condition| ["revoked", "unknown"].contains(&condition.state));
+        let reason = "its scale sets are being removed";
+        conditions.push(StatusSummary::new("deleting", StatusLevel::Active, reason));
+    }
+    let summary = StatusSummary::most_severe(conditions).unwrap_or_else(|| match fleet.target {
+        Some(_) => StatusSummary::new("healthy", StatusLevel::Ok, ""),
+        None => StatusSummary::new("undeployed", StatusLevel::Inactive, ""),
+    });
+    let last = fleet
+        .last
+        .map(|(_, phase)| of_rollout_phase(phase, String::new()));
+    FleetStatus {
+        summary,
+        rollout: active.map(|(_, status)| status).or(last),
+        instances: observation.map(|observation| count_instances(fleet, observation)),
+        revoked,
+    }
+}
+
+fn revoked_versions(
+    ledger: &Ledger,
+    fleet: &FleetRecord,
+    observation: Option<&ObservedFleet>,
+) -> BTreeSet<VersionRef> {
+    let mut versions: BTreeSet<&VersionRef> = match observation {
+        Some(observation) => observation
+            .instances
+            .iter()
+            .filter_map(|one| one.version.as_ref())
+            .collect(),
+        // Instances may run the stable version until a rollout has replaced all of them.
+        None => fleet.good.iter().collect(),
+    };
+    versions.extend(fleet.target.as_ref().map(|target| &target.version));
+    let is_revoked = |version: &&VersionRef| {
+        let record = ledger.versions().get(*version);
+        record.is_some_and(|record| record.revoked.is_some())
+    };
+    versions.into_iter().filter(is_revoked).cloned().collect()
+}
+
+fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary {
+    let id = rollout.id;
+    match status.level {
+        StatusLevel::Active => {
+            let reason = match rollout.restarts.is_empty() {
+                true => format!("{id} is deploying {}", rollout.new_release()),
+                false => format!("{id} is restarting instances"),
+            };
+            StatusSummary::new("rolling_out", status.level, reason)
+        }
+        level => StatusSummary::new(status.state, level, format!("{id}: {}", status.reason)),
+    }
+}
+
+fn last_condition(fleet: &FleetRecord) -> Option<StatusSummary> {
+    let (state, level, reason) = match fleet.last? {
+        (id, RolloutPhase::Failed) => ("failed", StatusLevel::Critical, format!("{id} failed")),
+        // The fleet serves as it did before, and the run reports the failure.
+        (id, RolloutPhase::RolledBack) => (
+            "rolled_back",
+            StatusLevel::Notice,
+            format!("{id} was rolled back"),
+        ),
+        _ => return None,
+    };
+    Some(StatusSummary::new(state, level, reason))
+}
+
+fn instance_conditions(
+    fleet: &FleetRecord,
+    observation: &ObservedFleet,
+    rollout: Option<&Rollout>,
+) -> Vec<StatusSummary> {
+    // Before its first rollout has succeeded, a fleet is not expected to serve.
+    let Some(good) = fleet.good_release() else {
+        return Vec::new();
+    };
+    let batch = rollout.and_then(Rollout::open_batch);
+    let batch = batch.filter(|batch| batch.phase == BatchPhase::Running);
+    let being_replaced = batch.map_or(0, |batch| batch.instances.len());
+    let serving = observation
+        .instances
+        .iter()
+        .filter(|one| one.available())
+        .count();
+    let total = usize::try_from(fleet.total()).unwrap_or(usize::MAX);
+    let mut conditions = Vec::new();
+    if serving + being_replaced < total {
+        let reason = format!("{serving} of {total} instances in service");
+        let before = fleet.scaling.growing_from;
+        let is_growing = before.is_some_and(|before| serving + being_replaced >= before as usize);
+        conditions.push(match serving {
+            _ if is_growing => StatusSummary::new("scaling", StatusLevel::Active, reason),
+            0 => StatusSummary::new("down", StatusLevel::Critical, reason),
+            _ => StatusSummary::new("degraded", StatusLevel::Warning, reason),
+        });
+    }
+    let is_other =
+        |one: &&InstanceView| one.available() && (one.version.is_none() || fleet.has_drifted(one));
+    let others = observation.instances.iter().filter(is_other).count();
+    if rollout.is_none() && others > 0 {
+        let reason = format!("{others} of {total} instances not on {good}");
+        conditions.push(StatusSummary::new("drifted", StatusLevel::Warning, reason));
+    }
+    conditions
+}
+
+fn count_instances(
+    fleet: &FleetRecord,
+    observation: &ObservedFleet,
+) -> BTreeMap<InstanceCondition, u32> {
+    let existing: BTreeSet<_> = observation.instances.iter().map(|one| &one.name).collect();
+    let missing = instance_names(&fleet.spec).filter(|name| !existing.contains(name));
+    let conditions = observation.instances.iter().map(InstanceCondition::of);
+    let mut counts = BTreeMap::new();
+    for condition in conditions.chain(missing.map(|_| InstanceCondition::Missing)) {
+        *counts.entry(condition).or_default() += 1;
+    }
+    counts
+}
