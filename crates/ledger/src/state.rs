@@ -5,104 +5,28 @@
 //! the live tables to the history, so that neither a snapshot nor a decision grows with the number
 //! of finished runs.
 //!
-//! One file per family of commands; this file holds the tables.
+//! This file holds the tables. Each domain is a folder, and its parent module says what it owns. They
+//! all extend the one [`Ledger`], because a command can change several domains at once.
 
-mod access;
-mod ancestry;
-mod assignment;
-mod audit;
-mod batch;
-mod boundary;
-mod cache;
-mod cache_section;
-mod changed_defaults;
-mod channel;
-mod cleanup;
-mod cleanup_records;
 mod command;
-mod container_defaults;
-mod default_branch;
-mod dependency;
 mod derived;
 mod dispatch;
-mod drained;
 mod dry_run;
-mod evidence;
-mod execution;
-mod expiry;
-mod export;
-mod fault;
-mod fleet_secrets;
-mod former_names;
-mod history;
-mod hook;
-mod hosted;
-mod image;
-mod image_pins;
-mod index;
-mod input_version;
-mod instance_access;
-mod job;
-mod join;
-mod keyring;
-mod lease;
-mod lineage;
-mod listed;
-mod members;
-mod metering;
-mod moved_objects;
+mod farm;
+mod fleets;
+mod images;
 mod obstacles;
-mod other_refs;
-mod outbox;
-mod person;
-mod placement;
-mod policy;
-mod pool;
 mod prune;
-mod pull_request;
-mod quotas;
-mod reference;
-mod release;
-mod release_choice;
-mod removed;
-mod reorganize;
-mod replacement;
-mod replica;
 mod request;
-mod requirements;
-mod rescan;
-mod reserved;
 mod resources;
-mod retire;
-mod retry;
-mod revisions;
-mod revoke;
-mod revoke_version;
-mod rollback;
-mod rollout;
-mod rollout_control;
-mod rollout_start;
-mod run;
-mod scaling;
-mod scan;
-mod secret_values;
-mod secrets;
-mod sharing;
-mod shell;
-mod sites;
-mod step_order;
-mod store;
-mod team_deletion;
-mod team_names;
-mod team_start;
-mod teardown;
+mod rollouts;
+mod runs;
+mod sources;
+mod teams;
 #[cfg(test)]
 mod tests;
-mod unpublish;
-mod unreleased;
-mod usage;
-mod users;
 mod version;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,97 +49,106 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::table::{RecordChange, RecordTable, StateDigest};
-pub use access::{AccessToken, TOKEN_TTL_MAX, TOKEN_USES_MAX};
-pub use audit::{AUDIT, AuditHead, AuditRecord, NOTES_MAX, chain as audit_chain};
-pub use cache::{CacheView, FORGET_MAX};
-pub use cleanup::CleanupChange;
-pub use cleanup_records::CleanupWrite;
 pub use command::{
     BatchTerms, BeginBatch, Command, CommandRejection, CommandReply, CommandRequest, HistoryRecord,
     SubmitRun,
 };
-pub use dependency::FailedPush;
-pub use execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
-pub use expiry::{EXPIRE_MAX, KeepReason, KeepRule, RunningVersions};
-pub use export::{EXPORT_HOLD, ExportChange, ExportProgress, ExportState, ExportTarget};
-pub use fault::BatchFault;
-pub use fleet_secrets::FleetSecret;
-pub use history::{PRUNE_MAX, PrunedRecord, ROLLOUT, RUN, TeamHistory};
-pub use hook::{HookStart, HookState, HookTime, RolloutHook, RolloutHooks};
-pub use hosted::{
-    FIRST_HEAD, HOSTED_WRITE_TTL, HostedAction, HostedBlob, HostedChange, HostedRecord, HostedRef,
-    HostedRefUpdate, LFS_BATCH_MAX, check_hosted_limits,
-};
-pub(crate) use image::baking_worker;
-pub use image::{BranchSource, ImageRecord, ImageVersion, VersionPublication, VersionSource};
-pub use index::{
-    ConcurrencyGroup, GroupKey, QueueEntry, QueueLane, QueueOrder, QueuePosition, TaskIndex,
-    TeamUsage,
-};
-pub use input_version::RecordedPush;
-pub use instance_access::{InstanceAuthority, TicketPurpose};
-pub use job::JobState;
-pub use join::{
-    JOIN_CHAIN_MAX, JOIN_MEMORY, JOIN_TOKENS_MAX, JOIN_TTL_MAX, JoinReceipt, JoinToken, JoinWorker,
-};
-pub use keyring::{Ciphertext, KeyChangeCause, Keyring, PublicKeyRecord, SigningKeyChange};
-pub use lease::Lease;
-pub use listed::{ListedKind, ListedKinds};
-pub use members::{MemberAction, MemberName, TeamMemberChange};
-pub use other_refs::{
-    OtherRefsListing, OtherRefsReport, OtherRefsScan, RefChange, RefHead, ScanStep,
-};
-pub use outbox::{
+pub use farm::audit::{AUDIT, AuditHead, AuditRecord, NOTES_MAX, chain as audit_chain};
+pub use farm::export::{EXPORT_HOLD, ExportChange, ExportProgress, ExportState, ExportTarget};
+pub use farm::history::{PRUNE_MAX, PrunedRecord, ROLLOUT, RUN, TeamHistory};
+pub use farm::keyring::{Ciphertext, KeyChangeCause, Keyring, PublicKeyRecord, SigningKeyChange};
+use farm::outbox;
+pub use farm::outbox::{
     DELIVERIES_MAX, DeliveryFailure, DeliveryOutcome, DeliveryProblem, DeliveryResult,
     DestinationRecord, DestinationSpec, NOTICE_BURST, NoticeTopic, OutboxDestination, OutboxEntry,
     OutboxKey, OutboxMessage, OutboxSubject, REPEAT_AFTER, ReportedRollout, ReportedRun,
     ReportedState, RolloutStanding, TeamNotice,
 };
-pub use person::{GROUPS_MAX, UserIdentity};
-pub use placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
-pub use policy::{FleetTrackRecord, PolicyUse, PolicyVerdict, PolicyWait};
-pub use pool::PoolOvertime;
-pub use prune::PruneTarget;
-pub use quotas::QuotaStanding;
-pub use reference::{BaseState, CronState, DeletedBranch, RefLookup, RefState};
-pub use release::RetainedKind;
-pub use release_choice::{SettingsChoice, SettingsIntent};
-pub use reorganize::{Reorganization, ReorganizationPlan};
-pub use replacement::FailedReplacement;
-pub use replica::{ReplicaState, ReplicaWait};
-pub use request::{REQUEST_MEMORY, REQUESTS_MAX, RememberedReply, RequestKey};
-pub use rescan::{RescanState, ScanStatus};
-pub use resources::{FleetRecord, FleetTarget, RanWell, RepositoryRecord, TeamRecord};
-pub use retry::{RetryProblem, RetryRun, RetrySource};
-pub use revisions::{
+pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
+pub use farm::store::StoreIdentity;
+pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
+pub use fleets::fleet_secrets::FleetSecret;
+pub use fleets::instance_access::{InstanceAuthority, TicketPurpose};
+pub use fleets::job::JobState;
+pub use fleets::replacement::FailedReplacement;
+pub use fleets::revisions::{
     BlockedRevision, FleetReleases, PinnedSecret, RevisionRecord, RolloutSettings,
 };
-pub use revoke::Revocation;
-pub use rollback::rollback_details;
-pub use rollout::{
+pub use fleets::scaling::{ScaleCause, ScaleFleet, ScalingRecord, SizeChange};
+pub use images::expiry::{EXPIRE_MAX, KeepReason, KeepRule, RunningVersions};
+pub(crate) use images::image::baking_worker;
+pub use images::image::{
+    BranchSource, ImageRecord, ImageVersion, VersionPublication, VersionSource,
+};
+pub use images::replica::{ReplicaState, ReplicaWait};
+pub use images::rescan::{RescanState, ScanStatus};
+pub use images::sharing::{AudienceChange, ImageAudience};
+pub use images::unpublish::PendingRemoval;
+pub use images::usage::UsageState;
+pub use prune::PruneTarget;
+pub use request::{REQUEST_MEMORY, REQUESTS_MAX, RememberedReply, RequestKey};
+pub use resources::{FleetRecord, FleetTarget, RanWell, RepositoryRecord, TeamRecord};
+pub use rollouts::fault::BatchFault;
+pub use rollouts::hook::{HookStart, HookState, HookTime, RolloutHook, RolloutHooks};
+pub use rollouts::policy::{FleetTrackRecord, PolicyUse, PolicyVerdict, PolicyWait};
+pub use rollouts::release_choice::{SettingsChoice, SettingsIntent};
+pub use rollouts::rollback::rollback_details;
+pub use rollouts::rollout::{
     BatchKind, BatchPhase, Rollout, RolloutBatch, RolloutPhase, RolloutRecord, RolloutRequest,
 };
-pub use rollout_control::{ControlRecord, OperatorStamp, RolloutControl};
-pub use rollout_start::{ByHand, PlanId, WAY_BACK};
-pub use run::{
+pub use rollouts::rollout_control::{ControlRecord, OperatorStamp, RolloutControl};
+pub use rollouts::rollout_start::{ByHand, PlanId, WAY_BACK};
+pub use rollouts::unreleased::UnreleasedLease;
+pub use runs::cache::{CacheView, FORGET_MAX};
+pub use runs::dependency::FailedPush;
+pub use runs::input_version::RecordedPush;
+pub use runs::retry::{RetryProblem, RetryRun, RetrySource};
+pub use runs::revoke::Revocation;
+pub use runs::run::{
     FleetProgress, Run, RunPhase, RunRecord, RunStage, StageKind, StageOutput, StageState,
 };
-pub use scaling::{ScaleCause, ScaleFleet, ScalingRecord, SizeChange};
-pub use scan::{BRANCH_BYTES_MAX, BranchListing, BranchScan, ScanReport, overlong_branch};
-pub use secret_values::{
+pub use runs::shell::ShellScope;
+pub use sources::hosted::{
+    FIRST_HEAD, HOSTED_WRITE_TTL, HostedAction, HostedBlob, HostedChange, HostedRecord, HostedRef,
+    HostedRefUpdate, LFS_BATCH_MAX, check_hosted_limits,
+};
+use sources::other_refs;
+pub use sources::other_refs::{
+    OtherRefsListing, OtherRefsReport, OtherRefsScan, RefChange, RefHead, ScanStep,
+};
+pub use sources::reference::{BaseState, CronState, DeletedBranch, RefLookup, RefState};
+pub use sources::scan::{BRANCH_BYTES_MAX, BranchListing, BranchScan, ScanReport, overlong_branch};
+pub use teams::access::{AccessToken, TOKEN_TTL_MAX, TOKEN_USES_MAX};
+use teams::former_names;
+pub use teams::listed::{ListedKind, ListedKinds};
+pub use teams::members::{MemberAction, MemberName, TeamMemberChange};
+use teams::metering;
+use teams::moved_objects;
+pub use teams::person::{GROUPS_MAX, UserIdentity};
+pub use teams::quotas::QuotaStanding;
+pub use teams::release::RetainedKind;
+pub use teams::reorganize::{Reorganization, ReorganizationPlan};
+pub use teams::secret_values::{
     SecretScope, SecretUpkeep, SecretVersionId, StoreSecret, VaultOrigin, VaultStatus,
 };
-pub use secrets::{BRANCHES_MAX, SecretRecord};
-pub use sharing::{AudienceChange, ImageAudience};
-pub use shell::ShellScope;
-pub use store::StoreIdentity;
-pub use team_names::ScopedKind;
-pub use team_start::{TeamStart, name_with_id};
-pub use unpublish::PendingRemoval;
-pub use unreleased::UnreleasedLease;
-pub use usage::UsageState;
-pub use users::{ProviderAccount, USERS_MAX, UserBinding, UserRecord};
+use teams::secrets;
+pub use teams::secrets::{BRANCHES_MAX, SecretRecord};
+pub use teams::team_names::ScopedKind;
+pub use teams::team_start::{TeamStart, name_with_id};
+pub use teams::users::{ProviderAccount, USERS_MAX, UserBinding, UserRecord};
 pub use version::{ForeignPosition, RestoreEra, VERSION, table_name};
+pub use workers::cleanup::CleanupChange;
+pub use workers::cleanup_records::CleanupWrite;
+use workers::index;
+pub use workers::index::{
+    ConcurrencyGroup, GroupKey, QueueEntry, QueueLane, QueueOrder, QueuePosition, TaskIndex,
+    TeamUsage,
+};
+pub use workers::join::{
+    JOIN_CHAIN_MAX, JOIN_MEMORY, JOIN_TOKENS_MAX, JOIN_TTL_MAX, JoinReceipt, JoinToken, JoinWorker,
+};
+pub use workers::lease::Lease;
+pub use workers::pool::PoolOvertime;
 
 /// The inputs of `apply` besides the state and the command.
 #[derive(Clone, Copy, Debug)]

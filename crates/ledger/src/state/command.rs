@@ -25,17 +25,17 @@ use oast_model::trace::TraceSpan;
 use oast_model::units::TimeSpan;
 use serde::{Deserialize, Serialize};
 
-use super::execution::CommandStart;
-use super::join::JoinWorker;
-use super::keyring::SigningKeyChange;
-use super::placement::PlacementChange;
-use super::reference::RefLookup;
-use super::rollout_control::RolloutControl;
-use super::rollout_start::ByHand;
-use super::secret_values::{SecretUpkeep, StoreSecret};
-use super::sharing::AudienceChange;
-use super::store::StoreIdentity;
+use super::farm::keyring::SigningKeyChange;
+use super::farm::placement::PlacementChange;
+use super::farm::store::StoreIdentity;
+use super::fleets::execution::CommandStart;
+use super::images::sharing::AudienceChange;
+use super::rollouts::rollout_control::RolloutControl;
+use super::rollouts::rollout_start::ByHand;
+use super::sources::reference::RefLookup;
+use super::teams::secret_values::{SecretUpkeep, StoreSecret};
 use super::version::is_default;
+use super::workers::join::JoinWorker;
 use super::{AuditRecord, PrunedRecord, RetainedKind, RetryRun, UserIdentity};
 
 /// A command with its principal and request id.

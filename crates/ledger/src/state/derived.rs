@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use oast_model::ids::RunId;
 use oast_model::names::TeamName;
 
-use super::dependency::DependencyIndex;
 use super::request::RequestAges;
+use super::runs::dependency::DependencyIndex;
 use super::{Ledger, Run};
 use crate::table::RecordTable;
 

@@ -2,12 +2,17 @@
 
 use oast_model::principal::{AccessVerb, Principal};
 
+use super::farm::{audit, history, keyring, store};
+use super::fleets::{execution, fleet_secrets, replacement};
+use super::images::{channel, expiry, retire, revoke_version, sharing, unpublish};
+use super::rollouts::{batch, rollout, rollout_control, rollout_start};
+use super::runs::{cache, retry, revoke, run, shell};
+use super::sources::reference;
+use super::teams::{access, release, secret_values, secrets, users};
+use super::workers::{drained, join, lease, pool, removed, reserved};
 use super::{
     AccessToken, ApplyContext, Command, CommandRejection, CommandReply, CommandRequest, Ledger,
-    access, audit, batch, cache, channel, drained, execution, expiry, fleet_secrets, history, join,
-    keyring, lease, pool, reference, release, removed, replacement, reserved, resources, retire,
-    retry, revoke, revoke_version, rollout, rollout_control, rollout_start, run, secret_values,
-    secrets, sharing, shell, store, unpublish, users, version,
+    resources, version,
 };
 
 impl Ledger {
@@ -67,7 +72,9 @@ impl Ledger {
                 self.require_leader(who)?;
                 access::record_use(self, cx, &hashes)
             }
-            Command::ChangeMember(change) => super::members::change_member(self, who, &change),
+            Command::ChangeMember(change) => {
+                super::teams::members::change_member(self, who, &change)
+            }
             Command::PruneResource(target) => super::prune::delete_target(self, cx, who, &target),
             Command::ApplyResource { resource, expected } => {
                 resources::apply(self, cx, who, *resource, expected, false)
@@ -158,10 +165,12 @@ impl Ledger {
             }
             Command::ObserveOtherRefs(report) => {
                 self.require_leader(who)?;
-                super::other_refs::observe_other_refs(self, cx, *report)
+                super::sources::other_refs::observe_other_refs(self, cx, *report)
             }
-            Command::Reorganize(change) => super::reorganize::apply(self, cx, who, &change),
-            Command::PermitRun { run } => super::pull_request::permit_run(self, cx, who, run),
+            Command::Reorganize(change) => super::teams::reorganize::apply(self, cx, who, &change),
+            Command::PermitRun { run } => {
+                super::sources::pull_request::permit_run(self, cx, who, run)
+            }
             Command::FireCron {
                 pipeline,
                 team,
@@ -195,7 +204,7 @@ impl Ledger {
                 site,
             } => {
                 self.require_leader(who)?;
-                super::sites::record_worker_site(self, worker, incarnation, site)
+                super::workers::sites::record_worker_site(self, worker, incarnation, site)
             }
             Command::Report { token, report } => {
                 self.check_access(who, AccessVerb::Report, None)?;
@@ -262,14 +271,14 @@ impl Ledger {
             Command::RecordStore { identity } => store::record_identity(self, cx, who, identity),
             Command::ChangeHosted(change) => {
                 self.require_leader(who)?;
-                super::hosted::change_hosted(self, cx, *change)
+                super::sources::hosted::change_hosted(self, cx, *change)
             }
             Command::WriteCleanup(write) => {
                 self.require_leader(who)?;
-                super::cleanup_records::write_cleanup(self, write)
+                super::workers::cleanup_records::write_cleanup(self, write)
             }
             Command::PlaceStore(change) => {
-                super::placement::change_placement(self, cx, who, change)
+                super::farm::placement::change_placement(self, cx, who, change)
             }
             Command::ForgetLayers { keys } => {
                 self.require_leader(who)?;
@@ -325,13 +334,15 @@ impl Ledger {
                 self.require_leader(who)?;
                 expiry::expire_versions(self, cx, &image, &numbers)
             }
-            Command::StartRescan { version } => super::rescan::start(self, cx, who, &version),
+            Command::StartRescan { version } => {
+                super::images::rescan::start(self, cx, who, &version)
+            }
             Command::RecordDeliveries { results } => {
                 self.require_leader(who)?;
-                super::outbox::record_deliveries(self, cx, results)
+                super::farm::outbox::record_deliveries(self, cx, results)
             }
             Command::ChangeExport { target, change } => {
-                super::export::change_export(self, cx, who, target, change)
+                super::farm::export::change_export(self, cx, who, target, change)
             }
             Command::RecordGallery => {
                 self.require_leader(who)?;
@@ -345,7 +356,7 @@ impl Ledger {
             }
             Command::ScaleFleet(order) => {
                 self.require_leader(who)?;
-                super::scaling::scale_fleet(self, cx, *order)
+                super::fleets::scaling::scale_fleet(self, cx, *order)
             }
             Command::ResizeSet {
                 fleet,

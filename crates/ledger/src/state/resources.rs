@@ -14,27 +14,28 @@ use oast_model::resource::{
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::default_branch::TriggerOwnership;
-use super::dependency::FailedPush;
-use super::execution::FleetCommands;
-use super::input_version::RecordedPush;
-use super::policy::FleetTrackRecord;
-use super::pool::{self, PoolOvertime};
-use super::reference::DeletedBranch;
-use super::replacement::FailedReplacement;
-use super::revisions::{self, FleetReleases};
-use super::rollout::{Rollout, RolloutPhase, RolloutRequest};
-use super::rollout_control::OperatorStamp;
-use super::rollout_start::{WAY_BACK, WELL_MAX};
-use super::scaling::{self, ScalingRecord};
-use super::scan::BranchListing;
-use super::team_start::{self, TeamStart};
-use super::unreleased::UnreleasedLease;
+use super::fleets::execution::FleetCommands;
+use super::fleets::replacement::FailedReplacement;
+use super::fleets::revisions::{self, FleetReleases};
+use super::fleets::scaling::{self, ScalingRecord};
+use super::fleets::teardown;
+use super::rollouts::policy::FleetTrackRecord;
+use super::rollouts::release_choice;
+use super::rollouts::rollout::{Rollout, RolloutPhase, RolloutRequest};
+use super::rollouts::rollout_control::OperatorStamp;
+use super::rollouts::rollout_start::{WAY_BACK, WELL_MAX};
+use super::rollouts::unreleased::UnreleasedLease;
+use super::runs::dependency::FailedPush;
+use super::runs::input_version::RecordedPush;
+use super::sources::default_branch::TriggerOwnership;
+use super::sources::reference;
+use super::sources::reference::DeletedBranch;
+use super::sources::scan::BranchListing;
+use super::teams::team_start::{self, TeamStart};
+use super::teams::{release, team_deletion};
 use super::version::is_default;
-use super::{
-    ApplyContext, CommandRejection, CommandReply, Ledger, ScopedKind, reference, release,
-    release_choice, team_deletion, teardown,
-};
+use super::workers::pool::{self, PoolOvertime};
+use super::{ApplyContext, CommandRejection, CommandReply, Ledger, ScopedKind};
 
 /// A team.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -402,7 +403,7 @@ pub(super) fn apply(
             if ledger.has(Feature::DeclaredSchedules) {
                 reference::remove_stale_schedules(ledger, &name);
             }
-            super::other_refs::remove_unwatched(ledger, cx, &name, is_moved);
+            super::sources::other_refs::remove_unwatched(ledger, cx, &name, is_moved);
             ownership.settle(ledger, cx, &name, &Default::default());
             Ok(CommandReply::Revision(revision))
         }
@@ -633,7 +634,7 @@ pub(super) fn delete(
             for branch in refs {
                 ledger.refs.remove(&branch);
             }
-            super::other_refs::remove_unwatched(ledger, cx, &key, false);
+            super::sources::other_refs::remove_unwatched(ledger, cx, &key, false);
             if ledger.has(Feature::DeclaredSchedules) {
                 reference::remove_stale_schedules(ledger, &key);
             }

@@ -18,7 +18,8 @@ use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal};
 use serde::{Deserialize, Serialize};
 
-use super::{Command, CommandRejection, CommandReply, FarmRecord, Ledger, users};
+use super::teams::users;
+use super::{Command, CommandRejection, CommandReply, FarmRecord, Ledger};
 
 /// The highest cluster version that this binary supports.
 pub const VERSION: u32 = 5;

@@ -1,0 +1,125 @@
+//! The way into instances: the key that signs tickets, what a lease entitles its worker to, and which
+//! fleets need a version with the guest daemon. See docs/decisions/0074.
+
+use std::collections::BTreeSet;
+
+use oast_model::fleet::{DaemonVersion, ObservedFleet, VersionRef};
+use oast_model::ids::LeaseToken;
+use oast_model::names::FleetName;
+use oast_model::pipeline::AppSpec;
+use oast_model::resource::{FleetSpec, HealthProbe};
+use oast_model::task::{CommandStage, TaskKind};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{Ciphertext, CommandRejection, FleetRecord, Ledger};
+
+/// The key that instances trust. It signs tickets and nothing else.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceAuthority {
+    /// The public key in base64.
+    pub public_key: String,
+    /// The private key.
+    pub private_key: Ciphertext,
+}
+
+/// Why a worker needs a fleet's daemons, which determines the rights of its ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TicketPurpose {
+    /// It watches the fleet, and relays logs and `oast fleet exec`.
+    Watch,
+    /// It holds a batch.
+    Batch,
+    /// It holds a hook or a job.
+    Command,
+}
+
+impl Ledger {
+    /// The name by which a fleet's instances know their fleet. It differs for a recreated team,
+    /// and stays the same through renames and moves.
+    pub fn fleet_key(&self, fleet: &FleetSpec) -> String {
+        format!("{}:{}", self.fleet_owner(fleet), fleet.name)
+    }
+
+    /// The fleet whose instances the holder of a live lease may reach, and what for.
+    pub fn leased_fleet(&self, token: LeaseToken) -> Option<(&FleetName, TicketPurpose)> {
+        let task = self.tasks.get(&self.leases.get(&token)?.task)?;
+        match &task.kind {
+            TaskKind::Batch(order) => Some((&order.fleet, TicketPurpose::Batch)),
+            TaskKind::Command(command) if command.stage != CommandStage::Remove => {
+                let (fleet, _) = self.execution_of(task)?;
+                Some((&fleet.spec.name, TicketPurpose::Command))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a version's image has the guest daemon.
+    pub fn has_daemon(&self, version: &VersionRef) -> bool {
+        self.app_of(version).is_some_and(AppSpec::has_daemon)
+    }
+
+    /// The versions with a guest daemon that a fleet runs or moves between.
+    pub fn daemon_versions(
+        &self,
+        fleet: &FleetRecord,
+        observation: Option<&ObservedFleet>,
+    ) -> Vec<VersionRef> {
+        let rollout = fleet.active.and_then(|id| self.rollouts.get(&id));
+        let mut versions: BTreeSet<&VersionRef> = fleet.good.iter().collect();
+        versions.extend(rollout.map(|rollout| &rollout.to));
+        versions.extend(rollout.and_then(|rollout| rollout.from.as_ref()));
+        let instances = observation
+            .into_iter()
+            .flat_map(|observation| &observation.instances);
+        versions.extend(instances.filter_map(|view| view.version.as_ref()));
+        let with_daemon = versions.into_iter().filter(|one| self.has_daemon(one));
+        with_daemon.cloned().collect()
+    }
+
+    /// The same versions for a batch, which must know how long their services may take to stop.
+    pub(crate) fn daemons_of_batch(&self, fleet: &FleetRecord) -> Vec<DaemonVersion> {
+        let describe = |version: VersionRef| {
+            Some(DaemonVersion {
+                stop_timeout: self.app_of(&version)?.stop_timeout(),
+                version,
+            })
+        };
+        let versions = self.daemon_versions(fleet, None).into_iter();
+        versions.filter_map(describe).collect()
+    }
+
+    /// Why a fleet could never reach an instance of this version, or find it healthy.
+    pub(crate) fn health_mismatch(
+        &self,
+        fleet: &FleetSpec,
+        version: &VersionRef,
+    ) -> Option<String> {
+        if let Some(problem) = self.missing_port(fleet, version) {
+            return Some(problem);
+        }
+        (fleet.probe() == HealthProbe::Daemon && !self.has_daemon(version)).then(|| {
+            format!(
+                "{version} has no `app`, so the health of fleet `{}` cannot be checked: add `app.services` to the pipeline, or give the fleet `health.http` or `health.tcp`",
+                fleet.name
+            )
+        })
+    }
+}
+
+/// Stores the authority if the ledger still holds `previous`. Returns whether it did.
+pub(crate) fn set_authority(
+    ledger: &mut Ledger,
+    authority: InstanceAuthority,
+    previous: Option<Ciphertext>,
+) -> Result<bool, CommandRejection> {
+    ledger.check_encryption_key(&authority.private_key)?;
+    let current = ledger.keyring().instance_authority.as_ref();
+    if current.map(|current| &current.private_key) != previous.as_ref() {
+        return Ok(false);
+    }
+    ledger.adopt_encryption_key(&authority.private_key);
+    let mut keyring = ledger.keyring().clone();
+    keyring.instance_authority = Some(authority);
+    ledger.keyring.insert(0, keyring);
+    Ok(true)
+}

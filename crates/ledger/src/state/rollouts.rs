@@ -1,0 +1,16 @@
+//! Rollouts: a fleet moves from one release to another, batch by batch, or rolls back.
+//!
+//! Every rollout starts in `rollout_start`, which enforces the fleet's policy. A fleet has at most one
+//! active rollout. The leader plans each batch, and `batch` checks it again against the current state.
+
+pub(super) mod batch;
+mod evidence;
+pub(super) mod fault;
+pub(super) mod hook;
+pub(super) mod policy;
+pub(super) mod release_choice;
+pub(super) mod rollback;
+pub(super) mod rollout;
+pub(super) mod rollout_control;
+pub(super) mod rollout_start;
+pub(super) mod unreleased;

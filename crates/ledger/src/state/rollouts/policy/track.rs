@@ -1,0 +1,210 @@
+//! What a fleet has learned about versions: how long each ran, and which it rejected.
+
+use std::time::Duration;
+
+use oast_model::feature::Feature;
+use oast_model::fleet::VersionRef;
+use oast_model::ids::RolloutId;
+use oast_model::reason::EndReason;
+use oast_model::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::state::images::channel;
+use crate::state::{FleetRecord, Ledger, Rollout, RolloutPhase};
+
+/// Number of earlier versions whose result a fleet remembers.
+const RESULTS_MAX: usize = 50;
+
+/// A fleet's experience with versions. Since cluster version 4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FleetTrackRecord {
+    /// Since when the fleet runs its good version. None if no instance has run it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    good_since: Option<Timestamp>,
+    /// The results of earlier periods, one per version, most recent first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    results: Vec<(VersionRef, VersionResult)>,
+    /// Why the latest queued request was dropped, until the next request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<EndReason>,
+}
+
+/// How a version's time as the good version of a fleet ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum VersionResult {
+    /// Its longest period lasted this many milliseconds.
+    RanFor(u64),
+    /// A user rolled it back.
+    Rejected,
+}
+
+impl FleetTrackRecord {
+    fn result_of(&self, version: &VersionRef) -> Option<VersionResult> {
+        let entry = self.results.iter().find(|(known, _)| known == version);
+        entry.map(|(_, result)| *result)
+    }
+
+    /// Whether it has a result for this version.
+    pub(crate) fn knows(&self, version: &VersionRef) -> bool {
+        self.result_of(version).is_some()
+    }
+
+    /// Drops the result of a deleted version, which a later version of that name must not inherit.
+    pub(crate) fn forget(&mut self, version: &VersionRef) {
+        self.results.retain(|(known, _)| known != version);
+    }
+
+    fn longest_period(&self, version: &VersionRef) -> Option<Duration> {
+        match self.result_of(version)? {
+            VersionResult::RanFor(millis) => Some(Duration::from_millis(millis)),
+            VersionResult::Rejected => None,
+        }
+    }
+
+    fn set_result(&mut self, version: &VersionRef, result: VersionResult) {
+        self.results.retain(|(known, _)| known != version);
+        self.results.insert(0, (version.clone(), result));
+        self.results.truncate(RESULTS_MAX);
+    }
+
+    /// Ends the period in which `good` ran.
+    fn end_period(&mut self, good: &VersionRef, now: Timestamp) {
+        let Some(since) = self.good_since.take() else {
+            return;
+        };
+        let earlier = self.longest_period(good).unwrap_or_default();
+        let millis = now.since(since).max(earlier).as_millis();
+        let millis = u64::try_from(millis).unwrap_or(u64::MAX);
+        self.set_result(good, VersionResult::RanFor(millis));
+    }
+}
+
+impl FleetRecord {
+    /// Since when the whole fleet runs this version, if it still does.
+    pub fn running_since(&self, version: &VersionRef) -> Option<Timestamp> {
+        let is_good = self.good.as_ref() == Some(version);
+        self.track.good_since.filter(|_| is_good)
+    }
+
+    /// The longest period for which the whole fleet ran this version.
+    pub fn time_on(&self, version: &VersionRef, now: Timestamp) -> Option<Duration> {
+        let current = self.running_since(version).map(|since| now.since(since));
+        current.max(self.track.longest_period(version))
+    }
+
+    /// Stops counting time for the good version if the fleet has no instances left.
+    pub(crate) fn stop_counting_if_empty(&mut self, now: Timestamp) {
+        if let (Some(good), 0) = (&self.good, self.total()) {
+            self.track.end_period(good, now);
+        }
+    }
+
+    /// Whether this rollout returns to an earlier version, and so rejects the good one.
+    fn is_left_by_rollback(&self, rollout: &Rollout) -> bool {
+        let mut earlier = self.well.iter().filter(|well| !well.passed);
+        let returns = rollout.run.is_none() && earlier.any(|well| well.version == rollout.to);
+        self.good.as_ref() != Some(&rollout.to) && (rollout.rollback || returns)
+    }
+}
+
+/// Records a successful rollout. Call it before the fleet's good version changes.
+pub(crate) fn record_success(ledger: &mut Ledger, id: RolloutId, now: Timestamp) {
+    if !ledger.has(Feature::FleetPolicies) {
+        return;
+    }
+    let rollout = ledger.rollouts.get(&id);
+    let rollout = rollout.expect("the caller holds an open rollout");
+    // A restart has no gates, so it says nothing about its version.
+    if rollout.is_restart() {
+        return;
+    }
+    let fleet = ledger.fleets.get_mut(&rollout.fleet);
+    let fleet = fleet.expect("a rollout's fleet is not removed");
+    let to = &rollout.to;
+    if let Some(left) = fleet.good.clone().filter(|good| good != to) {
+        fleet.track.end_period(&left, now);
+        if fleet.is_left_by_rollback(rollout) {
+            fleet.track.set_result(&left, VersionResult::Rejected);
+        }
+    }
+    // A rollout that changed no instance, because there are none or all are protected, proves
+    // nothing.
+    if fleet.total() as usize > rollout.skipped.len() {
+        let results = &mut fleet.track.results;
+        results.retain(|(known, result)| known != to || *result != VersionResult::Rejected);
+        fleet.track.good_since.get_or_insert(now);
+    }
+    channel::follow_success(ledger, id);
+}
+
+impl Ledger {
+    /// Whether a fleet has rolled this version back, or is doing so.
+    pub fn has_rejected(&self, fleet: &FleetRecord, version: &VersionRef) -> bool {
+        let active = fleet.active.and_then(|id| self.rollouts.get(&id));
+        let is_leaving = fleet.good.as_ref() == Some(version)
+            && active.is_some_and(|active| fleet.is_left_by_rollback(active));
+        is_leaving
+            || fleet.barred.contains(version)
+            || fleet.track.result_of(version) == Some(VersionResult::Rejected)
+    }
+
+    /// The version that `oast fleet promote` takes from a fleet: its good one, unless that is in
+    /// doubt.
+    pub fn promotable<'a>(&self, fleet: &'a FleetRecord) -> Option<&'a VersionRef> {
+        let good = fleet.good.as_ref()?;
+        let is_usable = self.versions.get(good)?.revoked.is_none();
+        (is_usable && !self.has_rejected(fleet, good)).then_some(good)
+    }
+
+    /// The fleet and version that a promotion to `target` would usually take: from the fleet in
+    /// `after`, or else the newest version of its image that another fleet runs. None unless that
+    /// version is a step forward.
+    pub fn next_promotion<'a>(
+        &'a self,
+        target: &FleetRecord,
+    ) -> Option<(&'a FleetRecord, &'a VersionRef)> {
+        let has_after = target.policy().is_some_and(|policy| policy.after.is_some());
+        let preceding = self.preceding_fleet(&target.spec);
+        let is_newer = |version: &VersionRef| {
+            let good = target.good.as_ref();
+            good.is_none_or(|good| good.image != version.image || good.number < version.number)
+        };
+        let offers = self.fleets.iter().filter_map(|(name, fleet)| {
+            let version = self.promotable(fleet)?;
+            let is_source = match has_after {
+                true => preceding.is_some_and(|preceding| preceding.spec.name == *name),
+                false => {
+                    fleet.spec.team == target.spec.team
+                        && version.image == target.spec.channel.image
+                }
+            };
+            (is_source && is_newer(version)).then_some((fleet, version))
+        });
+        offers.max_by_key(|(_, version)| version.number)
+    }
+
+    /// One warning for each fleet of the version's team on which it failed, except `target`.
+    pub fn rejection_warnings(
+        &self,
+        version: &VersionRef,
+        target: Option<&FleetRecord>,
+    ) -> Vec<String> {
+        let team = self.versions.get(version).map(|record| &record.team);
+        let target = target.map(|target| &target.spec.name);
+        let fleets = self.fleets.iter();
+        let others =
+            fleets.filter(|(name, fleet)| Some(&fleet.spec.team) == team && Some(*name) != target);
+        let warnings = others.filter_map(|(name, fleet)| {
+            if self.has_rejected(fleet, version) {
+                return Some(format!(
+                    "fleet `{name}` rejected {version} and rolled it back"
+                ));
+            }
+            let active = self.rollouts.get(&fleet.active?)?;
+            (active.to == *version && active.phase == RolloutPhase::Paused)
+                .then(|| format!("{version} failed on fleet `{name}`, where its rollout is paused"))
+        });
+        warnings.collect()
+    }
+}

@@ -1,0 +1,172 @@
+//! Rollbacks that a user requests, with or without an active rollout.
+//!
+//! ```text
+//! no active rollout                          --> a rollout to the target
+//! the active rollout leads to the target     --> it continues
+//! the target is the rollout's stable version --> the rollout is aborted
+//! any other target                           --> the rollout ends, and one to the target starts
+//! ```
+
+use oast_model::fleet::VersionRef;
+use oast_model::ids::RolloutId;
+use oast_model::principal::Principal;
+
+use super::rollout;
+use super::rollout_control::revocation_reason;
+use crate::state::fleets::revisions;
+use crate::state::images::revoke_version;
+use crate::state::{ApplyContext, CommandRejection, FleetRecord, Ledger, Rollout, RolloutPhase};
+
+/// Maximum number of releases that a rollback offers.
+const CHOICES_MAX: usize = 5;
+
+impl Rollout {
+    /// The version to which aborting it returns, if that release differs from the one that it brings.
+    fn stable_version(&self) -> Option<&VersionRef> {
+        let stable = self.from.as_ref().filter(|_| !self.is_repeat());
+        stable.filter(|_| !self.rollback)
+    }
+}
+
+impl Ledger {
+    /// The version to which a rollback takes a fleet unless the user names one. During a rollout
+    /// that is the stable version, and during a rollback the version that it is heading for. After a
+    /// change of only settings it is the good version, which then gets its previous settings.
+    pub fn rollback_target(&self, fleet: &FleetRecord) -> Option<VersionRef> {
+        let active = fleet.active.and_then(|id| self.rollouts.get(&id));
+        let target = active.and_then(|rollout| match rollout.phase {
+            RolloutPhase::RollingBack => rollout.stable_version(),
+            _ if rollout.rollback => Some(&rollout.to),
+            _ => rollout.stable_version(),
+        });
+        let target = target.filter(|version| revocation_reason(self, version).is_none());
+        let target = target.cloned().or_else(|| self.settings_rollback(fleet));
+        target.or_else(|| self.earlier_good_version(fleet))
+    }
+
+    /// The versions to offer for a rollback: the default target, and then the others that ran well
+    /// on the fleet, most recent first.
+    pub fn rollback_choices(&self, fleet: &FleetRecord) -> Vec<VersionRef> {
+        let mut choices: Vec<VersionRef> = self.rollback_target(fleet).into_iter().collect();
+        let current = fleet.target.as_ref().map(|target| &target.version);
+        let well = fleet.well.iter().map(|well| &well.version);
+        for version in fleet.good.iter().chain(well).chain(&fleet.previous_good) {
+            let record = self.versions.get(version);
+            let is_usable = record.is_some_and(|record| record.revoked.is_none())
+                && !self.has_rejected(fleet, version);
+            if is_usable && Some(version) != current && !choices.contains(version) {
+                choices.push(version.clone());
+            }
+        }
+        choices.truncate(CHOICES_MAX);
+        choices
+    }
+
+    /// The active rollout, if aborting it is all that a rollback to this version takes.
+    pub fn rollout_to_abort(&self, fleet: &FleetRecord, to: &VersionRef) -> Option<RolloutId> {
+        let active = self.rollouts.get(&fleet.active?)?;
+        let returns = active.from.as_ref() == Some(to) && revocation_reason(self, to).is_none();
+        returns.then_some(active.id)
+    }
+}
+
+/// How the reason of a user's rollback begins. Stored text: it must never change.
+const REASON_PREFIX: &str = "rollback to ";
+
+/// The version, user and explanation in a rollout's reason, if it is that of a user's rollback.
+#[must_use]
+pub fn rollback_details(reason: &str) -> Option<&str> {
+    reason.strip_prefix(REASON_PREFIX)
+}
+
+/// The reason that a rollback leaves on a rollout.
+pub(super) fn rollback_reason(who: &Principal, to: &VersionRef, reason: &str) -> String {
+    // Stored text: replicas of all versions must produce the same bytes.
+    match reason.trim() {
+        "" => format!("{REASON_PREFIX}{to} by {}", who.name),
+        reason => format!("{REASON_PREFIX}{to} by {}: {reason}", who.name),
+    }
+}
+
+/// Carries out a rollback with the active rollout, if that can reach the target. Returns false and
+/// changes nothing otherwise.
+pub(super) fn redirect_rollout(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    id: RolloutId,
+    to: &VersionRef,
+    reason: &str,
+) -> bool {
+    let active = ledger.rollouts.get(&id).expect("a fleet's active rollout");
+    let name = active.fleet.clone();
+    let fleet = ledger.fleets.get(&name).expect("a rollout's fleet");
+    let is_moving = active.phase != RolloutPhase::Paused && active.paused_by().is_none();
+    let is_under_way = match active.phase {
+        RolloutPhase::RollingBack => active.wanted() == Some(to),
+        _ => active.rollback && active.to == *to && is_moving,
+    };
+    if !is_under_way && ledger.rollout_to_abort(fleet, to).is_none() {
+        return false;
+    }
+    // A queued version would undo the rollback as soon as it ends.
+    revoke_version::drop_request(ledger, cx, &name, reason);
+    if !is_under_way {
+        rollout::roll_back(ledger, cx, id, reason.to_owned());
+    }
+    true
+}
+
+/// Rejects a rollback to the very version that the active rollout is bringing.
+pub(super) fn check_target(active: &Rollout, to: &VersionRef) -> Result<(), CommandRejection> {
+    let is_forward = !active.rollback && active.phase != RolloutPhase::RollingBack;
+    match is_forward && active.to == *to {
+        false => Ok(()),
+        true => Err(CommandRejection::WrongState(format!(
+            "rollout {} is bringing {to} already: let it finish, or name another version",
+            active.id
+        ))),
+    }
+}
+
+/// Ends the active rollout where it stands, which starts the rollback that is queued behind it.
+pub(super) fn supersede_rollout(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    id: RolloutId,
+    reason: &str,
+) {
+    let active = ledger.rollouts.get(&id).expect("a fleet's active rollout");
+    // A rollout away from a revoked version is probably the fix, and not what the user rejects.
+    let stable = active.stable_version();
+    let is_rejected = stable.is_some_and(|stable| revocation_reason(ledger, stable).is_none())
+        && active.phase != RolloutPhase::RollingBack
+        && active.blames_version();
+    if is_rejected && active.changes_only_settings() {
+        revisions::block_failed(ledger, id);
+    } else if is_rejected {
+        let (name, version) = (active.fleet.clone(), active.to.clone());
+        let fleet = ledger.fleets.get_mut(&name).expect("a rollout's fleet");
+        fleet.barred.insert(version);
+    }
+    rollout::interrupt(ledger, cx, id, reason);
+    rollout::finish(ledger, cx, id, RolloutPhase::Failed, Vec::new());
+}
+
+/// Marks a rollout that has just started as a user's rollback.
+pub(super) fn mark_as_rollback(ledger: &mut Ledger, id: RolloutId, reason: String) {
+    let rollout = ledger.rollouts.get(&id).expect("it has just started");
+    let fleet = ledger
+        .fleets
+        .get(&rollout.fleet)
+        .expect("a rollout's fleet");
+    let earlier = fleet.well.iter().map(|well| &well.version);
+    let mut candidates = earlier.chain(&fleet.previous_good).chain(&fleet.good);
+    let ran_here = candidates.any(|version| *version == rollout.to);
+    let rollout = ledger.rollouts.get_mut(&id).expect("found above");
+    rollout.urgent = ran_here;
+    if ran_here {
+        // They were written for a later version, and no absent approver or server may stop a rollback.
+        rollout.gates.clear();
+    }
+    rollout.reason = Some(reason);
+}

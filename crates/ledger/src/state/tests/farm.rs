@@ -1,0 +1,5 @@
+//! Tests of the domain `farm`.
+
+pub(super) mod export;
+pub(super) mod outbox;
+pub(super) mod placement;

@@ -1,0 +1,7 @@
+//! Tests of the domain `rollouts`.
+
+mod back;
+mod policy;
+pub(super) mod releases;
+mod rollbacks;
+mod steered;
