@@ -10,74 +10,32 @@
 //! Watches are level-triggered: on each state change they send the object if its revision differs
 //! from the last one sent. A missed wake-up or a reconnect therefore loses nothing.
 
-mod audit;
 pub mod auth;
-mod backup;
-mod board;
 mod changes;
-mod channels;
-mod checksum;
-mod commands;
-pub(crate) mod commits;
-mod connect;
 mod convert;
-mod diagnosis;
 mod examination;
-mod expiry;
-mod exports;
+mod farm;
 mod filter;
-mod fleet_secrets;
-mod fleet_streams;
 mod fleets;
 mod forward;
-mod group;
-mod health;
 mod images;
 mod insights;
-mod join;
-mod keys;
 mod leftovers;
-mod logs;
-mod maintenance;
 mod names;
-mod notifications;
 mod offers;
-mod operator;
-mod packages;
 mod page;
-mod pipelines;
-mod placement_waits;
 mod prune;
 mod relay;
-mod releases;
-mod reorganize;
 mod resource_trial;
 mod resources;
-mod restart;
-mod revoke;
-mod rollout_control;
-mod rollout_overview;
-mod run_origin;
+mod rollouts;
 mod runs;
-mod scaling;
-mod scans;
-mod sharing;
-mod shell;
-mod sign_in;
-mod stale_builds;
-mod store;
-mod store_check;
-mod store_migration;
-mod submit;
+pub(crate) mod sources;
 mod team_header;
-mod team_members;
-mod team_usage;
+mod teams;
 #[cfg(test)]
 pub(crate) mod tests;
-
-mod upload;
-mod users;
-mod waiting;
+mod workers;
 
 use std::ops::Deref;
 use std::pin::Pin;
@@ -118,7 +76,13 @@ use crate::status;
 use crate::store_migration::MigrationProgress;
 use crate::tokens::KNOWN_FOR;
 use auth::ApiCaller;
-pub(crate) use exports::{FinishedActivity, OpenActivity, open_activity};
+pub(crate) use farm::exports::{FinishedActivity, OpenActivity, open_activity};
+use farm::health;
+use fleets::diagnosis;
+use runs::submit;
+use sources::commits;
+use teams::reorganize;
+use teams::sign_in;
 
 /// Messages that may wait in a stream for a slow client.
 const STREAM_QUEUE: usize = 8;

@@ -24,7 +24,7 @@ use prost::Message as _;
 use tonic::{Code, Response, Status};
 
 use super::auth::{self, ApiCaller, request_caller};
-use super::runs::optional_name;
+use super::runs::service::optional_name;
 use super::{ApiService, ResponseSender, ResponseStream, convert, filter, status};
 use crate::archive::RunSummary;
 use crate::change_feed::{ChangedObject, ObjectChange, ObjectState};

@@ -25,7 +25,7 @@ use oast_model::wording::reword_stored_text;
 use oast_proto::v1;
 
 /// The scheduler's state, used to fill in `waiting`.
-pub(super) struct SchedulerContext<'a> {
+pub(crate) struct SchedulerContext<'a> {
     pub(super) ledger: &'a Ledger,
     pub(super) sessions: &'a [SchedulableWorker],
     pub(super) rules: SchedulingRules,
@@ -319,7 +319,7 @@ pub(super) fn version_to_proto(
             .collect(),
         packages: Vec::new(),
         bills: version.image.bills.is_some(),
-        scan: super::scans::latest_scan(version),
+        scan: super::images::scans::latest_scan(version),
         provenance: version.image.provenance.is_some(),
         revoked: version.revoked.as_ref().map(|revoked| v1::Revocation {
             layer: revoked.cause.to_string(),
@@ -397,7 +397,7 @@ pub(super) fn fleet_to_proto(
         policy: fleet.policy().map(FleetPolicy::summary).unwrap_or_default(),
         promotable: string_or_empty(ledger.promotable(fleet)),
         dropped: string_or_empty(fleet.track.dropped.as_ref()),
-        scaling: super::scaling::of_fleet(fleet, None),
+        scaling: super::fleets::scaling::of_fleet(fleet, None),
         warnings: Vec::new(),
         examining: false,
         serving: status.serving(),

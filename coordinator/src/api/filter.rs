@@ -10,7 +10,7 @@ use oast_proto::v1;
 use serde::Serialize;
 use tonic::Status;
 
-use super::runs::optional_name;
+use super::runs::service::optional_name;
 use super::{convert, status};
 use crate::archive::{IndexSelector, RolloutSummary, RunSummary};
 

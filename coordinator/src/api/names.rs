@@ -8,7 +8,7 @@ use oast_model::names::{NameError, TeamName};
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::runs::parse_required_field;
+use super::runs::service::parse_required_field;
 use crate::status;
 
 impl ApiCaller {

@@ -8,7 +8,7 @@ use oast_proto::v1;
 
 use super::ApiService;
 use super::auth::ApiCaller;
-use super::rollout_control::begin_command;
+use super::rollouts::rollout_control::begin_command;
 
 impl ApiService {
     /// Whether the caller's command would be accepted now, and would change something.

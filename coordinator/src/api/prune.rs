@@ -7,8 +7,8 @@ use tonic::Status;
 
 use super::auth::ApiCaller;
 use super::resources::{follower_warnings, read_kind};
-use super::runs::{parse_required_field, request_id};
-use super::team_members::check_version;
+use super::runs::service::{parse_required_field, request_id};
+use super::teams::team_members::check_version;
 use super::{ApiService, leftovers, status};
 
 impl ApiService {

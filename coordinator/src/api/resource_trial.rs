@@ -11,7 +11,8 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::{ApiService, prune, reorganize, resources};
+use super::teams::reorganize;
+use super::{ApiService, prune, resources};
 
 impl ApiService {
     /// One text for each change or deletion that would be refused.

@@ -22,9 +22,11 @@ use tonic::{Response, Status};
 use tonic_types::FieldViolation;
 
 use super::auth::{ApiCaller, request_caller};
-use super::placement_waits::placement_note;
-use super::runs::{parse_required_field, request_id, request_id_reused};
-use super::{ApiService, leftovers, notifications, releases, reorganize, status, team_members};
+use super::rollouts::releases;
+use super::runs::service::{parse_required_field, request_id, request_id_reused};
+use super::teams::{notifications, reorganize, team_members};
+use super::workers::placement_waits::placement_note;
+use super::{ApiService, leftovers, status};
 use crate::git;
 use crate::ledger_client::WriteError;
 use crate::secrets::{SecretStore, SecretUpdate};

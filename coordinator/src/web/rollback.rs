@@ -12,7 +12,7 @@ use oast_proto::v1;
 use super::actions::{self, PageAction};
 use super::visitor::PageVisitor;
 use super::{commits, offers, words};
-use crate::api::commits::visible_version;
+use crate::api::sources::commits::visible_version;
 use crate::ledger_client::FarmView;
 
 /// How long the page waits for the commits that each choice removes.

@@ -18,10 +18,12 @@ use tonic::{Code, Status};
 
 use super::search::is_commit_id;
 use super::to_count;
+use crate::api::ApiService;
 use crate::api::auth::ApiCaller;
-use crate::api::fleets::find_fleet;
-use crate::api::runs::parse_required_field;
-use crate::api::{ApiService, commits, sharing};
+use crate::api::fleets::service::find_fleet;
+use crate::api::images::sharing;
+use crate::api::runs::service::parse_required_field;
+use crate::api::sources::commits;
 use crate::ledger_client::FarmView;
 use crate::status;
 

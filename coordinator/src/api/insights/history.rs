@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::{to_count, to_millis};
 use crate::api::auth::ApiCaller;
-use crate::api::runs::bake_keys;
+use crate::api::runs::service::bake_keys;
 use crate::api::{ApiService, page};
 use crate::archive::{ArchiveQuery, IndexSelector, RunSummary};
 use crate::ledger_client::FarmView;

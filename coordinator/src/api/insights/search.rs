@@ -15,8 +15,10 @@ use oast_proto::{fault, v1};
 use tonic::{Code, Request, Status};
 
 use super::compare::ends_with_version_number;
+use crate::api::ApiService;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, commits, sharing};
+use crate::api::images::sharing;
+use crate::api::sources::commits;
 use crate::ledger_client::FarmView;
 use crate::status;
 

@@ -1,0 +1,189 @@
+//! `TailFleetLogs`: checks the request, and relays the lines that the watching worker merges.
+
+use std::collections::BTreeSet;
+
+use oast_ledger::state::{FleetRecord, Ledger};
+use oast_model::fleet::ObservedFleet;
+use oast_model::names::FleetName;
+use oast_model::principal::AccessVerb;
+use oast_model::release::ReleaseRef;
+use oast_proto::v1;
+use oast_proto::v1::diagnosis_client::DiagnosisClient;
+use oast_proto::worker::v1::open_shell::Diagnosis as Order;
+use oast_proto::worker::v1::shell_from_worker::Message as FromWorker;
+use tonic::{Code, Status};
+
+use super::{guest_unreachable_error, named_instance};
+use crate::api::auth::ApiCaller;
+use crate::api::fleets::fleet_streams::FleetPermission;
+use crate::api::fleets::service::find_fleet;
+use crate::api::forward::forwarded_request;
+use crate::api::relay::relay_session;
+use crate::api::runs::service::parse_required_field;
+use crate::api::{ApiService, ResponseStream};
+use crate::status;
+
+/// Maximum past lines.
+const TAIL_MAX: u32 = 10_000;
+/// Maximum instances or units that a request names.
+const NAMES_MAX: usize = 100;
+/// The longest name that systemd accepts.
+const UNIT_BYTES: usize = 255;
+
+impl ApiService {
+    pub(super) async fn fleet_logs(
+        &self,
+        caller: &ApiCaller,
+        mut params: v1::TailFleetLogsRequest,
+    ) -> Result<ResponseStream<v1::FleetLogLines>, Status> {
+        if let Some(leader) = self.leader_connection(caller)? {
+            let request = forwarded_request(params, caller)?;
+            let lines = DiagnosisClient::new(leader)
+                .tail_fleet_logs(request)
+                .await?;
+            return Ok(Box::pin(lines.into_inner()));
+        }
+        let name: FleetName = parse_required_field("fleet", &params.fleet)?;
+        let view = self.read_ledger(caller).await?.view;
+        let fleet = find_fleet(&view, &name, caller)?;
+        check_limits(&params)?;
+        let observation = self.diagnosable(&view, fleet)?;
+        for instance in &params.instances {
+            named_instance(&view, &observation, instance)?;
+        }
+        check_units(&params.units, &service_names(&view, fleet, &observation))?;
+        let name = fleet.spec.name.clone();
+        drop(view);
+        params.fleet = name.to_string();
+        params.tail.get_or_insert(TAIL_MAX);
+        let needed = FleetPermission {
+            fleet: name.clone(),
+            verb: AccessVerb::View,
+        };
+        let end = self.live_state.diagnose(name, Order::Logs(params)).await?;
+        Ok(
+            self.fleet_stream_to(caller, needed, "fleet-logs", move |sender| {
+                relay_session(
+                    end,
+                    futures_util::stream::pending(),
+                    sender,
+                    log_lines_from_worker,
+                )
+            }),
+        )
+    }
+}
+
+fn log_lines_from_worker(message: FromWorker) -> Result<Option<v1::FleetLogLines>, Status> {
+    match message {
+        FromWorker::Lines(lines) => Ok(Some(lines)),
+        FromWorker::Failed(why) => Err(guest_unreachable_error(why)),
+        FromWorker::Moved(_) => {
+            let message = "the worker has stopped watching the fleet: try again";
+            Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
+    for (field, names) in [("instances", &request.instances), ("units", &request.units)] {
+        if names.len() > NAMES_MAX {
+            let message = format!("specify at most {NAMES_MAX} {field}");
+            return Err(status::invalid_field(field, message));
+        }
+    }
+    if request.tail.is_some_and(|tail| tail > TAIL_MAX) {
+        let message =
+            format!("at most {TAIL_MAX} past lines can be read; use a time range instead");
+        return Err(status::invalid_field("tail", message));
+    }
+    if request.until_us > 0 && request.follow {
+        return Err(status::invalid_field(
+            "until_us",
+            "an end time cannot be specified when following the log",
+        ));
+    }
+    if request.until_us > 0 && request.until_us < request.since_us {
+        return Err(status::invalid_field(
+            "until_us",
+            "the end time must not be before the start time",
+        ));
+    }
+    if !request.release.is_empty() && request.release.parse::<ReleaseRef>().is_err() {
+        let message = format!(
+            "`{}` is not a valid release; use a value such as web:3, or web:3+2 for a specific \
+             settings revision",
+            request.release
+        );
+        return Err(status::invalid_field("release", message));
+    }
+    Ok(())
+}
+
+/// The services of the versions that the fleet runs or is getting.
+fn service_names<'v>(
+    view: &'v Ledger,
+    fleet: &FleetRecord,
+    observation: &ObservedFleet,
+) -> BTreeSet<&'v str> {
+    let running = observation
+        .instances
+        .iter()
+        .filter_map(|one| one.version.as_ref());
+    let versions = running.chain(fleet.target.as_ref().map(|target| &target.version));
+    let apps = versions.filter_map(|version| view.app_of(version));
+    let names = apps.flat_map(|app| app.services.keys());
+    names.map(String::as_str).collect()
+}
+
+/// A misspelled service must not look like one that logs nothing.
+fn check_units(units: &[String], services: &BTreeSet<&str>) -> Result<(), Status> {
+    let is_unit = |name: &str| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":_.@-".contains(c);
+        let is_plain = name.len() <= UNIT_BYTES && name.chars().all(is_allowed);
+        is_plain && name.contains('.') && !name.starts_with(['-', '.'])
+    };
+    let is_unknown = |name: &&String| !services.contains(name.as_str()) && !is_unit(name);
+    let Some(unknown) = units.iter().find(is_unknown) else {
+        return Ok(());
+    };
+    let service_names: Vec<&str> = services.iter().copied().collect();
+    let message = format!(
+        "`{unknown}` is not one of the services ({}); for any other unit, use its full name, such \
+         as ssh.service",
+        service_names.join(", ")
+    );
+    Err(status::invalid_field("units", message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_is_a_service_or_a_full_unit_name() {
+        let services = BTreeSet::from(["queue", "web"]);
+        let check = |name: &str| check_units(&[name.to_owned()], &services);
+        for good in ["web", "nginx.service", "getty@tty1.service"] {
+            assert!(check(good).is_ok(), "{good}");
+        }
+        for bad in ["wbe", "", "--file=a.b", "a b.service", "*.service"] {
+            assert!(check(bad).unwrap_err().message().contains("(queue, web)"));
+        }
+    }
+
+    #[test]
+    fn impossible_ranges_are_refused() {
+        let with = |change: fn(&mut v1::TailFleetLogsRequest)| {
+            let mut asked = v1::TailFleetLogsRequest::default();
+            change(&mut asked);
+            check_limits(&asked).is_ok()
+        };
+        assert!(with(|asked| asked.release = "web:3+2".into()));
+        assert!(!with(|asked| asked.release = "3".into()));
+        assert!(!with(|asked| asked.tail = Some(TAIL_MAX + 1)));
+        assert!(!with(|asked| (asked.follow, asked.until_us) = (true, 5)));
+        assert!(!with(|asked| (asked.since_us, asked.until_us) = (6, 5)));
+    }
+}

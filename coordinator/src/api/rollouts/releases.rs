@@ -1,0 +1,197 @@
+//! What applying a fleet means for its settings: the plan, the rollout, or why they wait.
+
+use oast_ledger::rollout::forecast;
+use oast_ledger::state::{
+    CommandRejection, FleetRecord, Ledger, RolloutRequest, RolloutSettings, SettingsIntent,
+};
+use oast_model::release::SettingsMismatch;
+use oast_model::resource::{FleetSpec, Resource};
+use oast_proto::v1;
+use tonic::{Code, Status};
+
+use super::rollout_control::plan_to_proto;
+use crate::api::auth::ApiCaller;
+use crate::api::{ApiService, status};
+
+/// The fleet as it would be after the apply, if that starts or queues a rollout of its settings.
+pub(crate) fn fleet_to_roll_out(
+    view: &Ledger,
+    desired_resource: &Resource,
+    hold: bool,
+) -> Option<FleetRecord> {
+    match desired_resource {
+        Resource::Fleet(spec) if !hold => view.fleet_with_new_settings(spec),
+        _ => None,
+    }
+}
+
+impl ApiService {
+    /// Plans the rollout of a fleet's new settings, or fails as applying them would. There is no plan
+    /// while another rollout is active, or if the fleet's instances are not observed.
+    pub(crate) fn plan_settings(
+        &self,
+        view: &Ledger,
+        caller: &ApiCaller,
+        fleet: &FleetRecord,
+    ) -> Result<Option<v1::RolloutPlan>, Status> {
+        let request = view.declared_request(fleet, &caller.principal.name);
+        let request = request.map_err(|rejection| settings_refusal(view, fleet, &rejection))?;
+        let request = request.filter(|_| fleet.active.is_none());
+        Ok(request.and_then(|request| self.forecast_settings(view, fleet, &request)))
+    }
+
+    fn forecast_settings(
+        &self,
+        view: &Ledger,
+        fleet: &FleetRecord,
+        request: &RolloutRequest,
+    ) -> Option<v1::RolloutPlan> {
+        let name = &fleet.spec.name;
+        let observation = self.live_state.observation(name);
+        let observation = observation.filter(|observation| observation.error.is_none())?;
+        let settings = view.choose_settings(fleet, request).ok()?.summary;
+        let mut preview = fleet.previewing(request);
+        // Applying a set that scales keeps its current size.
+        for current in &view.fleets().get(name)?.spec.sets {
+            let mut sets = preview.spec.sets.iter_mut();
+            if let Some(set) = sets.find(|set| set.name == current.name)
+                && let Some(reach) = set.reach
+            {
+                set.count = current.count.clamp(reach.least, reach.most);
+            }
+        }
+        let plan = forecast(
+            &preview,
+            &observation,
+            &settings.to.of(&request.version),
+            false,
+        )
+        .ok()?;
+        let plan = plan.with_hooks(view.hooks_for(fleet, request, &settings));
+        let frozen = view
+            .frozen(name)
+            .map(|frozen| format!("it will wait while the fleet is frozen {frozen}"));
+        let findings = observation.findings_for(view.has_daemon(&request.version));
+        let warnings = frozen.into_iter().chain(findings).collect();
+        let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
+        Some(with_settings(plan, &settings))
+    }
+}
+
+/// Refuses new settings with all that is wrong with them.
+fn settings_refusal(view: &Ledger, fleet: &FleetRecord, rejection: &CommandRejection) -> Status {
+    let CommandRejection::Settings(problem) = rejection else {
+        return status::from_rejection(rejection);
+    };
+    let message = match problem.cause {
+        // `--again` tries the stored settings, which are not these yet.
+        SettingsMismatch::Blocked(_) => format!("{problem} after `oast apply --hold`"),
+        _ => {
+            let version = problem.version.clone();
+            let request = fleet.settings_request(version, SettingsIntent::Declared, "");
+            list_obstacles(&view.release_obstacles(fleet, &request))
+        }
+    };
+    status::with_reason(Code::FailedPrecondition, "FORBIDDEN", message)
+}
+
+/// One obstacle as it is, or several with a line for each.
+pub(super) fn list_obstacles(obstacles: &[String]) -> String {
+    match obstacles {
+        [] | [_] => obstacles.concat(),
+        _ => format!(
+            "{} blocking problems:\n- {}",
+            obstacles.len(),
+            obstacles.join("\n- ")
+        ),
+    }
+}
+
+/// Adds the changes of settings to a plan, below its first line.
+pub(super) fn with_settings(
+    mut plan: v1::RolloutPlan,
+    settings: &RolloutSettings,
+) -> v1::RolloutPlan {
+    plan.settings = settings.describe();
+    let lines = plan.settings.iter().map(|line| format!("     {line}\n"));
+    let second_line = plan.text.find('\n').map_or(0, |end| end + 1);
+    plan.text
+        .insert_str(second_line, &lines.collect::<String>());
+    plan
+}
+
+/// Says what becomes of declared settings that do not roll out now.
+pub(crate) fn settings_notes(
+    view: &Ledger,
+    desired_resource: &Resource,
+    hold: bool,
+) -> Vec<String> {
+    let Resource::Fleet(spec) = desired_resource else {
+        return Vec::new();
+    };
+    let name = &spec.name;
+    let stored = view.fleets().get(name);
+    let secret_names = spec.settings.secrets().into_iter();
+    let unset =
+        secret_names.filter(|secret| stored.is_none_or(|fleet| fleet.secret(secret).is_none()));
+    let mut notes: Vec<String> = unset
+        .map(|secret| {
+            format!(
+                "Fleet {name} has no secret {secret} yet. Set it before the next rollout: oast \
+                 secret set {secret} --fleet {name}"
+            )
+        })
+        .collect();
+    if stored.is_some_and(|fleet| fleet.good.is_some() && fleet.spec.local != spec.local) {
+        notes.push(format!(
+            "Running instances keep their old `local` value. To update them: oast fleet restart \
+             {name}"
+        ));
+        notes.push(
+            "`local` is not part of a release, so a rollback keeps the new value, which must also \
+             work with the current release."
+                .to_owned(),
+        );
+    }
+    notes.extend(stored.and_then(|fleet| settings_delay_note(view, fleet, spec, hold)));
+    notes
+}
+
+fn settings_delay_note(
+    view: &Ledger,
+    stored: &FleetRecord,
+    spec: &FleetSpec,
+    hold: bool,
+) -> Option<String> {
+    let name = &spec.name;
+    let changed = view.fleet_with_new_settings(spec);
+    if view
+        .unreleased_changes(changed.as_ref().unwrap_or(stored))
+        .is_empty()
+    {
+        return None;
+    }
+    let is_queued = match changed {
+        Some(_) => !hold,
+        None => stored.releases.pending.is_some(),
+    };
+    if is_queued {
+        let active = stored.active?;
+        return Some(format!(
+            "The settings of fleet {name} will roll out after {active} ends."
+        ));
+    }
+    let version = &stored.target.as_ref()?.version;
+    Some(
+        match view.declared_request(changed.as_ref().unwrap_or(stored), "") {
+            Err(rejection) if !hold => {
+                format!("Fleet {name} is not running its declared settings: {rejection}")
+            }
+            Err(_) => format!("The settings of fleet {name} are held until its next version."),
+            Ok(_) => format!(
+                "The settings of fleet {name} are held until its next version. To roll them out \
+                 now: oast rollout start {name} {version}"
+            ),
+        },
+    )
+}
