@@ -1,4 +1,5 @@
-//! The commands that call a farm, one per file, and their shared helpers.
+//! The commands, one per file, in the same domains as the ledger and the API. Those that span the
+//! domains, such as `apply` and `status`, are beside the folders.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -6,46 +7,23 @@ use std::pin::Pin;
 use tokio::runtime::Builder;
 
 pub mod apply;
-pub mod audit;
 mod azure_input;
-pub mod bake;
-mod changes;
-pub mod compare;
 pub mod completion;
 pub mod context;
-pub mod doctor;
 pub mod errors;
-mod evidence;
-pub mod fleet;
-mod follow;
-pub mod image;
-pub mod login;
-pub mod logs;
+pub mod farm;
+pub mod fleets;
+pub mod images;
 pub mod man;
-pub mod metrics;
-pub mod notify;
 pub mod noun;
-pub mod operator;
-pub mod packer;
-pub mod pipeline;
-pub mod pki;
-mod progress;
-pub mod reorganize;
-pub mod repository;
 pub mod resource;
-pub mod retry;
-pub mod rollout;
-pub mod run;
+pub mod rollouts;
+pub mod runs;
 pub mod search;
-pub mod secret;
-pub mod ship;
+pub mod sources;
 pub mod status;
-mod step;
-pub mod team;
-pub mod watch;
-pub mod whoami;
-pub mod worker;
-pub mod worker_token;
+pub mod teams;
+pub mod workers;
 
 /// Runs a command's work. One thread is enough for a client.
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::accounts::{account_opener, check_account_settings};
-use crate::command::worker::DaemonArgs;
+use crate::command::workers::worker::DaemonArgs;
 use crate::fail;
 use crate::output::print_note;
 use crate::version::build_info;
@@ -226,12 +226,12 @@ pub fn local_cloud(config: Option<&Path>) -> anyhow::Result<()> {
 }
 
 /// Exports farm activity to Log Analytics until the process receives a signal.
-pub fn run_log_shipper(args: &crate::command::ship::Args) -> anyhow::Result<()> {
+pub fn run_log_shipper(args: &crate::command::farm::ship::Args) -> anyhow::Result<()> {
     let config = args.config()?;
     run_daemon(|tasks| async move {
         let client = args.client()?;
         tokio::select! {
-            ended = crate::command::ship::run(config, client) => ended.context("cannot ship records"),
+            ended = crate::command::farm::ship::run(config, client) => ended.context("cannot ship records"),
             () = tasks.cancelled().cancelled_owned() => Ok(()),
         }
     })

@@ -360,7 +360,7 @@ fn packer_pipeline(
     folder: &Path,
     template: &Path,
 ) -> anyhow::Result<(String, Option<String>)> {
-    let (read, path) = crate::command::packer::load_for_pipeline(template)?;
+    let (read, path) = crate::command::sources::packer::load_for_pipeline(template)?;
     // Make the path relative to the pipeline's directory, not the working directory.
     let full = template.canonicalize()?;
     let path = full

@@ -14,7 +14,7 @@ use oast_proto::v1;
 use serde::Serialize;
 
 use super::block_on;
-use super::team::members;
+use super::teams::team::members;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;

@@ -4,7 +4,13 @@ use clap::ValueEnum;
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
-use super::{block_on, fleet, image, pipeline, resource, rollout, run, secret, worker};
+use super::fleets::fleet;
+use super::images::image;
+use super::rollouts::rollout;
+use super::runs::{pipeline, run};
+use super::teams::secret;
+use super::workers::worker;
+use super::{block_on, resource};
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::OutputArgs;

@@ -9,7 +9,7 @@ use oast_model::names::scoped::{self, NameLookup};
 use oast_proto::v1;
 
 use super::block_on;
-use super::reorganize::{MoveResourceArgs, move_resource};
+use super::teams::reorganize::{MoveResourceArgs, move_resource};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -305,7 +305,7 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
     let deadline = SystemClock.monotonic() + TEARDOWN_MAX;
     let mut is_announced = false;
     loop {
-        let fleet = match super::fleet::fetch_fleet(client, name).await {
+        let fleet = match super::fleets::fleet::fetch_fleet(client, name).await {
             Ok(fleet) if fleet.deleting => fleet,
             Err(status) if status.code() == tonic::Code::Unavailable => return Err(status.into()),
             // The name now means no fleet, or another one.
@@ -361,7 +361,7 @@ async fn release_name(
     let released = send_delete(&client, kind, name).await?;
     print_note(format!("Any team may now use the name {name}."));
     if kind == "Image" {
-        super::image::await_removal(&client, name, None).await?;
+        super::images::image::await_removal(&client, name, None).await?;
     }
     print_leftovers(&released);
     Ok(ProcessExit::Ok)

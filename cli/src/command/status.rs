@@ -18,7 +18,7 @@ use self::deployments::FleetDeployment;
 use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
-use super::run::{fetch_run, run_note};
+use super::runs::run::{fetch_run, run_note};
 use crate::browser::{path_with_query, show_page};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;

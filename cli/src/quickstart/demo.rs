@@ -178,8 +178,11 @@ impl DemoContext {
             );
         }
         if good {
-            let line = crate::command::image::signed_provenance(&self.client, &chapter.run.version)
-                .await?;
+            let line = crate::command::images::image::signed_provenance(
+                &self.client,
+                &chapter.run.version,
+            )
+            .await?;
             self.ui.detail(&line);
         }
         self.wait_until_settled(expected_version).await?;

@@ -9,8 +9,8 @@ use oast_model::resource::ResourceKind;
 use oast_proto::v1;
 
 use crate::client::FarmClient;
-use crate::command::rollout::format_rollout_details;
-use crate::command::watch::await_rollout;
+use crate::command::rollouts::rollout::format_rollout_details;
+use crate::command::runs::watch::await_rollout;
 use crate::output::{print_note, strip_control_sequences};
 
 /// How often a fleet is read while the leader has yet to start a queued rollout.
@@ -65,7 +65,7 @@ pub(super) async fn for_settings(
                 }
                 followed = id;
             }
-            let fleet = crate::command::fleet::fetch_fleet(client, &answer.name).await?;
+            let fleet = crate::command::fleets::fleet::fetch_fleet(client, &answer.name).await?;
             // Settings that are queued behind another rollout still start if that one has failed.
             let exit = match settings_progress(&fleet) {
                 _ if followed == answer.rollout && !followed.is_empty() => failure,

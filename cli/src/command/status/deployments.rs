@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 
 use super::git::CommitDistance;
 use crate::client::FarmClient;
-use crate::command::fleet::fetch_last_rollback;
-use crate::command::image;
+use crate::command::fleets::fleet::fetch_last_rollback;
+use crate::command::images::image;
 use crate::output::{
     format_count, format_table, or_dash, prefixed_line, short_commit, state_or_phase,
     strip_control_sequences,

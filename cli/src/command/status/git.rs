@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde::Serialize;
 
-use crate::command::run::is_commit_id;
+use crate::command::runs::run::is_commit_id;
 
 /// A commit of the local repository.
 #[derive(Clone, Debug, Serialize)]

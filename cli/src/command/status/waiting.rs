@@ -5,7 +5,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use crate::client::FarmClient;
-use crate::command::rollout;
+use crate::command::rollouts::rollout;
 
 /// Maximum number of active runs that are searched, newest first.
 const ACTIVE_RUNS_MAX: u32 = 500;

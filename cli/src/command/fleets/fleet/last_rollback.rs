@@ -1,0 +1,29 @@
+//! Finds who rolled a fleet back, and why. Only the fleet's last rollout records that.
+
+use oast_ledger::state::rollback_details;
+use oast_proto::v1;
+use tonic::{Code, Status};
+
+use crate::client::FarmClient;
+use crate::command::rollouts::rollout::fetch_rollout;
+
+/// The version, user and reason of the rollback that was an idle fleet's last rollout; empty if
+/// there is none.
+pub async fn fetch_last_rollback(client: &FarmClient, fleet: &v1::Fleet) -> Result<String, Status> {
+    let is_idle = fleet.active_rollout.is_empty();
+    if !is_idle || fleet.last_rollout.is_empty() || fleet.last_phase == "failed" {
+        return Ok(String::new());
+    }
+    match fetch_rollout(client, &fleet.last_rollout).await {
+        Ok(rollout) => {
+            // A second line of the reason could pass for a row of the table above it.
+            let details = rollback_details(&rollout.reason).unwrap_or_default();
+            Ok(details.split_whitespace().collect::<Vec<_>>().join(" "))
+        }
+        // The rollout was pruned, or belongs to the fleet's earlier team.
+        Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {
+            Ok(String::new())
+        }
+        Err(status) => Err(status),
+    }
+}

@@ -1,0 +1,4 @@
+//! The commands that list, inspect, compare and export images.
+
+pub mod compare;
+pub mod image;

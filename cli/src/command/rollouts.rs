@@ -1,0 +1,3 @@
+//! The commands that inspect and control rollouts.
+
+pub mod rollout;

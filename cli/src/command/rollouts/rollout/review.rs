@@ -1,0 +1,127 @@
+//! What a rollout deploys, for the approver: its commits and the effect of an approval.
+
+use std::fmt::Write as _;
+
+use oast_proto::v1;
+use serde::Serialize;
+
+use crate::client::FarmClient;
+use crate::command::images::compare::{commit_line, format_commit_range};
+use crate::json;
+use crate::output::strip_control_sequences;
+
+/// Maximum calls for one overview. Each waits only briefly for commits that are still loading.
+const CALLS_MAX: usize = 10;
+
+/// The JSON of a rollout, with the commits that it deploys.
+#[derive(Serialize)]
+pub(super) struct ReviewedRollout {
+    #[serde(flatten)]
+    rollout: json::Rollout,
+    commit: Option<json::Commit>,
+    commits: Option<json::CommitRange>,
+}
+
+impl ReviewedRollout {
+    pub(super) fn new(rollout: v1::Rollout, overview: v1::RolloutOverview) -> ReviewedRollout {
+        ReviewedRollout {
+            rollout: json::Rollout::from(rollout),
+            commit: overview.commit.map(json::Commit::from),
+            commits: overview.changes.map(json::CommitRange::from),
+        }
+    }
+}
+
+/// Fetches a rollout's overview. It is empty if the farm is too old to have one.
+pub(super) async fn fetch_overview(
+    client: &FarmClient,
+    rollout: &v1::Rollout,
+) -> Result<v1::RolloutOverview, tonic::Status> {
+    let mut overview = v1::RolloutOverview::default();
+    for _ in 0..CALLS_MAX {
+        let answer = client.call(|member| {
+            let request = v1::GetRolloutOverviewRequest {
+                rollout: rollout.id.clone(),
+            };
+            async move { member.fleets().get_rollout_overview(request).await }
+        });
+        overview = match answer.await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => break,
+            answer => answer?,
+        };
+        if overview.changes.is_some() || overview.commit.is_none() || rollout.from.is_empty() {
+            break;
+        }
+    }
+    Ok(overview)
+}
+
+/// The sections that follow a rollout's details.
+pub(super) fn format_review(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> String {
+    let mut text = String::new();
+    let commit = overview.commit.as_ref();
+    if let Some(commit) = commit.filter(|it| !it.id.is_empty() && rollout.from != rollout.to) {
+        if let Some(range) = &overview.changes {
+            text.push_str(&format_commit_range(range));
+        } else {
+            let line = strip_control_sequences(&commit_line(commit));
+            let _ = writeln!(text, "\nCommit: {line}");
+            if !rollout.from.is_empty() {
+                text.push_str("Earlier commits are not available.\n");
+            }
+        }
+        if !commit.branch.is_empty() {
+            let _ = writeln!(text, "Branch: {}", strip_control_sequences(&commit.branch));
+        }
+    }
+    if !overview.approve_effect.is_empty() {
+        let approve = strip_control_sequences(&overview.approve_effect);
+        let _ = writeln!(text, "\nApprove: {approve}");
+        if !overview.reject_effect.is_empty() {
+            let abort = strip_control_sequences(&overview.reject_effect);
+            let _ = writeln!(text, "Abort: {abort}");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_review_lists_the_commits_their_branch_and_both_effects() {
+        let rollout = v1::Rollout {
+            from: "web:1".into(),
+            to: "web:2".into(),
+            ..v1::Rollout::default()
+        };
+        let commit = v1::Commit {
+            id: "0123456789ab".into(),
+            subject: "Fix the \u{1b}[2Jcart".into(),
+            branch: "cart".into(),
+            ..v1::Commit::default()
+        };
+        let mut overview = v1::RolloutOverview {
+            commit: Some(commit.clone()),
+            ..v1::RolloutOverview::default()
+        };
+        assert_eq!(
+            format_review(&rollout, &overview),
+            "\nCommit: 0123456789 Fix the cart\nEarlier commits are not available.\nBranch: cart\n"
+        );
+        overview.changes = Some(v1::CommitRange {
+            added: vec![commit],
+            added_count: 1,
+            complete: true,
+            ..v1::CommitRange::default()
+        });
+        overview.approve_effect = "Deploys web:2.".into();
+        overview.reject_effect = "Blocks web:2.".into();
+        assert_eq!(
+            format_review(&rollout, &overview),
+            "\nCommits: 1 added\n  + 0123456789 Fix the cart\nBranch: cart\n\n\
+             Approve: Deploys web:2.\nAbort: Blocks web:2.\n"
+        );
+    }
+}

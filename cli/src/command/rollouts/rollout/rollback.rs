@@ -1,0 +1,113 @@
+//! `oast rollout rollback`: chooses the target of a rollback, confirms it and starts it.
+
+use oast_daemon::exit::ProcessExit;
+use oast_daemon::random;
+use oast_proto::{release, v1};
+
+use super::{control, mistakes};
+use crate::command::fleets::fleet::fetch_fleet as get_fleet;
+use crate::context::ConnectArgs;
+use crate::fail::CliError;
+use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, print_note};
+
+/// Arguments of `oast rollout rollback`.
+#[derive(Debug, clap::Args)]
+pub struct RollbackArgs {
+    /// Fleet name
+    fleet: String,
+    /// Target version, such as web:3 [default: the stable version, or the one before it]
+    #[arg(long, value_name = "VERSION")]
+    to: Option<String>,
+    /// Reason to record
+    #[arg(long, default_value = "")]
+    reason: String,
+    /// Skip the confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Do not wait for completion
+    #[arg(long)]
+    detach: bool,
+}
+
+/// Rolls a fleet back.
+pub async fn roll_back(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+    args: &RollbackArgs,
+) -> anyhow::Result<ProcessExit> {
+    let (name, yes) = (args.fleet.as_str(), args.yes);
+    let client = connect.client()?;
+    let fleet = get_fleet(&client, name).await?;
+    mistakes::check_version(&client, name, args.to.as_deref().unwrap_or_default()).await?;
+    let version = match &args.to {
+        Some(version) => version.clone(),
+        None if fleet.good.is_empty() && !fleet.active_rollout.is_empty() => {
+            let message = format!("fleet `{name}` has no stable version yet");
+            let hint = format!("to stop its rollout, run `oast rollout abort {name}`");
+            return Err(CliError::failed(message).hint(hint).into());
+        }
+        None if fleet.good.is_empty() => {
+            let message = format!("fleet `{name}` has never run a version successfully");
+            let hint = format!("deploy one with `oast rollout start {name} VERSION`");
+            return Err(CliError::failed(message).hint(hint).into());
+        }
+        None if fleet.previous_good.is_empty() => {
+            return Err(CliError::failed(format!(
+                "fleet `{name}` has no stable version before {}",
+                fleet.good
+            ))
+            .hint("choose a version with --to; to see the versions, run `oast image list`")
+            .into());
+        }
+        None => fleet.previous_good.clone(),
+    };
+    // After a change of only settings, the target of a rollback is the running version.
+    let is_default = version == fleet.previous_good;
+    let is_running = version == fleet.good && version == fleet.target && !is_default;
+    if is_running && fleet.active_rollout.is_empty() {
+        print_note(format!(
+            "Fleet {name} is already running {version}. To roll it out again: oast rollout start \
+             {name} {version}"
+        ));
+        return Ok(ProcessExit::Ok);
+    }
+    let now = if fleet.target.is_empty() {
+        "nothing".to_owned()
+    } else {
+        release::release_name(&fleet.target, fleet.target_revision)
+    };
+    let to = match is_default {
+        true => release::release_name(&version, fleet.previous_revision),
+        false => version.clone(),
+    };
+    let instances = match !fleet.active_rollout.is_empty() && version == fleet.good {
+        true => "the changed instances".to_owned(),
+        false => format_count(fleet.total as usize, "instance"),
+    };
+    let change = match now == to {
+        true => format!("{instances} of fleet {name} back to {to}"),
+        false => format!("{instances} of fleet {name} back from {now} to {to}"),
+    };
+    if yes {
+        print_note(format!("Rolling {change}."));
+    }
+    let question = match fleet.active_rollout.as_str() {
+        active if active.is_empty() || now == to => format!("Roll {change}?"),
+        active => format!("Stop rollout {active} and roll {change}?"),
+    };
+    if !confirm_action(&question, yes)? {
+        return Ok(DECLINED);
+    }
+    let request = v1::BeginRolloutRequest {
+        request_id: random::request_id(),
+        fleet: name.to_owned(),
+        version,
+        // An explicit rollback target applies even if it was rolled back before.
+        again: true,
+        rollback: true,
+        plan: String::new(),
+        override_reason: String::new(),
+        reason: args.reason.clone(),
+    };
+    control::start_and_follow(&client, output, request, args.detach).await
+}

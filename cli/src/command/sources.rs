@@ -1,0 +1,4 @@
+//! The commands for repositories, and for the templates in them.
+
+pub mod packer;
+pub mod repository;
