@@ -14,54 +14,27 @@
 //! Without the name check, any website could read the pages through DNS rebinding.
 
 mod actions;
-mod activity;
-mod ansi;
 mod asset;
-mod attention;
-mod board;
-mod charts;
-mod cluster;
-mod commands;
 mod commits;
-mod compare;
-mod delivery;
-mod diagnosis;
-mod expiry;
+mod farm;
 mod filters;
-mod fleet;
+mod fleets;
 mod frame;
-mod grid;
-mod image;
-mod instance;
+mod images;
 mod list;
 mod live;
-mod log;
-mod log_links;
 mod offers;
 mod overview;
 mod page;
-mod pipeline;
-mod provider;
-mod release;
-mod rollback;
-mod rollout;
-mod run;
+mod rollouts;
 mod runs;
-mod scaling;
 mod search;
-mod session;
-mod sharing;
-mod team;
-mod team_usage;
+mod teams;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timing;
-mod version;
 mod view;
-mod visitor;
-mod waterfall;
 mod words;
-mod worker;
 
 use axum::http::header::{HeaderName, LOCATION};
 use axum::http::{HeaderValue, StatusCode, Uri};
@@ -71,6 +44,11 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use crate::api::ApiService;
+use runs::log;
+use runs::pipeline;
+use teams::provider;
+use teams::session;
+use teams::visitor;
 pub(crate) use view::PATHS;
 
 /// The Content Security Policy: only same-origin files and form targets, and no inline scripts or

@@ -16,8 +16,9 @@ use oast_proto::v1::runs_server::Runs;
 use serde::Deserialize;
 use tonic::{Code, Status};
 
-use super::visitor::PageVisitor;
-use super::{offers, page, redirect_local, session, words};
+use super::teams::session;
+use super::teams::visitor::PageVisitor;
+use super::{offers, page, redirect_local, words};
 use crate::api::ApiService;
 
 /// Maximum size of a form.

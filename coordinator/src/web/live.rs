@@ -26,8 +26,8 @@ use tonic::{Code, Status};
 
 use super::frame::PageFrame;
 use super::page;
+use super::teams::visitor::PageVisitor;
 use super::view::PageView;
-use super::visitor::PageVisitor;
 use crate::api::ApiService;
 
 /// How often a page is rendered.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use oast_ledger::state::{ByHand, Command, RetryRun, RolloutControl};
 
 use super::actions::PageAction;
-use super::visitor::PageVisitor;
+use super::teams::visitor::PageVisitor;
 use crate::api::ApiService;
 use crate::ledger_client::FarmView;
 

@@ -9,11 +9,14 @@ use oast_proto::v1::fleets_server::Fleets;
 use oast_proto::v1::runs_server::Runs;
 use tonic::Status;
 
-use super::board::{self, BoardData};
+use super::fleets::board::{self, BoardData};
+use super::fleets::{attention, fleet};
 use super::list::ListQuery;
 use super::page::PageContent;
-use super::visitor::PageVisitor;
-use super::{attention, fleet, rollout, run, runs, words};
+use super::rollouts::rollout;
+use super::runs::{run, run_list};
+use super::teams::visitor::PageVisitor;
+use super::words;
 use crate::api::ApiService;
 
 /// Number of active runs shown with their steps.
@@ -95,9 +98,9 @@ fn builds_section(open: &[v1::Run], has_more: bool) -> Markup {
 
 fn open_run(run: &v1::Run) -> Markup {
     html! {
-        (runs::run_status_label(run))
+        (run_list::run_status_label(run))
         div.what {
-            a.row href={ "/runs/" (run.id) } { (runs::run_title(run)) }
+            a.row href={ "/runs/" (run.id) } { (run_list::run_title(run)) }
             p.quiet { (run.pipeline) " " (words::source_label(&run.commit, &run.branch, run.dirty)) }
         }
         p.doing { (words::render_message(&run::current_activity(run))) }

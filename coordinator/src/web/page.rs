@@ -10,8 +10,8 @@ use tonic::{Code, Status};
 
 use super::asset::asset_url;
 use super::filters::without_controls;
-use super::session::encode_return_path;
-use super::visitor::PageVisitor;
+use super::teams::session::encode_return_path;
+use super::teams::visitor::PageVisitor;
 use crate::api::ApiService;
 
 /// The navigation entries, each with the shortcut key that follows `g`.

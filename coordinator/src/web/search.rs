@@ -7,7 +7,7 @@ use serde::Deserialize;
 use tonic::{Code, Status};
 
 use super::page::PageContent;
-use super::visitor::PageVisitor;
+use super::teams::visitor::PageVisitor;
 use super::words;
 use crate::api::ApiService;
 

@@ -197,7 +197,7 @@ pub(crate) fn action_names() -> [&'static str; super::actions::ACTS.len()] {
 pub(crate) fn form_of(cookie: &str) -> String {
     let secret = oast_daemon::secret::Secret::new(crate::api::tests::BOOTSTRAP.to_owned());
     let value = cookie.split_once('=').map_or("", |(_, value)| value);
-    let session = super::session::decrypt_session(&secret, value, Default::default());
+    let session = super::teams::session::decrypt_session(&secret, value, Default::default());
     session.map(|session| session.form).unwrap_or_default()
 }
 

@@ -14,15 +14,18 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tonic::{Code, Status};
 
+use super::farm::{activity, cluster, worker};
 use super::filters::mark_revoked;
+use super::fleets::{fleet, instance};
+use super::images::{compare, image, version};
 use super::list::ListQuery;
 use super::live::{LiveViews, RenderPace};
 use super::page::{self, PageContent};
-use super::visitor::PageVisitor;
-use super::{
-    activity, cluster, compare, delivery, fleet, image, instance, live, overview, pipeline,
-    rollout, run, runs, search, team, version, worker,
-};
+use super::rollouts::{delivery, rollout};
+use super::runs::{pipeline, run, run_list};
+use super::teams::team;
+use super::teams::visitor::PageVisitor;
+use super::{live, overview, search};
 use crate::api::ApiService;
 
 /// The query that requests live updates.
@@ -66,7 +69,7 @@ pub(super) enum PageView {
     Compare(compare::ReleasePair),
     Search(search::SearchQuery),
     Delivery(delivery::PeriodQuery, ListQuery),
-    Runs(runs::RunQuery),
+    Runs(run_list::RunQuery),
     Run(String),
     Rollouts(rollout::RolloutQuery),
     Rollout(String),
@@ -167,7 +170,7 @@ impl PageView {
             PageView::Delivery(period, list) => {
                 delivery::load_page(api, visitor, period, list).await
             }
-            PageView::Runs(query) => runs::load_page(api, visitor, query).await,
+            PageView::Runs(query) => run_list::load_page(api, visitor, query).await,
             PageView::Run(id) => run::load_page(api, visitor, id, whole).await,
             PageView::Rollouts(query) => rollout::load_all(api, visitor, query).await,
             PageView::Rollout(id) => rollout::load_page(api, visitor, id, whole).await,
@@ -182,7 +185,7 @@ impl PageView {
             PageView::Teams(list) => team::load_all(api, visitor, list).await,
             PageView::Team(name) => team::load_page(api, visitor, name).await,
             PageView::Workers(list) => worker::load_page(api, visitor, list).await,
-            PageView::Usage(list) => super::team_usage::load_page(api, visitor, list).await,
+            PageView::Usage(list) => super::teams::team_usage::load_page(api, visitor, list).await,
             PageView::Cluster => cluster::load_page(api, visitor).await,
             PageView::Activity(list) => activity::load_page(api, visitor, list).await,
         }

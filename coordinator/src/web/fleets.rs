@@ -1,0 +1,11 @@
+//! The pages of fleets and their instances, and the board.
+
+pub(super) mod attention;
+pub(super) mod board;
+pub(super) mod commands;
+pub(super) mod diagnosis;
+pub(super) mod fleet;
+mod grid;
+pub(super) mod instance;
+pub(super) mod log_links;
+mod scaling;

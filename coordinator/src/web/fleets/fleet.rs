@@ -1,0 +1,225 @@
+//! `/fleets` and `/fleets/<name>`: what every instance runs, and whether it serves.
+
+use maud::{Markup, html};
+use oast_model::principal::AccessVerb;
+use oast_proto::v1;
+use oast_proto::v1::fleets_server::Fleets;
+use tonic::{Code, Status};
+
+use super::{commands, diagnosis, grid, log_links};
+use crate::api::ApiService;
+use crate::web::actions::{PageAction, action_button, promote_version};
+use crate::web::list::ListQuery;
+use crate::web::page::PageContent;
+use crate::web::rollouts::{rollback, rollout};
+use crate::web::teams::visitor::PageVisitor;
+use crate::web::words;
+
+/// Fleets on one page.
+const CARDS: usize = 12;
+/// Maximum number of instances listed as having a problem.
+const TROUBLED: usize = 20;
+
+/// Every fleet that the visitor may see. Without a leader, fleets are shown as declared and their
+/// instances as unobserved.
+pub(crate) async fn load_visible_fleets(
+    api: &ApiService,
+    visitor: &PageVisitor,
+) -> Result<Vec<v1::Fleet>, Status> {
+    let request = v1::ListFleetsRequest::default();
+    match api.list_fleets(visitor.api_request(request)).await {
+        Ok(fleets) => Ok(fleets.into_inner().fleets),
+        Err(status) if status.code() == Code::Unavailable => {
+            let view = api.farm.view();
+            let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
+            let visible_fleets = fleets.filter(|fleet| visitor.caller.can_view(&fleet.spec.team));
+            Ok(visible_fleets.map(|fleet| api.fleet(fleet)).collect())
+        }
+        Err(status) => Err(status),
+    }
+}
+
+pub(crate) async fn load_all(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    list: &ListQuery,
+) -> Result<PageContent, Status> {
+    let fleets = load_visible_fleets(api, visitor).await?;
+    let page = list.select(&fleets, CARDS, |fleet| {
+        format!("{} {}", fleet.team, fleet.name)
+    });
+    let body = html! {
+        div.title { h1 { "Fleets" } a.count href="/delivery" { "Delivery metrics" } }
+        (page.controls("Fleet or team"))
+        @if fleets.is_empty() {
+            p.empty { "No fleets yet. " code { "oast apply -f fleet.yaml" } " creates one." }
+        }
+        div.cards { @for fleet in &page.items { (fleet_card(fleet)) } }
+        (page.footer())
+    };
+    Ok(PageContent::new("Fleets", "/fleets").with("fleets", body))
+}
+
+pub(crate) async fn load_page(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    name: &str,
+) -> Result<PageContent, Status> {
+    let request = v1::GetFleetRequest {
+        fleet: name.to_owned(),
+    };
+    let fleet = api
+        .get_fleet(visitor.api_request(request))
+        .await?
+        .into_inner();
+    let request = v1::ListRolloutsRequest {
+        fleet: name.to_owned(),
+        page_size: 20,
+        ..v1::ListRolloutsRequest::default()
+    };
+    let rollouts = api
+        .list_rollouts(visitor.api_request(request))
+        .await?
+        .into_inner();
+    let may = visitor.may(AccessVerb::Rollout, &fleet.team);
+    let freeze = if fleet.frozen.is_some() {
+        PageAction::Thaw
+    } else {
+        PageAction::Freeze
+    };
+    let roll_back = match rollouts.rollouts.iter().any(is_rolling_back) {
+        true => html! {},
+        false => rollback::rollback_dialog(visitor, &fleet).await,
+    };
+    let acts = html! {
+        @if may { (promote_version(visitor, &fleet)) }
+        (roll_back)
+        @if may { (action_button(visitor, PageAction::Restart, &fleet.name, fleet.seq)) }
+        @if may { (action_button(visitor, freeze, &fleet.name, fleet.seq)) }
+    };
+    let [usage, failures] = diagnosis::of_fleet(api, visitor, &fleet.name).await;
+    let content = fleet_page(&fleet, &rollouts.rollouts, &acts)
+        .with_after("instances", "usage", usage)
+        .with_after("usage", "failures", failures);
+    let request = v1::ListCommandsRequest {
+        fleet: name.to_owned(),
+    };
+    let executions = api.list_commands(visitor.api_request(request)).await?;
+    let content = content.with("commands", commands::history_section(executions.get_ref()));
+    Ok(match log_links::azure_log_options(api, &fleet) {
+        Some(logs) => content.with("logs", log_links::of_fleet(&logs, &fleet)),
+        None => content,
+    })
+}
+
+/// Whether a rollback is already in progress.
+fn is_rolling_back(rollout: &v1::Rollout) -> bool {
+    !rollout.ended && (rollout.back || rollout.phase == "rolling_back")
+}
+
+fn fleet_page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> PageContent {
+    let about = html! {
+        p.crumb { a href="/fleets" { "Fleets" } " / " (fleet.name) }
+        div.title { h1 { (fleet.name) } div.acts { (acts) } }
+        (rollback::rollback_banner(rollouts.first()))
+        (fleet_facts(fleet))
+    };
+    let history = html! {
+        h2 { "Rollouts" }
+        @if rollouts.is_empty() { p.empty { "None yet." } } @else { (rollout::rollout_table(rollouts)) }
+    };
+    PageContent::new(&fleet.name, "/fleets")
+        .with("about", about)
+        .with("instances", instances_section(fleet))
+        .with("scaling", super::scaling::scaling_section(fleet))
+        .with("history", history)
+}
+
+fn fleet_facts(fleet: &v1::Fleet) -> Markup {
+    // The rollout's state is shown only if it differs from the fleet's.
+    let state = fleet.status.as_ref().map(|status| &status.state);
+    let rollout_status = fleet.rollout_status.as_ref();
+    let rollout_status = rollout_status.filter(|status| Some(&status.state) != state);
+    html! {
+        dl.facts {
+            @if let Some(status) = &fleet.status {
+                dt { "Status" } dd { (words::status_label(status)) " " span.quiet { (words::fleet_status_reason(status, fleet.waiting.as_ref())) } }
+            }
+            @if !fleet.target.is_empty() { dt { "Target" } dd { (words::release_link(&fleet.target, fleet.target_revision)) } }
+            @if !fleet.good.is_empty() && (fleet.good != fleet.target || fleet.good_revision != fleet.target_revision) {
+                dt { "Stable version" } dd { (words::release_link(&fleet.good, fleet.good_revision)) }
+            }
+            @if !fleet.barred.is_empty() {
+                dt { "Blocked versions" } dd { @for barred in &fleet.barred { (words::version_link(barred)) " " } }
+            }
+            @if !fleet.blocked_revisions.is_empty() {
+                dt { "Blocked settings" } dd { @for revision in &fleet.blocked_revisions { "+" (revision) " " } }
+            }
+            @if !fleet.unreleased_settings.is_empty() {
+                dt { @if fleet.settings_queued { "Next settings" } @else { "Not rolled out" } }
+                dd { (fleet.unreleased_settings.join(", ")) }
+            }
+            @if !fleet.outdated_secrets.is_empty() {
+                dt { "Outdated secrets" }
+                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "Restart the fleet to roll out the new secret versions." } }
+            }
+            @if !fleet.active_rollout.is_empty() {
+                dt { "Rollout" }
+                dd {
+                    a href={ "/rollouts/" (fleet.active_rollout) } { (fleet.active_rollout) }
+                    @if let Some(status) = rollout_status { " " (words::status_label(status)) }
+                }
+            } @else if !fleet.last_rollout.is_empty() {
+                dt { "Last rollout" }
+                dd {
+                    a href={ "/rollouts/" (fleet.last_rollout) } { (fleet.last_rollout) } " "
+                    (words::phase_label(&fleet.last_phase))
+                }
+            }
+            @if !fleet.policy.is_empty() { dt { "Policy" } dd { (fleet.policy.join(" · ")) } }
+            @if !fleet.listen.is_empty() { dt { "Address" } dd { code { (fleet.listen) } } }
+            dt { "Team" } dd { (fleet.team) }
+        }
+        @if let Some(frozen) = &fleet.frozen {
+            p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batches will start." }
+        }
+        @if !fleet.requested.is_empty() { p.quiet { "Next: " (fleet.requested) } }
+        @if !fleet.dropped.is_empty() { p.note { "Request dropped: " (words::render_message(&fleet.dropped)) } }
+        // If the rollout is waiting, its wait reason is shown instead.
+        @if !fleet.note.is_empty() && fleet.waiting.is_none() { p.note { (words::render_message(&fleet.note)) } }
+    }
+}
+
+/// A fleet's card in a list of fleets.
+pub(super) fn fleet_card(fleet: &v1::Fleet) -> Markup {
+    html! {
+        article.card {
+            div.title {
+                h2 { a.row href={ "/fleets/" (fleet.name) } { (fleet.name) } }
+                span.quiet { (fleet.team) }
+                @if fleet.observed { span.count { (fleet.serving) " of " (fleet.total) " in service" } }
+            }
+            (grid::full_grid(fleet))
+            (fleet_facts(fleet))
+        }
+    }
+}
+
+/// The grid with its summary, and the instances that have problems.
+pub(crate) fn instances_section(fleet: &v1::Fleet) -> Markup {
+    let fine = ["serving", "creating", "drained", "missing"];
+    let troubled = fleet.instances.iter();
+    let troubled =
+        troubled.filter(|instance| !fine.contains(&grid::condition_symbol_and_label(instance).1));
+    let troubled: Vec<_> = troubled.take(TROUBLED).collect();
+    html! {
+        h2 { "Instances" @if fleet.observed { " " span.count { (fleet.serving) " of " (fleet.total) " in service" } } }
+        (grid::full_grid(fleet))
+        @if !troubled.is_empty() {
+            ul.troubled { @for instance in troubled { li {
+                b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } data-panel { (instance.name) } } " " (grid::condition_symbol_and_label(instance).1) " "
+                (words::release_link(&instance.version, instance.settings_revision)) " " span.quiet { (instance.note) }
+            } } }
+        }
+    }
+}
