@@ -73,7 +73,7 @@ use crate::ledger_client::{LedgerClient, LedgerRead};
 use crate::outbox::Notifier;
 use crate::secrets::SecretStore;
 use crate::status;
-use crate::store_migration::MigrationProgress;
+use crate::store::migration::MigrationProgress;
 use crate::tokens::KNOWN_FOR;
 use auth::ApiCaller;
 pub(crate) use farm::exports::{FinishedActivity, OpenActivity, open_activity};

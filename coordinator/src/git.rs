@@ -21,6 +21,7 @@ mod pusher;
 pub mod refs;
 mod remark;
 mod report;
+mod resource_warnings;
 
 pub use hosted::{HostedError, HostedRepositories, HostedSetup, ImportStats};
 pub use process::GitError;

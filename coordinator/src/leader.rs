@@ -16,6 +16,7 @@ mod claims;
 mod folder_workers;
 mod heartbeats;
 pub mod live_state;
+pub(super) mod live_status;
 mod metrics;
 mod permits;
 mod possession;

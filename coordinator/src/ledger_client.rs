@@ -38,12 +38,13 @@ use oast_tls::MemberDialer;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::change_feed::ChangeFeed;
-use crate::log_feed::LogFeed;
+use crate::ledger_client::log_feed::LogFeed;
 use crate::shared_folder::{FolderGate, FolderKind};
+use crate::state_machine::change_feed::ChangeFeed;
 use crate::state_machine::{LedgerMachine, LedgerView};
 use crate::store_place::AccountOpener;
 
+pub mod log_feed;
 mod version;
 
 pub use version::TooNew;

@@ -5,8 +5,8 @@
 //! * [`leader`] compares the actual with the desired state and proposes the difference.
 //! * [`operations`] covers snapshots, recovery and upgrades, and [`backup`] complete backups.
 //!
-//! The rules themselves are pure functions in `model`, and workers execute the tasks. Start with
-//! `run.rs`, which wires a member together, then read [`leader`].
+//! The rules themselves are pure functions in `ledger`, and workers execute the tasks. Start with
+//! `member/run.rs`, which wires a member together, then read [`leader`].
 
 #![cfg_attr(
     test,
@@ -19,45 +19,32 @@
 
 pub mod api;
 pub mod archive;
-mod artifacts;
 mod audit;
 pub mod backup;
-mod certificate_upkeep;
-pub mod certificates;
-pub mod change_feed;
 mod cleanup_records;
 pub mod config;
 pub mod decoders;
-mod expected_logs;
 pub mod export;
 mod gauges;
 pub mod git;
-mod join;
 pub mod leader;
 pub mod ledger_client;
-mod live_status;
-pub mod log_feed;
-mod log_relay;
+pub mod member;
 pub mod operations;
 pub mod outbox;
 mod peer_auth;
 pub mod ports;
 pub mod provenance;
-mod resource_warnings;
 mod retention;
-mod revoked;
-mod routes;
-mod run;
 pub mod secrets;
 pub mod shared_folder;
 pub mod state_machine;
 pub mod status;
-pub mod store_check;
-pub mod store_migration;
+pub mod store;
 pub mod store_place;
 mod store_switch;
 mod tokens;
 pub mod web;
 pub mod webhook;
 
-pub use run::{RunError, run_until_shutdown};
+pub use member::run::{RunError, run_until_shutdown};

@@ -22,7 +22,7 @@ use oast_replication::consensus::machine::{
 use oast_replication::consensus::transport::grpc::ReplyCodec;
 use serde::{Deserialize, Serialize};
 
-use crate::change_feed::ChangeFeed;
+use crate::state_machine::change_feed::ChangeFeed;
 
 /// The replicated state machine, which wraps the ledger.
 #[derive(Debug)]
@@ -332,5 +332,6 @@ impl ReplyCodec for LedgerMachine {
     }
 }
 
+pub mod change_feed;
 #[cfg(test)]
 mod tests;

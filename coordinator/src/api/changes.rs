@@ -27,8 +27,8 @@ use super::auth::{self, ApiCaller, request_caller};
 use super::runs::service::optional_name;
 use super::{ApiService, ResponseSender, ResponseStream, convert, filter, status};
 use crate::archive::RunSummary;
-use crate::change_feed::{ChangedObject, ObjectChange, ObjectState};
 use crate::ledger_client::FarmView;
+use crate::state_machine::change_feed::{ChangedObject, ObjectChange, ObjectState};
 
 /// Maximum watches per member.
 pub(super) const WATCHES_MAX: usize = 1024;

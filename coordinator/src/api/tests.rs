@@ -303,7 +303,7 @@ impl Member {
             notes: notes.clone(),
             address: format!("http://{address}"),
         });
-        let (router, shortcut) = crate::routes::for_users(&service);
+        let (router, shortcut) = crate::member::routes::for_users(&service);
         let router = router.merge(host::routes(GitHost {
             examiner: Arc::new(service.clone()),
             farm: farm.clone(),

@@ -16,7 +16,7 @@ use oast_ledger::state::Ledger;
 
 use super::index::{BackupArea, BackupEntry, BackupGap, LOGS, is_relative_name};
 use crate::retention::artifacts::referenced_addresses;
-use crate::store_check::{
+use crate::store::check::{
     CheckDepth, CheckProgress, ObjectFault, ObjectFaults, StoreCheckError, StoreUser,
     needed_artifacts, survey_store,
 };

@@ -8,7 +8,7 @@ use oast_replication::store::state::{HistoryReader, StateError};
 
 use super::index::{BackupEntry, LOGS};
 use crate::archive::{FinishedRecord, decode_finished};
-use crate::expected_logs::logged_attempt;
+use crate::store::expected_logs::logged_attempt;
 
 /// Bytes of history that are read at once.
 const HISTORY_BYTES: usize = 1 << 20;

@@ -29,7 +29,7 @@ use crate::audit::{self, AuditQueue};
 use crate::ledger_client::{LedgerClient, WriteError};
 use crate::operations::save::{BackupOrigin, save_backup};
 use crate::status;
-use crate::store_check::StoreCheckError;
+use crate::store::check::StoreCheckError;
 
 /// The age at which `OastBackupOld` fires.
 pub const BACKUP_OLD_MS: u64 = 2 * 24 * 60 * 60 * 1000;

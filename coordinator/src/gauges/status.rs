@@ -13,8 +13,8 @@ use tracing::warn;
 use super::ended::PIPELINE_OUTCOMES;
 use crate::archive::HistoryArchive;
 use crate::leader::LeaderService;
+use crate::leader::live_status::StatusReader;
 use crate::ledger_client::LedgerClient;
-use crate::live_status::StatusReader;
 
 /// How often the status of pipelines is read. It needs the history, which a scrape must not wait for.
 const PIPELINE_INTERVAL: Duration = Duration::from_secs(2);

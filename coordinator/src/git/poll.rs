@@ -32,8 +32,8 @@ use super::hosted::HostedRepositories;
 use super::other_refs::RefKind;
 use super::process::GitError;
 use super::refs::{ListRefsError, RefReader, RefSyncError, scan_and_report};
+use crate::git::resource_warnings::log_new_warnings;
 use crate::ledger_client::LedgerClient;
-use crate::resource_warnings::log_new_warnings;
 use crate::secrets::SecretStore;
 
 /// Timeout for one poll.

@@ -20,9 +20,9 @@ use crate::api::runs::logs::LogSource;
 use crate::api::runs::service::request_id;
 use crate::api::{ApiService, ResponseStream, convert, status};
 use crate::archive::ArchiveError;
-use crate::change_feed::{ChangedObject, ObjectState};
 use crate::ledger_client::FarmView;
 use crate::state_machine::ArchivedRecord;
+use crate::state_machine::change_feed::{ChangedObject, ObjectState};
 
 /// Bytes of history read at a time for an export.
 const PAGE_BYTES: usize = 1 << 20;

@@ -18,7 +18,7 @@ use crate::api::auth::ApiCaller;
 use crate::api::{ApiService, ResponseSender, ResponseStream, status};
 use crate::git::process::{self, GitError};
 use crate::shared_folder::repository_path;
-use crate::store_check::{
+use crate::store::check::{
     CheckDepth, CheckProgress, ObjectFault, ObjectFaults, StoreUser, find_faults, needed_artifacts,
 };
 

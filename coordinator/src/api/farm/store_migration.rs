@@ -10,7 +10,7 @@ use tonic::{Response, Status};
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::request_id;
 use crate::api::{ApiService, status};
-use crate::store_migration::migration_blockers;
+use crate::store::migration::migration_blockers;
 
 impl ApiService {
     pub(super) async fn begin_migration(

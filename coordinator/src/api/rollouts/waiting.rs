@@ -7,7 +7,7 @@ use oast_ledger::status;
 use oast_proto::v1;
 
 use crate::api::{ApiService, convert, offers};
-use crate::live_status::StatusReader;
+use crate::leader::live_status::StatusReader;
 
 impl ApiService {
     /// Reads statuses as of now.

@@ -21,8 +21,8 @@ use tonic::Status;
 use super::service::parse_required_field;
 use crate::api::auth::ApiCaller;
 use crate::api::{ApiService, ResponseStream, status};
-use crate::expected_logs::logged_attempt;
-use crate::log_feed::{LogNews, LogSubscription};
+use crate::ledger_client::log_feed::{LogNews, LogSubscription};
+use crate::store::expected_logs::logged_attempt;
 
 /// Maximum bytes read from one segment at a time.
 const READ_BYTES: usize = 128 << 10;

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::service::{request_id, request_id_reused, validate_reason};
 use crate::api::auth::ApiCaller;
 use crate::api::{ApiService, status};
-use crate::revoked;
+use crate::store::revoked;
 
 /// Minimum length of a digest prefix. Shorter ones are too ambiguous.
 const PREFIX_MIN: usize = 8;

@@ -24,7 +24,7 @@ use super::group::PIPELINE;
 use super::hosted::repository;
 use super::keys::{lease, report};
 use super::{ADMIN, FLEET, Member};
-use crate::artifacts::ArtifactService;
+use crate::store::artifacts::ArtifactService;
 
 /// A farm in which `w1` holds a lease of team `payments`, and `w2` is idle.
 async fn leased() -> (Member, ArtifactService, RunId, LeaseToken) {

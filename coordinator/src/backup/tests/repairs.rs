@@ -9,7 +9,7 @@ use oast_model::artifact::ArtifactRef;
 
 use super::*;
 use crate::backup::repair::put_back;
-use crate::store_check::{CheckDepth, CheckProgress, StoreNeeds, StoreUser, find_faults};
+use crate::store::check::{CheckDepth, CheckProgress, StoreNeeds, StoreUser, find_faults};
 
 /// A store with one blob of one chunk, and a backup of it.
 struct DamagedStore {

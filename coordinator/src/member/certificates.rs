@@ -20,8 +20,8 @@ use oast_tls::{
 use tonic::{Code, Response, Status};
 use tracing::info;
 
-use crate::certificate_upkeep::is_too_skewed;
 use crate::ledger_client::LedgerClient;
+use crate::member::certificate_upkeep::is_too_skewed;
 use crate::status;
 use crate::tokens::hash_token;
 

@@ -37,20 +37,18 @@ use tracing::{info, warn};
 
 use crate::api::{ApiContext, ApiService};
 use crate::archive::{ArchiveError, HistoryArchive};
-use crate::artifacts;
 use crate::audit::{self, AuditQueue};
 use crate::backup::{self, BackupService};
-use crate::certificate_upkeep;
-use crate::certificates;
 use crate::config::{CoordinatorConfig, PagesAccess};
 use crate::export::{self, ExportDestinations};
 use crate::gauges;
 use crate::git;
-use crate::join::{self, WhoError};
 use crate::leader::sessions::WorkerService;
 use crate::leader::{self, LeaderService};
 use crate::ledger_client::LedgerClient;
-use crate::log_relay::{self, LogGrowthService};
+use crate::member::certificate_upkeep;
+use crate::member::certificates;
+use crate::member::join::{self, WhoError};
 use crate::operations::store::{StoreLocation, StoreMonitor};
 use crate::operations::{space, version};
 use crate::outbox::{Notifier, OutboxSender};
@@ -59,12 +57,14 @@ use crate::ports::{self, MemberPorts, PortsError};
 use crate::provenance::ProvenanceSigner;
 use crate::retention::HistoryPruner;
 use crate::retention::artifacts::ArtifactCollector;
-use crate::revoked;
 use crate::secrets::seal::SealingKeys;
 use crate::secrets::vault::{self, TeamVault};
 use crate::secrets::{SecretError, SecretStore, SecretStoreSetup};
 use crate::state_machine::LedgerMachine;
-use crate::store_migration::{self, MigrationError, MigrationParts};
+use crate::store::artifacts;
+use crate::store::log_relay::{self, LogGrowthService};
+use crate::store::migration::{self, MigrationError, MigrationParts};
+use crate::store::revoked;
 use crate::store_place::{AccountOpenError, AccountOpener, StorePlace, current_place};
 
 /// Maximum size of a worker's message: a report with its details.
@@ -296,7 +296,7 @@ async fn run_member(
         local: config.local_space(),
         repositories: repositories.clone(),
     };
-    store_migration::start_member_task(&moving, &metrics).map_err(RunError::Migration)?;
+    migration::start_member_task(&moving, &metrics).map_err(RunError::Migration)?;
     let (history, index) = (handle.clone(), config.data_dir.join("index"));
     let archive = tasks
         .blocking("open-index", move || {
@@ -424,7 +424,7 @@ async fn run_member(
         secrets: secrets.clone(),
         backups,
         live_state: leader.clone(),
-        migration: store_migration::start_leader_task(moving, leader.clone(), &metrics),
+        migration: migration::start_leader_task(moving, leader.clone(), &metrics),
         metrics: metrics.clone(),
         tasks: tasks.clone(),
         peer_token,
@@ -439,7 +439,7 @@ async fn run_member(
         notifier,
         notes: notes.clone(),
     });
-    let (api, shortcut) = crate::routes::for_users(&service);
+    let (api, shortcut) = crate::member::routes::for_users(&service);
     export::spawn_exporters(
         &service,
         &config.farm,

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::ledger_client::LedgerClient;
-use crate::log_feed::LogNews;
+use crate::ledger_client::log_feed::LogNews;
 
 /// The longest silence of a working stream.
 const HEARTBEAT: Duration = Duration::from_secs(2);
