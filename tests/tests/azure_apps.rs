@@ -6,7 +6,7 @@ mod machines;
 use std::fs;
 
 use anyhow::{Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::database::{self, DatabaseServer};
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;

@@ -22,8 +22,8 @@ use oast_local_cloud::examine::of_loopback_port;
 use oast_model::pipeline::{HttpCheck, ImageCheck};
 use tokio::net::TcpStream;
 
-use crate::fleet::probe_options;
-use crate::probe;
+use crate::fleets::fleet::probe_options;
+use crate::fleets::probe;
 
 mod app;
 mod failed_units;

@@ -2,8 +2,7 @@
 //!
 //! * [`session`] holds the stream to the leader; [`runner`] runs one attempt per lease.
 //! * [`source`] checks out a commit, [`bake`] builds the image, [`test`] boots and checks it.
-//! * [`batch`] replaces instances through a [`provider`]; [`observe`] reports the state of fleets.
-//!   [`command`] runs hooks and jobs. All three reach the daemons in instances through [`guest`].
+//! * [`fleets`] replaces and observes instances, and runs hooks and jobs.
 //!
 //! A worker schedules nothing and holds no farm state, only caches. Namespaces, the Debian
 //! bootstrap, disk formats and Azure are in other crates.
@@ -21,27 +20,20 @@
 
 pub mod address;
 pub mod bake;
-pub mod batch;
 mod callback;
 pub mod check;
-pub mod command;
 pub mod config;
 mod credentials;
-pub mod diagnosis;
 mod dispatch;
-pub mod fleet;
+pub mod fleets;
 mod gate_counter;
-pub mod guest;
 pub mod join;
 pub mod lease;
 pub mod locks;
 mod metrics_guard;
-pub mod observe;
 pub mod outbox;
 pub mod permits;
-pub mod probe;
 pub mod process;
-pub mod provider;
 pub mod publish;
 pub mod remote_store;
 pub mod renew;

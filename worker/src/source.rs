@@ -28,7 +28,7 @@ use oast_model::task::{CommitSummary, RolloutConcern, RunOrigin, SourceOutput};
 use std::collections::BTreeMap;
 
 use crate::bake::steps::ansible::CONFIG_BYTES_MAX;
-use crate::probe::PrometheusServer;
+use crate::fleets::probe::PrometheusServer;
 use crate::runner::{AttemptError, TaskAttempt};
 use dockerfile::CommitDockerfiles;
 use gap::TreeGap;

@@ -42,8 +42,8 @@ use oast_local_cloud::runtime::{InstanceRuntime, LayerSource};
 use oast_local_cloud::{BootPolicy, LocalCloudConfig, RunningCloud};
 use oast_model::resource::LocalInstances;
 use oast_sandbox::{IdMap, SandboxLauncher};
-use oast_worker::provider::local::LocalProvider;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::local::LocalProvider;
+use oast_worker::fleets::provider::{
     FleetObservation, FleetProvider, HealthCheck, ImageRef, InstanceObservation, OperationTarget,
     ProvisioningPhase, SetSpec,
 };
@@ -408,7 +408,7 @@ impl Farm {
                 one(f, id).is_some_and(|i| {
                     i.image == image
                         && i.phase == ProvisioningPhase::Running
-                        && i.health == oast_worker::provider::ProviderHealth::Healthy
+                        && i.health == oast_worker::fleets::provider::ProviderHealth::Healthy
                 })
             })
             .await?;

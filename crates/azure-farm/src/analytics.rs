@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use oast_azure::ArmName;
 use oast_azure::analytics::AnalyticsClient;
 use oast_model::gates::LogCounts;
-use oast_worker::probe::{LogQueryService, MetricSample};
+use oast_worker::fleets::probe::{LogQueryService, MetricSample};
 use serde_json::Value;
 
 /// A gate fails if its query does not return within this time.

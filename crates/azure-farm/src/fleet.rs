@@ -27,7 +27,7 @@ use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, GroupScope, Operatio
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_model::azure::AzureFleetOptions;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceObservation, OperationTarget,
     ProviderError, SetObservation, SetSpec,
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oast_azure::{AzureError, ErrorClass, OperationError};
-use oast_worker::provider::{ErrorKind, ProviderError};
+use oast_worker::fleets::provider::{ErrorKind, ProviderError};
 use oast_worker::runner::AttemptError;
 
 /// The retry delay when Azure throttles without specifying one.

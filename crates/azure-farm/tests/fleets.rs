@@ -19,9 +19,9 @@ use oast_azure::{
     GroupScope, NoMeter, OpenGate, PollingPolicy,
 };
 use oast_azure_farm::doctor;
-use oast_azure_sim::identity::Denial;
 use oast_azure_sim::sample_disk::SampleDisk;
 use oast_azure_sim::serve::{NETWORK, Sim, machines, serve};
+use oast_azure_sim::services::identity::Denial;
 use oast_azure_sim::time::Pace;
 use oast_azure_sim::world::Settings;
 use oast_daemon::clock::SystemClock;
@@ -37,11 +37,11 @@ use oast_model::names::scoped::external_name;
 use oast_model::pipeline::{Arch, OsFamily};
 use oast_model::resource::{AzureInstances, OrchestrationMode};
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
-use oast_worker::fleet::version_of;
+use oast_worker::fleets::fleet::version_of;
+use oast_worker::fleets::provider::conformance::{self, ConformanceSetup};
+use oast_worker::fleets::provider::{ErrorKind, HealthCheck, ImageRef, OperationTarget, SetSpec};
 use oast_worker::lease::{HeldLease, LeaderContact};
 use oast_worker::permits::CallPermits;
-use oast_worker::provider::conformance::{self, ConformanceSetup};
-use oast_worker::provider::{ErrorKind, HealthCheck, ImageRef, OperationTarget, SetSpec};
 use oast_worker::publish::{ImageCopy, copy_name};
 use oast_worker::runner::TaskAttempt;
 use oast_worker::runner::log::TaskLog;
@@ -143,7 +143,7 @@ impl Bench {
             "look_every": "100ms", "operation_every": "5ms",
             "ssh_key": "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA oast",
         });
-        oast_azure_sim::json::merge(&mut table, more);
+        oast_azure_sim::wire::json::merge(&mut table, more);
         let folder = tempfile::tempdir().expect("a folder");
         let root = Utf8Path::from_path(folder.path()).expect("a path");
         let store = ArtifactStore::open(root).expect("a store");

@@ -12,9 +12,9 @@ use std::time::Duration;
 use oast_azure_farm::logs::instances::{INSTANCE_COLUMNS, InstanceRecorder};
 use oast_azure_farm::logs::record::{ChangeRecorder, EVENT_COLUMNS, LINE_COLUMNS};
 use oast_azure_farm::logs::{self, ShipConfig};
-use oast_azure_sim::http::{Answer, Method, Request};
 use oast_azure_sim::serve::{Sim, serve};
 use oast_azure_sim::time::{BEGINNING, Pace};
+use oast_azure_sim::wire::http::{Answer, Method, Request};
 use oast_azure_sim::world::Settings;
 use oast_daemon::clock::{Clock as _, SystemClock};
 use oast_proto::v1;
@@ -138,7 +138,7 @@ fn events_keep_their_time_after_a_long_outage() {
         .to_string()
         .into();
     for (days, generated) in [(1, "2026-01-05"), (3, "2026-01-08")] {
-        let mut rules = oast_azure_sim::ingest::Rules::default();
+        let mut rules = oast_azure_sim::services::ingest::Rules::default();
         let rule = json!({"id": "r", "streams": {"s": ["TimeGenerated", "HappenedAt"]}});
         rules.declare(&rule).expect("a rule");
         rules

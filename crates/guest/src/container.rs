@@ -17,10 +17,10 @@ use std::process::Command;
 use oast_guest_protocol::app::{ImageApp, ImageContainer};
 use oast_guest_protocol::layout;
 
-use crate::account::UserAccount;
-use crate::hosts;
-use crate::machine::{GuestMachine, SEARCH_PATH};
-use crate::sys::{self, error_context};
+use crate::system::account::UserAccount;
+use crate::system::hosts;
+use crate::system::machine::{GuestMachine, SEARCH_PATH};
+use crate::system::sys::{self, error_context};
 use entry::ContainerEntry;
 use tree::ContainerTree;
 

@@ -17,8 +17,8 @@ use oast_guest_protocol::ProcessEnd;
 use crate::container::GuestContainer;
 use crate::process::{self, FINAL_PIECES, PIECE, poll_descriptor, read_piece};
 use crate::settings;
-use crate::stop::{STOP_POLL_MS, StopSignals, own_children};
-use crate::sys::{self, check_errno, prctl};
+use crate::system::stop::{STOP_POLL_MS, StopSignals, own_children};
+use crate::system::sys::{self, check_errno, prctl};
 
 /// SIGCHLD only wakes this process, and the command receives the others.
 const CAUGHT: [i32; 8] = [

@@ -9,8 +9,8 @@ use oast_guest_protocol::{
     GuestStatus, ProcessEnd, frame,
 };
 
-use crate::machine::GuestMachine;
-use crate::sys::{self, error_context};
+use crate::system::machine::GuestMachine;
+use crate::system::sys::{self, error_context};
 use crate::{process, service};
 
 /// A shell may be ready before the daemon is.
@@ -164,7 +164,7 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use super::*;
-    use crate::machine::make_directory;
+    use crate::system::machine::make_directory;
 
     /// Waits for a daemon that sends these statuses at once, and then closes the connection.
     fn wait_through(statuses: &[(u64, bool)]) -> io::Result<()> {

@@ -12,10 +12,10 @@ use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
 
 use crate::identity::{GuestCredentials, IdentitySource};
 use crate::instance::GuestInstance;
-use crate::machine::GuestMachine;
 use crate::requests::RequestHandler;
 use crate::supervisor::UnitSupervisor;
-use crate::sys::{self, error_context};
+use crate::system::machine::GuestMachine;
+use crate::system::sys::{self, error_context};
 use crate::{follower, probes, server};
 
 type EndlessTask = fn(&GuestInstance) -> !;
@@ -66,7 +66,7 @@ pub(crate) fn start_threads(
 fn control_listener(machine: &GuestMachine) -> io::Result<UnixListener> {
     let (private, path) = (machine.run("private"), machine.control_socket());
     let _ = fs::remove_dir_all(&private);
-    crate::machine::make_directory(&private, 0o700)?;
+    crate::system::machine::make_directory(&private, 0o700)?;
     let draft = private.join("s");
     let listener = UnixListener::bind(&draft)?;
     fs::set_permissions(&draft, Permissions::from_mode(0o600))?;

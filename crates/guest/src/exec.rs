@@ -10,13 +10,13 @@ use oast_guest_protocol::{
     ProcessEnd, frame,
 };
 
-use crate::account::UserAccount;
 use crate::instance::{GuestInstance, new_refusal};
 use crate::link::{GuestLink, RequestError};
 use crate::mask::MaskedStream;
 use crate::place::{CommandPlace, in_container};
 use crate::process::{self, EXIT_POLL_MS, FINAL_PIECES, PIECE, hand_over, poll_descriptor};
-use crate::sys;
+use crate::system::account::UserAccount;
+use crate::system::sys;
 
 /// The time between SIGHUP and SIGKILL when the connection has ended.
 const HANGUP_GRACE_MS: u64 = 1000;

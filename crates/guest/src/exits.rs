@@ -12,10 +12,10 @@ use oast_guest_protocol::ProcessEnd;
 use oast_guest_protocol::app::signal_number;
 use serde::{Deserialize, Serialize};
 
-use crate::cgroup::{self, GroupCounters, UnitGroup};
 use crate::launch::RestartDelay;
-use crate::machine::{GuestMachine, make_directory, replace_file};
-use crate::{sys, systemd};
+use crate::system::cgroup::{self, GroupCounters, UnitGroup};
+use crate::system::machine::{GuestMachine, make_directory, replace_file};
+use crate::system::{sys, systemd};
 
 const DIRECTORY: &str = "exits";
 /// While the daemon is down, no more records than this are kept.

@@ -5,9 +5,9 @@ use std::io;
 use oast_guest_protocol::severity;
 
 use crate::instance::GuestInstance;
-use crate::journal::{self, JournalReader};
-use crate::machine::keyed_number;
-use crate::sys;
+use crate::system::journal::{self, JournalReader};
+use crate::system::machine::keyed_number;
+use crate::system::sys;
 
 /// `journalctl` keeps the files that it has read mapped, so it is replaced when it has grown by this.
 const MAX_GROWTH_KIB: u64 = 1536;

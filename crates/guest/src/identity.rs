@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use oast_guest_protocol::{InstanceIdentity, InstanceProof, SessionBinding, layout};
 use serde::Deserialize;
 
-use crate::http;
-use crate::machine::GuestMachine;
-use crate::sys::{self, error_context, lock_ignoring_poison};
+use crate::system::http;
+use crate::system::machine::GuestMachine;
+use crate::system::sys::{self, error_context, lock_ignoring_poison};
 
 /// The chassis asset tag of every Azure VM.
 const AZURE_ASSET_TAG: &str = "7783-7084-3265-9085-8269-3286-77";

@@ -12,14 +12,15 @@ use oast_guest_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::account::UserAccount;
-use crate::cgroup::{self, UnitGroup};
-use crate::machine::{GuestMachine, make_directory, replace_file};
 use crate::mask::SecretMask;
 use crate::service::{self, SelectedService, ServiceTally};
+use crate::settings;
 use crate::store::{self, StoredRelease};
-use crate::sys::{self, error_context, lock_ignoring_poison};
-use crate::{hosts, settings, systemd};
+use crate::system::account::UserAccount;
+use crate::system::cgroup::{self, UnitGroup};
+use crate::system::machine::{GuestMachine, make_directory, replace_file};
+use crate::system::sys::{self, error_context, lock_ignoring_poison};
+use crate::system::{hosts, systemd};
 
 const NO_COUNTER: &str =
     "no request counter has been found yet; to specify one, set `metrics.requests`";

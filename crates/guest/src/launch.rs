@@ -9,8 +9,8 @@ use std::process::{Command, ExitCode};
 
 use crate::container::GuestContainer;
 use crate::container_init;
-use crate::machine::{GuestMachine, make_directory, replace_file};
-use crate::sys::{self, error_context};
+use crate::system::machine::{GuestMachine, make_directory, replace_file};
+use crate::system::sys::{self, error_context};
 
 const FIRST_DELAY_MS: u64 = 500;
 const LONGEST_DELAY_MS: u64 = 30_000;

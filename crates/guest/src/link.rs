@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use oast_guest_protocol::{GuestRefusal, GuestReply, frame};
 use rustls::ServerConnection;
 
-use crate::sys;
+use crate::system::sys;
 
 /// The longest silence on a connection that waits for something.
 pub(crate) const HEARTBEAT_MS: u64 = 5000;

@@ -7,9 +7,9 @@ use oast_guest_protocol::app::full_unit_name;
 use oast_guest_protocol::{GuestLogLine, GuestLogQuery, GuestRefusalKind, GuestReply, severity};
 
 use crate::instance::{GuestInstance, new_refusal, unavailable_refusal};
-use crate::journal::{self, JournalEntry, JournalReader};
 use crate::link::{GuestLink, RequestError};
-use crate::sys;
+use crate::system::journal::{self, JournalEntry, JournalReader};
+use crate::system::sys;
 
 const MAX_LINE: usize = 16 << 10;
 /// A frame is sent when it has about this many bytes. JSON's escapes can make it six times as large.

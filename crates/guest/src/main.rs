@@ -12,8 +12,6 @@
 //! The same program has short-lived commands for the units and for a root shell; see [`USAGE`].
 //! It uses threads and blocking calls, because it must stay small. See docs/decisions/0073.
 
-mod account;
-mod cgroup;
 mod container;
 mod container_health;
 mod container_init;
@@ -23,15 +21,11 @@ mod daemon;
 mod exec;
 mod exits;
 mod follower;
-mod hosts;
-mod http;
 mod identity;
 mod instance;
-mod journal;
 mod launch;
 mod link;
 mod logs;
-mod machine;
 mod mask;
 mod operations;
 mod place;
@@ -42,16 +36,15 @@ mod server;
 mod service;
 mod settings;
 mod standby;
-mod stop;
 mod store;
 mod supervisor;
-mod sys;
-mod systemd;
 
 use std::io;
 use std::process::ExitCode;
 
-use crate::machine::GuestMachine;
+use crate::system::machine::GuestMachine;
+use system::stop;
+use system::sys;
 
 const USAGE: &str = "usage: oast-guest COMMAND
   status                      Print the instance's status as JSON
@@ -104,5 +97,6 @@ fn print_usage() -> ExitCode {
     ExitCode::from(2)
 }
 
+mod system;
 #[cfg(test)]
 mod tests;

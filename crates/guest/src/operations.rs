@@ -20,11 +20,11 @@ use ring::digest::{SHA256, digest};
 
 use crate::instance::{GuestInstance, new_refusal, unavailable_refusal};
 use crate::link::{GuestLink, HEARTBEAT_MS, RequestError};
-use crate::machine::{make_directory, replace_file};
 use crate::place::CommandPlace;
 use crate::process::{self, CommandLimits};
 use crate::settings;
-use crate::sys::{self, lock_ignoring_poison};
+use crate::system::machine::{make_directory, replace_file};
+use crate::system::sys::{self, lock_ignoring_poison};
 
 const MAX_RUNNING: usize = 8;
 const GRACE_MS: u64 = 10_000;

@@ -3,10 +3,10 @@
 use std::io;
 use std::process::Command;
 
-use crate::account::UserAccount;
 use crate::container::GuestContainer;
 use crate::instance::GuestInstance;
 use crate::settings;
+use crate::system::account::UserAccount;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CommandPlace {

@@ -10,10 +10,11 @@ use oast_guest_protocol::{
 };
 
 use crate::container_health::{self, FailureStreak};
+use crate::counters;
 use crate::instance::{BootTally, GuestInstance, InstanceState};
 use crate::place::CommandPlace;
 use crate::process::{self, CommandLimits};
-use crate::{counters, http, sys};
+use crate::system::{http, sys};
 
 const FOREVER_MS: u64 = u32::MAX as u64;
 const TCP_INTERVAL_MS: u64 = 2000;

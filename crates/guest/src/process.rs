@@ -9,12 +9,12 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use oast_guest_protocol::{GuestRunOutcome, ProcessEnd};
 
-use crate::account::UserAccount;
 use crate::instance::GuestInstance;
-use crate::machine::SEARCH_PATH;
 use crate::mask::MaskedStream;
 use crate::place::{CommandPlace, in_container};
-use crate::sys::{self, check_errno, error_context};
+use crate::system::account::UserAccount;
+use crate::system::machine::SEARCH_PATH;
+use crate::system::sys::{self, check_errno, error_context};
 
 /// The size of one read from a command.
 pub(crate) const PIECE: usize = 16 << 10;

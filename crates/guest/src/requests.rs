@@ -11,7 +11,8 @@ use oast_guest_protocol::{
 use crate::instance::{GuestInstance, InstanceState, new_refusal, unavailable_refusal};
 use crate::link::{GuestLink, HEARTBEAT_MS, RequestError};
 use crate::operations::OperationTable;
-use crate::{exec, logs, sys};
+use crate::system::sys;
+use crate::{exec, logs};
 
 const REQUEST_TIMEOUT_MS: u64 = 60_000;
 const MAX_CONNECTIONS: usize = 64;

@@ -13,12 +13,12 @@ use oast_guest_protocol::{
 };
 use rustls::ServerConnection;
 
-use crate::http::DeadlineReader;
 use crate::identity::GuestCredentials;
 use crate::instance::{GuestInstance, new_refusal, unavailable_refusal};
 use crate::link::{GuestLink, RequestError};
 use crate::requests::{self, RequestHandler};
-use crate::sys::{self, lock_ignoring_poison};
+use crate::system::http::DeadlineReader;
+use crate::system::sys::{self, lock_ignoring_poison};
 
 /// The limit for connections of each port whose peer is unknown.
 pub(crate) const MAX_ANONYMOUS: usize = 32;

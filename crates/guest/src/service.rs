@@ -4,8 +4,8 @@ use oast_guest_protocol::app::ImageService;
 use oast_guest_protocol::{GuestExit, GuestServiceState};
 use serde::{Deserialize, Serialize};
 
-use crate::cgroup::GroupCounters;
-use crate::systemd::UnitFacts;
+use crate::system::cgroup::GroupCounters;
+use crate::system::systemd::UnitFacts;
 
 /// A service is active once it has run this long, so that an immediate exit is never healthy.
 const SETTLE_MS: u64 = 250;

@@ -8,9 +8,9 @@ use std::os::unix::fs::chown;
 use oast_guest_protocol::app::{ImageApp, ImageService};
 use oast_guest_protocol::{GuestRelease, layout};
 
-use crate::account::UserAccount;
-use crate::machine::{GuestMachine, make_directory, replace_file};
-use crate::sys::error_context;
+use crate::system::account::UserAccount;
+use crate::system::machine::{GuestMachine, make_directory, replace_file};
+use crate::system::sys::error_context;
 
 /// Linux refuses to start a program with a longer `NAME=VALUE`.
 const MAX_VARIABLE: usize = (128 << 10) - 1;

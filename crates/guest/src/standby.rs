@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use crate::machine::GuestMachine;
+use crate::system::machine::GuestMachine;
 
 /// Programs that pass requests on to another service of the instance.
 const PROXIES: [&str; 7] = [

@@ -12,7 +12,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::hkdf::{HKDF_SHA256, Salt};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{GuestMachine, make_directory, replace_file};
+use crate::system::machine::{GuestMachine, make_directory, replace_file};
 
 const RELEASE_FILE: &str = "release";
 const KEY_FILE: &str = "key";

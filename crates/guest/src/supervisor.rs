@@ -11,15 +11,15 @@ use std::io;
 use oast_guest_protocol::cause::journal_error_line;
 use oast_guest_protocol::{GuestExit, GuestMode, GuestServiceState, ProcessEnd};
 
-use crate::cgroup::{self, UnitGroup};
 use crate::exits::{self, ExitRecord};
 use crate::instance::GuestInstance;
-use crate::journal::JournalReader;
 use crate::launch::RestartDelay;
 use crate::service::{self, SelectedService};
 use crate::standby::{self, ListeningSockets, StandbyCandidate, StandbyChoice};
-use crate::sys;
-use crate::systemd::{self, UnitFacts};
+use crate::system::cgroup::{self, UnitGroup};
+use crate::system::journal::JournalReader;
+use crate::system::sys;
+use crate::system::systemd::{self, UnitFacts};
 
 const IDLE_PASS_MS: u64 = 30_000;
 const FASTEST_PASS_MS: u64 = 50;

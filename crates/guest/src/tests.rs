@@ -13,9 +13,10 @@ use oast_guest_protocol::client::BlockingGuestClient;
 use oast_guest_protocol::*;
 use tempfile::TempDir;
 
+use crate::daemon;
 use crate::identity::IdentitySource;
-use crate::machine::GuestMachine;
-use crate::{daemon, sys};
+use crate::system::machine::GuestMachine;
+use crate::system::sys;
 
 mod access;
 mod commands;

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::http::{Method, Reply, Request, Target};
-use crate::identity::Assignment;
-use crate::problem::Problem;
+use crate::services::identity::Assignment;
 use crate::store::{is_within, key};
+use crate::wire::http::{Method, Reply, Request, Target};
+use crate::wire::problem::Problem;
 use crate::world::World;
 
 /// What a write needs on a resource that its body refers to: the type, and the end of the action.

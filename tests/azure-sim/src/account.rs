@@ -24,9 +24,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
 use self::containers::{AccountContainers, error, operation};
-use crate::http::{Answer, Method, Reply, Request};
 use crate::serve::{CutOff, response};
 use crate::time::Moment;
+use crate::wire::http::{Answer, Method, Reply, Request};
 
 const TOKEN_PATH: &str = "/metadata/identity/oauth2/token";
 

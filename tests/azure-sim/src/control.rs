@@ -32,12 +32,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::attestation::DocumentAuthority;
-use crate::http::{Method, Reply, Request};
-use crate::identity::{Assignment, Denial, Principal};
-use crate::json;
 use crate::resources;
+use crate::services::attestation::DocumentAuthority;
+use crate::services::identity::{Assignment, Denial, Principal};
 use crate::time::Pace;
+use crate::wire::http::{Method, Reply, Request};
+use crate::wire::json;
 use crate::world::World;
 
 /// The path prefix.

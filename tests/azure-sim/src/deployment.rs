@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::http::{Answer, Content, Method, Reply, Request, Target};
-use crate::json;
 use crate::store::key;
 use crate::template::{self, DeploymentGroup, TemplateScope, only_keys};
+use crate::wire::http::{Answer, Content, Method, Reply, Request, Target};
+use crate::wire::json;
 use crate::world::World;
 
 mod order;

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::http::{Reply, Request};
+use crate::wire::http::{Reply, Request};
 
 /// The path of the endpoints, which needs no token.
 pub(crate) const ENDPOINTS: &str = "/metadata/endpoints";

@@ -11,13 +11,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::faults::Effect;
-use crate::http::{Answer, Reply, Request};
-use crate::identity::Identity;
 use crate::operations::{Status, Verb};
-use crate::problem::Problem;
-use crate::registry::Registry;
+use crate::services::identity::Identity;
+use crate::services::registry::Registry;
+use crate::services::vault::Vault;
 use crate::time::Moment;
-use crate::vault::Vault;
+use crate::wire::http::{Answer, Reply, Request};
+use crate::wire::problem::Problem;
 use crate::world::{Due, Logged, World};
 use crate::{control, discovery, metadata, resources};
 
@@ -145,14 +145,16 @@ impl World {
             return metadata::answer(self, request);
         }
         if let Some(authority) = &self.authority
-            && request.path.starts_with(crate::attestation::PREFIX)
+            && request
+                .path
+                .starts_with(crate::services::attestation::PREFIX)
         {
             return authority.download(&request.path);
         }
-        if request.path.starts_with(crate::blob::PREFIX) {
+        if request.path.starts_with(crate::services::blob::PREFIX) {
             return self.blobs.answer(request, self.now, &mut self.dice);
         }
-        if request.path.starts_with(crate::ingest::PREFIX) {
+        if request.path.starts_with(crate::services::ingest::PREFIX) {
             let taken =
                 match self.permit(request, "Microsoft.Insights/Telemetry/Write", &request.path) {
                     Ok(_) => self.rules.answer(request, self.now),
@@ -160,7 +162,7 @@ impl World {
                 };
             return taken.unwrap_or_else(|problem| problem.reply());
         }
-        if request.path.starts_with(crate::analytics::PREFIX) {
+        if request.path.starts_with(crate::services::analytics::PREFIX) {
             let action = "Microsoft.OperationalInsights/workspaces/query/read";
             let answered = match self.permit(request, action, &request.path) {
                 Ok(_) => self.answers.answer(request),

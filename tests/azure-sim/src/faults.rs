@@ -4,9 +4,9 @@
 use serde_json::{Value, json};
 
 use crate::dice::Dice;
-use crate::http::{Method, Reply, Request};
-use crate::json;
-use crate::problem::Problem;
+use crate::wire::http::{Method, Reply, Request};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 
 /// What a rule does to a call that it matches.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! The resource types and their static properties.
 
-use crate::http::Target;
+use crate::wire::http::Target;
 
 /// A type of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

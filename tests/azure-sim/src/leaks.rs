@@ -8,7 +8,7 @@ use flate2::read::GzDecoder;
 use memchr::memmem;
 use serde_json::{Value, json};
 
-use crate::http::Request;
+use crate::wire::http::Request;
 
 /// The texts to look for, and where they were found.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl LeakSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::Method;
+    use crate::wire::http::Method;
 
     #[test]
     fn a_text_is_found_in_urls_json_and_base64_at_any_offset() {

@@ -6,9 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use crate::http::{Content, Reply, Request, Target};
 use crate::resources;
 use crate::time::Moment;
+use crate::wire::http::{Content, Reply, Request, Target};
 use crate::world::World;
 
 /// The header with the ID of the VM or scale set instance that sends a request.

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::http::{Reply, Request};
 use crate::kind::Family;
-use crate::problem::Problem;
 use crate::state::Work;
 use crate::store::Key;
 use crate::time::Moment;
+use crate::wire::http::{Reply, Request};
+use crate::wire::problem::Problem;
 
 /// An operation that has ended can be read for a day.
 pub const KEPT_MS: u64 = 24 * 3600 * 1000;

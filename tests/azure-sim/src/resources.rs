@@ -9,15 +9,15 @@
 
 use serde_json::{Value, json};
 
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::{Kind, region};
 use crate::operations::{Operation, Verb};
-use crate::problem::Problem;
-use crate::schema::Need;
 use crate::state::{Act, State, Tick, Work};
 use crate::store::Resource;
 use crate::time::Moment;
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
+use crate::wire::schema::Need;
 use crate::world::{Begin, Call, Due, World};
 
 mod admission;
@@ -147,7 +147,7 @@ fn rules(kind: Kind) -> &'static dyn Rules {
 
 /// Whether the last part of an open path is an action of the type.
 #[must_use]
-pub fn has_action(kind: Kind, target: &crate::http::Target) -> bool {
+pub fn has_action(kind: Kind, target: &crate::wire::http::Target) -> bool {
     let last = target.types.last().map(|last| last.to_ascii_lowercase());
     last.is_some_and(|last| rules(kind).actions().contains(&last.as_str()))
 }
@@ -346,7 +346,7 @@ fn same_etag(given: &str, ours: &str) -> bool {
 fn hide_secrets(value: &mut Value) {
     match value {
         Value::Object(object) => {
-            for secret in crate::schema::SECRETS {
+            for secret in crate::wire::schema::SECRETS {
                 object.shift_remove(secret);
             }
             object.values_mut().for_each(hide_secrets);

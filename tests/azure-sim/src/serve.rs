@@ -24,10 +24,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_rustls::TlsAcceptor;
 
-use crate::attestation::pem;
-use crate::http::{Answer, Content, Method, Reply, Request};
 use crate::metadata::{CALLER, WALL_CLOCK};
 use crate::resources::{RunningMachine, running_machines};
+use crate::services::attestation::pem;
+use crate::wire::http::{Answer, Content, Method, Reply, Request};
 use crate::world::{Settings, World};
 
 /// Maximum request body size, several times that of a page write with its headers.

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 
 use serde_json::{Value, json};
 
-use crate::http::{Reply, Request, Target};
-use crate::json;
-use crate::problem::Problem;
 use crate::rejections::AzureRejection;
+use crate::wire::http::{Reply, Request, Target};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 
 /// The rules of every simulated subscription.
 #[derive(Debug, Default)]

@@ -212,7 +212,7 @@ impl<'a> TemplateScope<'a> {
     fn variable(&self, name: &str) -> Result<Value, String> {
         let outer = TemplateScope::new(self.template, self.parameters, self.group);
         let variables = &self.template["variables"];
-        let mut loops = crate::json::list(variables, "copy").iter();
+        let mut loops = crate::wire::json::list(variables, "copy").iter();
         match (variables.get(name), loops.find(|one| one["name"] == name)) {
             (Some(value), None) => outer.value(value),
             (None, Some(copy)) => outer.repeat(copy),

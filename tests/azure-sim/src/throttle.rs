@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use crate::http::Method;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::time::Moment;
+use crate::wire::http::Method;
+use crate::wire::problem::Problem;
 
 /// The scope of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

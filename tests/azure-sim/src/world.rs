@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub(crate) use call::is_upgrade;
 use serde_json::json;
 
-use crate::blob::Blobs;
-use crate::contract::Contract;
 use crate::dice::Dice;
 use crate::durations::Durations;
 use crate::faults::Faults;
-use crate::http::{Content, Reply, Request};
-use crate::identity::Identity;
 use crate::operations::Operations;
-use crate::problem::Problem;
-use crate::registry::Registry;
+use crate::services::blob::Blobs;
+use crate::services::identity::Identity;
+use crate::services::registry::Registry;
+use crate::services::vault::Vault;
 use crate::state::{Addresses, Capacity, Guests, Tick};
 use crate::store::Store;
 use crate::throttle::Throttle;
 use crate::time::{BEGINNING, Clock, Moment, Pace};
-use crate::vault::Vault;
+use crate::wire::contract::Contract;
+use crate::wire::http::{Content, Reply, Request};
+use crate::wire::problem::Problem;
 
 mod call;
 mod lower_bound;
@@ -131,11 +131,11 @@ pub struct World {
     /// The permissions that callers have required, which a role must grant.
     pub actions: RefCell<BTreeSet<String>>,
     /// Data collection rules for log ingestion.
-    pub rules: crate::ingest::Rules,
+    pub rules: crate::services::ingest::Rules,
     /// Canned results for log queries.
-    pub answers: crate::analytics::Answers,
+    pub answers: crate::services::analytics::Answers,
     /// What templates created beside the resources.
-    pub deployments: crate::recorded::DeploymentRecords,
+    pub deployments: crate::services::recorded::DeploymentRecords,
     /// Secrets.
     pub vault: Vault,
     /// The container registry.
@@ -149,7 +149,7 @@ pub struct World {
     /// Policies, purchase plans and past rejections.
     pub subscription: crate::subscription::SubscriptionRules,
     /// Signs attested documents. Absent until a test asks for it.
-    pub(crate) authority: Option<crate::attestation::DocumentAuthority>,
+    pub(crate) authority: Option<crate::services::attestation::DocumentAuthority>,
     pub(crate) leaks: crate::leaks::LeakSearch,
     pub(crate) agenda: BTreeMap<(Moment, u64), Due>,
     agenda_made: u64,
@@ -177,8 +177,8 @@ impl World {
             identity: Identity::default(),
             blobs: Blobs::default(),
             actions: RefCell::default(),
-            rules: crate::ingest::Rules::default(),
-            answers: crate::analytics::Answers::default(),
+            rules: crate::services::ingest::Rules::default(),
+            answers: crate::services::analytics::Answers::default(),
             deployments: Default::default(),
             vault: Vault::default(),
             registry: Registry::default(),
@@ -207,7 +207,7 @@ impl World {
 
     /// The body types.
     #[must_use]
-    pub fn schema(&self) -> &crate::schema::Schema {
+    pub fn schema(&self) -> &crate::wire::schema::Schema {
         &self.contract.schema
     }
 

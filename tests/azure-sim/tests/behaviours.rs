@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use oast_azure_sim::http::{Answer, Content, Method, Reply, Request};
 use oast_azure_sim::time::Pace;
+use oast_azure_sim::wire::http::{Answer, Content, Method, Reply, Request};
 use oast_azure_sim::world::{Settings, World};
 use serde_json::{Value, json};
 

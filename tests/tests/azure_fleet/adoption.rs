@@ -1,7 +1,7 @@
 //! The commands of a team that brings its own scale set: doctor, adopt, run and release.
 
 use anyhow::{Context as _, Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
 use oast_tests::git::Copy;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use oast_azure_sim::http::{Answer, Method, Request};
 use oast_azure_sim::serve::{NETWORK, Sim, machines, serve};
 use oast_azure_sim::time::Pace;
+use oast_azure_sim::wire::http::{Answer, Method, Request};
 use oast_azure_sim::world::Settings;
 use oast_tests::wait::{seen, until};
 use serde_json::{Value, json};
@@ -86,7 +86,7 @@ impl Cloud {
             reply.content
         );
         Ok(match reply.content {
-            oast_azure_sim::http::Content::Json(body) => body,
+            oast_azure_sim::wire::http::Content::Json(body) => body,
             _ => Value::Null,
         })
     }

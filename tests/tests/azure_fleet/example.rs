@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::farm::{Farm, Plan};
 use oast_tests::need;
 use oast_tests::small::{self, Small};

@@ -1,7 +1,7 @@
 //! A rollout whose only fault is in its logs: the `logErrors` gate rolls it back.
 
 use anyhow::{Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
 use oast_tests::git::Copy;

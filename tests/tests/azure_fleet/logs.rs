@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::wait::{seen, until};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! The default base can be provisioned, and an image that cannot is refused before its upload.
 
 use anyhow::{Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::cli::Cli;
 use oast_tests::git::Copy;
 use serde_json::Value;

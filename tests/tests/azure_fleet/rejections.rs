@@ -1,7 +1,7 @@
 //! What a user sees and keeps when Azure rejects the VMs of a good version.
 
 use anyhow::{Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
 use oast_tests::git::Copy;

@@ -1,7 +1,7 @@
 //! A fleet with a data disk belongs to a renamed team and then to another one.
 
 use anyhow::{Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
 use oast_tests::git::Copy;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::cli::Cli;
 use oast_tests::farm::Farm;
 use oast_tests::wait::{seen, until};

@@ -2,7 +2,7 @@
 //! follows its queue.
 
 use anyhow::{Context, Result, ensure};
-use oast_azure_sim::http::Method;
+use oast_azure_sim::wire::http::Method;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::{Farm, Plan};
 use oast_tests::git::Copy;

@@ -5,8 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use oast_azure_sim::http::{Answer, Method, Request};
 use oast_azure_sim::serve::{Sim, serve};
+use oast_azure_sim::wire::http::{Answer, Method, Request};
 use oast_azure_sim::world::Settings;
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;

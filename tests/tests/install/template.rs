@@ -7,8 +7,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use oast_azure_sim::http::Method;
 use oast_azure_sim::time::Pace;
+use oast_azure_sim::wire::http::Method;
 use oast_azure_sim::world::{Settings, World};
 use oast_tests::hosts::{Hosts, run};
 use oast_tests::need;

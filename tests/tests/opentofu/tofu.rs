@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use oast_azure_sim::identity::TENANT;
 use oast_azure_sim::serve::{Tls, serve};
+use oast_azure_sim::services::identity::TENANT;
 use tempfile::TempDir;
 
 use crate::azure_fleet::cloud::Cloud;

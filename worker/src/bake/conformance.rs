@@ -13,7 +13,7 @@ use oast_model::pipeline::{BakeStep, BaseImage, CopyFiles, RunStep, StepAction};
 use oast_model::task::{BakeLineage, NamedImage, PreviousImage};
 
 use super::{BakeContext, BakeRequest};
-use crate::provider::conformance::BrokenRule;
+use crate::fleets::provider::conformance::BrokenRule;
 use crate::runner::{AttemptError, TaskAttempt};
 pub use harness::{BakeHarness, ObservedBake, TestWorker};
 

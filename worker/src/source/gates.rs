@@ -12,7 +12,7 @@ use oast_model::pipeline::{INSTANCE_ADDRESSES, INSTANCE_NAMES, Pipeline, Rollout
 use oast_model::task::RolloutConcern;
 use serde_json::Value;
 
-use crate::probe::{self, ProbedPage, PrometheusServer};
+use crate::fleets::probe::{self, ProbedPage, PrometheusServer};
 
 /// PromQL keywords that are followed by a list of labels.
 const WITH_LABELS: [&str; 6] = [

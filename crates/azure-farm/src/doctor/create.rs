@@ -24,11 +24,11 @@ use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_worker::bake::cloud::CloudBaker as _;
 use oast_worker::bake::lookup::{LayerClaim, LayerLookup};
 use oast_worker::bake::{BakeContext, BakeRequest};
-use oast_worker::lease::{HeldLease, LeaderContact};
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetProvider as _, HealthCheck, ImageRef, OperationTarget, ProviderError,
     ProvisioningPhase, SetSpec,
 };
+use oast_worker::lease::{HeldLease, LeaderContact};
 use oast_worker::publish::{ImageCopy, ImageGallery as _, copy_name};
 use oast_worker::runner::log::TaskLog;
 use oast_worker::runner::{AttemptError, TaskAttempt};

@@ -8,7 +8,7 @@ use oast_daemon::task::TaskRegistry;
 use oast_model::fleet::FleetFinding;
 use oast_model::resource::FleetSpec;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
-use oast_worker::provider::FleetProvider as _;
+use oast_worker::fleets::provider::FleetProvider as _;
 use serde_json::Value;
 
 use super::new_finding;

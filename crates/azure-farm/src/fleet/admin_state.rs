@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oast_azure::compute::{groups, pools};
 use oast_daemon::telemetry::error_chain;
-use oast_worker::provider::{ErrorKind, ProviderError};
+use oast_worker::fleets::provider::{ErrorKind, ProviderError};
 use tracing::warn;
 
 use super::inventory::ObservedSet;

@@ -16,7 +16,7 @@ use oast_azure::{
     ArmCall, ArmName, AzureClient, AzureError, ErrorClass, GroupScope, NoMeter, OpenGate,
 };
 use oast_daemon::clock::SharedClock;
-use oast_worker::provider::SetSpec;
+use oast_worker::fleets::provider::SetSpec;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use oast_azure::compute::options::{self, DEFAULT_DISK_TYPE};
 use oast_azure::compute::{PowerState, disks, machines, parse_model};
 use oast_azure::{ArmCall, ArmName, AzureError, ErrorClass};
 use oast_model::azure::DataDiskOptions;
-use oast_worker::provider::{ErrorKind, ProviderError};
+use oast_worker::fleets::provider::{ErrorKind, ProviderError};
 use serde_json::{Value, json};
 
 use super::inventory::ObservedSet;

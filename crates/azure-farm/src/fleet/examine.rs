@@ -8,8 +8,8 @@ use oast_guest_protocol::HEALTH_PORT;
 use oast_model::azure::is_unset;
 use oast_model::fleet::FleetFinding;
 use oast_model::resource::{AzureInstances, FleetSpec, HealthProbe, OrchestrationMode};
-use oast_worker::fleet::cloud_set;
-use oast_worker::provider::FleetExamination;
+use oast_worker::fleets::fleet::cloud_set;
+use oast_worker::fleets::provider::FleetExamination;
 
 use super::inventory::{ObservedSet, SetSelector};
 use super::router::FleetRouter;

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use oast_azure::compute::{extensions, options};
-use oast_worker::provider::ErrorKind;
+use oast_worker::fleets::provider::ErrorKind;
 use serde_json::Value;
 
 use super::flexible::FlexibleSet;

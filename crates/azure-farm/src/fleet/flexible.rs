@@ -16,7 +16,7 @@ use oast_azure::{ArmCall, ArmName};
 use oast_daemon::secret::Secret;
 use oast_model::azure::route::CopyRoute;
 use oast_model::cleanup::route_of_copy;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, ImageRef, InstanceObservation, OperationTarget, ProviderError, ProvisioningPhase,
     SetObservation,
 };

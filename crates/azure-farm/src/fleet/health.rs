@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use oast_daemon::clock::{SharedClock, with_timeout};
-use oast_worker::probe::{self, InstanceProbe};
-use oast_worker::provider::ProviderHealth;
+use oast_worker::fleets::probe::{self, InstanceProbe};
+use oast_worker::fleets::provider::ProviderHealth;
 use tokio::net::TcpStream;
 
 use super::record::SetTags;

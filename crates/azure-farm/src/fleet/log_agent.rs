@@ -20,7 +20,7 @@ use oast_model::azure::VmOptions;
 use oast_model::azure::rules::LOG_AGENT_DISK_MIN;
 use oast_model::fleet::{InstanceLogs, LogAgentState};
 use oast_model::pipeline::OsFamily;
-use oast_worker::provider::{ErrorKind, ProviderError};
+use oast_worker::fleets::provider::{ErrorKind, ProviderError};
 use tracing::warn;
 
 use super::inventory::ObservedSet;

@@ -17,8 +17,8 @@ use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_model::pipeline::OsFamily;
 use oast_model::time::Timestamp;
-use oast_worker::fleet::machine_prefix;
-use oast_worker::provider::{
+use oast_worker::fleets::fleet::machine_prefix;
+use oast_worker::fleets::provider::{
     ImageRef, InstanceObservation, OperationTarget, ProviderHealth, ProvisioningPhase,
 };
 use serde_json::Value;

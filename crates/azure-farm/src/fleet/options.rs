@@ -12,7 +12,7 @@ use oast_azure::compute::traits::{self, ImageTraits};
 use oast_model::azure::rules::RESOURCE_TAGS_MAX;
 use oast_model::azure::{AzureFleetOptions, is_unset};
 use oast_model::resource::set_tags;
-use oast_worker::provider::{ErrorKind, ProviderError, SetSpec};
+use oast_worker::fleets::provider::{ErrorKind, ProviderError, SetSpec};
 use oast_worker::publish::lint::NO_VM_AGENT_TAG;
 
 use super::inventory::ObservedSet;

@@ -7,7 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use oast_azure::attestation::{AttestationError, AttestationVerifier, ExpectedMachine};
 use oast_guest_protocol::{DAEMON_PORT, InstanceProof, SessionBinding};
-use oast_worker::provider::{DaemonEndpoint, ErrorKind, InstanceObservation, ProviderError};
+use oast_worker::fleets::provider::{
+    DaemonEndpoint, ErrorKind, InstanceObservation, ProviderError,
+};
 
 use super::ProviderResult;
 

@@ -14,7 +14,7 @@ use oast_azure::{ArmName, AzureClient, AzureError};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
-use oast_worker::provider::QuotaHeadroom;
+use oast_worker::fleets::provider::QuotaHeadroom;
 use tracing::warn;
 
 /// How long cached quotas stay valid.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use oast_azure::compute::pools::is_gateway;
 use oast_model::azure::AzureFleetOptions;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
-use oast_worker::probe::ProbeOptions;
-use oast_worker::provider::{HealthCheck, SetSpec};
+use oast_worker::fleets::probe::ProbeOptions;
+use oast_worker::fleets::provider::{HealthCheck, SetSpec};
 
 /// The longest value that a tag can have.
 pub(super) const TAG_MAX: usize = 256;

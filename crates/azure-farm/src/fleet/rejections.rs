@@ -17,7 +17,7 @@ use oast_azure::{
     ArmCall, ArmName, AzureError, ErrorClass, LongRunningOperation, OperationError, OperationStart,
 };
 use oast_daemon::telemetry::error_chain;
-use oast_worker::provider::ErrorKind;
+use oast_worker::fleets::provider::ErrorKind;
 use tracing::warn;
 
 use super::options::lock_ignoring_poison;

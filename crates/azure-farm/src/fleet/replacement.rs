@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, ImageRef, InstanceObservation, OperationTarget, ProviderError,
 };
 

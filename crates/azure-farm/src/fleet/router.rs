@@ -13,7 +13,7 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_model::resource::FleetSpec;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceObservation,
     OperationTarget, ProviderError, SetObservation, SetSpec,
 };

@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, join3};
 use oast_azure::compute::{extensions, instances, options, sets};
 use oast_azure::{ArmCall, ArmName, AzureError};
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, ImageRef, InstanceObservation, OperationTarget, ProviderError, ProvisioningPhase,
     SetObservation,
 };

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use oast_guest_protocol::USER_DATA_PREFIX;
 use oast_model::azure::USER_DATA_MAX;
 use oast_model::release::user_data::SETTINGS_LINE;
-use oast_worker::provider::{ErrorKind, OperationTarget, ProviderError};
+use oast_worker::fleets::provider::{ErrorKind, OperationTarget, ProviderError};
 use serde_json::Value;
 
 use super::ProviderResult;

@@ -34,11 +34,11 @@ use oast_model::resource::OrchestrationMode;
 use oast_model::time::Timestamp;
 use oast_worker::bake::BakeContext;
 use oast_worker::bake::cloud::CloudBaker as _;
-use oast_worker::lease::{HeldLease, LeaderContact};
-use oast_worker::permits::CallPermits;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     FleetProvider as _, ImageRef, InstanceObservation, OperationTarget, ProvisioningPhase,
 };
+use oast_worker::lease::{HeldLease, LeaderContact};
+use oast_worker::permits::CallPermits;
 use oast_worker::runner::TaskAttempt;
 use oast_worker::runner::log::TaskLog;
 use serde_json::json;

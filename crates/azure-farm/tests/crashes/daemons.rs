@@ -4,16 +4,16 @@
 use std::fs;
 
 use oast_azure_farm::AzureComponents;
-use oast_azure_sim::http::{Answer, Method, Request};
 use oast_azure_sim::metadata::{CALLER, WALL_CLOCK};
 use oast_azure_sim::resources::{RunningMachine, running_machines};
+use oast_azure_sim::wire::http::{Answer, Method, Request};
 use oast_daemon::clock::Clock as _;
 use oast_daemon::secret::Secret;
 use oast_guest_protocol::{
     DAEMON_PORT, GuestKeyPair, InstanceIdentity, InstanceProof, SessionBinding,
 };
 use oast_model::resource::OrchestrationMode::{self, Flexible, Uniform};
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetProvider as _, InstanceObservation, OperationTarget, ProviderError,
     ProvisioningPhase, SetSpec,
 };

@@ -3,7 +3,7 @@
 
 use oast_model::pipeline::OsFamily;
 use oast_model::resource::OrchestrationMode::{self, Flexible, Uniform};
-use oast_worker::provider::{ErrorKind, FleetProvider as _};
+use oast_worker::fleets::provider::{ErrorKind, FleetProvider as _};
 use serde_json::{Value, json};
 
 use crate::farm::Stage;

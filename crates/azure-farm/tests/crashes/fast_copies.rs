@@ -10,7 +10,7 @@ use oast_model::azure::route::{FastCopies, PublishMode, RouteObstacles};
 use oast_model::ids::{RunId, Seq};
 use oast_model::pipeline::{Arch, BootIn, BootTest, OsFamily};
 use oast_model::resource::OrchestrationMode::Flexible;
-use oast_worker::provider::{FleetProvider as _, ImageRef, ProvisioningPhase};
+use oast_worker::fleets::provider::{FleetProvider as _, ImageRef, ProvisioningPhase};
 use oast_worker::publish::{ImageCopy, ImageGallery as _, route_copy_name};
 use oast_worker::runner::AttemptError;
 use serde_json::{Value, from_value, json};

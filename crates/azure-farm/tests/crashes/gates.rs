@@ -1,6 +1,6 @@
 //! A gate that reads logs has a value, or knows nothing: also while Azure is away.
 
-use oast_worker::probe::{LogQueryService as _, MetricSample};
+use oast_worker::fleets::probe::{LogQueryService as _, MetricSample};
 use serde_json::json;
 
 use crate::farm::{Death, Farm, Stage};

@@ -6,7 +6,7 @@ use oast_azure_farm::AzureComponents;
 use oast_model::fleet::LogAgentState;
 use oast_model::pipeline::OsFamily;
 use oast_model::resource::OrchestrationMode::{self, Flexible, Uniform};
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetProvider as _, InstanceObservation, ProvisioningPhase, SetSpec,
 };
 use serde_json::{Value, json};

@@ -15,7 +15,7 @@ use oast_azure::{ArmCall, ArmName};
 use oast_daemon::clock::Clock as _;
 use oast_daemon::testing::closed_address;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetProvider, HealthCheck, ImageRef, OperationTarget, ProviderError,
     ProvisioningPhase, SetSpec,
 };

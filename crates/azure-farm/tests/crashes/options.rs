@@ -9,7 +9,7 @@ use oast_model::pipeline::{
     RunStep, StepAction,
 };
 use oast_model::resource::OrchestrationMode::{self, Flexible, Uniform};
-use oast_worker::provider::{FleetProvider as _, ProvisioningPhase};
+use oast_worker::fleets::provider::{FleetProvider as _, ProvisioningPhase};
 use serde_json::{Value, from_value, json};
 
 use crate::farm::{Death, Stage};
@@ -466,7 +466,7 @@ async fn an_arm64_disk_is_published_even_if_azure_rejects_page_checksums() {
     let answer = json!({"status": 400, "code": "UnsupportedHeader", "message": "Content-MD5"});
     site.farm.bench.fault(
         "PUT",
-        oast_azure_sim::blob::PREFIX,
+        oast_azure_sim::services::blob::PREFIX,
         json!({"times": 1, "answer": answer}),
     );
     let image = BakedImage {

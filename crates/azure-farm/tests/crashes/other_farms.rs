@@ -8,7 +8,7 @@ use oast_daemon::clock::Clock as _;
 use oast_model::azure::route::PublishMode;
 use oast_model::pipeline::OsFamily;
 use oast_model::resource::OrchestrationMode::{Flexible, Uniform};
-use oast_worker::provider::FleetProvider as _;
+use oast_worker::fleets::provider::FleetProvider as _;
 use oast_worker::publish::ImageGallery as _;
 use serde_json::json;
 

@@ -8,7 +8,7 @@ use oast_model::pipeline::{
 use oast_model::resource::OrchestrationMode;
 use oast_worker::bake::BakeRequest;
 use oast_worker::bake::cloud::CloudBaker as _;
-use oast_worker::provider::{ErrorKind, FleetProvider as _};
+use oast_worker::fleets::provider::{ErrorKind, FleetProvider as _};
 use oast_worker::runner::AttemptError;
 use serde_json::json;
 

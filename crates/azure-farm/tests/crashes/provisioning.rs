@@ -9,7 +9,7 @@ use oast_model::ids::{RunId, Seq};
 use oast_model::pipeline::{BootIn, BootTest};
 use oast_model::resource::OrchestrationMode;
 use oast_model::units::TimeSpan;
-use oast_worker::provider::{ErrorKind, FleetProvider as _};
+use oast_worker::fleets::provider::{ErrorKind, FleetProvider as _};
 use oast_worker::publish::lint::check_copy;
 use oast_worker::publish::{ImageCopy, ImageGallery as _};
 use oast_worker::runner::AttemptError;

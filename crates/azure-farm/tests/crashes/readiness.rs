@@ -7,7 +7,7 @@ use oast_model::fleet::FleetFinding;
 use oast_model::pipeline::{BootIn, BootTest};
 use oast_model::resource::OrchestrationMode::{self, Flexible, Uniform};
 use oast_model::resource::{self, FleetSpec, Resource};
-use oast_worker::provider::{ErrorKind, FleetProvider as _, SetSpec};
+use oast_worker::fleets::provider::{ErrorKind, FleetProvider as _, SetSpec};
 use serde_json::{Value, json};
 
 use crate::bench::{LONG, REGION};

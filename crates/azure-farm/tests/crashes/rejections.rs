@@ -5,7 +5,7 @@ use oast_daemon::clock::Clock as _;
 use oast_model::pipeline::{AzureImage, AzureImageId, OsFamily};
 use oast_model::resource::OrchestrationMode::{self, Flexible, Uniform};
 use oast_worker::bake::cloud::CloudBaker as _;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetProvider as _, InstanceObservation, ProviderError, ProvisioningPhase, SetSpec,
 };
 use oast_worker::runner::AttemptError;

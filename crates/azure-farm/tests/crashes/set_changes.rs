@@ -7,7 +7,7 @@ use oast_azure::ArmCall;
 use oast_daemon::clock::Clock as _;
 use oast_model::resource::AzureInstances;
 use oast_model::resource::OrchestrationMode::{Flexible, Uniform};
-use oast_worker::provider::{ErrorKind, FleetProvider as _, SetSpec};
+use oast_worker::fleets::provider::{ErrorKind, FleetProvider as _, SetSpec};
 use serde_json::{Value, from_value, json};
 
 use crate::bench::{LONG, REGION};

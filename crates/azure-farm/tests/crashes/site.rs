@@ -13,7 +13,7 @@ use oast_model::ids::{RunId, Seq};
 use oast_model::pipeline::{BootTest, OsFamily};
 use oast_model::resource::OrchestrationMode;
 use oast_worker::bake::BakeRequest;
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, FleetProvider as _, ImageRef, InstanceObservation, OperationTarget, ProviderError,
     ProvisioningPhase, SetSpec,
 };

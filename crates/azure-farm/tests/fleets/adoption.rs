@@ -4,7 +4,7 @@ use futures_util::StreamExt as _;
 use oast_azure::compute::{instances, machines, sets};
 use oast_azure_farm::{AdoptionPlan, SetAdopter};
 use oast_daemon::clock::{Clock as _, with_timeout};
-use oast_worker::provider::{InstanceObservation, ProviderError};
+use oast_worker::fleets::provider::{InstanceObservation, ProviderError};
 
 use crate::*;
 
@@ -107,7 +107,7 @@ impl LegacySet {
                 let interface = &mut profile["networkProfile"]["networkInterfaceConfigurations"][0];
                 interface["properties"]["networkSecurityGroup"] = json!({"id": id});
             }
-            oast_azure_sim::json::merge(&mut profile, more);
+            oast_azure_sim::wire::json::merge(&mut profile, more);
             profile
         };
         let put = async |path: &str, mut body: Value| {
@@ -247,7 +247,7 @@ async fn adopt_roll_out_and_release(orchestration: OrchestrationMode) {
     set.until(|all| {
         all[0].image.is_same_version(&image)
             && all[0].drained
-            && all[0].health == oast_worker::provider::ProviderHealth::Healthy
+            && all[0].health == oast_worker::fleets::provider::ProviderHealth::Healthy
     })
     .await;
     retry(async || provider.undrain(&target_of("0", "undrain")).await).await;

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use oast_azure_farm::doctor::{CreateCheck, DELETE_DEFINITION};
-use oast_azure_sim::http::{Answer, Method, Request};
 use oast_azure_sim::kind::Kind;
 use oast_azure_sim::serve::metadata_of;
+use oast_azure_sim::wire::http::{Answer, Method, Request};
 use oast_daemon::clock::Clock as _;
 use oast_model::resource::{self, FleetSpec, Resource};
 
@@ -104,7 +104,7 @@ async fn the_doctor_warns_of_actions_for_features_and_checks_other_groups() {
     let bench = Bench::new().await;
     let assign = |scope: String, actions: &[&str]| {
         let role = json!({"scope": scope, "actions": actions});
-        let role = oast_azure_sim::identity::Assignment::read(&role).expect("a role");
+        let role = oast_azure_sim::services::identity::Assignment::read(&role).expect("a role");
         bench.sim.world().identity.assign(role);
     };
     assign(bench.scope.path(), doctor::ACTIONS);

@@ -3,8 +3,8 @@
 use std::io::read_to_string;
 
 use camino::Utf8Path;
-use oast_azure_sim::identity::Assignment;
-use oast_azure_sim::registry::PULL;
+use oast_azure_sim::services::identity::Assignment;
+use oast_azure_sim::services::registry::PULL;
 use oast_azure_sim::time::Pace;
 use oast_http::{BlockingHttpClient, HttpOptions, ProxySettings};
 use oast_registry::{BlobCache, RegistryError, RemoteRepository};

@@ -1,8 +1,8 @@
 //! Deploys the template to the simulator: new, again, over the released one and into other networks.
 
-use oast_azure_sim::http::Method;
-use oast_azure_sim::identity::Principal;
+use oast_azure_sim::services::identity::Principal;
 use oast_azure_sim::time::Pace;
+use oast_azure_sim::wire::http::Method;
 use oast_azure_sim::world::{Settings, World};
 use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
 use serde_json::{Value, json};

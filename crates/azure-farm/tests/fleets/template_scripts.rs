@@ -107,7 +107,7 @@ fn a_workers_settings_follow_the_parameters_and_keep_the_operators_edits() {
     // A parameter that is dropped takes only its own keys along.
     expected["azure"]["group"] = json!("apps");
     expected["azure"]["tags"] = json!({"cost center": "47\"11"});
-    oast_azure_sim::json::remove(&mut expected, "azure.sizes");
+    oast_azure_sim::wire::json::remove(&mut expected, "azure.sizes");
     let given = json!({"fleetGroup": "apps"});
     assert_eq!(configure(&mut azure, root, &template(), &given), expected);
 }

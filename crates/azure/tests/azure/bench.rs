@@ -14,8 +14,8 @@ use oast_azure::{
     ErrorClass, GroupScope, HttpReply, HttpRequest, HttpTransport, OpenGate, PollingPolicy,
     TransportError,
 };
-use oast_azure_sim::http::{Answer, Content, Method, Request as Asked};
 use oast_azure_sim::time::{BEGINNING, Pace};
+use oast_azure_sim::wire::http::{Answer, Content, Method, Request as Asked};
 use oast_azure_sim::world::{Settings, World};
 use oast_daemon::clock::{Clock, SleepFuture};
 use oast_daemon::retry::SeededJitter;

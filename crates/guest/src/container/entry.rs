@@ -10,8 +10,8 @@ use std::ptr::null;
 
 use libc::{c_int, c_ulong};
 
-use crate::account::UserAccount;
-use crate::sys::{check_errno, prctl};
+use crate::system::account::UserAccount;
+use crate::system::sys::{check_errno, prctl};
 
 const NET_BIND_SERVICE: c_ulong = 10;
 /// Docker's default capabilities: CHOWN, DAC_OVERRIDE, FOWNER, FSETID, KILL, SETGID, SETUID, SETPCAP,

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::sys::error_context;
+use crate::system::sys::error_context;
 
 /// Linux's limit for the links in one path.
 const MAX_LINKS: usize = 40;

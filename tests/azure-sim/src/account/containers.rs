@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
-use crate::http::{Content, Method, Reply, Request};
 use crate::time::Moment;
+use crate::wire::http::{Content, Method, Reply, Request};
 
 /// Entries in one page of a listing. Azure may return fewer than its 5,000, so this one does.
 const PAGE_ENTRIES: usize = 1000;

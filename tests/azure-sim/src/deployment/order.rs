@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{BODY_KEYS, DEPLOYMENT};
-use crate::json;
 use crate::template::{DeploymentGroup, TemplateScope, only_keys, resource_id};
+use crate::wire::json;
 
 /// The keys of a resource that instruct the deployment.
 const INSTRUCTIONS: [&str; 8] = [

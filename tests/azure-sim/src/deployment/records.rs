@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::order::PlannedResource;
 use super::{Deployer, roles};
-use crate::json;
-use crate::recorded::{EXTENSION, IDENTITY, ROLE_DEFINITION};
+use crate::services::recorded::{EXTENSION, IDENTITY, ROLE_DEFINITION};
 use crate::store::key;
 use crate::template::guid;
+use crate::wire::json;
 
 const WORKSPACE: &str = "Microsoft.OperationalInsights/workspaces";
 const TABLE: &str = "Microsoft.OperationalInsights/workspaces/tables";

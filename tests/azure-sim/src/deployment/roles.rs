@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::json;
-use crate::recorded::{DeploymentRecords, ROLE_DEFINITION};
+use crate::services::recorded::{DeploymentRecords, ROLE_DEFINITION};
 use crate::store::key;
+use crate::wire::json;
 
 pub(super) const ASSIGNMENT: &str = "Microsoft.Authorization/roleAssignments";
 
@@ -84,8 +84,8 @@ pub(super) fn assignments(records: &DeploymentRecords) -> Result<Vec<Value>, Str
         // Data plane calls name a rule or a workspace by its generated ID.
         let resource = records.get(scope).unwrap_or(&Value::Null);
         for (prefix, path) in [
-            (crate::ingest::PREFIX, "properties.immutableId"),
-            (crate::analytics::PREFIX, "properties.customerId"),
+            (crate::services::ingest::PREFIX, "properties.immutableId"),
+            (crate::services::analytics::PREFIX, "properties.customerId"),
         ] {
             scopes.extend(json::text(resource, path).map(|id| format!("{prefix}{id}")));
         }

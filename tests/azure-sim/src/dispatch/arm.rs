@@ -3,13 +3,13 @@
 
 use serde_json::json;
 
-use crate::api_version;
-use crate::http::{Method, Reply, Request, Target};
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::resources;
 use crate::store::key;
 use crate::throttle::Charge;
+use crate::wire::api_version;
+use crate::wire::http::{Method, Reply, Request, Target};
+use crate::wire::problem::Problem;
 use crate::world::{Call, World, is_upgrade};
 
 /// The subject of a path.
@@ -320,6 +320,6 @@ fn subscription(id: &str) -> serde_json::Value {
         "subscriptionId": id,
         "displayName": "Simulated",
         "state": "Enabled",
-        "tenantId": crate::identity::TENANT,
+        "tenantId": crate::services::identity::TENANT,
     })
 }

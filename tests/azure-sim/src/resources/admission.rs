@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use super::boot_source::BootSource;
 use super::capacity;
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::rejections::AzureRejection as Reject;
-use crate::schema::Need;
 use crate::store::key;
+use crate::wire::json;
+use crate::wire::problem::Problem;
+use crate::wire::schema::Need;
 use crate::world::{Call, World};
 
 const INTERFACES: &str = "/properties/networkProfile/networkInterfaceConfigurations";

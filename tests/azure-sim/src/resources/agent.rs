@@ -6,9 +6,9 @@
 use serde_json::Value;
 
 use super::disk;
-use crate::json;
 use crate::state::{AgentState, GuestScript, ScriptResult, State};
 use crate::store::{Resource, key};
+use crate::wire::json;
 use crate::world::World;
 
 impl AgentState {

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::json;
 use crate::state::State;
 use crate::store::key;
+use crate::wire::json;
 use crate::world::World;
 
 /// The traits that pass from an image to disks, snapshots and gallery versions.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::machine;
-use crate::http::{Reply, Request, Target};
-use crate::problem::Problem;
 use crate::state::Capacity;
+use crate::wire::http::{Reply, Request, Target};
+use crate::wire::problem::Problem;
 use crate::world::World;
 
 /// The default core quota of a subscription per region.

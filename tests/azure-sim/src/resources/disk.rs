@@ -9,15 +9,15 @@
 use serde_json::{Value, json};
 
 use super::{Rules, gallery, start_action, tick_at};
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::Kind;
 use crate::operations::Operation;
-use crate::problem::Problem;
 use crate::rejections::AzureRejection;
 use crate::state::{Access, Act, AgentState, Media, State, Tick};
 use crate::store::Resource;
 use crate::time::{Moment, Pace};
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 const GIB: u64 = 1 << 30;

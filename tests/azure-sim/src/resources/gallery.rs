@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 
 use super::{Rules, disk};
 use crate::faults::Effect;
-use crate::http::Method;
-use crate::json;
 use crate::kind::{Kind, region};
 use crate::operations::Operation;
-use crate::problem::Problem;
 use crate::rejections::AzureRejection;
 use crate::state::{Replica, Replicas, State};
 use crate::store::Resource;
 use crate::time::Moment;
+use crate::wire::http::Method;
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 const GIB: u64 = 1 << 30;

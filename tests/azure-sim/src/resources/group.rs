@@ -4,10 +4,10 @@
 use serde_json::Value;
 
 use super::{Rules, rules};
-use crate::http::{Method, Target};
-use crate::problem::Problem;
 use crate::state::State;
 use crate::store::{Resource, key};
+use crate::wire::http::{Method, Target};
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 /// Time to delete an empty group. No duration was recorded for this.

@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::json;
 use crate::state::{Guests, Rule, Run};
 use crate::time::Moment;
+use crate::wire::json;
 
 /// Maximum number of recorded runs.
 const REMEMBERED: usize = 100_000;

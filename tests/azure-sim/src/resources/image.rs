@@ -4,13 +4,13 @@ use serde_json::Value;
 
 use super::boot_source::BootSource;
 use super::{Rules, disk, gallery, machine, provisioning};
-use crate::http::Method;
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::rejections::AzureRejection;
 use crate::state::{Replicas, State};
 use crate::store::Resource;
+use crate::wire::http::Method;
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 /// An image keeps the content of its source, as a gallery version does.

@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::{Rules, capacity, provisioning, start_action, tick_at};
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::Kind;
 use crate::operations::Operation;
-use crate::problem::Problem;
 use crate::state::{Act, Power, State, Tick, Vm};
 use crate::store::{Resource, key};
 use crate::time::Moment;
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 pub(super) mod parts;

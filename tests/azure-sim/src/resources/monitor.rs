@@ -7,12 +7,12 @@
 use serde_json::{Value, json};
 
 use super::Rules;
-use crate::http::Method;
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::state::{Instance, Power, State};
 use crate::store::Resource;
+use crate::wire::http::Method;
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 /// The recorded median of `PUT /virtualMachines/{}/extensions/{}`.

@@ -11,12 +11,12 @@ use serde_json::Value;
 
 use super::Rules;
 use crate::access::references;
-use crate::http::{Method, Target};
-use crate::json;
 use crate::kind::{Kind, region};
-use crate::problem::Problem;
 use crate::state::{Addresses, Power, State};
 use crate::store::{Resource, is_within, key};
+use crate::wire::http::{Method, Target};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 mod children;

@@ -4,10 +4,10 @@ use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
-use crate::json;
 use crate::kind::Kind;
 use crate::state::State;
 use crate::store::Resource;
+use crate::wire::json;
 use crate::world::World;
 
 const ADDRESSES: &str = "properties.loadBalancerBackendAddresses";

@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::disk;
 use crate::guest_disk::GuestBehavior;
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::store::Resource;
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::World;
 
 /// How long Azure waits for a guest to report.

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{group, rules};
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::store::Resource;
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 /// The body of a resource.

@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
-use crate::json;
 use crate::kind::Kind;
 use crate::state::{Power, State};
 use crate::store::{Resource, key};
 use crate::time::Moment;
+use crate::wire::json;
 use crate::world::World;
 
 /// A running VM or scale set instance.

@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use super::machine::{parts, view};
 use super::{Rules, capacity, provisioning};
 use crate::faults::Effect;
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::Kind;
 use crate::operations::{Operation, Verb};
-use crate::problem::Problem;
 use crate::state::{Act, Deed, Power, Set, State, Tick};
 use crate::store::{Resource, key};
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Begin, Call, World};
 
 pub(super) mod flexible;

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use crate::problem::Problem;
 use crate::time::Moment;
+use crate::wire::problem::Problem;
 
 /// A VM's power state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -55,7 +55,7 @@ pub(super) fn call(function: &str, arguments: &[Value]) -> Result<Value, String>
         ("union", [_, _, ..]) if arguments.iter().all(Value::is_object) => {
             let mut merged = json!({});
             for object in arguments {
-                crate::json::merge(&mut merged, object);
+                crate::wire::json::merge(&mut merged, object);
             }
             merged
         }

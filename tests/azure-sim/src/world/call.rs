@@ -1,11 +1,11 @@
 //! A request about a resource, and the headers with which its caller polls the operation.
 
 use super::World;
-use crate::http::{Reply, Request, Target};
 use crate::kind::{Family, Kind};
 use crate::operations::{POLL_SECONDS, Verb};
-use crate::problem::Problem;
 use crate::store::Key;
+use crate::wire::http::{Reply, Request, Target};
+use crate::wire::problem::Problem;
 
 /// One request about a resource, a collection or an action.
 #[derive(Clone, Debug)]

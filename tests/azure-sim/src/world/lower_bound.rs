@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::json;
 use crate::kind::Kind;
 use crate::store::key;
 use crate::throttle::Throttle;
 use crate::time::Moment;
+use crate::wire::json;
 use crate::world::World;
 
 /// One operation or script.
@@ -126,9 +126,9 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::Method;
     use crate::throttle::Charge;
     use crate::time::BEGINNING;
+    use crate::wire::http::Method;
 
     fn step(began_ms: u64, ms: u64) -> ChainStep {
         ChainStep {

@@ -4,9 +4,9 @@ use super::{Call, Due, World};
 use crate::faults::Effect;
 use crate::kind::Kind;
 use crate::operations::{Operation, Status, Verb};
-use crate::problem::Problem;
 use crate::state::Work;
 use crate::store::Key;
+use crate::wire::problem::Problem;
 
 /// The parameters of a new operation.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Each row of the table of rejections, caused by one change to a request that is accepted.
 
-use oast_azure_sim::json::set;
 use oast_azure_sim::rejections::AzureRejection::{self, *};
+use oast_azure_sim::wire::json::set;
 
 use super::*;
 

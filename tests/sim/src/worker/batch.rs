@@ -1,4 +1,4 @@
-//! One leased batch, executed step by step as in `worker/src/batch.rs` and `batch/instance.rs`:
+//! One leased batch, executed step by step as in `worker/src/fleets/batch.rs` and `batch/instance.rs`:
 //! observe, drain, replace, wait until healthy, check the gates, and return to rotation.
 //!
 //! Observations determine the remaining work. Every change carries the etag that it was based on,

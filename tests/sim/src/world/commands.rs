@@ -1,4 +1,4 @@
-//! Hooks, jobs and manual commands: a model of `worker/src/command.rs`, and of the daemons in its
+//! Hooks, jobs and manual commands: a model of `worker/src/fleets/command.rs`, and of the daemons in its
 //! temporary instances.
 
 use std::collections::BTreeMap;

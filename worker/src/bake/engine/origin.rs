@@ -23,7 +23,7 @@ use super::{DiskEngine, SandboxBackend};
 use crate::bake::key::{self, StepEnvironment};
 use crate::bake::steps::run::StepLabel;
 use crate::bake::steps::{download, packer};
-use crate::provider::missing_provider_message;
+use crate::fleets::provider::missing_provider_message;
 use crate::runner::{AttemptError, TaskAttempt};
 use crate::tree_path::normal_path;
 

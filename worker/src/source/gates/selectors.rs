@@ -6,7 +6,7 @@ use oast_model::pipeline::{INSTANCE_ADDRESSES, INSTANCE_NAMES};
 use serde_json::Value;
 
 use super::query_prometheus;
-use crate::probe::{PrometheusServer, QueryLanguage};
+use crate::fleets::probe::{PrometheusServer, QueryLanguage};
 
 /// A matcher such as `up{instance=~"$instances"}`.
 #[derive(Debug, PartialEq, Eq)]

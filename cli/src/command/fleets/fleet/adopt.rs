@@ -8,7 +8,7 @@ use oast_azure_farm::{AdoptionPlan, SetAdopter};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 use oast_ledger::state::name_with_id;
-use oast_worker::fleet::{set_spec, team_tags};
+use oast_worker::fleets::fleet::{set_spec, team_tags};
 
 use crate::command::azure_input;
 use crate::fail::CliError;

@@ -6,7 +6,7 @@ use oast_azure::compute::galleries::normalize_region;
 use oast_azure::compute::{network, sets, tags};
 use oast_model::azure::VmOptions;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
-use oast_worker::provider::SetSpec;
+use oast_worker::fleets::provider::SetSpec;
 use serde_json::Value;
 
 use super::{AdoptionPlan, ExistingSet, ObservedSet, str_at};

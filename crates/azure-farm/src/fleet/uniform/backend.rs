@@ -2,7 +2,7 @@
 
 use oast_azure::compute::{PowerState, instances};
 use oast_azure::{ArmName, AzureError};
-use oast_worker::provider::{
+use oast_worker::fleets::provider::{
     ErrorKind, ImageRef, InstanceObservation, OperationTarget, ProviderError,
 };
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use oast_model::resource::check::UNIFORM_MAX;
-use oast_worker::provider::ImageRef;
+use oast_worker::fleets::provider::ImageRef;
 
 use super::super::record::{join_words, split_tag_words};
 

@@ -8,7 +8,7 @@ use oast_azure::compute::interfaces::NetworkInterface;
 use oast_azure::compute::{PowerState, sets};
 use oast_azure::problem::ours;
 use oast_azure::{AzureError, ErrorClass};
-use oast_worker::provider::ProvisioningPhase;
+use oast_worker::fleets::provider::ProvisioningPhase;
 use serde_json::Value;
 
 use super::super::health::ProbeTarget;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use oast_azure::compute::instances;
 use oast_azure::{ArmName, AzureError};
-use oast_worker::provider::{ErrorKind, ImageRef, OperationTarget, ProviderError};
+use oast_worker::fleets::provider::{ErrorKind, ImageRef, OperationTarget, ProviderError};
 
 use super::instance_table::{self, InstanceRow};
 use super::members::{SetMember, SetMembers};

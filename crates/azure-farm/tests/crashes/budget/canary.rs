@@ -8,7 +8,7 @@ use oast_model::azure::route::{CopyRoute, PublishMode};
 use oast_model::fleet::{DeployImage, VersionRef};
 use oast_model::ids::RunId;
 use oast_model::resource::FleetSpec;
-use oast_worker::batch::{AssignedBatch, BatchExecutor};
+use oast_worker::fleets::batch::{AssignedBatch, BatchExecutor};
 use oast_worker::publish::ImageGallery as _;
 use serde_json::{Value, from_value};
 
@@ -146,7 +146,9 @@ impl Town<'_> {
         };
         let executor = BatchExecutor {
             provider: Arc::new(self.parts.fleets.clone()),
-            guests: oast_worker::guest::GuestClient::standalone(Arc::new(self.clock.clone())),
+            guests: oast_worker::fleets::guest::GuestClient::standalone(Arc::new(
+                self.clock.clone(),
+            )),
             clock: Arc::new(self.clock.clone()),
         };
         let running = async {

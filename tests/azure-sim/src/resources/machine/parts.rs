@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 use super::super::boot_source::BootSource;
 use super::super::{admission, disk, gallery, network};
 use super::vm;
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::rejections::AzureRejection;
 use crate::state::State;
 use crate::store::{Resource, key};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 const OS: &str = "properties.storageProfile.osDisk";

@@ -4,14 +4,14 @@ use serde_json::Value;
 
 use super::super::{Rules, agent, provisioning, tick_at};
 use super::{not_running, vm};
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::Kind;
 use crate::operations::{Operation, Verb};
-use crate::problem::Problem;
 use crate::rejections::AzureRejection;
 use crate::state::{Act, Power, Run, State, Tick, Work};
 use crate::store::{Resource, key};
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Begin, Call, World};
 
 const ROW: &str = "POST /virtualMachines/{}/runCommand";

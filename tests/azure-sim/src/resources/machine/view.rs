@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::vm;
-use crate::http::Reply;
-use crate::json;
 use crate::state::Power;
 use crate::store::Resource;
+use crate::wire::http::Reply;
+use crate::wire::json;
 use crate::world::World;
 
 /// Adds to a machine's body.
@@ -69,7 +69,10 @@ pub(in crate::resources) fn with_failure(world: &World, resource: &Resource, vie
         details.find(|detail| detail["target"] == number).cloned()
     };
     let own = world.operations.last_failure(&key);
-    let Some(error) = own.map(crate::problem::Problem::inner).or_else(of_set) else {
+    let Some(error) = own
+        .map(crate::wire::problem::Problem::inner)
+        .or_else(of_set)
+    else {
         return;
     };
     let code = json::text(&error, "code").unwrap_or_default();

@@ -6,12 +6,12 @@
 use serde_json::Value;
 
 use crate::access::references;
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::resources::{remove, show};
 use crate::state::State;
 use crate::store::{Resource, is_within, key};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Call, World};
 
 /// The parts of load balancers and gateways that have ids.

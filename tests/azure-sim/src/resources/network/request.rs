@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use super::page;
 use super::security::{Connection, denying_rule};
-use crate::json;
 use crate::kind::Kind;
 use crate::resources::pool::{Member, members};
 use crate::store::{Resource, key};
+use crate::wire::json;
 use crate::world::World;
 
 /// The default client, from a range that is reserved for documentation.

@@ -4,9 +4,9 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use crate::json;
 use crate::kind::Kind;
 use crate::store::key;
+use crate::wire::json;
 use crate::world::World;
 
 /// The source port of every simulated client.

@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 
-use crate::json;
 use crate::kind::Kind;
-use crate::problem::Problem;
 use crate::store::{Resource, key};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::World;
 
 const MEMBERSHIP: &str = "properties.virtualMachineScaleSet.id";

@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 use super::super::machine::{self, view};
 use super::super::{Rules, monitor, provisioning, start_action, tick_at};
 use super::set;
-use crate::http::{Method, Reply};
-use crate::json;
 use crate::kind::Kind;
 use crate::operations::{Operation, Verb};
-use crate::problem::Problem;
 use crate::state::{Act, Deed, Instance, Power, Run, State, Tick, Work};
 use crate::store::Resource;
 use crate::time::Moment;
+use crate::wire::http::{Method, Reply};
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Begin, Call, World};
 
 /// How long an instance is initializing after its health extension starts to report.

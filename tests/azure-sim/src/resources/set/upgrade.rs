@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use super::super::tick_at;
 use super::{instance, members, set, set_mut};
-use crate::http::Reply;
-use crate::json;
 use crate::operations::Verb;
-use crate::problem::Problem;
 use crate::state::{Act, Deed, Phase, Tick, Upgrade, Work};
+use crate::wire::http::Reply;
+use crate::wire::json;
+use crate::wire::problem::Problem;
 use crate::world::{Begin, Call, World};
 
 /// Delay before a batch's health check, long enough for every instance to finish initializing.

@@ -1,0 +1,13 @@
+//! Everything that a worker does with fleets.
+//!
+//! [`batch`] replaces instances through a [`provider`], [`observe`] reports their state, and
+//! [`command`] runs hooks and jobs. All three reach the daemons in instances through [`guest`].
+
+pub mod batch;
+pub mod command;
+pub mod diagnosis;
+pub mod fleet;
+pub mod guest;
+pub mod observe;
+pub mod probe;
+pub mod provider;

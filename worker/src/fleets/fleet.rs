@@ -1,0 +1,244 @@
+//! Translates fleet and instance names between the model and providers.
+//!
+//! The model names an instance `web-3`: the third of set `web`, unique within its fleet. A
+//! provider's set names are unique across the cloud, and each set has its own ids. Only this module
+//! and `provider::sets` translate between the two. A cloud's name is always computed from the fleet
+//! and never parsed.
+
+use std::collections::BTreeSet;
+
+use oast_model::azure::route::CopyRoute;
+use oast_model::fleet::{
+    DeployImage, InstanceState, InstanceView, ObservedFleet, RegionHeadroom, VersionRef,
+};
+use oast_model::names::{ImageName, InstanceName, RegionName};
+use oast_model::resource::{FleetSpec, OrchestrationMode, ScaleSet};
+
+pub(crate) use crate::fleets::provider::sets::probe_options;
+pub use crate::fleets::provider::sets::{cloud_set, set_spec, team_tags};
+use crate::fleets::provider::{
+    FleetObservation, ImageRef, InstanceObservation, ProviderHealth, ProvisioningPhase,
+};
+use crate::publish::route_copy_name;
+
+/// An instance's location in its cloud.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InstanceLocation {
+    /// The cloud's name of the set.
+    pub set: String,
+    /// The id in the set.
+    pub id: String,
+}
+
+/// The part of a set's name with which the names of its Azure VMs begin.
+pub fn machine_prefix(cloud_set: &str) -> &str {
+    // A VM's name has at most 64 bytes.
+    const PREFIX_MAX: usize = 40;
+    cloud_set[..cloud_set.len().min(PREFIX_MAX)].trim_end_matches('-')
+}
+
+/// The named instance's location; `None` if the fleet declares no such set.
+pub fn instance_location(fleet: &FleetSpec, name: &InstanceName) -> Option<InstanceLocation> {
+    let (set, id) = name.as_str().rsplit_once('-')?;
+    id.parse::<u32>().ok()?;
+    let set = fleet.sets.iter().find(|known| known.name.as_str() == set)?;
+    Some(InstanceLocation {
+        set: cloud_set(fleet, set),
+        id: id.to_owned(),
+    })
+}
+
+/// Converts a version to a provider's image reference.
+pub fn image_ref(image: &DeployImage) -> ImageRef {
+    let route = image.route.unwrap_or(CopyRoute::FullReplica);
+    ImageRef {
+        name: image.version.image.to_string(),
+        version: image.version.number.to_string(),
+        layers: image.layers.iter().map(ToString::to_string).collect(),
+        base_layers: 1.min(image.layers.len()),
+        copy: image.run.map(|run| route_copy_name(run, route)),
+    }
+}
+
+/// The version that an instance runs, if it is one of ours.
+pub fn version_of(image: &ImageRef) -> Option<VersionRef> {
+    Some(VersionRef {
+        image: ImageName::new(image.name.as_str()).ok()?,
+        number: image.version.parse().ok()?,
+    })
+}
+
+/// The instances of the sets that a fleet declares, with the model's names.
+pub fn named_instances<'s>(
+    fleet: &FleetSpec,
+    observation: &'s FleetObservation,
+) -> Vec<(InstanceName, &'s InstanceObservation)> {
+    let mut instances = Vec::new();
+    for set in &fleet.sets {
+        let cloud_name = cloud_set(fleet, set);
+        let Some(observed_set) = observation
+            .sets
+            .iter()
+            .find(|observed_set| observed_set.name == cloud_name)
+        else {
+            continue;
+        };
+        for instance in &observed_set.instances {
+            if let Ok(name) = InstanceName::new(format!("{}-{}", set.name, instance.id)) {
+                instances.push((name, instance));
+            }
+        }
+    }
+    instances
+}
+
+/// Converts a provider's observation to the model's types. Sets and ids that the fleet does not
+/// declare are omitted.
+pub fn to_observed_fleet(fleet: &FleetSpec, observation: &FleetObservation) -> ObservedFleet {
+    let named_observations = named_instances(fleet, observation).into_iter();
+    let mut instances: Vec<InstanceView> = named_observations
+        .map(|(name, observation)| instance_view(name, observation))
+        .collect();
+    instances.sort_by(|a, b| a.name.cmp(&b.name));
+    let room = observation.room.iter().filter_map(|room| {
+        Some(RegionHeadroom {
+            region: RegionName::new(room.region.as_str()).ok()?,
+            instances: room.instances,
+            limit: room.limit.clone(),
+        })
+    });
+    ObservedFleet {
+        instances,
+        room: room.collect(),
+        other_versions: other_versions(fleet, observation),
+        ..ObservedFleet::default()
+    }
+}
+
+/// A Uniform set cannot be changed once its model's image is deleted, even if it has no instances.
+fn other_versions(fleet: &FleetSpec, observation: &FleetObservation) -> Vec<VersionRef> {
+    let mode = fleet.azure.as_ref().map(|azure| azure.orchestration);
+    let mut images: Vec<&ImageRef> = Vec::new();
+    for found in &observation.sets {
+        if mode == Some(OrchestrationMode::Uniform) {
+            images.extend(&found.model);
+        }
+        let is_found = |set: &ScaleSet| cloud_set(fleet, set) == found.name;
+        if !fleet.sets.iter().any(is_found) {
+            images.extend(found.instances.iter().map(|instance| &instance.image));
+        }
+    }
+    let versions: BTreeSet<VersionRef> = images.into_iter().filter_map(version_of).collect();
+    versions.into_iter().collect()
+}
+
+fn instance_view(name: InstanceName, observation: &InstanceObservation) -> InstanceView {
+    InstanceView {
+        name,
+        version: version_of(&observation.image),
+        state: match observation.phase {
+            // An instance that is being deleted is about to be re-created.
+            ProvisioningPhase::Creating | ProvisioningPhase::Deleting => InstanceState::Creating,
+            // It has started, but has no health check result yet.
+            ProvisioningPhase::Running if observation.health == ProviderHealth::Initializing => {
+                InstanceState::Creating
+            }
+            ProvisioningPhase::Running => InstanceState::Running,
+            ProvisioningPhase::Stopped => InstanceState::Stopped,
+            ProvisioningPhase::Failed => InstanceState::Failed,
+        },
+        healthy: observation.health == ProviderHealth::Healthy,
+        in_rotation: observation.is_serving(),
+        direct: observation.direct,
+        replaced: observation.replaced,
+        note: observation
+            .rejection
+            .as_ref()
+            .unwrap_or(&observation.note)
+            .clone(),
+        zone: observation.zone.clone(),
+        protected: observation.protected.clone(),
+        logs: observation.logs.clone(),
+        guest: None,
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// A fleet of two sets, as a test wants one.
+    pub(crate) fn fleet(listen: std::net::SocketAddr, port: u16) -> FleetSpec {
+        let text = format!(
+            r#"{{"name":"web-prod","team":"shop","provider":"local",
+            "sets":[{{"name":"web","count":3}},{{"name":"web-2","count":1}}],
+            "listen":"{listen}","serve":{{"port":{port}}},
+            "health":{{"http":{{"port":{port},"path":"/","status":200}},
+                "interval":"10ms","timeout":"500ms","healthy_after":1,"unhealthy_after":2}},
+            "drain":{{"timeout":"500ms"}},
+            "channel":{{"image":"web","channel":"candidate"}}}}"#
+        );
+        serde_json::from_str(&text).expect("a fleet")
+    }
+
+    #[test]
+    fn instances_are_found_by_the_longest_set_name() {
+        let fleet = fleet("127.0.0.1:1".parse().expect("an address"), 80);
+        let at = |name: &str| instance_location(&fleet, &InstanceName::new(name).expect("a name"));
+        let web = |set: &str, id: &str| {
+            Some(InstanceLocation {
+                set: format!("web-prod--{set}"),
+                id: id.to_owned(),
+            })
+        };
+        assert_eq!(at("web-0"), web("web", "0"));
+        assert_eq!(at("web-2-0"), web("web-2", "0"));
+        assert_eq!(at("api-0"), None);
+        assert_eq!(at("web-x"), None);
+    }
+
+    #[test]
+    fn only_a_uniform_set_needs_the_version_of_its_model() {
+        let mut fleet = fleet("127.0.0.1:1".parse().expect("an address"), 80);
+        let model = ImageRef {
+            name: "web".to_owned(),
+            version: "4".to_owned(),
+            layers: Vec::new(),
+            base_layers: 0,
+            copy: None,
+        };
+        let seen = FleetObservation {
+            sets: vec![crate::fleets::provider::SetObservation {
+                name: "web-prod--web".to_owned(),
+                etag: String::new(),
+                address: None,
+                model: Some(model),
+                problem: None,
+                instances: Vec::new(),
+            }],
+            ..FleetObservation::default()
+        };
+        assert!(to_observed_fleet(&fleet, &seen).other_versions.is_empty());
+        let azure = r#"{"size": "a", "subnet": "b", "orchestration": "uniform"}"#;
+        fleet.azure = serde_json::from_str(azure).expect("settings");
+        let needed = to_observed_fleet(&fleet, &seen).other_versions;
+        assert_eq!(needed, ["web:4".parse::<VersionRef>().expect("a version")]);
+    }
+
+    #[test]
+    fn long_set_names_stay_valid_and_distinct() {
+        let mut fleet = fleet("127.0.0.1:1".parse().expect("an address"), 80);
+        fleet.name = "f".repeat(60).parse().expect("a name");
+        let names: Vec<String> = fleet
+            .sets
+            .iter()
+            .map(|set| cloud_set(&fleet, set))
+            .collect();
+        assert_ne!(names[0], names[1]);
+        assert!(
+            names
+                .iter()
+                .all(|name| oast_model::names::check(name).is_ok())
+        );
+    }
+}

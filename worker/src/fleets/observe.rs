@@ -1,0 +1,498 @@
+//! Observes fleets for the leader, which plans from these observations.
+//!
+//! One task per fleet watches the provider and evaluates the policy's gates while a batch soaks.
+//! Each change replaces the fleet's latest observation, and the session sends only the latest, so a
+//! slow connection skips states instead of queueing them.
+//!
+//! An observation is attributed to a batch only if the provider query started after the leader
+//! requested a probe of that batch.
+
+mod examination;
+mod figures;
+mod log_errors;
+mod measure;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use oast_daemon::clock::SharedClock;
+use oast_daemon::metrics::MetricsRegistry;
+use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
+use oast_daemon::telemetry::error_chain;
+use oast_model::codec::Packed as _;
+use oast_model::fleet::{FleetWatch, GateOutcome, GateProbe, GateReading, ObservedFleet};
+use oast_proto::worker::v1 as wire;
+use tokio::sync::Notify;
+use tracing::{debug, error};
+
+use crate::fleets::fleet;
+use crate::fleets::guest::GuestClient;
+use crate::fleets::guest::streams::StatusStreams;
+use crate::fleets::probe::{self, LogQueryService, ProbeSubject, PrometheusServer};
+use crate::fleets::provider::{
+    FleetObservation, FleetProvider, ProviderSet, missing_provider_message,
+};
+use crate::gate_counter::GateCounter;
+use examination::Examiner;
+use figures::{FleetSampler, SAMPLE_INTERVAL};
+use log_errors::LogErrorGates;
+use measure::{GateHistory, GateQuery};
+
+/// Interval between gate evaluations of a soaking batch.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause per instance after an observation that a daemon's status caused. An observation lists
+/// every instance, so this bounds the bytes per second that the leader receives.
+const STATUS_PAUSE: Duration = Duration::from_micros(500);
+/// The shortest interval between observations that differ only in their figures.
+const FIGURES_INTERVAL: Duration = Duration::from_secs(2);
+/// The same per instance, for large fleets.
+const FIGURES_PAUSE: Duration = Duration::from_millis(5);
+
+/// An observer's dependencies.
+#[derive(Clone, Debug)]
+pub struct ObserverOptions {
+    /// The clouds that this worker reaches.
+    pub providers: ProviderSet,
+    /// Reaches the daemons in instances.
+    pub guests: GuestClient,
+    /// For delays.
+    pub clock: SharedClock,
+    /// Where tasks are registered.
+    pub tasks: TaskRegistry,
+    /// Metrics.
+    pub metrics: MetricsRegistry,
+    /// The default metrics server for gates.
+    pub prometheus: Option<PrometheusServer>,
+    /// The service from which gates read logs.
+    pub logs: Option<Arc<dyn LogQueryService>>,
+}
+
+/// Watches fleets. Clones are the same observer.
+#[derive(Clone, Debug)]
+pub struct FleetObserver {
+    inner: Arc<ObserverInner>,
+}
+
+#[derive(Debug)]
+struct ObserverInner {
+    options: ObserverOptions,
+    gates: GateCounter,
+    state: Mutex<ObserverState>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct ObserverState {
+    fleets: BTreeMap<String, WatchedFleet>,
+    /// Fleets whose newest observation was not sent yet.
+    unsent: BTreeSet<String>,
+    newest: BTreeMap<String, ObservedFleet>,
+    /// They outlive the watches, which restart with every batch.
+    examiners: BTreeMap<String, Examiner>,
+    /// So do the daemons' status streams.
+    streams: BTreeMap<String, StatusStreams>,
+    /// And the measurements.
+    samplers: BTreeMap<String, FleetSampler>,
+}
+
+#[derive(Debug)]
+struct WatchedFleet {
+    spec: FleetWatch,
+    task: TaskHandle,
+}
+
+impl FleetObserver {
+    /// Creates an observer with no watches.
+    pub fn new(options: ObserverOptions) -> FleetObserver {
+        let gates = GateCounter::new(&options.metrics);
+        FleetObserver {
+            inner: Arc::new(ObserverInner {
+                options,
+                gates,
+                state: Mutex::default(),
+                changed: Notify::new(),
+            }),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, ObserverState> {
+        // Nothing under this lock panics.
+        self.inner
+            .state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Watches exactly these fleets from now on.
+    pub fn watch(&self, fleets: Vec<wire::ObserveFleet>) {
+        let mut desired_specs = BTreeMap::new();
+        for asked in fleets {
+            match FleetWatch::unpack(&asked.spec) {
+                Ok(spec) => drop(desired_specs.insert(asked.fleet, spec)),
+                Err(err) => {
+                    error!(fleet = asked.fleet, error = %error_chain(&err), "Failed to decode a watched fleet; this worker is older than the leader.");
+                }
+            }
+        }
+        let mut state = self.state();
+        let ObserverState {
+            fleets, streams, ..
+        } = &mut *state;
+        streams.retain(|name, _| {
+            let specs = fleets.get(name).zip(desired_specs.get(name));
+            specs.is_some_and(|(old, new)| {
+                let (old, new) = (&old.spec.fleet, &new.fleet);
+                (old.provider, &old.team) == (new.provider, &new.team)
+            })
+        });
+        state.fleets.retain(|name, watched| {
+            let same = desired_specs.get(name) == Some(&watched.spec);
+            if !same {
+                watched.task.cancel();
+            }
+            same
+        });
+        let ObserverState {
+            fleets,
+            unsent,
+            newest,
+            examiners,
+            samplers,
+            ..
+        } = &mut *state;
+        samplers.retain(|name, _| desired_specs.contains_key(name));
+        examiners.retain(|name, examiner| {
+            desired_specs
+                .get(name)
+                .is_some_and(|spec| examiner.is_for(&spec.fleet))
+        });
+        newest.retain(|name, _| desired_specs.contains_key(name));
+        unsent.retain(|name| desired_specs.contains_key(name));
+        for (name, spec) in desired_specs {
+            let examiner = examiners
+                .entry(name.clone())
+                .or_insert_with(|| Examiner::new(&spec.fleet));
+            let sampler = samplers.entry(name.clone()).or_default();
+            fleets.entry(name.clone()).or_insert_with(|| WatchedFleet {
+                task: self.start(name, spec.clone(), examiner.clone(), sampler.clone()),
+                spec,
+            });
+        }
+    }
+
+    fn start(
+        &self,
+        name: String,
+        spec: FleetWatch,
+        examiner: Examiner,
+        sampler: FleetSampler,
+    ) -> TaskHandle {
+        let observer = self.clone();
+        let tasks = self.inner.options.tasks.clone();
+        tasks.spawn("observe-fleet", TaskPolicy::BACKGROUND, async move {
+            let began = observer.inner.options.clock.monotonic();
+            FleetWatcher {
+                observer,
+                name,
+                spec,
+                examiner,
+                sampler,
+                streams: None,
+                memory: GateHistory::new(began),
+                log_errors: LogErrorGates::new(began),
+            }
+            .run()
+            .await;
+        })
+    }
+
+    /// The status streams of a watched fleet, for logs and commands. They last while it is held.
+    pub(crate) fn streams_of(&self, fleet: &str) -> Option<StatusStreams> {
+        self.state().streams.get(fleet).cloned()
+    }
+
+    /// The status streams of a fleet, which are created at their first use.
+    fn streams(&self, spec: &FleetWatch, provider: &Arc<dyn FleetProvider>) -> StatusStreams {
+        let (options, name) = (&self.inner.options, &spec.fleet.name);
+        let create = || {
+            let daemons = options.guests.for_watch(provider.clone(), name);
+            StatusStreams::new(daemons, options.tasks.clone())
+        };
+        let mut state = self.state();
+        // A watch that was just cancelled must leave nothing behind.
+        match state.fleets.contains_key(name.as_str()) {
+            true => (state.streams.entry(name.to_string()).or_insert_with(create)).clone(),
+            false => create(),
+        }
+    }
+
+    /// Stops all watches when the session ends, until the next leader requests them.
+    pub fn pause(&self) {
+        let mut state = self.state();
+        for watched in state.fleets.values() {
+            watched.task.cancel();
+        }
+        *state = ObserverState::default();
+    }
+
+    /// Called when a session starts.
+    pub fn resume(&self) {
+        self.inner.changed.notify_one();
+    }
+
+    /// Completes when there may be something to send. Spurious wake-ups are possible.
+    pub async fn changed(&self) {
+        self.inner.changed.notified().await;
+    }
+
+    /// The newest observation of each fleet that was not sent yet.
+    pub fn take(&self) -> Vec<wire::Observation> {
+        let mut state = self.state();
+        let ObserverState { unsent, newest, .. } = &mut *state;
+        std::mem::take(unsent)
+            .into_iter()
+            .filter_map(|fleet| {
+                let body = newest.get(&fleet)?.pack().into();
+                Some(wire::Observation { fleet, body })
+            })
+            .collect()
+    }
+
+    /// Records an observation, unless it equals the previous one.
+    fn publish(&self, fleet: &str, watch: &FleetWatch, observation: ObservedFleet) {
+        let mut state = self.state();
+        // Ignore results from a watch task that has been replaced.
+        let current = state.fleets.get(fleet).is_none_or(|w| w.spec == *watch);
+        if !current || state.newest.get(fleet) == Some(&observation) {
+            return;
+        }
+        state.newest.insert(fleet.to_owned(), observation);
+        state.unsent.insert(fleet.to_owned());
+        drop(state);
+        self.inner.changed.notify_one();
+    }
+}
+
+/// The time between observations that differ only in their figures.
+fn figures_interval(streams: &StatusStreams) -> Duration {
+    FIGURES_INTERVAL.max(FIGURES_PAUSE * streams.count())
+}
+
+/// One fleet being watched.
+struct FleetWatcher {
+    observer: FleetObserver,
+    name: String,
+    spec: FleetWatch,
+    examiner: Examiner,
+    sampler: FleetSampler,
+    /// Present once the provider is known.
+    streams: Option<StatusStreams>,
+    /// The measurements for the current batch.
+    memory: GateHistory,
+    log_errors: LogErrorGates,
+}
+
+impl FleetWatcher {
+    async fn run(mut self) {
+        let which = self.spec.fleet.provider;
+        let Some(provider) = self
+            .observer
+            .inner
+            .options
+            .providers
+            .by_kind(which)
+            .cloned()
+        else {
+            self.publish(ObservedFleet {
+                error: Some(missing_provider_message(which)),
+                ..ObservedFleet::default()
+            });
+            return;
+        };
+        let fleet_name = self.spec.fleet.name.to_string();
+        if let Some(farm) = &self.spec.farm {
+            provider.identify(farm);
+        }
+        let streams = self.observer.streams(&self.spec, &provider);
+        self.streams = Some(streams.clone());
+        let mut stream = provider.watch(&fleet_name);
+        let clock = self.observer.inner.options.clock.clone();
+        // The watch's first item is requested after this point, so it is newer than the probe.
+        let mut observation: Option<FleetObservation> = None;
+        let mut responds = false;
+        let mut readings = Vec::new();
+        let mut next_round = clock.monotonic();
+        let mut examinations = self.examiner.run(provider.clone(), clock.clone()).fuse();
+        let (mut next_status, mut next_figures) = (next_round, next_round);
+        let prometheus = self.observer.inner.options.prometheus.as_ref();
+        let queries = (self.sampler).queries(&self.spec.fleet, prometheus, clock.clone());
+        let mut queries = queries.fuse();
+        let (samples, mut next_sample) = (figures::is_needed(&self.spec), next_round);
+        loop {
+            let probing = self.spec.probe.is_some() && observation.is_some();
+            let follows = responds && streams.count() > 0;
+            tokio::select! {
+                // Biased: publish a change before starting the next round of probes.
+                biased;
+                Some(()) = examinations.next() => {
+                    if let Some(now) = observation.as_ref().filter(|_| responds) {
+                        self.publish_readings(now, &readings);
+                    }
+                }
+                Some(()) = queries.next() => {
+                    if let Some(now) = observation.as_ref().filter(|_| responds) {
+                        self.publish_readings(now, &readings);
+                    }
+                }
+                item = stream.next() => match item {
+                    Some(Ok(now)) => {
+                        streams.follow(&self.spec, &now);
+                        if observation.is_none() {
+                            streams.catch_up().await;
+                        }
+                        self.publish_readings(&now, &readings);
+                        (observation, responds) = (Some(now), true);
+                    }
+                    Some(Err(err)) => {
+                        responds = false;
+                        debug!(fleet = self.name, error = %error_chain(&err), "The provider is not responding; retrying.");
+                        self.publish(ObservedFleet {
+                            error: Some(error_chain(&err).to_string()),
+                            ..ObservedFleet::default()
+                        });
+                    }
+                    None => {
+                        stream = provider.watch(&fleet_name);
+                        clock.sleep(PROBE_INTERVAL).await;
+                    }
+                },
+                () = async {
+                    clock.sleep_until(next_status).await;
+                    streams.changed().await;
+                }, if follows => {
+                    if let Some(now) = &observation {
+                        self.publish_readings(now, &readings);
+                    }
+                    next_status = clock.monotonic() + STATUS_PAUSE * streams.count();
+                }
+                () = clock.sleep_until(next_sample), if samples && responds => {
+                    let time = clock.monotonic();
+                    next_sample = time + SAMPLE_INTERVAL;
+                    if let Some(now) = &observation {
+                        let pause = figures_interval(&streams);
+                        let is_changed = self.sampler.sample(time, pause, &self.spec, &self.view(now));
+                        // Otherwise the next figures carry it.
+                        if is_changed && !follows {
+                            self.publish_readings(now, &readings);
+                        }
+                    }
+                }
+                () = clock.sleep_until(next_figures), if follows => {
+                    if let Some(now) = &observation {
+                        streams.throttle_figures(&mut self.view(now), true);
+                        self.publish_readings(now, &readings);
+                    }
+                    next_figures = clock.monotonic() + figures_interval(&streams);
+                }
+                () = clock.sleep_until(next_round), if probing => {
+                    if let (Some(now), Some(probe)) = (observation.clone(), self.spec.probe.clone()) {
+                        // The watch is paused meanwhile; a round takes at most one timeout.
+                        readings = self.round(&probe, &now).await;
+                        self.publish_readings(&now, &readings);
+                    }
+                    next_round = clock.monotonic() + PROBE_INTERVAL;
+                }
+            }
+        }
+    }
+
+    /// The provider's observation with the daemons' latest reports.
+    fn view(&self, observation: &FleetObservation) -> ObservedFleet {
+        let mut view = fleet::to_observed_fleet(&self.spec.fleet, observation);
+        if let Some(streams) = &self.streams {
+            streams.merge(&mut view);
+        }
+        view
+    }
+
+    fn publish_readings(&self, observation: &FleetObservation, readings: &[GateReading]) {
+        let mut view = self.view(observation);
+        if let Some(streams) = &self.streams {
+            streams.throttle_figures(&mut view, false);
+        }
+        self.sampler.add_to(&self.spec, &mut view);
+        let probe = self.spec.probe.as_ref();
+        let findings = self.examiner.findings();
+        self.publish(ObservedFleet {
+            examining: findings.is_none(),
+            examined: Some(self.examiner.key),
+            findings: findings.unwrap_or_default(),
+            readings: readings.to_vec(),
+            probed: probe.map(|probe| (probe.rollout, probe.batch)),
+            look: self.spec.look,
+            ..view
+        });
+    }
+
+    fn publish(&self, observation: ObservedFleet) {
+        self.observer.publish(&self.name, &self.spec, observation);
+    }
+
+    /// Evaluates all gates once, concurrently.
+    async fn round(
+        &mut self,
+        probe: &GateProbe,
+        observation: &FleetObservation,
+    ) -> Vec<GateReading> {
+        let view = self.view(observation);
+        let options = &self.observer.inner.options;
+        let subjects: Vec<ProbeSubject<'_>> = probe
+            .instances
+            .iter()
+            .map(|name| ProbeSubject {
+                name: name.clone(),
+                direct: view.instance(name).and_then(|instance| instance.direct),
+                fleet: &self.spec.fleet,
+            })
+            .collect();
+        let pages: FuturesUnordered<_> = probe
+            .http_gates()
+            .flat_map(|(gate, check)| {
+                subjects
+                    .iter()
+                    .map(move |subject| probe::http_gate(&*options.clock, gate, check, subject))
+            })
+            .collect();
+        let question = GateQuery::of(&self.spec.fleet, probe, &view, options);
+        let measured = probe.gates.iter().zip(0_u16..);
+        let measured = measured.map(|(gate, place)| question.measure(place, gate));
+        let logged = self.log_errors.read(
+            self.spec.fleet.name.as_str(),
+            probe,
+            &view,
+            options.logs.as_deref(),
+            options.clock.monotonic(),
+        );
+        let (mut readings, measured, logged): (Vec<GateReading>, Vec<_>, _) =
+            futures_util::future::join3(pages.collect(), join_all(measured), logged).await;
+        readings.extend(logged);
+        let now = options.clock.monotonic();
+        for (place, answer) in measured.into_iter().flatten() {
+            let gate = &probe.gates[usize::from(place)];
+            readings.push(self.memory.evaluate(place, gate, answer, now));
+        }
+        // A built-in comparison is unknown for most of a healthy soak, which must raise no alert.
+        let compared = self.sampler.readings(probe).into_iter();
+        let (pending, decided): (Vec<_>, Vec<_>) =
+            compared.partition(|reading| reading.outcome == GateOutcome::Unknown);
+        readings.extend(decided);
+        self.observer.inner.gates.count(&readings);
+        readings.extend(pending);
+        readings.sort_by(|a, b| (a.gate, &a.instance).cmp(&(b.gate, &b.instance)));
+        readings
+    }
+}
