@@ -1,6 +1,6 @@
 //! The basic types that every crate shares: time, units, names, identifiers, digests and text.
 //!
-//! They are apart from `model`, so that an edit of the ledger does not recompile the crates that
+//! They are apart from `model`, so that an edit of the model does not recompile the crates that
 //! need only these. Like `model`, which re-exports them, this crate has no clock, randomness or I/O.
 
 #![cfg_attr(

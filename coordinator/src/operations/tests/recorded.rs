@@ -122,7 +122,7 @@ fn recorded_entries_and_files_lead_to_the_same_state() {
     }
 }
 
-/// The commands that `model` recorded.
+/// The commands that the ledger recorded.
 fn model_log() -> Vec<(u64, EncodedCommand)> {
     let recording = RECORDINGS[RECORDINGS.len() - 1];
     let file = format!("../crates/ledger/testdata/ledger/log-{recording}.bin");
@@ -233,7 +233,7 @@ fn snapshot_file(index: u64, machine: &LedgerMachine, history: &[Vec<u8>]) -> Ve
     std::fs::read(file.path).unwrap()
 }
 
-/// With `OAST_RECORD=1`, as `cargo xtask record` sets it after `model`'s recording, this replaces
+/// With `OAST_RECORD=1`, as `cargo xtask record` sets it after the ledger's recording, this replaces
 /// the newest one.
 #[test]
 fn the_same_log_is_recorded_in_the_same_files() {
