@@ -65,7 +65,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::codegen::Service as _;
 
-use crate::archive::HistoryArchive;
+use crate::archive::ArchiveHandle;
 use crate::audit::AuditQueue;
 use crate::backup::BackupService;
 use crate::leader::live_state::LeaderSight;
@@ -92,7 +92,7 @@ pub struct ApiContext {
     /// The client for the replicated ledger.
     pub farm: LedgerClient,
     /// Finished runs and rollouts.
-    pub archive: HistoryArchive,
+    pub archive: ArchiveHandle,
     /// Logs, trees and disks; writable.
     pub artifacts: ArtifactStore,
     /// Secrets' values and the farm's signing key.

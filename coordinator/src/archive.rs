@@ -10,6 +10,7 @@
 //! up, so that little is left for a query.
 
 mod background;
+mod handle;
 mod index;
 mod results;
 
@@ -17,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use oast_ledger::state::{AUDIT, AuditRecord, RolloutRecord, RunRecord};
+use oast_daemon::task::JobLost;
+use oast_ledger::state::{AUDIT, AuditRecord, Ledger, RolloutRecord, RunRecord};
 use oast_model::codec::{self, DecodeError, Packed};
 use oast_model::ids::{RolloutId, RunId, Seq};
 use oast_model::names::TeamName;
@@ -28,6 +30,7 @@ use oast_replication::store::disk::FileIoError;
 use oast_replication::store::state::{StateError, is_tombstone};
 
 use crate::state_machine::{ArchivedRecord, LedgerMachine};
+pub use handle::ArchiveHandle;
 use index::ArchiveIndex;
 pub use index::{ArchiveSummary, AuditSummary, IndexSelector, RolloutSummary, RunSummary};
 use results::BranchResults;
@@ -41,7 +44,7 @@ const RUN: u8 = b'r';
 /// Kind of a rollout's record.
 const ROLLOUT: u8 = b'o';
 
-/// Finished work. Clones share the index.
+/// Finished work. Clones share the index. Every query blocks; async code uses [`ArchiveHandle`].
 #[derive(Clone, Debug)]
 pub struct HistoryArchive {
     handle: ReplicaHandle<LedgerMachine>,
@@ -85,6 +88,9 @@ pub enum ArchiveError {
     /// An entry of the index that cannot be read.
     #[error("cannot read the index of finished runs: remove its directory to rebuild it")]
     Entry(#[source] DecodeError),
+    /// The task that read it has ended.
+    #[error("cannot read the history of finished runs")]
+    Lost(#[source] JobLost),
 }
 
 /// A query for finished work, newest first.
@@ -229,6 +235,15 @@ impl HistoryArchive {
             self.handle.view().view.follow_rename(team);
         }
         Ok(archived_record)
+    }
+
+    /// An open or finished run, as of the view or later.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub fn find_run(&self, view: &Ledger, id: RunId) -> Result<Option<RunRecord>, ArchiveError> {
+        view.run_record(id)
+            .map_or_else(|| self.run(id), |open| Ok(Some(open)))
     }
 
     /// The indexed summary of a finished run, rollout or change.

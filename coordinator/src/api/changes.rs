@@ -166,7 +166,7 @@ impl ApiService {
             }
             // A snapshot may have replaced the state with a newer one, but never with an older one.
             check_resumable(&view, at)?;
-            let look = self.changes_after(&view, at, filter, caller)?;
+            let look = self.changes_after(&view, at, filter, caller).await?;
             at = look.at;
             let silent = clock.monotonic().saturating_sub(said_at) >= PROGRESS;
             if first || silent || !look.changes.is_empty() {
@@ -194,7 +194,7 @@ impl ApiService {
     }
 
     /// The matching changes after a position, in whole commands.
-    fn changes_after(
+    async fn changes_after(
         &self,
         view: &FarmView,
         after: Seq,
@@ -220,7 +220,7 @@ impl ApiService {
                 batch.at = change.seq;
                 commands += 1;
             }
-            if let Some(what) = self.visible_change(view, change, filter, caller)? {
+            if let Some(what) = self.visible_change(view, change, filter, caller).await? {
                 let change = v1::Change {
                     seq: change.seq.as_u64(),
                     what: Some(what),
@@ -235,7 +235,7 @@ impl ApiService {
     }
 
     /// Converts a change for the caller, if it matches the filter.
-    fn visible_change(
+    async fn visible_change(
         &self,
         view: &FarmView,
         change: &ObjectChange,
@@ -257,7 +257,7 @@ impl ApiService {
                         run: (**run).clone(),
                         tasks: tasks.iter().map(|task| (**task).clone()).collect(),
                     }),
-                    _ => self.find_run(view, *id)?,
+                    _ => self.archive.find_run(view, *id).await?,
                 };
                 let record = record.filter(|record| filter.matches_run(view, record, caller));
                 Ok(record.map(|record| {
@@ -275,12 +275,12 @@ impl ApiService {
                         rollout: (**rollout).clone(),
                         tasks: tasks.iter().map(|task| (**task).clone()).collect(),
                     }),
-                    _ => self.find_rollout(view, *id)?,
+                    _ => self.archive.find_rollout(view, *id).await?,
                 };
                 let Some(record) = record else {
                     return Ok(None);
                 };
-                let wanted = self.wants_rollout(view, &record, filter, caller)?;
+                let wanted = self.wants_rollout(view, &record, filter, caller).await?;
                 Ok(wanted.then(|| Said::Rollout(convert::rollout_to_proto(&record))))
             }
             ChangedObject::Fleet(name) if filter.kind("fleet") && filter.can_match_fleets() => {
@@ -307,7 +307,7 @@ impl ApiService {
         }
     }
 
-    fn wants_rollout(
+    async fn wants_rollout(
         &self,
         view: &FarmView,
         record: &RolloutRecord,
@@ -332,7 +332,12 @@ impl ApiService {
         if let Some(run) = view.runs().get(&run) {
             return Ok(filter.matches_names(&names_of(run)));
         }
-        let summary = self.archive.summary::<RunSummary>(run.0)?;
+        let summary = self
+            .archive
+            .read("find-run", move |archive| {
+                archive.summary::<RunSummary>(run.0)
+            })
+            .await?;
         Ok(summary
             .is_some_and(|run| filter.matches_names(&[run.pipeline, run.repository, run.branch])))
     }

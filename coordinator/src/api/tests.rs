@@ -75,7 +75,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use super::{ApiContext, auth};
-use crate::archive::HistoryArchive;
+use crate::archive::{ArchiveHandle, HistoryArchive};
 use crate::audit::{self, AuditQueue};
 use crate::git::host::{self, GitHost};
 use crate::git::{HostedRepositories, HostedSetup};
@@ -136,7 +136,8 @@ pub(crate) struct Member {
     pub(crate) eye: Arc<Eye>,
     pub(crate) metrics: MetricsRegistry,
     pub(crate) folder: tempfile::TempDir,
-    archive: HistoryArchive,
+    archive: ArchiveHandle,
+    tasks: TaskRegistry,
     pub(crate) secrets: SecretStore,
     pub(crate) signer: ProvenanceSigner,
     notes: AuditQueue,
@@ -271,6 +272,7 @@ impl Member {
             reserve: 0,
         };
         let repositories = HostedRepositories::new(hosting, &metrics);
+        let archive = ArchiveHandle::new(archive, tasks.clone());
         let service = super::ApiService::new(ApiContext {
             migration: Default::default(),
             farm: farm.clone(),
@@ -331,6 +333,7 @@ impl Member {
             repositories,
             eye,
             metrics: service.metrics.clone(),
+            tasks: service.tasks.clone(),
             archive,
             secrets,
             signer: provenance_signer,

@@ -46,6 +46,13 @@ impl HistoryArchive {
         Ok(self.indexed_records())
     }
 
+    /// Holds the index as a long catch-up does, while `wait` runs.
+    #[cfg(test)]
+    pub(crate) fn hold_index<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let _held = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        wait()
+    }
+
     /// The number of indexed records. Blocks while records are being indexed.
     pub(crate) fn indexed_records(&self) -> u64 {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);

@@ -147,7 +147,7 @@ impl<'a> ExportSession<'a> {
         match (&change.what, self.exporter.target) {
             (Some(What::Run(run)), ExportTarget::LogAnalytics) => self.export_log(run).await?,
             (Some(What::Run(run)), ExportTarget::Traces) => {
-                let rollouts = self.exporter.api.finished_rollouts(run)?;
+                let rollouts = self.exporter.api.finished_rollouts(run).await?;
                 self.add(FarmActivity::Trace(run, &rollouts)).await;
             }
             _ => {}

@@ -5,13 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
-use oast_daemon::task::TaskRegistry;
 use oast_ledger::status::{PipelineStatus, StatusSummary};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::ended::PIPELINE_OUTCOMES;
-use crate::archive::HistoryArchive;
+use crate::archive::ArchiveHandle;
 use crate::leader::LeaderService;
 use crate::leader::live_status::StatusReader;
 use crate::ledger_client::LedgerClient;
@@ -124,8 +123,7 @@ pub fn export_pipelines(
     metrics: &MetricsRegistry,
     farm: LedgerClient,
     leader: Arc<LeaderService>,
-    archive: HistoryArchive,
-    tasks: TaskRegistry,
+    archive: ArchiveHandle,
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
     let gauges = ObjectGauges::new(metrics, Metric::PipelineStatus);
@@ -143,8 +141,8 @@ pub fn export_pipelines(
                 continue;
             }
             let (view, now) = (farm.view(), farm.clock().wall());
-            let (archive, leader) = (archive.clone(), leader.clone());
-            let reading = tasks.blocking("pipeline-status", move || {
+            let leader = leader.clone();
+            let reading = archive.read("pipeline-status", move |archive| {
                 let reader = StatusReader {
                     ledger: &view,
                     live_state: &*leader,
@@ -153,12 +151,11 @@ pub fn export_pipelines(
                 archive.pipelines(&view, |_| true, |run| reader.run(run))
             });
             let pipelines = match reading.await {
-                Ok(Ok(pipelines)) => pipelines,
-                Ok(Err(error)) => {
+                Ok(pipelines) => pipelines,
+                Err(error) => {
                     warn!(%error, "Failed to read the status of pipelines.");
                     continue;
                 }
-                Err(_) => return,
             };
             for PipelineStatus { team, name, .. } in &pipelines {
                 // A series that starts at 1 shows no increase.

@@ -36,7 +36,7 @@ use tonic::service::InterceptorLayer;
 use tracing::{info, warn};
 
 use crate::api::{ApiContext, ApiService};
-use crate::archive::{ArchiveError, HistoryArchive};
+use crate::archive::{ArchiveError, ArchiveHandle, HistoryArchive};
 use crate::audit::{self, AuditQueue};
 use crate::backup::{self, BackupService};
 use crate::config::{CoordinatorConfig, PagesAccess};
@@ -397,12 +397,12 @@ async fn run_member(
     );
     tasks.spawn("revoked-layers", TaskPolicy::SERVICE, marks);
 
+    let archive = ArchiveHandle::new(archive, tasks.clone());
     let pipelines = gauges::status::export_pipelines(
         &metrics,
         farm.clone(),
         leader.clone(),
         archive.clone(),
-        tasks.clone(),
         shutdown.clone(),
     );
     tasks.spawn("pipeline-metrics", TaskPolicy::SERVICE, pipelines);

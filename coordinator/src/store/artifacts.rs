@@ -33,7 +33,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::nearby::{CacheCall, CacheDirectory};
 use self::scope::ContentsCache;
-use crate::archive::{ArchiveError, HistoryArchive};
+use crate::archive::ArchiveHandle;
 use crate::audit::AuditQueue;
 use crate::cleanup_records::CleanupRecordError;
 use crate::git::HostedRepositories;
@@ -53,7 +53,7 @@ const PIECES: usize = 8;
 #[derive(Clone, Debug)]
 pub struct ArtifactService {
     farm: LedgerClient,
-    archive: HistoryArchive,
+    archive: ArchiveHandle,
     artifacts: ArtifactStore,
     repositories: HostedRepositories,
     tasks: TaskRegistry,
@@ -66,7 +66,7 @@ impl ArtifactService {
     /// Creates a service over the members' own directories.
     pub fn new(
         farm: LedgerClient,
-        archive: HistoryArchive,
+        archive: ArchiveHandle,
         artifacts: ArtifactStore,
         repositories: HostedRepositories,
         tasks: TaskRegistry,
@@ -95,13 +95,13 @@ impl ArtifactService {
         &self,
         worker: &CertificateName,
         denial: &str,
-        allows: impl Fn(&Ledger) -> Result<bool, ArchiveError>,
+        allows: impl Fn(&Ledger) -> bool,
     ) -> Result<(), Status> {
-        if allows(&self.farm.view())? {
+        if allows(&self.farm.view()) {
             return Ok(());
         }
         let current = self.farm.read().await?;
-        match allows(&current)? {
+        match allows(&current) {
             true => Ok(()),
             false => Err(self.deny(worker, denial.to_owned())),
         }
@@ -146,11 +146,11 @@ impl ArtifactService {
         if !view.has(Feature::ShellGrants) {
             return Ok(Vec::new());
         }
-        let (service, worker) = (self.clone(), worker.clone());
+        let now = self.farm.clock().wall();
+        let readable = access::readable_artifacts(&view, &self.archive, worker, now).await?;
+        let service = self.clone();
         let check = move || -> Result<Vec<StoreObject>, Status> {
             let clock = service.farm.clock();
-            let readable =
-                access::readable_artifacts(&view, &service.archive, &worker, clock.wall())?;
             let outside = service
                 .contents
                 .outside(readable, objects, clock.monotonic());
@@ -194,7 +194,7 @@ impl ArtifactService {
             before: before.as_ref(),
             after: after.as_ref(),
         };
-        let allows = |view: &Ledger| Ok(view.may_change_cleanup(worker.name(), change, now));
+        let allows = |view: &Ledger| view.may_change_cleanup(worker.name(), change, now);
         let denial =
             format!("this worker holds no lease that allows this change to cleanup record {name}");
         self.require(worker, &denial, allows).await
@@ -217,7 +217,7 @@ impl ArtifactService {
             return Ok(());
         };
         let now = self.farm.clock().wall();
-        let allows = |view: &Ledger| Ok(access::may_read(view, worker, now));
+        let allows = |view: &Ledger| access::may_read(view, worker, now);
         self.require(
             worker,
             "this worker holds no lease and is not serving a shell",
@@ -355,7 +355,7 @@ impl Store for ArtifactService {
         request: Request<wire::PutRequest>,
     ) -> Result<Response<wire::PutResponse>, Status> {
         if let Some(worker) = peer_auth::identify_worker(&self.farm, &request)? {
-            let allows = |view: &Ledger| Ok(access::holds_lease(view, &worker));
+            let allows = |view: &Ledger| access::holds_lease(view, &worker);
             self.require(&worker, "this worker holds no lease", allows)
                 .await?;
         }
@@ -378,14 +378,15 @@ impl Store for ArtifactService {
         let params = request.into_inner();
         if let Some(worker) = worker {
             let now = self.farm.clock().wall();
-            let allows =
-                |view: &Ledger| access::owns_log(view, &self.archive, &worker, &params, now);
-            self.require(
-                &worker,
-                "this log does not belong to any of this worker's attempts",
-                allows,
-            )
-            .await?;
+            let (archive, view) = (&self.archive, self.farm.view());
+            if !access::owns_log(&view, archive, &worker, &params, now).await? {
+                // The lease may be newer than this member's view.
+                let current = self.farm.read().await?;
+                if !access::owns_log(&current, archive, &worker, &params, now).await? {
+                    let denial = "this log does not belong to any of this worker's attempts";
+                    return Err(self.deny(&worker, denial.to_owned()));
+                }
+            }
         }
         let key = SegmentKey {
             run: params.run,
@@ -456,8 +457,7 @@ impl Store for ArtifactService {
         let worker = peer_auth::identify_worker(&self.farm, &request)?;
         let params = request.into_inner();
         if let Some(worker) = worker {
-            let allows =
-                |view: &Ledger| Ok(access::works_for_owner(view, &worker, &params.repository));
+            let allows = |view: &Ledger| access::works_for_owner(view, &worker, &params.repository);
             self.require(
                 &worker,
                 "this worker has no task for that repository's team",

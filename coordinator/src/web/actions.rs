@@ -142,6 +142,16 @@ pub(super) fn action_button(visitor: &PageVisitor, act: PageAction, on: &str, se
     confirmation_form(visitor, act, on, seq, &html! { p { (act.meaning()) } }, "")
 }
 
+/// The button that retries a finished run.
+pub(super) async fn retry_button(visitor: &PageVisitor, run: &v1::Run) -> Markup {
+    if visitor.form.is_none() || !offers::is_retry_offered(visitor, &run.id).await {
+        return html! {};
+    }
+    let act = PageAction::RetryRun;
+    let question = html! { p { (act.meaning()) } };
+    confirmation_dialog(visitor, act, (&run.id, run.seq), &question, "")
+}
+
 /// The button that rolls the version of the fleet before this one out, as `oast fleet promote` does.
 pub(super) fn promote_version(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
     let view = visitor.api.farm.view();
@@ -215,6 +225,16 @@ fn confirmation_form(
     if visitor.form.is_none() || !offers::is_offered(visitor, act, on, to) {
         return html! {};
     }
+    confirmation_dialog(visitor, act, (on, seq), question, to)
+}
+
+fn confirmation_dialog(
+    visitor: &PageVisitor,
+    act: PageAction,
+    (on, seq): (&str, u64),
+    question: &Markup,
+    to: &str,
+) -> Markup {
     let fields = html! { (question) @if act.has_reason() { (reason_field()) } };
     let submit = match to {
         "" => format!("{} {on}", act.label()),

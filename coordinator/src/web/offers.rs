@@ -19,18 +19,25 @@ pub(super) fn is_offered(
 ) -> bool {
     let api = &visitor.api;
     let view = api.farm.view();
-    let command = command_of(api, &view, action, on, version);
+    let command = command_of(&view, action, on, version);
     command.is_some_and(|command| api.would_accept(&view, &visitor.caller, command))
 }
 
+/// Like [`is_offered`], for retrying a run.
+pub(super) async fn is_retry_offered(visitor: &PageVisitor, run: &str) -> bool {
+    let (api, view) = (&visitor.api, visitor.api.farm.view());
+    let Ok(id) = run.parse() else {
+        return false;
+    };
+    let record = api.archive.find_run(&view, id).await.ok().flatten();
+    let retry = record.and_then(|record| RetryRun::of(&record, None).ok());
+    retry.is_some_and(|retry| {
+        api.would_accept(&view, &visitor.caller, Command::RetryRun(Box::new(retry)))
+    })
+}
+
 /// The command that the action's API call writes; None if the call would fail before that.
-fn command_of(
-    api: &ApiService,
-    view: &FarmView,
-    action: PageAction,
-    on: &str,
-    version: &str,
-) -> Option<Command> {
+fn command_of(view: &FarmView, action: PageAction, on: &str, version: &str) -> Option<Command> {
     let reason = "from the page".to_owned();
     Some(match action {
         PageAction::CancelRun => Command::CancelRun {
@@ -40,10 +47,8 @@ fn command_of(
         PageAction::PermitRun => Command::PermitRun {
             run: on.parse().ok()?,
         },
-        PageAction::RetryRun => {
-            let record = api.find_run(view, on.parse().ok()?).ok()??;
-            Command::RetryRun(Box::new(RetryRun::of(&record, None).ok()?))
-        }
+        // It needs the finished run: see `is_retry_offered`.
+        PageAction::RetryRun => return None,
         PageAction::AbortRollout => Command::AbortRollout {
             rollout: on.parse().ok()?,
             reason,

@@ -56,10 +56,11 @@ pub(super) async fn load_page(
         pipelines: &pipelines,
         list,
     };
+    let board = board::board_section(visitor, data).await;
     Ok(PageContent::new("Board", "/")
         .with_still("heading", html! { h1 { "Deployment board" } })
         .with("attention", attention)
-        .with("board", board::board_section(visitor, data))
+        .with("board", board)
         .with("now", builds_section(&open, has_more)))
 }
 

@@ -36,8 +36,8 @@ impl WebhookState {
         for id in ids.iter().filter_map(|id| id.parse::<RunId>().ok()) {
             let view = self.api.farm.read().await;
             let view = view.map_err(|error| unavailable(error.to_string()))?;
-            let record = self.api.find_run(&view, id);
-            let record = record.map_err(|status| unavailable(status.message().to_owned()))?;
+            let record = self.api.archive.find_run(&view, id).await;
+            let record = record.map_err(|error| unavailable(error.to_string()))?;
             // A webhook's secret gives no right to the runs of other repositories.
             let record = record.filter(|record| {
                 let owns = |spec: &RepositorySpec| is_run_of(&view, spec, &record.run);

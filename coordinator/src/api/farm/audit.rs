@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use crate::api::ApiService;
 use crate::api::auth::{ApiCaller, CallTarget};
 use crate::api::page::{self, PageRequest};
-use crate::archive::{ArchiveError, ArchiveQuery, AuditSummary, IndexSelector};
+use crate::archive::{ArchiveQuery, AuditSummary, IndexSelector};
 use crate::audit;
 
 impl ApiService {
@@ -36,8 +36,7 @@ impl ApiService {
         let start = start.filter(|_| !caller.principal.has_farm_role(TeamRole::Admin));
         let first = start.map_or(0, |start| start.first_audit);
         drop(view);
-        let archive = self.archive.clone();
-        let listing = self.blocking("list-audit", move || {
+        let listing = self.archive.read("list-audit", move |archive| {
             let query = ArchiveQuery {
                 by: team.map_or(IndexSelector::All, |team| {
                     IndexSelector::Team(team.to_string())
@@ -65,7 +64,7 @@ impl ApiService {
                 public_key: String::new(),
             })
         });
-        listing.await?.map_err(|err: ArchiveError| err.into())
+        Ok(listing.await?)
     }
 
     /// Lists the records after a given one, in their hash-chained form.
@@ -78,8 +77,7 @@ impl ApiService {
         caller.may(AccessVerb::Manage, None)?;
         let head = self.read_ledger(caller).await?.farm().audit;
         let (removed, newest) = head.map_or((0, 0), |head| (head.removed, head.number));
-        let archive = self.archive.clone();
-        let read = self.blocking("read-audit", move || {
+        let read = self.archive.read("read-audit", move |archive| {
             let mut changes = Vec::new();
             for number in (after.max(removed) + 1..=newest).take(size) {
                 let Some(AuditSummary { record, .. }) = archive.summary(Seq::from_u64(number))?
@@ -90,9 +88,7 @@ impl ApiService {
             }
             Ok(changes)
         });
-        let changes = read
-            .await?
-            .map_err(|err: ArchiveError| -> Status { err.into() })?;
+        let changes = read.await?;
         // The records can be exported even if the key cannot be read.
         let keys = self.secrets.public_keys().await.unwrap_or_default();
         Ok(v1::ListAuditResponse {

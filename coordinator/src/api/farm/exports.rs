@@ -229,15 +229,15 @@ impl ApiService {
     }
 
     /// The rollouts of a finished run that are still in the history.
-    pub(crate) fn finished_rollouts(&self, run: &v1::Run) -> Result<Vec<v1::Rollout>, Status> {
+    pub(crate) async fn finished_rollouts(
+        &self,
+        run: &v1::Run,
+    ) -> Result<Vec<v1::Rollout>, Status> {
         let view = self.farm.view();
         let mut rollouts = Vec::new();
         for id in run.rollouts.iter().filter_map(|id| id.parse().ok()) {
-            rollouts.extend(
-                self.find_rollout(&view, id)?
-                    .as_ref()
-                    .map(convert::rollout_to_proto),
-            );
+            let record = self.archive.find_rollout(&view, id).await?;
+            rollouts.extend(record.as_ref().map(convert::rollout_to_proto));
         }
         Ok(rollouts)
     }

@@ -46,14 +46,14 @@ impl ApiService {
     }
 
     /// The version, user and reason of the rollback that was an idle fleet's last rollout.
-    pub(crate) fn last_rollback(&self, caller: &ApiCaller, fleet: &str) -> Option<String> {
+    pub(crate) async fn last_rollback(&self, caller: &ApiCaller, fleet: &str) -> Option<String> {
         let view = self.farm.view();
         let fleet = view.fleets().get(fleet)?;
         let (id, phase) = fleet.last.filter(|_| fleet.active.is_none())?;
         if phase == RolloutPhase::Failed {
             return None;
         }
-        let record = self.visible_rollout(&view, id, caller).ok()?;
+        let record = self.visible_rollout(&view, id, caller).await.ok()?;
         let rollout = self.rollout(&view, &record);
         rollback_details(&rollout.reason).map(str::to_owned)
     }
@@ -76,7 +76,10 @@ impl BoardReader<'_> {
         let (view, caller) = (self.view, self.caller);
         let record = view.images().get(image);
         let newest = record.and_then(|record| view.versions_of(record).next());
-        let build = newest.and_then(|version| self.api.build_facts(view, caller, version));
+        let build = match newest {
+            Some(version) => self.api.build_facts(view, caller, version).await,
+            None => None,
+        };
         let turns = build.as_ref().map_or(&[][..], |build| &build.turns[..]);
         let mut inputs = Vec::new();
         for fleet in &fleets {
@@ -115,17 +118,17 @@ impl BoardReader<'_> {
             previous_fleet: text_of(previous.map(|previous| &previous.spec.name)),
             version: text_of(stable),
             revision: fleet.releases.good.0,
-            commit: self.commit(stable),
+            commit: self.commit(stable).await,
             since_ms: since.map_or(0, |since| since.as_millis()),
             distance: self.distance(stable, ahead).await,
             incoming_version: text_of(incoming),
-            incoming_commit: self.commit(incoming),
+            incoming_commit: self.commit(incoming).await,
         }
     }
 
-    fn commit(&self, version: Option<&VersionRef>) -> Option<v1::Commit> {
+    async fn commit(&self, version: Option<&VersionRef>) -> Option<v1::Commit> {
         let version = visible_version(self.view, self.caller, version?)?;
-        Some(self.api.commit_of(self.view, self.caller, version))
+        Some(self.api.commit_of(self.view, self.caller, version).await)
     }
 
     async fn distance(

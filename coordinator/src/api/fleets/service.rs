@@ -26,7 +26,7 @@ use crate::api::runs::service::{
     parse_required_field, request_id, request_id_reused, validate_reason,
 };
 use crate::api::{ApiService, ResponseSender, ResponseStream, convert, page, status};
-use crate::archive::{ArchivePage, ArchiveQuery, RolloutSummary};
+use crate::archive::{ArchiveError, ArchivePage, ArchiveQuery, HistoryArchive, RolloutSummary};
 use crate::ledger_client::{FarmView, ReadConsistency};
 
 /// How often a watched fleet's observation is checked, because it changes independently of the
@@ -123,7 +123,7 @@ impl Fleets for ApiService {
         let params = request.into_inner();
         let id = parse_required_field("rollout", &params.rollout)?;
         let look = self.read_ledger(&caller).await?;
-        let record = self.visible_rollout(&look.view, id, &caller)?;
+        let record = self.visible_rollout(&look.view, id, &caller).await?;
         let mut rollout_message = self.rollout(&look.view, &record);
         // Only the leader observes gates and providers. Without a leader, return the rollout anyway.
         if !rollout_message.ended
@@ -196,15 +196,15 @@ impl Fleets for ApiService {
         let page = PageRequest::read(&("rollouts", &filter), &params.page_token, size)?;
         let look = self.read_ledger(&caller).await?;
         let api = self.clone();
-        let listing = self.blocking("list-rollouts", move || {
-            api.rollouts_of(&look.view, &filter, &caller, &page)
+        let listing = self.archive.read("list-rollouts", move |archive| {
+            api.rollouts_of(archive, &look.view, &filter, &caller, &page)
                 .map(|(rollouts, next)| v1::ListRolloutsResponse {
                     rollouts,
                     next_page_token: page.next(next),
                     seq: look.view.seq().as_u64(),
                 })
         });
-        listing.await?.map(Response::new)
+        Ok(Response::new(listing.await?))
     }
 
     type WatchRolloutStream = ResponseStream<v1::Rollout>;
@@ -230,7 +230,7 @@ impl Fleets for ApiService {
                 loop {
                     changes.mark_unchanged();
                     let view = api.farm.view();
-                    let record = api.find_rollout(&view, id)?;
+                    let record = api.archive.find_rollout(&view, id).await?;
                     let record = record.ok_or_else(|| status::not_found("rollout", id))?;
                     let mut rollout_message = api.rollout(&view, &record);
                     api.explain_refusal(
@@ -426,35 +426,23 @@ impl ApiService {
         message
     }
 
-    /// Finds an active or finished rollout, as of the view or later.
-    pub(crate) fn find_rollout(
-        &self,
-        view: &FarmView,
-        id: RolloutId,
-    ) -> Result<Option<RolloutRecord>, Status> {
-        match view.rollout_record(id) {
-            Some(record) => Ok(Some(record)),
-            None => Ok(self.archive.rollout(id)?),
-        }
-    }
-
     pub(crate) async fn rollout_record(
         &self,
         id: RolloutId,
         caller: &ApiCaller,
     ) -> Result<RolloutRecord, Status> {
         let view = self.farm.read().await?;
-        self.visible_rollout(&view, id, caller)
+        self.visible_rollout(&view, id, caller).await
     }
 
     /// Finds a rollout that the caller may see.
-    pub(crate) fn visible_rollout(
+    pub(crate) async fn visible_rollout(
         &self,
         view: &FarmView,
         id: RolloutId,
         caller: &ApiCaller,
     ) -> Result<RolloutRecord, Status> {
-        let record = self.find_rollout(view, id)?;
+        let record = self.archive.find_rollout(view, id).await?;
         let record = record.filter(|record| {
             let team = &record.rollout.team;
             // The last rollout explains a fleet's state, also to a team that has received the fleet.
@@ -471,11 +459,12 @@ impl ApiService {
     /// One page of rollouts, and the position of the next one. Blocks.
     fn rollouts_of(
         &self,
+        archive: &HistoryArchive,
         view: &FarmView,
         filter: &RolloutFilter,
         caller: &ApiCaller,
         page: &PageRequest<RolloutId>,
-    ) -> Result<(Vec<v1::Rollout>, Option<RolloutId>), Status> {
+    ) -> Result<(Vec<v1::Rollout>, Option<RolloutId>), ArchiveError> {
         let open = view.rollouts().iter().rev();
         let open = open.filter(|(id, _)| page.last.is_none_or(|last| **id < last));
         let open =
@@ -493,7 +482,7 @@ impl ApiService {
         };
         let teams = caller.listed_teams(filter.team.as_ref());
         let archive_page = match filter.may_have_ended() {
-            true => self.archive.list_by_id(&query, teams, keep)?,
+            true => archive.list_by_id(&query, teams, keep)?,
             false => ArchivePage::default(),
         };
         ids.extend(archive_page.ids.into_iter().map(RolloutId));
@@ -503,7 +492,11 @@ impl ApiService {
         let mut rollouts = Vec::new();
         let mut last = None;
         for id in ids.iter().rev().take(page.size) {
-            if let Some(record) = self.find_rollout(view, *id)? {
+            let record = match view.rollout_record(*id) {
+                None => archive.rollout(*id)?,
+                open => open,
+            };
+            if let Some(record) = record {
                 rollouts.push(self.rollout(view, &record));
             }
             last = Some(*id);

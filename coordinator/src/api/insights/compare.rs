@@ -63,8 +63,8 @@ impl ApiService {
         let to = resolve_release(&view, caller, "to", &request.to, fleet)?;
         let (old, new) = (from.version, to.version);
         let mut comparison = v1::ReleaseComparison {
-            from: Some(self.describe_release(&view, caller, from)),
-            to: Some(self.describe_release(&view, caller, to)),
+            from: Some(self.describe_release(&view, caller, from).await),
+            to: Some(self.describe_release(&view, caller, to).await),
             ..v1::ReleaseComparison::default()
         };
         let (commits, packages, files) = tokio::join!(
@@ -95,20 +95,23 @@ impl ApiService {
         Ok(comparison)
     }
 
-    fn describe_release(
+    async fn describe_release(
         &self,
         view: &FarmView,
         caller: &ApiCaller,
         release: ResolvedRelease<'_>,
     ) -> v1::ComparedRelease {
         let (version, fleet) = (release.version, release.fleet);
-        let is_own = caller.can_view(&version.team);
+        let commit = match caller.can_view(&version.team) {
+            true => Some(self.commit_of(view, caller, version).await),
+            false => None,
+        };
         v1::ComparedRelease {
             version: caller.name_of_version(version).to_string(),
             fleet: fleet.map_or_else(String::new, |fleet| fleet.spec.name.to_string()),
             revision: release.revision.0,
             disk_size: version.image.disk_size,
-            commit: is_own.then(|| self.commit_of(view, caller, version)),
+            commit,
         }
     }
 

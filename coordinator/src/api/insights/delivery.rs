@@ -18,7 +18,9 @@ use crate::api::ApiService;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::service::find_fleet;
 use crate::api::runs::service::optional_name;
-use crate::archive::{ArchiveError, ArchiveQuery, IndexSelector, RolloutSummary, RunSummary};
+use crate::archive::{
+    ArchiveError, ArchiveQuery, HistoryArchive, IndexSelector, RolloutSummary, RunSummary,
+};
 use crate::ledger_client::FarmView;
 use crate::status;
 
@@ -86,11 +88,10 @@ impl ApiService {
             until: None,
             limit: usize::MAX,
         };
-        let api = self.clone();
-        let reading = self.blocking("read-deliveries", move || {
-            api.rollouts_by_fleet(&view, &caller, &query)
+        let reading = self.archive.read("read-deliveries", move |archive| {
+            rollouts_by_fleet(archive, &view, &caller, &query)
         });
-        let (mut rollouts, truncated) = reading.await??;
+        let (mut rollouts, truncated) = reading.await?;
         let fleets = fleets.into_iter().map(|(fleet, team)| {
             let period = rollouts.remove(&fleet).unwrap_or_default();
             let figures = DeliveryFigures::of(&period.finished);
@@ -114,76 +115,74 @@ impl ApiService {
             truncated,
         })
     }
+}
 
-    /// The rollouts that the caller may see, and whether the scan stopped early. Blocks.
-    fn rollouts_by_fleet(
-        &self,
-        view: &FarmView,
-        caller: &ApiCaller,
-        query: &ArchiveQuery,
-    ) -> Result<(RolloutsByFleet, bool), ArchiveError> {
-        // The filter sees every summary, which saves reading them again by id.
-        let summaries = RefCell::new(Vec::new());
-        let collect = |id: Seq, rollout: &RolloutSummary| {
-            if caller.can_view_record(view, &rollout.team, id) {
-                summaries.borrow_mut().push((id, rollout.clone()));
-            }
-            false
-        };
-        let page = self
-            .archive
-            .list_by_id(query, caller.listed_teams(None), collect)?;
-        let summaries: Vec<(Seq, RolloutSummary)> = summaries.into_inner();
-        let runs = summaries
-            .iter()
-            .filter_map(|(_, one)| building_run(view, one));
-        let finished_runs = self.archive.summaries::<RunSummary>(runs.map(|id| id.0))?;
-        let start_of = |id: RunId| match view.runs().get(&id) {
-            Some(open) => Some(open.started_at),
-            None => finished_runs.get(&id.0).map(|run| run.began),
-        };
-        let mut by_fleet = RolloutsByFleet::new();
-        for (id, summary) in summaries.into_iter().rev() {
-            let Some(outcome) = summary.outcome else {
-                continue;
-            };
-            let rollout = FinishedRollout {
-                outcome,
-                began: summary.began,
-                ended: summary.ended,
-                run_started: building_run(view, &summary).and_then(start_of),
-            };
-            let period = by_fleet.entry(summary.fleet.clone()).or_default();
-            if period.finished.is_empty()
-                && !self.has_rollout_before(view, caller, &summary.fleet, id)?
-            {
-                period.first_began = Some(rollout.began);
-            }
-            period.finished.push(rollout);
+/// The rollouts that the caller may see, and whether the scan stopped early. Blocks.
+fn rollouts_by_fleet(
+    archive: &HistoryArchive,
+    view: &FarmView,
+    caller: &ApiCaller,
+    query: &ArchiveQuery,
+) -> Result<(RolloutsByFleet, bool), ArchiveError> {
+    // The filter sees every summary, which saves reading them again by id.
+    let summaries = RefCell::new(Vec::new());
+    let collect = |id: Seq, rollout: &RolloutSummary| {
+        if caller.can_view_record(view, &rollout.team, id) {
+            summaries.borrow_mut().push((id, rollout.clone()));
         }
-        Ok((by_fleet, page.stopped.is_some()))
-    }
-
-    /// Whether the history has an earlier rollout of a fleet. Blocks.
-    fn has_rollout_before(
-        &self,
-        view: &FarmView,
-        caller: &ApiCaller,
-        fleet: &FleetName,
-        before: Seq,
-    ) -> Result<bool, ArchiveError> {
-        let query = ArchiveQuery {
-            by: IndexSelector::Fleet(fleet.to_string()),
-            before: Some(before),
-            since: None,
-            until: None,
-            limit: 1,
+        false
+    };
+    let page = archive.list_by_id(query, caller.listed_teams(None), collect)?;
+    let summaries: Vec<(Seq, RolloutSummary)> = summaries.into_inner();
+    let runs = summaries
+        .iter()
+        .filter_map(|(_, one)| building_run(view, one));
+    let finished_runs = archive.summaries::<RunSummary>(runs.map(|id| id.0))?;
+    let start_of = |id: RunId| match view.runs().get(&id) {
+        Some(open) => Some(open.started_at),
+        None => finished_runs.get(&id.0).map(|run| run.began),
+    };
+    let mut by_fleet = RolloutsByFleet::new();
+    for (id, summary) in summaries.into_iter().rev() {
+        let Some(outcome) = summary.outcome else {
+            continue;
         };
-        let is_visible =
-            |id: Seq, rollout: &RolloutSummary| caller.can_view_record(view, &rollout.team, id);
-        let page = self.archive.list_by_id(&query, None, is_visible)?;
-        Ok(!page.ids.is_empty())
+        let rollout = FinishedRollout {
+            outcome,
+            began: summary.began,
+            ended: summary.ended,
+            run_started: building_run(view, &summary).and_then(start_of),
+        };
+        let period = by_fleet.entry(summary.fleet.clone()).or_default();
+        if period.finished.is_empty()
+            && !has_rollout_before(archive, view, caller, &summary.fleet, id)?
+        {
+            period.first_began = Some(rollout.began);
+        }
+        period.finished.push(rollout);
     }
+    Ok((by_fleet, page.stopped.is_some()))
+}
+
+/// Whether the history has an earlier rollout of a fleet. Blocks.
+fn has_rollout_before(
+    archive: &HistoryArchive,
+    view: &FarmView,
+    caller: &ApiCaller,
+    fleet: &FleetName,
+    before: Seq,
+) -> Result<bool, ArchiveError> {
+    let query = ArchiveQuery {
+        by: IndexSelector::Fleet(fleet.to_string()),
+        before: Some(before),
+        since: None,
+        until: None,
+        limit: 1,
+    };
+    let is_visible =
+        |id: Seq, rollout: &RolloutSummary| caller.can_view_record(view, &rollout.team, id);
+    let page = archive.list_by_id(&query, None, is_visible)?;
+    Ok(!page.ids.is_empty())
 }
 
 /// The run that built a rollout's new version. A rollout that a user started has no run of its own.

@@ -16,7 +16,7 @@ use super::{to_count, to_millis};
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::bake_keys;
 use crate::api::{ApiService, page};
-use crate::archive::{ArchiveQuery, IndexSelector, RunSummary};
+use crate::archive::{ArchiveError, ArchiveQuery, HistoryArchive, IndexSelector, RunSummary};
 use crate::ledger_client::FarmView;
 use crate::{provenance, status};
 
@@ -87,11 +87,11 @@ impl ApiService {
         let limit = page::effective_page_size(request.limit, RUNS, RUNS_MAX);
         // Listing the pipelines has brought this member up to date.
         let view = self.farm.view();
-        let (api, ledger, selected) = (self.clone(), view.clone(), branch.clone());
-        let reading = self.blocking("read-pipeline-history", move || {
-            api.runs_of_branch(&ledger, &caller, &selected, limit)
+        let (ledger, selected) = (view.clone(), branch.clone());
+        let reading = self.archive.read("read-pipeline-history", move |archive| {
+            runs_of_branch(archive, &ledger, &caller, &selected, limit)
         });
-        let (records, earlier) = reading.await??;
+        let (records, earlier) = reading.await?;
         let sequence: Vec<&RunRecord> = records.iter().chain(&earlier).collect();
         let mut misses = self.cache_misses(&sequence).await.into_iter();
         let timings = records.iter().map(|record| RunTiming::of(&record.tasks));
@@ -158,55 +158,6 @@ impl ApiService {
         }
     }
 
-    /// The newest runs, and the pipeline's successful run before them on any branch. Blocks.
-    fn runs_of_branch(
-        &self,
-        view: &FarmView,
-        caller: &ApiCaller,
-        branch: &SelectedBranch,
-        limit: usize,
-    ) -> Result<(Vec<RunRecord>, Option<RunRecord>), Status> {
-        let mut query = ArchiveQuery {
-            by: branch.index_selector(),
-            before: None,
-            since: None,
-            until: None,
-            limit,
-        };
-        let is_visible = |id: Seq, run: &RunSummary| caller.can_view_record(view, &run.team, id);
-        let finished = self
-            .archive
-            .list_by_id(&query, None, |id, run: &RunSummary| {
-                branch.has_run(run) && is_visible(id, run)
-            })?;
-        let mut ids: BTreeSet<RunId> = finished.ids.into_iter().map(RunId).collect();
-        // A run can wait for an approval long after its build.
-        let open = view.runs().iter().rev().take(OPEN_RUNS_MAX);
-        let open = open.filter(|(_, run)| is_built(run) && branch.has_run(&RunSummary::of(0, run)));
-        ids.extend(open.map(|(id, _)| *id));
-        let mut records = Vec::new();
-        for id in ids.into_iter().rev().take(limit) {
-            records.extend(self.find_run(view, id)?);
-        }
-        let Some(oldest) = records.last() else {
-            return Ok((records, None));
-        };
-        query.by = IndexSelector::Pipeline(branch.pipeline.name.clone());
-        (query.before, query.limit) = (Some(oldest.run.id.0), 1);
-        let earlier = self
-            .archive
-            .list_by_id(&query, None, |id, run: &RunSummary| {
-                run.ending == EndStatus::Succeeded
-                    && branch.has_pipeline(run)
-                    && is_visible(id, run)
-            })?;
-        let earlier = match earlier.ids.first() {
-            Some(id) => self.find_run(view, RunId(*id))?,
-            None => None,
-        };
-        Ok((records, earlier))
-    }
-
     /// The cache misses of the newest runs, each compared with the next one that finished a step.
     async fn cache_misses(&self, newest_first: &[&RunRecord]) -> Vec<Vec<v1::CacheMiss>> {
         let mut pairs = Vec::new();
@@ -270,6 +221,49 @@ impl ApiService {
         }
         parts_by_address
     }
+}
+
+/// The newest runs, and the pipeline's successful run before them on any branch. Blocks.
+fn runs_of_branch(
+    archive: &HistoryArchive,
+    view: &FarmView,
+    caller: &ApiCaller,
+    branch: &SelectedBranch,
+    limit: usize,
+) -> Result<(Vec<RunRecord>, Option<RunRecord>), ArchiveError> {
+    let mut query = ArchiveQuery {
+        by: branch.index_selector(),
+        before: None,
+        since: None,
+        until: None,
+        limit,
+    };
+    let is_visible = |id: Seq, run: &RunSummary| caller.can_view_record(view, &run.team, id);
+    let finished = archive.list_by_id(&query, None, |id, run: &RunSummary| {
+        branch.has_run(run) && is_visible(id, run)
+    })?;
+    let mut ids: BTreeSet<RunId> = finished.ids.into_iter().map(RunId).collect();
+    // A run can wait for an approval long after its build.
+    let open = view.runs().iter().rev().take(OPEN_RUNS_MAX);
+    let open = open.filter(|(_, run)| is_built(run) && branch.has_run(&RunSummary::of(0, run)));
+    ids.extend(open.map(|(id, _)| *id));
+    let mut records = Vec::new();
+    for id in ids.into_iter().rev().take(limit) {
+        records.extend(archive.find_run(view, id)?);
+    }
+    let Some(oldest) = records.last() else {
+        return Ok((records, None));
+    };
+    query.by = IndexSelector::Pipeline(branch.pipeline.name.clone());
+    (query.before, query.limit) = (Some(oldest.run.id.0), 1);
+    let earlier = archive.list_by_id(&query, None, |id, run: &RunSummary| {
+        run.ending == EndStatus::Succeeded && branch.has_pipeline(run) && is_visible(id, run)
+    })?;
+    let earlier = match earlier.ids.first() {
+        Some(id) => archive.find_run(view, RunId(*id))?,
+        None => None,
+    };
+    Ok((records, earlier))
 }
 
 /// Whether a run's image is complete. A pull request succeeds without a version.

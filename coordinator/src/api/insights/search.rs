@@ -121,7 +121,7 @@ impl ApiService {
         let deadline = self.farm.clock().monotonic() + commits::PATIENCE;
         let mut found = Vec::new();
         for (previous, version) in recent_successions(view, caller) {
-            let facts = self.build_facts(view, caller, version);
+            let facts = self.build_facts(view, caller, version).await;
             if facts.is_none_or(|facts| facts.hosted_repository().is_none()) {
                 continue;
             }

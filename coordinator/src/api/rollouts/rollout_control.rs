@@ -21,7 +21,7 @@ use crate::api::fleets::service::find_fleet;
 use crate::api::images;
 use crate::api::runs::service::{parse_required_field, request_id, validate_reason};
 use crate::api::{ApiService, status};
-use crate::archive::{ArchiveError, ArchiveQuery, IndexSelector, RolloutSummary};
+use crate::archive::{ArchiveQuery, IndexSelector, RolloutSummary};
 
 /// Maximum number of a fleet's rolled-back rollouts to search.
 const LOOKED_AT: usize = 50;
@@ -233,20 +233,20 @@ impl ApiService {
             until: None,
             limit: LOOKED_AT,
         };
-        let (api, version) = (self.clone(), version.clone());
-        let lookup = self.blocking("find-rollout", move || {
+        let version = version.clone();
+        let lookup = self.archive.read("find-rollout", move |archive| {
             // A rollout without a rollback target ends as failed, and also bars its version.
             let back = |summary: &RolloutSummary| summary.phase != RolloutPhase::Succeeded;
-            let ids = api.archive.list(&query, back)?.ids;
+            let ids = archive.list(&query, back)?.ids;
             for id in ids.into_iter().map(RolloutId) {
-                let record = api.archive.rollout(id)?;
+                let record = archive.rollout(id)?;
                 if record.is_some_and(|record| record.rollout.to == version) {
                     return Ok(Some(id));
                 }
             }
-            Ok::<_, ArchiveError>(None)
+            Ok(None)
         });
-        Ok(lookup.await??)
+        Ok(lookup.await?)
     }
 }
 

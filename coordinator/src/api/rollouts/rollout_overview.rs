@@ -31,7 +31,7 @@ impl ApiService {
     ) -> Result<v1::RolloutOverview, Status> {
         let id: RolloutId = parse_required_field("rollout", &request.rollout)?;
         let view = self.read_ledger(caller).await?.view;
-        let rollout = self.visible_rollout(&view, id, caller)?.rollout;
+        let rollout = self.visible_rollout(&view, id, caller).await?.rollout;
         let is_open = rollout.ended_at.is_none();
         // Only the leader observes instances and gates. Without one, the batches ahead are unknown.
         if is_open
@@ -52,12 +52,15 @@ impl ApiService {
         let new = visible_version(&view, caller, &rollout.to);
         let old = rollout.from.as_ref();
         let old = old.and_then(|old| visible_version(&view, caller, old));
-        let (earlier, later) = self.other_fleets(&view, caller, &rollout);
+        let (earlier, later) = self.other_fleets(&view, caller, &rollout).await;
+        let (mut built_by, mut commit) = (None, None);
+        if let Some(new) = new {
+            built_by = self.build_facts(&view, caller, new).await.map(|_| new.run);
+            commit = Some(self.commit_of(&view, caller, new).await);
+        }
         let stops = track_stops(TrackInput {
             rollout: &rollout,
-            built_by: new
-                .filter(|new| self.build_facts(&view, caller, new).is_some())
-                .map(|new| new.run),
+            built_by,
             earlier,
             later,
             remaining: remaining.as_ref(),
@@ -73,7 +76,7 @@ impl ApiService {
         let can_return = old.is_none_or(|old| old.revoked.is_none());
         let charts = gate_charts(&rollout, observation.as_ref());
         Ok(v1::RolloutOverview {
-            commit: new.map(|new| self.commit_of(&view, caller, new)),
+            commit,
             changes,
             track: stops.into_iter().map(stop_to_proto).collect(),
             gates: charts.into_iter().map(chart_to_proto).collect(),
@@ -87,14 +90,17 @@ impl ApiService {
 
     /// The stops of the fleets that get the version before and after the rollout's fleet: those of
     /// its run, or else the one that the fleet's policy names.
-    fn other_fleets(
+    async fn other_fleets(
         &self,
         view: &FarmView,
         caller: &ApiCaller,
         rollout: &Rollout,
     ) -> (Vec<TrackStop>, Vec<TrackStop>) {
-        let run = rollout.run.map(|id| self.visible_run(view, id, caller));
-        let run = run.and_then(Result::ok).map(|record| record.run);
+        let run = match rollout.run {
+            Some(id) => self.visible_run(view, id, caller).await.ok(),
+            None => None,
+        };
+        let run = run.map(|record| record.run);
         let fleets = run.as_ref().map(|run| run.fleets()).unwrap_or_default();
         let own = fleets.iter().find(|one| *one.fleet == rollout.fleet);
         let (mut earlier, mut later) = (Vec::new(), Vec::new());

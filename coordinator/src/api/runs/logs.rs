@@ -106,7 +106,7 @@ impl ApiService {
                 loop {
                     // Read the state first, so that everything written before the run ended is
                     // found.
-                    let (attempts, over) = api.attempts(&source)?;
+                    let (attempts, over) = api.attempts(&source).await?;
                     for (key, (folder, expected_at)) in attempts {
                         if let Entry::Vacant(place) = segments.entry(key) {
                             let offset = after.get(&key).copied().unwrap_or(0);
@@ -154,7 +154,7 @@ impl ApiService {
     }
 
     /// The attempts of a source, and whether it has ended.
-    fn attempts(&self, source: &LogSource) -> Result<(SegmentFolders, bool), Status> {
+    async fn attempts(&self, source: &LogSource) -> Result<(SegmentFolders, bool), Status> {
         let view = self.farm.view();
         let mut folders = SegmentFolders::new();
         let mut add = |task: &Task, folder: String| {
@@ -172,10 +172,10 @@ impl ApiService {
         };
         let has_ended = match source {
             LogSource::Run(id, only) => {
-                let record = self.find_run(&view, *id)?;
+                let record = self.archive.find_run(&view, *id).await?;
                 let mut record = record.ok_or_else(|| status::not_found("run", id))?;
                 for rollout in &record.run.rollouts {
-                    if let Some(rollout) = self.find_rollout(&view, *rollout)? {
+                    if let Some(rollout) = self.archive.find_rollout(&view, *rollout).await? {
                         record.tasks.extend(rollout.tasks);
                     }
                 }
@@ -186,7 +186,7 @@ impl ApiService {
                 record.run.ended()
             }
             LogSource::Hooks(id) => {
-                let record = self.find_rollout(&view, *id)?;
+                let record = self.archive.find_rollout(&view, *id).await?;
                 let record = record.ok_or_else(|| status::not_found("rollout", id))?;
                 let tasks = record.tasks.iter();
                 for task in tasks.filter(|task| matches!(task.owner, TaskOwner::Command(_))) {

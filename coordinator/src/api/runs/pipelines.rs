@@ -24,14 +24,13 @@ impl ApiService {
         }
         let view = self.read_ledger(&caller).await?.view;
         let api = self.clone();
-        let listing = self.blocking("list-pipelines", move || {
+        let listing = self.archive.read("list-pipelines", move |archive| {
             let reader = api.status_reader(&view);
             let is_wanted =
                 |of: &TeamName| team.as_ref().is_none_or(|team| team == of) && caller.can_view(of);
-            api.archive
-                .pipelines(&view, is_wanted, |run| reader.run(run))
+            archive.pipelines(&view, is_wanted, |run| reader.run(run))
         });
-        let pipelines = listing.await??.into_iter();
+        let pipelines = listing.await?.into_iter();
         Ok(v1::ListPipelinesResponse {
             pipelines: pipelines.map(pipeline_to_proto).collect(),
         })

@@ -19,7 +19,7 @@ use crate::api::convert::SchedulerContext;
 use crate::api::filter::RunFilter;
 use crate::api::page::PageRequest;
 use crate::api::{ApiService, ResponseStream, convert, page, status};
-use crate::archive::{ArchiveQuery, RunSummary};
+use crate::archive::{ArchiveError, ArchiveQuery, HistoryArchive, RunSummary};
 use crate::ledger_client::{AppliedWrite, FarmView, ReadConsistency};
 use crate::provenance;
 
@@ -68,7 +68,7 @@ impl Runs for ApiService {
         let caller = request_caller(&request)?;
         let id = parse_required_field("run", &request.get_ref().run)?;
         let look = self.read_ledger(&caller).await?;
-        let record = self.visible_run(&look.view, id, &caller)?;
+        let record = self.visible_run(&look.view, id, &caller).await?;
         let mut run = if caller.patience == ReadConsistency::Linearizable {
             self.with_leader_wait_reasons(&look.view, &record, &caller)
                 .await?
@@ -91,7 +91,7 @@ impl Runs for ApiService {
         let caller = request_caller(&request)?;
         let id = parse_required_field("run", &request.get_ref().run)?;
         let look = self.read_ledger(&caller).await?;
-        let record = self.visible_run(&look.view, id, &caller)?;
+        let record = self.visible_run(&look.view, id, &caller).await?;
         let store = self.artifacts.clone();
         let keys = self.on_store("read-bake-keys", move || {
             bake_keys(&record, |layer| provenance::layer_key_parts(&store, layer))
@@ -129,7 +129,7 @@ impl Runs for ApiService {
         let id = request_id(&params.request_id)?;
         let run: RunId = parse_required_field("run", &params.run)?;
         let view = self.farm.read().await?;
-        let run_record = self.visible_run(&view, run, &caller)?.run;
+        let run_record = self.visible_run(&view, run, &caller).await?.run;
         caller.may_on_record(&view, AccessVerb::Run, &run_record.team, run.0)?;
         if run_record.ended() {
             let reason = run_record
@@ -349,8 +349,8 @@ impl ApiService {
             warnings.push(format!("there is no team `{team}`; check the team filter"));
         }
         let (api, view, reader) = (self.clone(), look.view.clone(), caller.clone());
-        let listing = self.blocking("list-runs", move || {
-            api.runs_of(&look.view, &filter, &reader, &page)
+        let listing = self.archive.read("list-runs", move |archive| {
+            api.runs_of(archive, &look.view, &filter, &reader, &page)
                 .map(|(runs, next)| v1::ListRunsResponse {
                     runs,
                     next_page_token: page.next(next),
@@ -358,17 +358,18 @@ impl ApiService {
                     warnings,
                 })
         });
-        Ok((view, listing.await??))
+        Ok((view, listing.await?))
     }
 
     /// One page of runs, and the position of the next one. Blocks.
     fn runs_of(
         &self,
+        archive: &HistoryArchive,
         view: &FarmView,
         filter: &RunFilter,
         caller: &ApiCaller,
         page: &PageRequest<RunId>,
-    ) -> Result<(Vec<v1::Run>, Option<RunId>), Status> {
+    ) -> Result<(Vec<v1::Run>, Option<RunId>), ArchiveError> {
         let open = view.runs().iter().rev();
         let open = open.filter(|(id, _)| page.last.is_none_or(|last| **id < last));
         // Start times never decrease as ids increase.
@@ -385,7 +386,7 @@ impl ApiService {
                 until: filter.until,
                 limit: page.size + 1,
             };
-            let archive_page = self.archive.list_by_id(
+            let archive_page = archive.list_by_id(
                 &query,
                 caller.listed_teams(filter.team.as_ref()),
                 |id: Seq, run: &RunSummary| {
@@ -400,7 +401,7 @@ impl ApiService {
         let mut runs = Vec::new();
         let mut last = None;
         for id in ids.iter().rev().take(page.size) {
-            if let Some(mut record) = self.find_run(view, *id)? {
+            if let Some(mut record) = archive.find_run(view, *id)? {
                 record.tasks.clear();
                 runs.push(self.with_waits(view, &record, None));
             }
@@ -410,14 +411,6 @@ impl ApiService {
         Ok((runs, next))
     }
 
-    /// Finds an active or finished run, as of the view or later.
-    pub(crate) fn find_run(&self, view: &FarmView, id: RunId) -> Result<Option<RunRecord>, Status> {
-        match view.run_record(id) {
-            Some(record) => Ok(Some(record)),
-            None => Ok(self.archive.run(id)?),
-        }
-    }
-
     /// The latest state of a run that the caller may see.
     async fn run_record(
         &self,
@@ -425,18 +418,18 @@ impl ApiService {
         caller: &ApiCaller,
     ) -> Result<(FarmView, RunRecord), Status> {
         let view = self.farm.read().await?;
-        let record = self.visible_run(&view, id, caller)?;
+        let record = self.visible_run(&view, id, caller).await?;
         Ok((view, record))
     }
 
     /// Finds a run that the caller may see.
-    pub(crate) fn visible_run(
+    pub(crate) async fn visible_run(
         &self,
         view: &FarmView,
         id: RunId,
         caller: &ApiCaller,
     ) -> Result<RunRecord, Status> {
-        let record = self.find_run(view, id)?;
+        let record = self.archive.find_run(view, id).await?;
         let record = record.filter(|record| {
             let team = &record.run.team;
             caller.finds("run", id, team) && caller.can_view_record(view, team, id.0)
@@ -458,7 +451,7 @@ impl ApiService {
         caller: &ApiCaller,
     ) -> Result<(v1::Run, bool), Status> {
         let view = self.farm.view();
-        let record = self.find_run(&view, id)?;
+        let record = self.archive.find_run(&view, id).await?;
         let record = record.ok_or_else(|| status::not_found("run", id))?;
         let queued = has_waiting_task(&record) || record.run.phase() == RunPhase::RollingOut;
         Ok((

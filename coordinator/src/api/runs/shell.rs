@@ -53,7 +53,7 @@ impl ApiService {
         }
         let id: RunId = parse_required_field("run", &request.run)?;
         let look = self.read_ledger(&caller).await?;
-        let record = self.visible_run(&look.view, id, &caller)?;
+        let record = self.visible_run(&look.view, id, &caller).await?;
         caller.may_on_record(&look.view, AccessVerb::Run, &record.run.team, id.0)?;
         let pipeline = record.run.pipeline.as_ref();
         let scope = ShellScope {

@@ -142,7 +142,7 @@ impl ApiService {
         let id = request_id(&request.request_id)?;
         let run: RunId = parse_required_field("run", &request.run)?;
         let view = self.farm.read().await?;
-        let record = self.visible_run(&view, run, caller)?;
+        let record = self.visible_run(&view, run, caller).await?;
         caller.may_on_record(&view, AccessVerb::Run, &record.run.team, run.0)?;
         let published = record.run.version();
         let published = published.and_then(|version| view.versions().get(version));
@@ -192,7 +192,7 @@ impl ApiService {
             return Ok(convert::run_with(open, tasks, None));
         }
         // The stored reply to this request id may name a run of a deleted team.
-        let record = self.visible_run(&view, run, caller)?;
+        let record = self.visible_run(&view, run, caller).await?;
         Ok(convert::run_to_proto(&record, None))
     }
 

@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::api::ApiService;
 use crate::api::auth::ApiCaller;
-use crate::archive::{ArchiveError, ArchiveQuery, IndexSelector, RunSummary};
+use crate::archive::{ArchiveError, ArchiveQuery, HistoryArchive, IndexSelector, RunSummary};
 use crate::git::history::{COMMITS_MAX, LoggedCommit};
 use crate::ledger_client::FarmView;
 
@@ -154,7 +154,7 @@ pub(crate) fn visible_version<'v>(
 
 impl ApiService {
     /// The run that built a version, unless it was pruned or the caller may not see it.
-    pub(crate) fn build_facts(
+    pub(crate) async fn build_facts(
         &self,
         view: &FarmView,
         caller: &ApiCaller,
@@ -165,7 +165,8 @@ impl ApiService {
         let facts = match cached {
             Some(facts) => facts,
             None => {
-                let facts = Arc::new(BuildFacts::of(&self.find_run(view, id).ok()??.run));
+                let record = self.archive.find_run(view, id).await.ok()??;
+                let facts = Arc::new(BuildFacts::of(&record.run));
                 lock_with_room(builds).insert(id, Arc::clone(&facts));
                 facts
             }
@@ -175,13 +176,13 @@ impl ApiService {
     }
 
     /// The commit of a version that the caller may see.
-    pub(crate) fn commit_of(
+    pub(crate) async fn commit_of(
         &self,
         view: &FarmView,
         caller: &ApiCaller,
         version: &ImageVersion,
     ) -> v1::Commit {
-        match self.build_facts(view, caller, version) {
+        match self.build_facts(view, caller, version).await {
             Some(facts) => v1::Commit {
                 branch: facts.notable_branch(view).unwrap_or_default().to_owned(),
                 ..facts.commit.clone()
@@ -203,8 +204,8 @@ impl ApiService {
         to: &ImageVersion,
         patience: Duration,
     ) -> Option<v1::CommitRange> {
-        let from = self.build_facts(view, caller, from)?;
-        let to = self.build_facts(view, caller, to)?;
+        let from = self.build_facts(view, caller, from).await?;
+        let to = self.build_facts(view, caller, to).await?;
         let (old, new) = (&from.commit, &to.commit);
         if from.id == to.id || (old.id == new.id && from.remote.is_some() && to.remote.is_some()) {
             return Some(range_of(Vec::new(), Vec::new(), true));
@@ -280,12 +281,11 @@ impl ApiService {
         let is_forward = from.id < to.id;
         let (older, newer) = if is_forward { (from, to) } else { (to, from) };
         let (api, last) = (self.clone(), newer.commit.clone());
-        let listing = self.blocking("list-pushes", move || api.pushes_between(&older, &newer));
-        let commits = match listing.await {
-            Ok(Ok(commits)) => commits,
-            // The archive reports its own failures, and the range is a lower bound anyway.
-            Ok(Err(_)) | Err(_) => vec![last],
-        };
+        let listing = self.archive.read("list-pushes", move |archive| {
+            api.pushes_between(archive, &older, &newer)
+        });
+        // The archive reports its own failures, and the range is a lower bound anyway.
+        let commits = listing.await.unwrap_or_else(|_| vec![last]);
         match is_forward {
             true => range_of(commits, Vec::new(), false),
             false => range_of(Vec::new(), commits, false),
@@ -295,6 +295,7 @@ impl ApiService {
     /// The commits of the runs after `older` and up to `newer` on their branch, newest first. Blocks.
     fn pushes_between(
         &self,
+        archive: &HistoryArchive,
         older: &BuildFacts,
         newer: &BuildFacts,
     ) -> Result<Vec<v1::Commit>, ArchiveError> {
@@ -314,7 +315,7 @@ impl ApiService {
         };
         let view = self.farm.view();
         let team = view.current_team(&newer.team);
-        let finished = self.archive.list(&query, |run: &RunSummary| {
+        let finished = archive.list(&query, |run: &RunSummary| {
             run.team == *team && run.repository == repository.as_str() && run.branch == *branch
         })?;
         let mut ids: BTreeSet<RunId> = finished.ids.into_iter().map(RunId).collect();
@@ -323,7 +324,7 @@ impl ApiService {
         for id in ids.into_iter().rev().take_while(|id| *id > older.id) {
             let facts = match view.runs().get(&id) {
                 Some(open) => Some(BuildFacts::of(open)),
-                None => self.archive.run(id)?.map(|one| BuildFacts::of(&one.run)),
+                None => archive.run(id)?.map(|one| BuildFacts::of(&one.run)),
             };
             let facts = facts.filter(|facts| facts.team == *team && facts.remote == newer.remote);
             // A commit can have several runs.

@@ -322,3 +322,54 @@ async fn finished_runs_are_indexed_without_a_query_once_the_disk_has_room() {
         () = clock.sleep(Duration::from_secs(30)) => panic!("the run was not indexed"),
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookups_that_wait_for_the_index_do_not_hold_up_other_requests() {
+    const LOOKUPS: usize = 4;
+    let member = Member::start().await;
+    let finished = see(&member, "main", 'a').await;
+    cancel(&member, finished).await;
+    let open = see(&member, "main", 'b').await;
+    let get = async |run: RunId| {
+        let request = v1::GetRunRequest {
+            run: run.to_string(),
+        };
+        member
+            .runs(ADMIN)
+            .get_run(request)
+            .await
+            .unwrap()
+            .into_inner()
+    };
+    let (report_held, held) = tokio::sync::oneshot::channel();
+    let (release, released) = std::sync::mpsc::channel();
+    let holding = member.archive.read("catch-up", move |archive| {
+        Ok(archive.hold_index(|| {
+            report_held.send(()).unwrap();
+            // A timer of the runtime would not fire if its threads were blocked.
+            released.recv_timeout(Duration::from_secs(20)).is_ok()
+        }))
+    });
+    let requests = async {
+        held.await.unwrap();
+        let waiting = futures_util::future::join_all([finished; LOOKUPS].map(&get));
+        let other = async {
+            let lookups = || {
+                member
+                    .tasks
+                    .live()
+                    .into_iter()
+                    .filter(|name| *name == "find-run")
+            };
+            while lookups().count() < LOOKUPS {
+                member.farm.clock().sleep(Duration::from_millis(5)).await;
+            }
+            assert!(!get(open).await.ended);
+            release.send(()).unwrap();
+        };
+        let (runs, ()) = tokio::join!(waiting, other);
+        assert!(runs.iter().all(|run| run.ended));
+    };
+    let holding = async { assert!(holding.await.unwrap(), "the index held up every request") };
+    tokio::join!(holding, requests);
+}

@@ -1,7 +1,7 @@
 //! Authorizes a certificate-authenticated worker's store access, based on its leases.
 
 use oast_artifacts::SegmentKey;
-use oast_ledger::state::{Ledger, RunRecord};
+use oast_ledger::state::Ledger;
 use oast_model::artifact::ArtifactRef;
 use oast_model::feature::Feature;
 use oast_model::ids::{ExecutionId, LeaseToken, RunId, TaskId};
@@ -10,7 +10,7 @@ use oast_model::time::Timestamp;
 use oast_proto::worker::v1::AppendLogRequest;
 use oast_tls::CertificateName;
 
-use crate::archive::{ArchiveError, HistoryArchive};
+use crate::archive::{ArchiveError, ArchiveHandle};
 
 /// Whether a worker holds any lease.
 pub(super) fn holds_lease(view: &Ledger, worker: &CertificateName) -> bool {
@@ -27,9 +27,9 @@ pub(super) fn may_read(view: &Ledger, worker: &CertificateName, now: Timestamp) 
 }
 
 /// The artifacts of a worker's leases and debug shells.
-pub(super) fn readable_artifacts(
+pub(super) async fn readable_artifacts(
     view: &Ledger,
-    archive: &HistoryArchive,
+    archive: &ArchiveHandle,
     worker: &CertificateName,
     now: Timestamp,
 ) -> Result<Vec<ArtifactRef>, ArchiveError> {
@@ -38,25 +38,15 @@ pub(super) fn readable_artifacts(
     let mut all: Vec<ArtifactRef> = worker_leases
         .flat_map(|(token, _)| view.readable_artifacts(*token))
         .collect();
-    for run in view.shells_of(worker.name(), now) {
-        if let Some(record) = find_run(view, archive, run)? {
+    let shells: Vec<RunId> = view.shells_of(worker.name(), now).collect();
+    for run in shells {
+        if let Some(record) = archive.find_run(view, run).await? {
             let layers = record.tasks.iter().flat_map(Task::finished_layers);
             all.extend(layers.map(|layer| ArtifactRef::Layer(layer.manifest)));
             all.extend(record.run.tree().map(ArtifactRef::Tree));
         }
     }
     Ok(all)
-}
-
-fn find_run(
-    view: &Ledger,
-    archive: &HistoryArchive,
-    id: RunId,
-) -> Result<Option<RunRecord>, ArchiveError> {
-    match view.run_record(id) {
-        None => archive.run(id),
-        open => Ok(open),
-    }
 }
 
 /// Whether a worker holds a lease of the team that owns a hosted repository.
@@ -83,9 +73,9 @@ fn changes_fleet(view: &Ledger, worker: &CertificateName, fleet: &str, token: Le
 
 /// Whether a log belongs to an attempt of this worker. The attempt may have ended, because its last
 /// lines can arrive after its report.
-pub(super) fn owns_log(
+pub(super) async fn owns_log(
     view: &Ledger,
-    archive: &HistoryArchive,
+    archive: &ArchiveHandle,
     worker: &CertificateName,
     log: &AppendLogRequest,
     now: Timestamp,
@@ -122,7 +112,7 @@ pub(super) fn owns_log(
     if let Some((_, execution)) = hook.and_then(|task| view.execution_of(task)) {
         return Ok(execution.run() == Some(id));
     }
-    let Some(record) = find_run(view, archive, id)? else {
+    let Some(record) = archive.find_run(view, id).await? else {
         return Ok(false);
     };
     if log.task == "shell" {
@@ -133,10 +123,7 @@ pub(super) fn owns_log(
         return Ok(true);
     }
     for id in record.run.rollouts {
-        let rollout = match view.rollout_record(id) {
-            None => archive.rollout(id)?,
-            open => open,
-        };
+        let rollout = archive.find_rollout(view, id).await?;
         if rollout.is_some_and(|rollout| rollout.tasks.iter().any(is_own)) {
             return Ok(true);
         }

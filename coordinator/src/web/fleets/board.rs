@@ -8,7 +8,7 @@ use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 
 use super::grid;
-use crate::web::list::ListQuery;
+use crate::web::list::{ListPage, ListQuery};
 use crate::web::teams::visitor::PageVisitor;
 use crate::web::{actions, commits, words};
 
@@ -31,12 +31,31 @@ type PromoteButton<'a> = &'a dyn Fn(&v1::BoardCell, &v1::Fleet, &v1::Fleet) -> M
 /// Finds the details of the rollback that a fleet last went through.
 type LastRollback<'a> = &'a dyn Fn(&v1::Fleet) -> Option<String>;
 
-pub(crate) fn board_section(visitor: &PageVisitor, data: BoardData<'_>) -> Markup {
+pub(crate) async fn board_section(visitor: &PageVisitor, data: BoardData<'_>) -> Markup {
+    // Only the rollbacks of the displayed services are read.
+    let mut rollbacks = BTreeMap::new();
+    for service in shown_services(data).items {
+        for cell in &service.cells {
+            let details = visitor
+                .api
+                .last_rollback(&visitor.caller, &cell.fleet)
+                .await;
+            rollbacks.insert(cell.fleet.as_str(), details);
+        }
+    }
     draw_board(
         data,
         &|cell, fleet, previous| promote_button(visitor, cell, fleet, previous),
-        &|fleet| visitor.api.last_rollback(&visitor.caller, &fleet.name),
+        &|fleet| rollbacks.get(fleet.name.as_str()).cloned().flatten(),
     )
+}
+
+fn shown_services(data: BoardData<'_>) -> ListPage<'_, v1::BoardService> {
+    data.list.select(&data.board.services, SERVICES, |service| {
+        let mut names = vec![&*service.team, &*service.image, &*service.pipeline];
+        names.extend(service.cells.iter().map(|cell| cell.fleet.as_str()));
+        names.join(" ")
+    })
 }
 
 fn draw_board(
@@ -51,11 +70,7 @@ fn draw_board(
         .map(|one| ((one.team.as_str(), one.name.as_str()), one))
         .collect();
     let services = &data.board.services;
-    let page = data.list.select(services, SERVICES, |service| {
-        let mut names = vec![&*service.team, &*service.image, &*service.pipeline];
-        names.extend(service.cells.iter().map(|cell| cell.fleet.as_str()));
-        names.join(" ")
-    });
+    let page = shown_services(data);
     html! {
         div.title { h2 { "Services" } (page.controls("Service, fleet or team")) }
         @if services.is_empty() {

@@ -77,11 +77,14 @@ async fn load_choice(
         }
         None => None,
     };
-    let commit = to.map(|to| api.commit_of(view, caller, to));
+    let commit = match to {
+        Some(to) => api.commit_of(view, caller, to).await,
+        None => v1::Commit::default(),
+    };
     RollbackChoice {
         version: version.to_string(),
         revision: view.rollback_revision(fleet, &version).0,
-        commit: commit.unwrap_or_default(),
+        commit,
         ran_for: fleet.time_on(&version, api.farm.clock().wall()),
         changes,
     }

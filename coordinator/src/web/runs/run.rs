@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::{ansi, log, run_list, waterfall};
 use crate::api::ApiService;
-use crate::web::actions::{PageAction, action_button};
+use crate::web::actions::{PageAction, action_button, retry_button};
 use crate::web::fleets::diagnosis;
 use crate::web::page::PageContent;
 use crate::web::rollouts::release;
@@ -47,11 +47,15 @@ pub(crate) async fn load_page(
     let now = api.farm.clock().wall().as_millis();
     let may = visitor.may(AccessVerb::Run, &run.team);
     let awaits_permission = run.pull_request.iter().any(|pull| pull.awaits_permission);
+    let retry = match may && run.ended && run.version.is_empty() {
+        true => retry_button(visitor, &run).await,
+        false => html! {},
+    };
     let acts = html! {
         @for rollout in &rollouts { (release::review_link(rollout)) }
         @if may && awaits_permission { (action_button(visitor, PageAction::PermitRun, &run.id, run.seq)) }
         @if may && !run.ended { (action_button(visitor, PageAction::CancelRun, &run.id, run.seq)) }
-        @if may && run.ended && run.version.is_empty() { (action_button(visitor, PageAction::RetryRun, &run.id, run.seq)) }
+        (retry)
     };
     let evidence = diagnosis::of_rollouts(api, visitor, &rollouts).await;
     let page = run_page(&run, &rollouts, now, &acts).with_after("about", "evidence", evidence);

@@ -75,8 +75,9 @@ impl ApiService {
                 (spec.name.clone(), spec.team.clone(), None)
             }
             ("", id) => {
-                let record =
-                    self.visible_rollout(&view, parse_required_field("rollout", id)?, caller)?;
+                let record = self
+                    .visible_rollout(&view, parse_required_field("rollout", id)?, caller)
+                    .await?;
                 let mut batches = record.rollout.batches.iter();
                 if !batches.any(|batch| matches!(batch.phase, BatchPhase::Failed { .. })) {
                     return Ok(Vec::new());
