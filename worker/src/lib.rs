@@ -45,7 +45,6 @@ pub mod source;
 pub mod store_folder;
 pub mod store_probe;
 pub mod test;
-pub mod tree_path;
 pub mod vm;
 
 pub use config::WorkerConfig;

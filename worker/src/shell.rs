@@ -18,11 +18,12 @@ use oast_daemon::secret::Secret;
 use oast_daemon::staging::ScratchFolder;
 use oast_daemon::task::{TaskPolicy, TaskRegistry, run_holding};
 use oast_daemon::telemetry::error_chain;
-use oast_disk::layer::UnpackedLayer;
-use oast_disk::layer::manifest;
+use oast_disk::layer::{UnpackedLayer, manifest};
+use oast_model::bake::StepLabel;
 use oast_model::codec::Packed as _;
 use oast_model::container::ContainerConfig;
 use oast_model::pipeline::{RunStep, StepAction};
+use oast_model::source::tree_path::normal_path;
 use oast_model::task::ShellOrder;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
@@ -38,13 +39,10 @@ use crate::bake::cache::LayerCache;
 use crate::bake::inherit;
 use crate::bake::key::StepEnvironment;
 use crate::bake::steps::disk_files::{DiskFiles, SHARED_HOST_NAME};
-use crate::bake::steps::run::{
-    KernelRules, SCRIPT, StepCommand, StepContext, StepLabel, StepMounts,
-};
+use crate::bake::steps::run::{KernelRules, SCRIPT, StepCommand, StepContext, StepMounts};
 use crate::callback::{CallSender, LONGEST, LeaderCall, send_message};
 use crate::runner::AttemptError;
 use crate::runner::log::TaskLog;
-use crate::tree_path::normal_path;
 
 /// Maximum concurrent shells.
 const SHELLS_MAX: usize = 8;

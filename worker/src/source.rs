@@ -12,8 +12,6 @@ mod pipeline;
 mod policy;
 mod triggers;
 
-pub use gap::{PipelineInput, pipeline_inputs};
-
 use std::sync::Arc;
 
 use camino::Utf8PathBuf;

@@ -214,3 +214,24 @@ pub struct SbomDigests {
     /// SPDX 2.3, JSON.
     pub spdx: Digest,
 }
+
+/// A step's label for users: `step 3 (site, line 14 of the pipeline file)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StepLabel {
+    /// Its position among the steps; 0 is the base.
+    pub number: u16,
+    /// The title shown to users.
+    pub title: String,
+    /// Its location in the pipeline file, if known.
+    pub place: Option<String>,
+}
+
+impl fmt::Display for StepLabel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "step {} ({}", self.number, self.title)?;
+        if let Some(place) = &self.place {
+            write!(f, ", {place}")?;
+        }
+        f.write_str(")")
+    }
+}

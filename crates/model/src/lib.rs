@@ -43,6 +43,7 @@ pub mod release;
 pub mod resource;
 pub mod shared;
 pub mod site;
+pub mod source;
 pub mod task;
 pub mod wording;
 

@@ -9,10 +9,11 @@ use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::task::TaskRegistry;
 use oast_disk::layer::LayerRecord;
 use oast_model::azure::PublishTargets;
-use oast_model::bake::{CachedLayer, TrustScope};
+use oast_model::bake::{CachedLayer, StepLabel, TrustScope};
 use oast_model::container::ContainerConfig;
 use oast_model::names::{ChannelName, ImageName, SecretName, WorkerName};
 use oast_model::pipeline::{BakeEngine, BakeSpec, CopyFiles, CopySource, StepAction};
+use oast_model::source::tree_path::normal_path;
 use oast_model::task::NamedImage;
 
 use super::app::GuestDaemon;
@@ -22,9 +23,7 @@ use super::lookup::LayerLookup;
 use super::registry::RegistryBases;
 use super::reuse::InFlightLayers;
 use super::stage::{BakeStages, FinishedStage};
-use super::steps::run::StepLabel;
 use crate::runner::{AttemptError, TaskAttempt};
-use crate::tree_path::normal_path;
 
 /// The worker resources that all bakes share, whichever backend runs them.
 #[derive(Clone, Debug)]

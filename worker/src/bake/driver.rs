@@ -21,7 +21,7 @@ use std::time::Duration;
 use oast_artifacts::Digest;
 use oast_daemon::metrics::{CounterFamily, HistogramFamily, Metric};
 use oast_daemon::task::run_holding;
-use oast_model::bake::{BakedImage, CachedLayer};
+use oast_model::bake::{BakedImage, CachedLayer, StepLabel};
 use oast_model::pipeline::{OsFamily, StepAction};
 use oast_model::task::TaskReport;
 
@@ -30,7 +30,6 @@ use super::backend::{BakeBackend, BuiltLayer};
 use super::lookup::LayerClaim;
 use super::reuse::{is_stackable, whole_layers};
 use super::reverts::ReplacedLayers;
-use super::steps::run::StepLabel;
 use crate::runner::AttemptError;
 
 /// Runs one bake. Dropping the future stops it; finished steps stay finished.

@@ -22,6 +22,8 @@ use oast_debian::{BaseContext, BaseRequest, fetch, source};
 use oast_disk::layer::UnpackedLayer;
 use oast_model::bake::{BakedImage, CachedLayer, too_many_layers};
 use oast_model::pipeline::{BaseImage, OsFamily};
+use oast_model::source::tree_path::normal_path;
+use progress::LogProgress;
 use tokio_util::sync::CancellationToken;
 
 use super::archives::archive_settings;
@@ -34,9 +36,7 @@ use super::{ActiveBake, BakeContext, BakeRequest, driver, key};
 use crate::config::BakeConfig;
 use crate::locks::KeyedLocks;
 use crate::runner::{AttemptError, TaskAttempt};
-use crate::tree_path::normal_path;
 use crate::vm::Hypervisor;
-use progress::LogProgress;
 
 mod boot_settings;
 mod caches;

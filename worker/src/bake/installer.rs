@@ -19,9 +19,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
+use monitor::QemuMonitor;
 use oast_artifacts::LogStream;
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::task::TaskRegistry;
+use oast_model::bake::StepLabel;
 use oast_model::keystrokes::{KeyAction, parse_keystrokes};
 use oast_model::pipeline::{DriveInterface, IsoInstallation, VmFirmware};
 use oast_sandbox::netns::NamespaceDialer;
@@ -29,12 +31,10 @@ use oast_sandbox::proxy::EgressProxy;
 use oast_sandbox::proxy::machine::{NETWORK, RESOLVER};
 use oast_sandbox::{BindMount, Sandbox, SandboxExit};
 
-use super::steps::run::StepLabel;
 use crate::runner::{AttemptError, TaskAttempt};
 use crate::vm::{
     self, CONSOLE, FILES, FIRMWARE, Hypervisor, StartedVm, VmFolders, strip_cursor_controls,
 };
-use monitor::QemuMonitor;
 
 /// The default disk size. Only written data uses space.
 pub const DISK_BYTES: u64 = 10 << 30;

@@ -19,8 +19,8 @@ use oast_model::pipeline::{
 use serde_json::json;
 
 pub use self::inputs::KeyInputs;
-use crate::tree_path::normal_path;
 use oast_disk::layer::LayerKey;
+use oast_model::source::tree_path::normal_path;
 
 mod chain;
 mod disk_files;

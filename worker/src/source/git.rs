@@ -12,7 +12,6 @@ mod address;
 mod files;
 mod lfs;
 mod order;
-pub mod pointer;
 mod process;
 mod pull_request;
 mod submodules;

@@ -6,9 +6,9 @@ use oast_artifacts::{ArtifactStore, SourceTree, TreeError};
 use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity, text};
 use oast_model::names::TeamName;
 use oast_model::pipeline::{self, Pipeline};
+use oast_model::source::tree_path::normal_path;
 
 use crate::runner::AttemptError;
-use crate::tree_path::normal_path;
 
 /// Longest pipeline file.
 const FILE_MAX: u64 = 1 << 20;

@@ -7,14 +7,14 @@
 use std::path::PathBuf;
 
 use oast_disk::layer::UnpackedLayer;
-use oast_model::bake::{BakedImage, ScanResult};
+use oast_model::bake::{BakedImage, ScanResult, StepLabel};
 use oast_model::pipeline::{RunStep, ScanTest};
 use oast_model::task::NamedImage;
 use oast_sandbox::SecretFile;
 
 use super::ImageTester;
 use crate::bake::key::StepEnvironment;
-use crate::bake::steps::run::{StepCommand, StepLabel, StepMounts};
+use crate::bake::steps::run::{StepCommand, StepMounts};
 use crate::runner::{AttemptError, TaskAttempt};
 
 /// Where the scanner finds the SBOMs.

@@ -8,9 +8,9 @@ use oast_azure::blob::{SasUrl, UploadOptions, upload};
 use oast_azure::compute::{disks, options, parse_model};
 use oast_daemon::telemetry::error_chain;
 use oast_model::pipeline::{CopyFiles, CopySource, StepAction};
+use oast_model::source::tree_path::normal_path;
 use oast_worker::bake::steps::copy::{CommitSelection, select_from_commit};
 use oast_worker::runner::AttemptError;
-use oast_worker::tree_path::normal_path;
 use serde_json::{Value, json};
 
 use super::backend::VmBackend;

@@ -4,13 +4,14 @@
 
 use oast_disk::image::{command_line, has_generated_initrd, initramfs_script};
 use oast_disk::layer::{UnpackedLayer, stack};
+use oast_model::bake::StepLabel;
 use oast_model::pipeline::{BaseImage, RunStep, StepNetwork};
 use oast_model::units::TimeSpan;
 
 use super::SandboxBackend;
 use crate::bake::disk::BootSettings;
 use crate::bake::key::StepEnvironment;
-use crate::bake::steps::run::{StepCommand, StepLabel, StepMounts};
+use crate::bake::steps::run::{StepCommand, StepMounts};
 use crate::runner::AttemptError;
 
 const GRUB_FILE: &str = "etc/default/grub";

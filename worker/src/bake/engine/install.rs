@@ -4,14 +4,14 @@ use std::fs;
 
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
+use oast_model::bake::StepLabel;
 use oast_model::pipeline::{Arch, IsoInstallation};
+use oast_model::source::tree_path::normal_path;
 use serde_json::json;
 
 use super::SandboxBackend;
 use crate::bake::installer::{DISK_BYTES, InstallRequest, IsoInstaller};
-use crate::bake::steps::run::StepLabel;
 use crate::runner::AttemptError;
-use crate::tree_path::normal_path;
 
 impl SandboxBackend<'_> {
     /// The inputs that determine the installation's result, except for the mirrors' current

@@ -6,9 +6,11 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::task::in_place;
 use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::UnpackedLayer;
+use oast_model::bake::StepLabel;
 use oast_model::pipeline::{
     ContainerMountKind, CopyFiles, CopySource, RunStep, StepAction, SystemdStep,
 };
+use oast_model::source::tree_path::normal_path;
 use oast_sandbox::BindMount;
 
 use super::SandboxBackend;
@@ -16,11 +18,10 @@ use crate::bake::key::StepEnvironment;
 use crate::bake::leaks::find_leaks;
 use crate::bake::steps::container::{BOUND_FILES, bind_as_copy};
 use crate::bake::steps::disk_files::{DiskFiles, SHARED_HOST_NAME};
-use crate::bake::steps::run::{KernelRules, StepCommand, StepLabel, StepMounts};
+use crate::bake::steps::run::{KernelRules, StepCommand, StepMounts};
 use crate::bake::steps::script::{SCRIPT_BYTES_MAX, unix_text};
 use crate::bake::steps::{app, copy, download, systemd, view};
 use crate::runner::AttemptError;
-use crate::tree_path::normal_path;
 
 /// The variable with the image's default host name, for a step that sees that name.
 const DEFAULT_HOSTNAME: &str = "OAST_DEFAULT_HOSTNAME";

@@ -11,21 +11,19 @@ use oast_artifacts::Digest;
 use oast_daemon::telemetry::error_chain;
 use oast_debian::BaseContext;
 use oast_disk::import::{BaseImport, TarLimits};
-use oast_disk::layer::manifest;
-use oast_disk::layer::{BaseDisk, UnpackedLayer};
-use oast_model::bake::CachedLayer;
+use oast_disk::layer::{BaseDisk, UnpackedLayer, manifest};
+use oast_model::bake::{CachedLayer, StepLabel};
 use oast_model::pipeline::{BaseFile, BaseImage, Checksum, FileFormat, FilePlace, PackerBuild};
 use oast_model::resource::ProviderKind;
+use oast_model::source::tree_path::normal_path;
 use oast_model::task::NamedImage;
 
 use super::keep::UpperFolder;
 use super::{DiskEngine, SandboxBackend};
 use crate::bake::key::{self, StepEnvironment};
-use crate::bake::steps::run::StepLabel;
 use crate::bake::steps::{download, packer};
 use crate::fleets::provider::missing_provider_message;
 use crate::runner::{AttemptError, TaskAttempt};
-use crate::tree_path::normal_path;
 
 /// The top-level directories of a root file system. An archive without any of them has a different
 /// layout.

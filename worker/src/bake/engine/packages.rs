@@ -8,15 +8,16 @@ use oast_daemon::telemetry::error_chain;
 use oast_debian::distribution::DistributionRelease;
 use oast_debian::{BaseContext, BaseError, BaseRequest, apt, noise};
 use oast_disk::layer::UnpackedLayer;
+use oast_model::bake::StepLabel;
 use oast_model::pipeline::{AnsibleStep, BaseImage, PackagesStep};
+use oast_model::source::tree_path::normal_path;
 use oast_sandbox::root_tree::RootTree;
 
 use super::SandboxBackend;
 use crate::bake::key::StepEnvironment;
-use crate::bake::steps::run::{StepCommand, StepLabel};
+use crate::bake::steps::run::StepCommand;
 use crate::bake::steps::{ansible, packages, view};
 use crate::runner::AttemptError;
-use crate::tree_path::normal_path;
 
 /// Maximum size of apt's list of requested files: tens of thousands of packages.
 const ASKED_BYTES_MAX: usize = 4 << 20;

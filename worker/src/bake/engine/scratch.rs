@@ -7,7 +7,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{Digest, SourceTree};
 use oast_disk::layer::{LayerIndex, PackOptions, UnpackedLayer, scan_directory};
 use oast_model::azure::PublishTargets;
-use oast_model::bake::TrustScope;
+use oast_model::bake::{StepLabel, TrustScope};
 use oast_model::pipeline::{
     Arch, BakeEngine, BakeSpec, BakeStep, BaseImage, DiskSpec, StepAction, StepEnvironment,
 };
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{DiskEngine, SandboxBackend, allow_traversal};
 use crate::bake::key::KeyInputs;
-use crate::bake::steps::run::{StepLabel, StepMounts};
+use crate::bake::steps::run::StepMounts;
 use crate::bake::{ActiveBake, BakeContext, BakeRequest};
 use crate::runner::{AttemptError, TaskAttempt};
 

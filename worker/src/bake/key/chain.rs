@@ -3,6 +3,7 @@
 use oast_artifacts::Digest;
 use oast_disk::layer::LayerRecord;
 use oast_model::pipeline::{BaseImage, OsFamily, StepAction};
+use oast_model::source::tree_path::normal_path;
 use oast_model::task::NamedImage;
 
 use crate::bake::ActiveBake;
@@ -11,7 +12,6 @@ use crate::bake::key::{self, StepEnvironment};
 use crate::bake::steps::ansible::PlaySources;
 use crate::bake::steps::script::conversion_input;
 use crate::runner::AttemptError;
-use crate::tree_path::normal_path;
 
 /// One day in milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;

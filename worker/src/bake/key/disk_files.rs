@@ -6,10 +6,10 @@
 use oast_artifacts::Digest;
 use oast_model::names::scoped;
 use oast_model::pipeline::{BakeEngine, StepAction};
+use oast_model::source::tree_path::normal_path;
 
 use crate::bake::ActiveBake;
 use crate::bake::steps::script::SCRIPT_BYTES_MAX;
-use crate::tree_path::normal_path;
 
 /// Released workers made wrong layers from commands with these words: they saw no default files, and
 /// lost allocated blocks.

@@ -3,11 +3,11 @@
 //! A layer that lacks an operation's effect must not reach a pipeline that would have failed there.
 
 use oast_model::pipeline::{BakeEngine, RunStep, StepAction};
+use oast_model::source::tree_path::normal_path;
 
 use crate::bake::ActiveBake;
 use crate::bake::steps::run::suggests_kernel_operation;
 use crate::bake::steps::script::SCRIPT_BYTES_MAX;
-use crate::tree_path::normal_path;
 
 impl ActiveBake<'_> {
     /// The key input for a step's rules; none if its released key is still right.

@@ -3,12 +3,12 @@
 use oast_artifacts::{Digest, TreeEntry};
 use oast_daemon::telemetry::error_chain;
 use oast_model::pipeline::{CopyFiles, CopySource, StepAction};
+use oast_model::source::tree_path::normal_path;
 
 use crate::bake::ActiveBake;
 use crate::bake::steps::container::bind_as_copy;
 use crate::bake::steps::copy::{CopyError, digest_in_layers, select_from_commit};
 use crate::runner::AttemptError;
-use crate::tree_path::normal_path;
 
 impl ActiveBake<'_> {
     /// Whether a copy is keyed by what it selects. Any other has the key of released versions.

@@ -35,7 +35,6 @@ use oast_disk::layer::UnpackedLayer;
 use oast_model::pipeline::CopyFiles;
 
 pub use self::digest::{CommitSelection, digest_in_layers, select_from_commit};
-pub use self::select::may_select;
 use self::select::{commit_files, select_files};
 use self::source::SourceFiles;
 use self::transfer::Transfer;

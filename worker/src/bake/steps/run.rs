@@ -12,6 +12,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::telemetry::error_chain;
 use oast_disk::layer::UnpackedLayer;
+use oast_model::bake::StepLabel;
 use oast_model::pipeline::{MountAccess, RunStep, StepNetwork};
 use oast_sandbox::proxy::{self, EgressProxy};
 use oast_sandbox::{
@@ -77,27 +78,6 @@ pub struct StepContext {
     pub clock: SharedClock,
     /// Lines of output that a failure shows.
     pub failure_lines: usize,
-}
-
-/// A step's label for users: `step 3 (site, line 14 of the pipeline file)`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StepLabel {
-    /// Its position among the steps; 0 is the base.
-    pub number: u16,
-    /// The title shown to users.
-    pub title: String,
-    /// Its location in the pipeline file, if known.
-    pub place: Option<String>,
-}
-
-impl std::fmt::Display for StepLabel {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "step {} ({}", self.number, self.title)?;
-        if let Some(place) = &self.place {
-            write!(f, ", {place}")?;
-        }
-        f.write_str(")")
-    }
 }
 
 /// Converts an output line to user-facing text.

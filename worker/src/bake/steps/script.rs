@@ -2,8 +2,7 @@
 
 use oast_artifacts::{ArtifactStore, Digest, SourceTree};
 use oast_model::pipeline::RunStep;
-
-use crate::tree_path::normal_path;
+use oast_model::source::tree_path::normal_path;
 
 /// The largest script.
 pub const SCRIPT_BYTES_MAX: u64 = 1 << 20;

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use camino::Utf8Path;
 use oast_disk::layer::{LayerEntry, LayerNode, UnpackedLayer, stack};
+use oast_model::source::tree_path::join_path;
 
 use super::copy::CopyError;
 
@@ -193,13 +194,4 @@ pub fn installed_packages(below: &[UnpackedLayer]) -> Result<Vec<String>, CopyEr
         .lines()
         .filter_map(|line| line.strip_prefix("Package: "));
     Ok(names.map(|name| name.trim().to_owned()).collect())
-}
-
-/// Joins a directory and a name.
-pub(super) fn join_path(folder: &str, name: &str) -> String {
-    if folder.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{folder}/{name}")
-    }
 }

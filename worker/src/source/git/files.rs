@@ -13,11 +13,10 @@ use std::io::{BufRead, Read};
 
 use camino::Utf8PathBuf;
 use oast_artifacts::{Digest, FileSource, SourceFile};
+use oast_model::source::pointer::LfsPointer;
 
-use super::lfs;
-use super::pointer::LfsPointer;
 use super::submodules::PinnedSubmodule;
-use super::{CommitFetch, LISTING_MAX, LOCAL_TIMEOUT};
+use super::{CommitFetch, LISTING_MAX, LOCAL_TIMEOUT, lfs};
 use crate::runner::AttemptError;
 use crate::source::gap::TreeGap;
 

@@ -24,22 +24,22 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use camino::{Utf8Path, Utf8PathBuf};
+use client::{LfsClient, TransferAction};
 use oast_daemon::credentials::GitCredentials;
 use oast_daemon::secret::{Secret, redact_urls};
 use oast_daemon::telemetry::error_chain;
 use oast_debian::fetch::to_hex;
 use oast_http::header;
+use oast_model::source::pointer::LfsPointer;
 use oast_sandbox::proxy::EgressHandle;
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
-use super::pointer::LfsPointer;
 use super::process::{GitCommand, ProcessError};
 use super::{CommitFetch, LISTING_MAX, LOCAL_TIMEOUT};
 use crate::remote_store::MemberStore;
 use crate::runner::AttemptError;
-use client::{LfsClient, TransferAction};
 
 /// The keys of `.lfsconfig` that name the server, in the order of git-lfs.
 const URL_KEYS: [&str; 2] = ["lfs.url", "remote.origin.lfsurl"];

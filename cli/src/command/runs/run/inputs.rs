@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use oast_model::pipeline::{self, Pipeline};
-use oast_worker::source::pipeline_inputs;
+use oast_model::source::pipeline_inputs;
 
 use super::tree::{self, WorkingTree};
 use crate::fail::CliError;

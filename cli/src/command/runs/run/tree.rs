@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
+use oast_model::source::pointer::LfsPointer;
 use oast_sandbox::preflight::{HostPackage, install_advice};
-use oast_worker::source::git::pointer::LfsPointer;
 
 use crate::fail::CliError;
 

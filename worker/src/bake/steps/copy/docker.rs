@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 
 use oast_dockerfile::{PathPatterns, has_wildcard, matches_name};
 use oast_model::pipeline::{CopyFiles, DockerCopy, DockerSource};
+use oast_model::source::tree_path::{clean_path, join_path, last_name};
 
 use super::CopyError;
-use super::select::{
-    SelectedPart, Selection, clean_path, last_name, missing_source_error, select_subtree,
-};
+use super::select::{SelectedPart, Selection, missing_source_error, select_subtree};
 use super::source::{SourceFiles, SourceNode};
-use crate::bake::steps::view::join_path;
 
 pub(super) fn select_files<'a>(
     copy: &CopyFiles,

@@ -7,10 +7,11 @@ use oast_artifacts::SourceTree;
 use oast_dockerfile::PathPatterns;
 use oast_model::document::rules::{glob_base, glob_matches, has_wildcard};
 use oast_model::pipeline::{CopyFiles, CopySource};
+use oast_model::source::selection::Exclusion;
+use oast_model::source::tree_path::{clean_path, join_path, last_name};
 
 use super::source::{SourceFiles, SourceNode};
 use super::{CopyError, docker, upload};
-use crate::bake::steps::view::join_path;
 
 /// The number of names that an error lists of a directory.
 const NAMES_SHOWN: usize = 12;
@@ -166,59 +167,6 @@ fn check_collisions(selection: &Selection<'_>) -> Result<(), CopyError> {
     Ok(())
 }
 
-/// Whether a copy could take this path of the repository, or something in it. The path need not be in
-/// the tree.
-pub fn may_select(copy: &CopyFiles, path: &str) -> bool {
-    let exclusions: Vec<Exclusion> = copy
-        .exclude
-        .iter()
-        .map(|glob| Exclusion::new(glob))
-        .collect();
-    copy.paths().iter().any(|written| {
-        let source = clean_path(written);
-        let components = source.split('/').filter(|glob| !glob.is_empty());
-        let mut fixed = components
-            .take_while(|glob| *glob != "**")
-            .zip(path.split('/'));
-        if !fixed.all(|(glob, name)| glob_matches(glob, name)) {
-            return false;
-        }
-        let base = glob_base(&source);
-        let Some(inner) = path.strip_prefix(base) else {
-            return true;
-        };
-        let keeps_name = !copy.list.is_empty() && !has_wildcard(&source);
-        let name = if keeps_name { last_name(base) } else { "" };
-        let placed = clean_path(&join_path(name, inner));
-        !exclusions.iter().any(|rule| rule.covers(&placed))
-    })
-}
-
-/// One glob of `exclude`.
-struct Exclusion {
-    glob: String,
-    /// The glob of its descendants, if it has a wildcard.
-    below: Option<String>,
-}
-
-impl Exclusion {
-    fn new(raw_path: &str) -> Exclusion {
-        let glob = clean_path(raw_path);
-        let below = has_wildcard(&glob).then(|| format!("{glob}/**"));
-        Exclusion { glob, below }
-    }
-
-    fn covers(&self, path: &str) -> bool {
-        match &self.below {
-            _ if path.is_empty() => false,
-            Some(below) => glob_matches(&self.glob, path) || glob_matches(below, path),
-            None => path
-                .strip_prefix(self.glob.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-        }
-    }
-}
-
 /// The error for a source that selects nothing. It lists the nearest directory that exists.
 pub(super) fn missing_source_error(
     copy: &CopyFiles,
@@ -271,15 +219,4 @@ pub(super) fn missing_source_error(
     CopyError::Selection(format!(
         "{place} has {what} {raw_path} ({folder} {content}); {fix}"
     ))
-}
-
-/// A path without empty components and `.`.
-pub(super) fn clean_path(path: &str) -> String {
-    let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
-    parts.collect::<Vec<_>>().join("/")
-}
-
-/// The last component of a clean path.
-pub(super) fn last_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
 }

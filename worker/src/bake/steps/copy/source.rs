@@ -6,8 +6,9 @@ use std::ops::Bound;
 use oast_artifacts::{EntryKind, SourceTree, TreeEntry};
 use oast_disk::layer::{LayerEntry, LayerIndex, LayerNode};
 use oast_dockerfile::PathPatterns;
+use oast_model::source::tree_path::join_path;
 
-use crate::bake::steps::view::{LINKS_MAX, join_path};
+use crate::bake::steps::view::LINKS_MAX;
 
 /// Where one path's content and metadata are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,14 +4,13 @@ use oast_artifacts::SourceTree;
 use oast_disk::acl::is_acl;
 use oast_disk::layer::{LayerEntry, UnpackedLayer, stack};
 use oast_model::pipeline::CopyFiles;
+use oast_model::source::tree_path::{clean_path, join_path, last_name};
 
 use super::CopyError;
-use super::select::{
-    SelectedPart, Selection, clean_path, commit_files, last_name, missing_source_error,
-};
+use super::select::{SelectedPart, Selection, commit_files, missing_source_error};
 use super::source::{SourceFiles, SourceNode};
 use crate::bake::steps::account;
-use crate::bake::steps::view::{LINKS_MAX, LayerView, join_path};
+use crate::bake::steps::view::{LINKS_MAX, LayerView};
 
 /// Links to directories multiply their content. No real upload has more paths than this.
 const PATHS_MAX: usize = 500_000;

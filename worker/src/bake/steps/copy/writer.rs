@@ -4,20 +4,20 @@
 //! write follows a symbolic link on this machine, not even one that the same copy has written.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_disk::layer::{LayerEntry, LayerNode, Xattr, host_value, time};
 use oast_disk::sparse_copy::copy_with_holes;
+use oast_model::source::tree_path::join_path;
 use oast_sandbox::isolate::{highest_id, host_id};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
 
 use super::{CopyDates, CopyError, CopyRequest, io_error};
 use crate::bake::steps::account::id_limit;
-use crate::bake::steps::view::{LayerView, join_path};
+use crate::bake::steps::view::LayerView;
 
 /// A user and a group inside the image.
 pub(super) type Owner = (u32, u32);

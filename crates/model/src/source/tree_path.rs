@@ -7,6 +7,26 @@ pub fn normal_path(path: &str) -> &str {
     if path == "." { "" } else { path }
 }
 
+/// A path without empty components and `.`.
+pub fn clean_path(path: &str) -> String {
+    let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
+    parts.collect::<Vec<_>>().join("/")
+}
+
+/// The last component of a clean path.
+pub fn last_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Joins a directory and a name.
+pub fn join_path(folder: &str, name: &str) -> String {
+    if folder.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{folder}/{name}")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
