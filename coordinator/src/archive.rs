@@ -19,7 +19,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use oast_daemon::task::JobLost;
-use oast_ledger::state::{AUDIT, AuditRecord, Ledger, RolloutRecord, RunRecord};
+use oast_ledger::state::{AUDIT, Ledger, RolloutRecord, RunRecord};
+use oast_model::audit::AuditRecord;
 use oast_model::codec::{self, DecodeError, Packed};
 use oast_model::ids::{RolloutId, RunId, Seq};
 use oast_model::names::TeamName;

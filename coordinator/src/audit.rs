@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use oast_daemon::random;
-use oast_ledger::state::audit_chain::SealPayload;
-use oast_ledger::state::{AuditRecord, Command, CommandRequest, Ledger, NOTES_MAX};
+use oast_ledger::state::{Command, CommandRequest, Ledger, NOTES_MAX};
+use oast_model::audit::{AuditRecord, SealPayload};
 use oast_model::feature::Feature;
 use oast_model::ids::Seq;
 use oast_model::names::TeamName;

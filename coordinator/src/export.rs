@@ -19,19 +19,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use instances::InstanceRecords;
 use oast_daemon::metrics::{CounterFamily, Metric};
 use oast_daemon::task::TaskPolicy;
-use oast_ledger::state::{Command, ExportChange, ExportState, ExportTarget};
+use oast_ledger::state::{Command, ExportChange, ExportState};
+use oast_model::export::ExportTarget;
 use oast_model::feature::Feature;
 use oast_outbox::export::ExportDestination;
+use phases::PhaseBacklog;
+use session::ExportSession;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::api::ApiService;
 use crate::config::ExportConfig;
-use instances::InstanceRecords;
-use phases::PhaseBacklog;
-use session::ExportSession;
 
 /// The time between two checks of the term, and between two attempts to use the ledger.
 const TURN: Duration = Duration::from_millis(250);

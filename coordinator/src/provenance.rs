@@ -23,7 +23,7 @@ use oast_attest::provenance::{
 };
 use oast_daemon::secret::redact_urls;
 use oast_ledger::state::Ledger;
-use oast_ledger::state::audit_chain::SealPayload;
+use oast_model::audit::SealPayload;
 use oast_model::bake::{BakedImage, CachedLayer, ENGINE_VERSION};
 use oast_model::codec;
 use oast_model::ids::LeaseToken;

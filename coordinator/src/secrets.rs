@@ -20,6 +20,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use folder::{SecretFolder, StagedSecret};
 use oast_artifacts::ArtifactStore;
 use oast_attest::key::SigningKeyError;
 use oast_daemon::secret::Secret;
@@ -27,22 +28,22 @@ use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
 use oast_git_host::GitHostConnector;
 use oast_ledger::state::{
-    AuditRecord, Ciphertext, Command, CommandReply, CommandRequest, Ledger, SecretScope,
-    SecretUpkeep, SecretVersionId, StoreSecret, VaultOrigin,
+    Ciphertext, Command, CommandReply, CommandRequest, Ledger, SecretScope, SecretUpkeep,
+    SecretVersionId, StoreSecret, VaultOrigin,
 };
+use oast_model::audit::AuditRecord;
 use oast_model::feature::Feature;
 use oast_model::names::{SecretName, TeamName};
 use oast_model::principal::Principal;
 use oast_model::task::TaskAssignment;
+use seal::{SealError, SealingKeys};
+use signing::PrivateKeyFile;
 use tracing::warn;
 
 use crate::archive::HistoryArchive;
 use crate::audit::AuditQueue;
 use crate::ledger_client::{AppliedWrite, LedgerClient, WriteError};
 use crate::shared_folder::{FolderFault, FolderState};
-use folder::{SecretFolder, StagedSecret};
-use seal::{SealError, SealingKeys};
-use signing::PrivateKeyFile;
 
 /// Largest value of a secret in bytes.
 pub const SECRET_MAX: usize = 64 << 10;

@@ -14,8 +14,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use oast_daemon::panic::contain_panic;
-use oast_ledger::state::{AuditRecord, Ledger, Rollout, RolloutPhase, Run, RunPhase};
+use oast_ledger::state::{Ledger, Rollout, RolloutPhase, Run, RunPhase};
 use oast_ledger::status::RolloutOutcome;
+use oast_model::audit::AuditRecord;
 use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::fleet::VersionRef;

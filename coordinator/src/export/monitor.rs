@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use oast_daemon::metrics::Metric;
-use oast_ledger::state::{ExportState, ExportTarget};
+use oast_ledger::state::ExportState;
+use oast_model::export::ExportTarget;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 

@@ -11,13 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use oast_ledger::state::{ExportState, ExportTarget};
+use oast_ledger::state::ExportState;
 use oast_model::codec;
+use oast_model::export::ExportTarget;
+use queue::PhaseQueue;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::api::{ApiService, open_activity};
-use queue::PhaseQueue;
 pub(super) use queue::{PhaseBatch, WaitingPhase};
 
 /// The file in `data_dir`.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use oast_daemon::clock::SharedClock;
-use oast_ledger::state::{ExportChange, ExportState, ExportTarget};
+use oast_ledger::state::{ExportChange, ExportState};
+use oast_model::export::ExportTarget;
 use oast_model::ids::RunId;
 use oast_outbox::export::{ActivityEncoder, ExportBody, FarmActivity, LogProgress, SendOutcome};
 use oast_proto::v1;

@@ -2,9 +2,9 @@
 
 use oast_daemon::secret::Secret;
 use oast_ledger::state::{
-    AuditRecord, Ciphertext, Command, Ledger, SecretScope, SecretVersionId, StoreSecret,
-    VaultOrigin,
+    Ciphertext, Command, Ledger, SecretScope, SecretVersionId, StoreSecret, VaultOrigin,
 };
+use oast_model::audit::AuditRecord;
 use oast_model::names::SecretName;
 use oast_model::resource::SettingValue;
 use oast_model::task::TaskAssignment;

@@ -22,9 +22,10 @@ use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskPolicy;
 use oast_daemon::telemetry::error_chain;
 use oast_ledger::state::{
-    AuditRecord, Command, CommandReply, CommandRequest, Ledger, SecretRecord, SecretUpkeep,
-    VaultOrigin, VaultStatus,
+    Command, CommandReply, CommandRequest, Ledger, SecretRecord, SecretUpkeep, VaultOrigin,
+    VaultStatus,
 };
+use oast_model::audit::AuditRecord;
 use oast_model::feature::Feature;
 use oast_model::names::{FleetName, SecretName, TeamName};
 use oast_model::principal::Principal;

@@ -17,7 +17,8 @@ use oast_artifacts::{
 };
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
-use oast_ledger::state::{AuditRecord, CleanupChange, Ledger};
+use oast_ledger::state::{CleanupChange, Ledger};
+use oast_model::audit::AuditRecord;
 use oast_model::cleanup::CleanupRecord;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
@@ -36,10 +37,10 @@ use self::scope::ContentsCache;
 use crate::archive::ArchiveHandle;
 use crate::audit::AuditQueue;
 use crate::cleanup_records::CleanupRecordError;
-use crate::git::HostedRepositories;
 use crate::git::pack::SourcePart;
+use crate::git::{self, HostedRepositories};
 use crate::ledger_client::{FarmView, LedgerClient};
-use crate::{git, peer_auth, status};
+use crate::{peer_auth, status};
 
 /// Maximum message size: enough for the manifest of a half-tebibyte disk, or a few chunks.
 const MESSAGE_MAX: usize = 20 << 20;

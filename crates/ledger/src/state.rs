@@ -34,6 +34,7 @@ use std::sync::Arc;
 use oast_model::bake::CachedLayer;
 use oast_model::codec::DecodeError;
 use oast_model::digest::Digest;
+use oast_model::export::ExportTarget;
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::{LeaseToken, RolloutId, RunId, Seq, TaskId};
@@ -53,8 +54,8 @@ pub use command::{
     BatchTerms, BeginBatch, Command, CommandRejection, CommandReply, CommandRequest, HistoryRecord,
     SubmitRun,
 };
-pub use farm::audit::{AUDIT, AuditHead, AuditRecord, NOTES_MAX, chain as audit_chain};
-pub use farm::export::{EXPORT_HOLD, ExportChange, ExportProgress, ExportState, ExportTarget};
+pub use farm::audit::{AUDIT, AuditHead, NOTES_MAX};
+pub use farm::export::{EXPORT_HOLD, ExportChange, ExportProgress, ExportState};
 pub use farm::history::{PRUNE_MAX, PrunedRecord, ROLLOUT, RUN, TeamHistory};
 pub use farm::keyring::{Ciphertext, KeyChangeCause, Keyring, PublicKeyRecord, SigningKeyChange};
 use farm::outbox;
@@ -92,7 +93,6 @@ pub use rollouts::fault::BatchFault;
 pub use rollouts::hook::{HookStart, HookState, HookTime, RolloutHook, RolloutHooks};
 pub use rollouts::policy::{FleetTrackRecord, PolicyUse, PolicyVerdict, PolicyWait};
 pub use rollouts::release_choice::{SettingsChoice, SettingsIntent};
-pub use rollouts::rollback::rollback_details;
 pub use rollouts::rollout::{
     BatchKind, BatchPhase, Rollout, RolloutBatch, RolloutPhase, RolloutRecord, RolloutRequest,
 };

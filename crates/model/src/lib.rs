@@ -19,6 +19,7 @@
 
 pub mod admission;
 pub mod artifact;
+pub mod audit;
 pub mod azure;
 pub mod bake;
 pub mod budget;
@@ -28,6 +29,7 @@ pub mod codec;
 pub mod container;
 pub mod document;
 pub mod excerpt;
+pub mod export;
 pub mod feature;
 pub mod fleet;
 mod format;

@@ -256,3 +256,12 @@ fn quoted_list<T: fmt::Display>(names: &[T]) -> String {
         false => names.join(", "),
     }
 }
+
+/// How the reason of a user's rollback begins. Stored text: it must never change.
+pub const REASON_PREFIX: &str = "rollback to ";
+
+/// The version, user and explanation in a rollout's reason, if it is that of a user's rollback.
+#[must_use]
+pub fn rollback_details(reason: &str) -> Option<&str> {
+    reason.strip_prefix(REASON_PREFIX)
+}

@@ -9,8 +9,7 @@ use anyhow::Context as _;
 use oast_attest::dsse::{self, DsseEnvelope};
 use oast_attest::key::VerifyingKey;
 use oast_daemon::exit::ProcessExit;
-use oast_ledger::state::AuditRecord;
-use oast_ledger::state::audit_chain::{ChainVerifier, SealPayload};
+use oast_model::audit::{AuditRecord, ChainVerifier, SealPayload};
 use oast_model::wording::{describe_audited_action, reword_stored_text};
 use oast_proto::v1;
 

@@ -1,7 +1,7 @@
 //! The audit log API.
 
 use oast_attest::key::VerifyingKey;
-use oast_ledger::state::AuditRecord;
+use oast_model::audit::AuditRecord;
 use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
 use oast_proto::v1;

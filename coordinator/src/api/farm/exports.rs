@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use oast_ledger::state::{
-    AUDIT, Command, ExportChange, ExportState, ExportTarget, ROLLOUT, RUN, RolloutRecord, RunRecord,
+    AUDIT, Command, ExportChange, ExportState, ROLLOUT, RUN, RolloutRecord, RunRecord,
 };
 use oast_model::codec::Packed as _;
+use oast_model::export::ExportTarget;
 use oast_model::ids::{RunId, Seq};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::time::Timestamp;

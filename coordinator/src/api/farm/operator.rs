@@ -2,7 +2,8 @@
 
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_ledger::state::{AccessToken, AuditRecord, Command, GROUPS_MAX, Ledger, UserIdentity};
+use oast_ledger::state::{AccessToken, Command, GROUPS_MAX, Ledger, UserIdentity};
+use oast_model::audit::AuditRecord;
 use oast_model::feature::Feature;
 use oast_model::principal::{AccessVerb, Principal, PrincipalKind, TeamRole};
 use oast_proto::v1;
@@ -14,9 +15,9 @@ use tonic::{Code, Response, Status};
 use super::group;
 use crate::api::auth::{self, ApiCaller, request_caller};
 use crate::api::fleets::service::find_fleet;
-use crate::api::page::PageRequest;
+use crate::api::page::{self, PageRequest};
 use crate::api::runs::service::{parse_required_field, request_id, validate_reason};
-use crate::api::{ApiService, ResponseStream, page, status};
+use crate::api::{ApiService, ResponseStream, status};
 use crate::leader::live_state::WorkerSight;
 use crate::ledger_client::ReadConsistency;
 use crate::operations::shared::StoreMarkers;

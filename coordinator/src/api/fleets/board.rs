@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use oast_ledger::board::{BoardPlace, OrderInput, fleets_by_service, rollout_order};
-use oast_ledger::state::{FleetRecord, RolloutPhase, rollback_details};
+use oast_ledger::state::{FleetRecord, RolloutPhase};
 use oast_model::fleet::VersionRef;
 use oast_model::names::{ImageName, TeamName};
 use oast_model::principal::AccessVerb;
+use oast_model::release::rollback_details;
 use oast_proto::v1;
 use tonic::Status;
 

@@ -2,8 +2,8 @@
 
 use oast_attest::dsse::DsseEnvelope;
 use oast_daemon::clock::{Clock as _, SystemClock};
-use oast_ledger::state::audit_chain::ChainVerifier;
-use oast_ledger::state::{AuditRecord, Command};
+use oast_ledger::state::Command;
+use oast_model::audit::{AuditRecord, ChainVerifier};
 use oast_proto::v1;
 
 use super::{ADMIN, FLEET, Member, PATIENCE, http};

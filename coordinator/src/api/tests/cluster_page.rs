@@ -1,6 +1,7 @@
 //! What the cluster page shows of the farm's data, and to whom.
 
-use oast_ledger::state::{Command, ExportChange, ExportTarget};
+use oast_ledger::state::{Command, ExportChange};
+use oast_model::export::ExportTarget;
 use oast_proto::v1;
 
 use super::{ADMIN, Member, http};

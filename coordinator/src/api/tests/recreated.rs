@@ -1,6 +1,6 @@
 //! A team that takes the name of a deleted one.
 
-use oast_ledger::state::AuditRecord;
+use oast_model::audit::AuditRecord;
 use oast_proto::v1;
 use oast_proto::v1::shell_input::Input;
 use tonic::Code;

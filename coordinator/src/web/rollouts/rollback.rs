@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use oast_ledger::state::{FleetRecord, rollback_details};
+use oast_ledger::state::FleetRecord;
 use oast_model::fleet::VersionRef;
 use oast_model::principal::AccessVerb;
+use oast_model::release::rollback_details;
 use oast_proto::v1;
 
 use crate::api::sources::commits::visible_version;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_model::admission::PolicyObjection;
+use oast_model::audit::AuditRecord;
 use oast_model::digest::Digest;
 use oast_model::feature::{Feature, FeatureSet, UsesFeatures};
 use oast_model::fleet::{GateReading, VersionRef};
@@ -36,7 +37,7 @@ use super::sources::reference::RefLookup;
 use super::teams::secret_values::{SecretUpkeep, StoreSecret};
 use super::version::is_default;
 use super::workers::join::JoinWorker;
-use super::{AuditRecord, PrunedRecord, RetainedKind, RetryRun, UserIdentity};
+use super::{PrunedRecord, RetainedKind, RetryRun, UserIdentity};
 
 /// A command with its principal and request id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -519,7 +520,7 @@ pub enum Command {
     /// Moves or drops the position of an export. Members below cluster version 4 never receive it.
     ChangeExport {
         /// The destination.
-        target: super::ExportTarget,
+        target: oast_model::export::ExportTarget,
         /// What happens to its position.
         change: super::ExportChange,
     },

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::builder::PossibleValuesParser;
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
-use oast_ledger::state::ExportTarget;
+use oast_model::export::ExportTarget;
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
 use serde::Serialize;

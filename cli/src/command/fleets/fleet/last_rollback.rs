@@ -1,6 +1,6 @@
 //! Finds who rolled a fleet back, and why. Only the fleet's last rollout records that.
 
-use oast_ledger::state::rollback_details;
+use oast_model::release::rollback_details;
 use oast_proto::v1;
 use tonic::{Code, Status};
 

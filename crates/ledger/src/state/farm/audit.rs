@@ -4,9 +4,10 @@
 //! From cluster version 3 on, it records changes by users and scripts. Runs are excluded, because
 //! each run's own record names its initiator. Events without a command of their own arrive as
 //! [`Command::NoteAudit`]. Each record holds its predecessor's digest, and the leader periodically
-//! signs the newest ([`chain`]). Retention prunes only the oldest records, only if a signature
+//! signs the newest. Retention prunes only the oldest records, only if a signature
 //! covers them, and the pruning is itself recorded.
 
+use oast_model::audit::AuditRecord;
 use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
@@ -27,60 +28,15 @@ use crate::state::{
     HistoryRecord, KeyChangeCause, Ledger, PRUNE_MAX, RolloutControl, UserIdentity,
 };
 
-pub mod chain;
 mod details;
+#[cfg(test)]
+mod tests;
 
 /// Maximum audit records per command.
 pub const NOTES_MAX: usize = 100;
 
 /// Kind of an audit record in the history.
 pub const AUDIT: u8 = b'a';
-
-/// An action that was performed or denied.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditRecord {
-    /// The time of the action.
-    pub at: Timestamp,
-    /// The actor.
-    pub who: String,
-    /// The token's name, if it differs from the actor's.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub token: String,
-    /// A short description of the action.
-    pub what: String,
-    /// The object of the action.
-    pub object: String,
-    /// The team that owns the object; None for farm-wide objects.
-    pub team: Option<TeamName>,
-    /// The reason given, if any.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub reason: String,
-    /// Why the action was denied; empty if it succeeded.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub refused: String,
-    /// Number of repeats within a short time.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub again: u32,
-    /// Counts from 1, without gaps.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub number: u64,
-    /// Digest of the previous record; None for the first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub before: Option<Digest>,
-    /// The farm's signature over all records before it.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub seal: String,
-    /// For a pruning record, the last record pruned; otherwise 0.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub removed: u64,
-}
-
-impl AuditRecord {
-    /// The digest that the next record stores as `before`.
-    pub fn digest(&self) -> Digest {
-        Digest::of(&codec::encode(self))
-    }
-}
 
 /// The newest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,9 +3,9 @@
 //! The records themselves are the history and the members' change feed, so the ledger holds only a
 //! position for each destination.
 
-use std::fmt;
 use std::time::Duration;
 
+use oast_model::export::ExportTarget;
 use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::time::Timestamp;
@@ -16,34 +16,6 @@ use crate::state::{AUDIT, ApplyContext, CommandRejection, CommandReply, Ledger};
 /// The age up to which a record that waits for its export is kept beyond its retention. Without a
 /// limit, a destination that never returns would fill the members' disks.
 pub const EXPORT_HOLD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-
-/// Where records go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ExportTarget {
-    /// Events, log lines, instances and the audit log.
-    LogAnalytics,
-    /// The spans of finished runs.
-    Traces,
-}
-
-impl ExportTarget {
-    /// Every destination.
-    pub const ALL: [ExportTarget; 2] = [ExportTarget::LogAnalytics, ExportTarget::Traces];
-
-    /// Its name in commands and metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            ExportTarget::LogAnalytics => "log-analytics",
-            ExportTarget::Traces => "traces",
-        }
-    }
-}
-
-impl fmt::Display for ExportTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
 
 /// What the leader reports. No number ever falls, so a repeated or late report changes nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

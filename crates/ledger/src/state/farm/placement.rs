@@ -12,13 +12,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_model::audit::AuditRecord;
 use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal, PrincipalKind};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::store::{self, StoreIdentity};
-use crate::state::{ApplyContext, AuditRecord, CommandRejection, CommandReply, Ledger};
+use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger};
 
 /// Where the farm's bulk data is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

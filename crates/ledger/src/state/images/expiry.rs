@@ -12,6 +12,7 @@ mod uses;
 
 use std::collections::BTreeSet;
 
+use oast_model::audit::AuditRecord;
 use oast_model::fleet::VersionRef;
 use oast_model::names::{ImageName, TeamName};
 use oast_model::task::RunOrigin;
@@ -19,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{retire, unpublish};
 use crate::state::{
-    ApplyContext, AuditRecord, CommandRejection, CommandReply, ImageRecord, ImageVersion, Ledger,
-    Run, VersionSource,
+    ApplyContext, CommandRejection, CommandReply, ImageRecord, ImageVersion, Ledger, Run,
+    VersionSource,
 };
 pub use uses::{KeepReason, RunningVersions};
 

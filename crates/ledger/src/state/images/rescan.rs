@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use oast_model::audit::AuditRecord;
 use oast_model::feature::{Feature, FeatureSet};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::TaskId;
@@ -23,9 +24,7 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::state::workers::lease;
-use crate::state::{
-    ApplyContext, AuditRecord, CommandRejection, CommandReply, ImageVersion, Ledger,
-};
+use crate::state::{ApplyContext, CommandRejection, CommandReply, ImageVersion, Ledger};
 
 /// The longest wait before a scheduled rescan that could not run is tried again.
 const RETRY_MAX: Duration = Duration::from_secs(60 * 60);

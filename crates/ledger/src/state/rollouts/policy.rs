@@ -16,6 +16,7 @@ mod track;
 use std::collections::BTreeSet;
 
 use oast_model::admission::{PolicyObjection, UnmetRule};
+use oast_model::audit::AuditRecord;
 use oast_model::fleet::VersionRef;
 use oast_model::names::FleetName;
 use oast_model::pipeline::{ApprovalTime, OnFailure, RolloutGate, RolloutStrategy};
@@ -25,8 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rollout_start::unmatched_wave;
 use crate::state::{
-    ApplyContext, AuditRecord, CommandRejection, FleetRecord, Ledger, OperatorStamp, Rollout,
-    RolloutPhase, RolloutRequest, ScopedKind, SettingsIntent,
+    ApplyContext, CommandRejection, FleetRecord, Ledger, OperatorStamp, Rollout, RolloutPhase,
+    RolloutRequest, ScopedKind, SettingsIntent,
 };
 pub(crate) use changes::{describe_change, flatten_settings};
 pub use track::FleetTrackRecord;

@@ -10,6 +10,7 @@
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
 use oast_model::principal::Principal;
+use oast_model::release::REASON_PREFIX;
 
 use super::rollout;
 use super::rollout_control::revocation_reason;
@@ -68,15 +69,6 @@ impl Ledger {
         let returns = active.from.as_ref() == Some(to) && revocation_reason(self, to).is_none();
         returns.then_some(active.id)
     }
-}
-
-/// How the reason of a user's rollback begins. Stored text: it must never change.
-const REASON_PREFIX: &str = "rollback to ";
-
-/// The version, user and explanation in a rollout's reason, if it is that of a user's rollback.
-#[must_use]
-pub fn rollback_details(reason: &str) -> Option<&str> {
-    reason.strip_prefix(REASON_PREFIX)
 }
 
 /// The reason that a rollback leaves on a rollout.

@@ -7,15 +7,16 @@ mod rename;
 mod selection;
 mod transfer;
 
+use oast_model::audit::AuditRecord;
 use oast_model::names::TeamName;
 use oast_model::principal::{AccessVerb, Principal};
+use selection::MoveSelection;
 use serde::{Deserialize, Serialize};
 
 use crate::state::{
-    ApplyContext, AuditRecord, Ciphertext, CommandRejection, CommandReply, Ledger, ScopedKind,
-    SecretScope, SecretVersionId,
+    ApplyContext, Ciphertext, CommandRejection, CommandReply, Ledger, ScopedKind, SecretScope,
+    SecretVersionId,
 };
-use selection::MoveSelection;
 
 /// A change of which team has which name or object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,27 +15,18 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use oast_model::audit::AuditRecord;
 use oast_model::codec;
 use oast_model::principal::TeamRole;
 
 use super::workers::pool::pool;
 use super::*;
-use crate::state::tests::farm::export;
-use crate::state::tests::farm::outbox;
-use crate::state::tests::farm::placement;
-use crate::state::tests::fleets::hooks;
-use crate::state::tests::fleets::scaling;
-use crate::state::tests::fleets::service_health;
-use crate::state::tests::images::expiry;
-use crate::state::tests::images::rescans;
-use crate::state::tests::images::sharing;
+use crate::state::tests::farm::{export, outbox, placement};
+use crate::state::tests::fleets::{hooks, scaling, service_health};
+use crate::state::tests::images::{expiry, rescans, sharing};
 use crate::state::tests::rollouts::releases;
-use crate::state::tests::sources::hosted;
-use crate::state::tests::sources::pull_requests;
-use crate::state::tests::teams::members;
-use crate::state::tests::teams::reorganize;
-use crate::state::tests::teams::secret_values;
-use crate::state::tests::teams::users;
+use crate::state::tests::sources::{hosted, pull_requests};
+use crate::state::tests::teams::{members, reorganize, secret_values, users};
 use crate::state::tests::workers::sites;
 
 /// Recordings, oldest first. Each release closes one, and the last belongs to this version.

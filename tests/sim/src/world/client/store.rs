@@ -3,11 +3,11 @@
 //! Two clients choose them from the newest state, so they race, and faults make them arrive late.
 
 use oast_ledger::state::{
-    CleanupWrite, Command, ExportChange, ExportProgress, ExportTarget, HostedAction, HostedBlob,
-    HostedChange, HostedRef, HostedRefUpdate, Ledger, PlacementChange, StoreIdentity,
-    StorePlacement,
+    CleanupWrite, Command, ExportChange, ExportProgress, HostedAction, HostedBlob, HostedChange,
+    HostedRef, HostedRefUpdate, Ledger, PlacementChange, StoreIdentity, StorePlacement,
 };
 use oast_model::digest::Digest;
+use oast_model::export::ExportTarget;
 use oast_model::resource::Resource;
 
 use super::repository;

@@ -1,6 +1,7 @@
 //! The order of a run's fleets, and fleets' own rollout policies.
 
 use oast_model::admission::UnmetRule;
+use oast_model::audit::AuditRecord;
 use oast_model::codec;
 use oast_model::pipeline::{ApprovalGate, ApprovalTime, RolloutGate, RolloutSpec};
 use oast_model::reason::FleetOutcome::{

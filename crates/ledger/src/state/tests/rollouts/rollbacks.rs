@@ -2,6 +2,7 @@
 
 use oast_model::fleet::{GateOutcome, GateReading};
 use oast_model::pipeline::{ApprovalGate, RolloutGate, WebhookGate};
+use oast_model::release::rollback_details;
 
 use crate::state::tests::runs::revoked::admin;
 use crate::state::tests::*;

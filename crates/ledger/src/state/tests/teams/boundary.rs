@@ -1,5 +1,6 @@
 //! What a team, a token or a worker of one farm cannot reach of the others'.
 
+use oast_model::audit::AuditRecord;
 use oast_model::codec;
 use oast_model::names::SecretName;
 use oast_model::pipeline::SecretRef;

@@ -1,5 +1,6 @@
 //! User names, and the provider accounts that hold them.
 
+use oast_model::audit::AuditRecord;
 use oast_model::codec;
 
 use super::boundary::{forbids, of};
