@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use oast_git_host::{HostApi, app_delivery_repository, read_webhook, verify_webhook};
+use oast_model::cluster::ClusterId;
 use oast_proto::peer::v1 as wire;
 use oast_replication::consensus::entry;
 use oast_replication::consensus::machine::StateMachine as _;
 use oast_replication::consensus::transport::grpc::{ReplyCodec as _, message_from_wire};
 use oast_replication::store::backup::{BackupError, BackupReader};
-use oast_replication::store::identity::ClusterId;
 use oast_replication::store::log::LogMeta;
 use oast_replication::store::snapshot::{self, SnapshotOffer};
 use prost::Message as _;

@@ -28,19 +28,18 @@ use futures_util::future::join_all;
 use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric};
 use oast_daemon::trace;
-use oast_git_host::{HostApi, WebhookMeaning, read_webhook};
+use oast_git_host::{HostApi, WebhookMeaning, host_api, read_webhook};
 use oast_ledger::state::CommandRejection;
 use oast_model::ids::RunId;
 use oast_model::names::RepositoryName;
 use oast_model::resource::{GitHostKind, RepositorySpec};
 use oast_model::trace::TraceSpan;
+use scan::FullScans;
 use tokio::sync::Semaphore;
 
 use crate::api::ApiService;
 use crate::git::path::{APP_WEBHOOK, RepositoryPath, webhook_prefix};
 use crate::ledger_client::WriteError;
-use crate::secrets::git_host::host_api;
-use scan::FullScans;
 
 /// Maximum deliveries that are being received, which bounds the memory that unauthenticated clients
 /// can use.

@@ -1,80 +1,91 @@
-//! The network address of a member.
+//! The members that a worker can contact: those configured, and those the leader has announced.
+//!
+//! Announced addresses are saved, so a worker still finds its farm after every configured member
+//! was replaced. Editing `coordinators` discards them, because the edit may name another farm.
 
-mod members;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
-use std::collections::BTreeSet;
-use std::fmt;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::str::FromStr;
-use std::sync::{Mutex, PoisonError};
+use camino::Utf8PathBuf;
+use oast_daemon::staging::StagedPath;
+use oast_tls::MemberAddress;
+use serde::{Deserialize, Serialize};
 
-pub use members::MemberAddresses;
+/// A list of member addresses. Clones share it.
+#[derive(Clone, Debug)]
+pub struct MemberAddresses {
+    file: Utf8PathBuf,
+    configured: Arc<[MemberAddress]>,
+    announced: Arc<Mutex<Vec<String>>>,
+}
 
-/// `host:port`. A host name is resolved for each connection and must match the member's
-/// certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberAddress(&'static str);
+#[derive(Serialize, Deserialize)]
+struct SavedAddresses {
+    configured: Vec<String>,
+    announced: Vec<String>,
+}
 
-/// Each address is interned permanently, because a farm has few members.
-static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-
-impl MemberAddress {
-    fn intern(text: &str) -> MemberAddress {
-        let mut interned_names = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(text) = interned_names.get(text) {
-            return MemberAddress(text);
+impl MemberAddresses {
+    /// Loads the saved addresses. The file is a cache, so a missing or damaged one is ignored.
+    pub fn load(file: Utf8PathBuf, configured: &[MemberAddress]) -> MemberAddresses {
+        let announced = fs::read(&file)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<SavedAddresses>(&bytes).ok())
+            .filter(|saved| saved.configured == to_strings(configured))
+            .map(|saved| saved.announced);
+        MemberAddresses {
+            file,
+            configured: configured.into(),
+            announced: Arc::new(Mutex::new(announced.unwrap_or_default())),
         }
-        let text: &'static str = Box::leak(text.into());
-        interned_names.insert(text);
-        MemberAddress(text)
     }
 
-    /// Resolves the address now. Empty if the name cannot be resolved.
-    pub fn resolved(&self) -> Vec<SocketAddr> {
-        self.0
-            .to_socket_addrs()
-            .map(Iterator::collect)
-            .unwrap_or_default()
+    /// Every address once, configured ones first.
+    pub fn all(&self) -> Vec<MemberAddress> {
+        let announced = self.announced();
+        let others = announced.iter().filter_map(|text| text.parse().ok());
+        let others = others.filter(|address| !self.configured.contains(address));
+        self.configured.iter().copied().chain(others).collect()
+    }
+
+    /// The address to try on this turn of a round robin.
+    pub fn pick(&self, turn: usize) -> MemberAddress {
+        let all = self.all();
+        all[turn % all.len()]
+    }
+
+    /// A random turn that picks a configured member.
+    pub fn first_turn(&self) -> usize {
+        let random = usize::try_from(oast_daemon::random::number() >> 32).unwrap_or_default();
+        random % self.configured.len().max(1)
+    }
+
+    /// Takes the leader's list, and saves it if it changed.
+    ///
+    /// # Errors
+    /// The file cannot be written. This process uses the list anyway.
+    pub fn update(&self, announced: Vec<String>) -> io::Result<()> {
+        if announced.is_empty() || *self.announced() == announced {
+            return Ok(());
+        }
+        self.announced().clone_from(&announced);
+        let saved = SavedAddresses {
+            configured: to_strings(&self.configured),
+            announced,
+        };
+        let bytes = serde_json::to_vec(&saved)?;
+        StagedPath::of(&self.file)
+            .verify(|path| fs::write(path, bytes))?
+            .place()
+    }
+
+    fn announced(&self) -> MutexGuard<'_, Vec<String>> {
+        self.announced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl fmt::Display for MemberAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl From<SocketAddr> for MemberAddress {
-    fn from(address: SocketAddr) -> MemberAddress {
-        MemberAddress::intern(&address.to_string())
-    }
-}
-
-impl FromStr for MemberAddress {
-    type Err = String;
-
-    /// Parses the format of `--coordinator` and `OAST_ADDR`.
-    fn from_str(text: &str) -> Result<MemberAddress, String> {
-        let trimmed_text = text.trim();
-        let address = trimmed_text
-            .strip_prefix("https://")
-            .or_else(|| trimmed_text.strip_prefix("http://"))
-            .unwrap_or(trimmed_text)
-            .trim_end_matches('/');
-        let port = address.rsplit_once(':');
-        let port = port.map(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-        if port != Some(true) || address.parse::<IpAddr>().is_ok() {
-            return Err(format!(
-                "`{trimmed_text}` has no port: use an address such as member-1.example.com:7444"
-            ));
-        }
-        let plain =
-            |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
-        match address.chars().all(plain) {
-            true => Ok(MemberAddress::intern(address)),
-            false => Err(format!(
-                "`{trimmed_text}` is not a valid address: expected host:port"
-            )),
-        }
-    }
+fn to_strings(addresses: &[MemberAddress]) -> Vec<String> {
+    addresses.iter().map(ToString::to_string).collect()
 }

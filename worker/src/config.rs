@@ -18,10 +18,11 @@ use oast_model::document::text;
 use oast_model::task::{KINDS, WorkKind};
 use oast_model::{names, site};
 use oast_server::{MetricsAccess, PortLimits};
+use oast_tls::MemberAddress;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 
-use crate::address::{MemberAddress, MemberAddresses};
+use crate::address::MemberAddresses;
 
 mod mirror;
 mod registry;

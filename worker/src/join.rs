@@ -20,12 +20,11 @@ use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::certificates_client::CertificatesClient;
 use oast_tls::{
     CA_FILE, Certificate, CertificateFiles, CertificateName, CertificateProblem, CertificateRole,
-    DialError, FileError, IDENTITY_FILE, KeyError, MemberDialer, PemBundle, PrivateKey,
-    create_key_directory, request,
+    DialError, FileError, IDENTITY_FILE, KeyError, MemberAddress, MemberDialer, PemBundle,
+    PrivateKey, create_key_directory, request,
 };
 use tonic::Code;
 
-use crate::address::MemberAddress;
 use crate::renew::{MemberUnreachable, connect_to_member, parse_certificates};
 
 /// Holds the key of a join that has no response yet.

@@ -9,11 +9,12 @@ use oast_daemon::telemetry::error_chain;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::certificates_client::CertificatesClient;
 use oast_tls::{
-    Certificate, CertificateProblem, CertificateRenewer, MemberDialer, RenewError, SignedChain,
+    Certificate, CertificateProblem, CertificateRenewer, MemberAddress, MemberDialer, RenewError,
+    SignedChain,
 };
 use tonic::transport::{Channel, Endpoint};
 
-use crate::address::{MemberAddress, MemberAddresses};
+use crate::address::MemberAddresses;
 
 /// Timeout for one member's response, including the connection.
 const ANSWER: Duration = Duration::from_secs(5);

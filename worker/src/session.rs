@@ -30,14 +30,14 @@ use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::from_worker::Message as Up;
 use oast_proto::worker::v1::to_worker::Message as Down;
 use oast_proto::worker::v1::workers_client::WorkersClient;
-use oast_tls::MemberDialer;
+use oast_tls::{MemberAddress, MemberDialer};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tracing::{debug, error, info, warn};
 
-use crate::address::{MemberAddress, MemberAddresses};
+use crate::address::MemberAddresses;
 use crate::bake::cache::LayerCache;
 use crate::credentials::authorized_request;
 use crate::fleets::diagnosis::DiagnosisService;

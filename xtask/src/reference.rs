@@ -76,11 +76,7 @@ const WORKER: &[ConfigTable] = &[
 ];
 const LOCAL_CLOUD: &[ConfigTable] = &[
     ("", "crates/local-cloud/src/lib.rs", "LocalCloudConfig"),
-    (
-        "[permit]",
-        "crates/local-cloud/src/permit.rs",
-        "AddressPermits",
-    ),
+    ("[permit]", "crates/http/src/permit.rs", "AddressPermits"),
 ];
 const SHIP: &[ConfigTable] = &[("", "crates/azure-farm/src/logs.rs", "ShipConfig")];
 

@@ -15,7 +15,7 @@ use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::{Clock, SystemClock};
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_local_cloud::permit::TargetRule;
+use oast_http::permit::TargetRule;
 use oast_model::digest::Digest;
 use oast_model::units::ByteSize;
 use oast_sandbox::isolate::{ChildSpec, FarmNamespace};

@@ -18,13 +18,14 @@ use std::path::{Path, PathBuf};
 
 use oast_daemon::clock::Clock;
 use oast_daemon::lock::{DirLock, LockError};
+use oast_model::cluster::ClusterId;
 use oast_model::ids::Seq;
 use oast_replication::consensus::entry::{self, EntryDecodeError};
 use oast_replication::consensus::machine::{
     CommandPosition, StateMachine, StateView as _, UndecodableCommand,
 };
 use oast_replication::consensus::open::{self, MemberOpenError};
-use oast_replication::store::identity::{ClusterId, MemberIdentity, MemberIdentityError, farm_of};
+use oast_replication::store::identity::{MemberIdentity, MemberIdentityError, farm_of};
 use oast_replication::store::log::engine::{EngineLog, EngineLogOptions};
 use oast_replication::store::log::{self, LogPosition, LogStore, RaftLogError};
 use oast_replication::store::snapshot::{SnapshotError, SnapshotHeader, SnapshotStore};

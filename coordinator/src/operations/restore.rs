@@ -17,11 +17,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use oast_daemon::clock::Clock;
+use oast_model::cluster::ClusterId;
 use oast_model::ids::Seq;
 use oast_replication::consensus::machine::{StateMachine as _, StateView as _};
 use oast_replication::store::backup::BackupHeader;
 use oast_replication::store::disk::{self, FileIoError};
-use oast_replication::store::identity::{ClusterId, MemberIdentity, MemberIdentityError};
+use oast_replication::store::identity::{MemberIdentity, MemberIdentityError};
 use oast_replication::store::log::engine::{EngineLog, EngineLogOptions};
 use oast_replication::store::log::{LogMeta, LogPosition, LogStore as _, LogWrite, RaftLogError};
 use oast_replication::store::members::MemberTable;

@@ -2,28 +2,13 @@
 
 use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
-use oast_git_host::{GitHostClient, GitHostError, HostApi, HostLogin, HostProject};
+use oast_git_host::{GitHostClient, GitHostError, HostLogin, HostProject, host_api};
 use oast_ledger::state::Ledger;
 use oast_model::names::{SecretName, TeamName};
-use oast_model::resource::{GitHostKind, RepositorySpec};
+use oast_model::resource::RepositorySpec;
 use oast_model::task::{TaskAssignment, WorkOrder};
 
 use super::SecretStore;
-
-/// The branch to which connecting limits its secrets. Git allows no such name, so steps get none of
-/// them even after their Repository is deleted.
-pub const NO_STEP_BRANCH: &str = "no-step.lock";
-
-/// The API of a kind of host.
-pub fn host_api(kind: GitHostKind) -> HostApi {
-    match kind {
-        GitHostKind::Github => HostApi::Github,
-        GitHostKind::AzureDevops => HostApi::AzureDevops,
-        GitHostKind::Gitlab => HostApi::Gitlab,
-        GitHostKind::Bitbucket => HostApi::Bitbucket,
-        GitHostKind::Gitea => HostApi::Gitea,
-    }
-}
 
 /// Whether a secret is the private key of a GitHub App. Such a key never leaves the members.
 pub(super) fn is_app_key(view: &Ledger, team: &TeamName, name: &SecretName) -> bool {

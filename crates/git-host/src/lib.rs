@@ -25,7 +25,7 @@ mod webhook;
 
 pub use client::{GitHostClient, GitHostConnector, HostLogin, HostProject};
 pub use error::{GitHostError, HostFailure};
-pub use product::{HostApi, HostPermission};
+pub use product::{HostApi, HostPermission, host_api};
 pub use report::{
     CheckAnnotation, CheckReport, CommitState, CommitStatus, DeploymentReport, DeploymentState,
     OpenPullRequest, WebhookTarget,

@@ -1,5 +1,7 @@
 //! The supported hosts, and their names for permissions.
 
+use oast_model::resource::GitHostKind;
+
 /// The API that a host has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostApi {
@@ -102,5 +104,16 @@ impl HostPermission {
             }
             (HostApi::Gitea, _) => "the scope `read:repository`",
         }
+    }
+}
+
+/// The API of a kind of host.
+pub fn host_api(kind: GitHostKind) -> HostApi {
+    match kind {
+        GitHostKind::Github => HostApi::Github,
+        GitHostKind::AzureDevops => HostApi::AzureDevops,
+        GitHostKind::Gitlab => HostApi::Gitlab,
+        GitHostKind::Bitbucket => HostApi::Bitbucket,
+        GitHostKind::Gitea => HostApi::Gitea,
     }
 }

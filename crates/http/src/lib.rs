@@ -20,6 +20,7 @@ mod egress;
 mod error;
 mod explanation;
 mod no_proxy;
+pub mod permit;
 mod probe;
 mod proxy;
 mod request;

@@ -18,17 +18,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
+use oast_http::permit::AddressPermits;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::driver::{DriverReport, InstanceKey};
 use super::examine::{self, SetObstacle};
 use super::guest::GuestCredentials;
 use super::health::HealthVerdict;
-use super::permit::AddressPermits;
 use super::record::{BootCaller, Etag, InstanceRecord, RecentOperations, SetRecord};
 use super::runtime::{BootError, InstanceRuntime};
 use super::spec::{self, InstanceImage, InvalidSpec, LocalSetSpec};

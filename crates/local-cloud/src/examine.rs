@@ -3,8 +3,9 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use oast_http::permit::AddressPermits;
+
 use super::guest::{DAEMON_PORT, HEALTH_PORT};
-use super::permit::AddressPermits;
 use super::spec::LocalSetSpec;
 
 /// A setting that keeps a set from working, and its fix.

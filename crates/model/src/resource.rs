@@ -33,7 +33,7 @@ pub use commands::{FleetHook, FleetHooks, FleetJob, HookCondition};
 pub use definition::*;
 pub use diff::{FieldChange, diff};
 pub use fleet::*;
-pub use git_host::{GitHostAddress, GitHostKind, GitHostSpec, GithubAppSpec};
+pub use git_host::{GitHostAddress, GitHostKind, GitHostSpec, GithubAppSpec, NO_STEP_BRANCH};
 pub use health::*;
 pub use local::LocalInstances;
 pub use notification::{NotificationEvent, NotificationMedium, NotificationRule};

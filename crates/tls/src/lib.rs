@@ -26,6 +26,7 @@
 )]
 
 mod accept;
+mod address;
 mod authority;
 mod certificate;
 mod der;
@@ -44,6 +45,7 @@ mod tests;
 mod verify;
 
 pub use accept::{AcceptedConnection, PortAcceptor, PortPurpose};
+pub use address::MemberAddress;
 pub use authority::{
     CertificateAuthority, CertificateOrder, ISSUER_LIFE, IssueError, LEAF_LIFE, ROOT_LIFE,
 };

@@ -13,6 +13,7 @@
 )]
 
 pub mod artifact;
+pub mod cluster;
 pub mod debian_version;
 pub mod digest;
 pub mod hash_function;

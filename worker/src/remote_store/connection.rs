@@ -17,12 +17,12 @@ use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::Counter;
 use oast_daemon::secret::Secret;
 use oast_proto::worker::v1::store_client::StoreClient;
-use oast_tls::MemberDialer;
+use oast_tls::{MemberAddress, MemberDialer};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 use tracing::debug;
 
-use crate::address::{MemberAddress, MemberAddresses};
+use crate::address::MemberAddresses;
 use crate::credentials::authorized_request;
 use crate::renew;
 

@@ -20,7 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-guest", &["oast-guest-protocol"]),
     ("oast-guest-binary", &[]),
     ("oast-http", &["oast-daemon"]),
-    ("oast-git-host", &["oast-daemon", "oast-http"]),
+    ("oast-git-host", &["oast-model", "oast-daemon", "oast-http"]),
     ("oast-registry", &["oast-daemon", "oast-http"]),
     (
         "oast-outbox",

@@ -6,16 +6,18 @@ mod tests;
 use std::io::{self, IsTerminal as _};
 use std::net::Ipv4Addr;
 
-use oast_coordinator::secrets::git_host::{NO_STEP_BRANCH, host_api};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_git_host::{GitHostConnector, HostFailure, HostLogin, HostPermission, HostProject};
+use oast_git_host::{
+    GitHostConnector, HostFailure, HostLogin, HostPermission, HostProject, host_api,
+};
 use oast_model::names::{SecretName, scoped};
 use oast_model::pipeline::SecretRef;
 use oast_model::resource::{
-    self, GitHostKind, GithubAppSpec, RepositorySpec, Resource, StatusSettings, file,
+    self, GitHostKind, GithubAppSpec, NO_STEP_BRANCH, RepositorySpec, Resource, StatusSettings,
+    file,
 };
 use oast_model::units::TimeSpan;
 use oast_proto::v1;

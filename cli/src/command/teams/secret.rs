@@ -12,12 +12,13 @@ use std::fmt;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::PathBuf;
 
-use oast_coordinator::secrets::git_host::NO_STEP_BRANCH;
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_model::names::{FleetName, SecretName};
+use oast_model::resource::NO_STEP_BRANCH;
 use oast_proto::v1;
+use piped::without_line_break;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::client::FarmClient;
@@ -30,7 +31,6 @@ use crate::output::{
     DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
     strip_control_sequences,
 };
-use piped::without_line_break;
 
 /// Maximum size of a value. The farm enforces its own, lower limit.
 const VALUE_MAX: u64 = 1 << 20;

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::secret::Secret;
 use oast_proto::v1;
-use oast_worker::address::MemberAddress;
+use oast_tls::MemberAddress;
 use zeroize::Zeroizing;
 
 use crate::browser::show_page;

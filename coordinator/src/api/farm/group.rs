@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use oast_daemon::build_info::BuildInfo;
 use oast_daemon::clock::with_timeout;
+use oast_model::cluster::is_address;
 use oast_proto::v1;
-use oast_replication::consensus::change::{ChangeError, MembershipChange, is_address};
+use oast_replication::consensus::change::{ChangeError, MembershipChange};
 use oast_replication::consensus::replica::{self, RaftRole};
 use tonic::{Code, Status};
 

@@ -13,7 +13,7 @@ use oast_ledger::state::ScopedKind;
 use oast_model::feature::Feature;
 use oast_model::names::scoped;
 use oast_model::principal::AccessVerb;
-use oast_model::resource::{GitHostAddress, RepositorySpec};
+use oast_model::resource::{GitHostAddress, NO_STEP_BRANCH, RepositorySpec};
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -24,7 +24,6 @@ use crate::git::poll::{self, PollFailure};
 use crate::git::refs::RefReader;
 use crate::ledger_client::WriteError;
 use crate::secrets::SecretUpdate;
-use crate::secrets::git_host::NO_STEP_BRANCH;
 
 /// The time for each step. They run together, and a client waits 10 s.
 const STEP_WITHIN: Duration = Duration::from_secs(8);

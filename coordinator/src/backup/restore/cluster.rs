@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oast_artifacts::WriteCondition;
 use oast_daemon::clock::Clock;
-use oast_replication::store::identity::ClusterId;
+use oast_model::cluster::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::BackupRestore;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use oast_daemon::clock::ManualClock;
 use oast_ledger::state::{Command, ForeignPosition, PrunedRecord, RUN};
+use oast_model::cluster::ClusterId;
 use oast_model::ids::{EPOCH_ORIGIN, RunId};
-use oast_replication::store::identity::ClusterId;
 
 use super::{Group, assert_runs};
 use crate::archive::HistoryArchive;

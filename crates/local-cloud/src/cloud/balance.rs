@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
+use oast_http::permit::AddressPermits;
 use tokio_util::sync::CancellationToken;
 
 use super::CloudError;
 use crate::balancer::{self, BackendPool};
 use crate::examine::{self, SetObstacle};
-use crate::permit::AddressPermits;
 use crate::spec::{InvalidSpec, LocalSetSpec};
 
 /// The interval between attempts to bind an address that was in use when the cloud started.

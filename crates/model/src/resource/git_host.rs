@@ -337,3 +337,7 @@ fn read_api(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }
+
+/// The branch to which connecting limits its secrets. Git allows no such name, so steps get none of
+/// them even after their Repository is deleted.
+pub const NO_STEP_BRANCH: &str = "no-step.lock";

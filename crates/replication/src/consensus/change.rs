@@ -15,12 +15,13 @@ mod error;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_proto::peer::v1 as wire;
+use oast_types::cluster::is_address;
 use prost::Message as _;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
 
-use crate::store::members::{MAX_ADDRESS, MemberTable};
+use crate::store::members::MemberTable;
 pub use error::ChangeError;
 
 pub(crate) use wire::group_change::Change as Wire;
@@ -259,18 +260,6 @@ pub(crate) fn plan_change(
         }
         MembershipChange::Transfer(to) => plan_leader_transfer(*to, change_context),
     }
-}
-
-/// Whether the text is a host and a port.
-#[must_use]
-pub fn is_address(text: &str) -> bool {
-    text.len() <= MAX_ADDRESS
-        && text.rsplit_once(':').is_some_and(|(host, port)| {
-            let plain = |c: char| c.is_ascii_graphic() && !matches!(c, '/' | '@' | '?' | '#');
-            !host.is_empty()
-                && host.chars().all(plain)
-                && port.parse::<u16>().is_ok_and(|port| port > 0)
-        })
 }
 
 fn plan_add(

@@ -22,11 +22,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use oast_daemon::clock::SharedClock;
+use oast_types::cluster::is_address;
 use raft::eraftpb::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::change::{ChangeError, ChangeOutcome, is_address};
+use super::change::{ChangeError, ChangeOutcome};
 use super::counters::{RaftCounters, add_to_counter};
 use super::format_error_chain;
 use super::halt::HaltPolicy;

@@ -17,57 +17,13 @@ const FORMAT: &str = "oast-member 1";
 /// Identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberIdentity {
-    /// The member's cluster: the farm's name, plus the [`ClusterId`] suffix after a restore or
+    /// The member's cluster: the farm's name, plus the `ClusterId` suffix after a restore or
     /// forced recovery.
     pub cluster: String,
     /// Raft id, never 0.
     pub member: u64,
     /// Generated once per directory.
     pub stamp: u64,
-}
-
-/// The id of a restored or force-recovered cluster. Its members and those of the farm's previous
-/// cluster reject each other.
-///
-/// Written as `farm.epoch.nonce`; the first cluster of a farm has the farm's name alone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterId {
-    /// The farm's name, which has no dots.
-    pub farm: String,
-    /// The epoch at which its numbering starts.
-    pub epoch: u64,
-    /// Distinguishes two restores within the same second.
-    pub nonce: u32,
-}
-
-/// An invalid id for a restored cluster.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a valid cluster ID; expected a value such as demo.28123456.9f3a11c2")]
-pub struct ParseClusterIdError(String);
-
-impl std::fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}.{}.{:08x}", self.farm, self.epoch, self.nonce)
-    }
-}
-
-impl std::str::FromStr for ClusterId {
-    type Err = ParseClusterIdError;
-
-    fn from_str(text: &str) -> Result<Self, ParseClusterIdError> {
-        let mut parts = text.split('.');
-        let (farm, epoch, nonce) = (parts.next(), parts.next(), parts.next());
-        let parsed = || {
-            Some(ClusterId {
-                farm: farm.filter(|farm| !farm.is_empty())?.to_owned(),
-                epoch: epoch?.parse().ok()?,
-                nonce: u32::from_str_radix(nonce?, 16).ok()?,
-            })
-        };
-        parsed()
-            .filter(|id| parts.next().is_none() && id.to_string() == text)
-            .ok_or_else(|| ParseClusterIdError(text.to_owned()))
-    }
 }
 
 /// The farm that a cluster belongs to.
@@ -190,6 +146,8 @@ impl MemberIdentity {
 
 #[cfg(test)]
 mod tests {
+    use oast_types::cluster::ClusterId;
+
     use super::*;
 
     #[test]

@@ -15,8 +15,6 @@ use raft::eraftpb::ConfState;
 
 /// Number of completed requests whose results are retained.
 const MAX_SETTLED: usize = 64;
-/// Longest address of a member in bytes.
-pub const MAX_ADDRESS: usize = 256;
 
 /// The group's record of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

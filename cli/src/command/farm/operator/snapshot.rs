@@ -10,11 +10,10 @@ use oast_coordinator::operations::inspect::{BackupContents, inspect_backup};
 use oast_coordinator::operations::restore::{RestorePlan, restore_member};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
+use oast_model::cluster::{ClusterId, is_address};
 use oast_model::ids::Seq;
 use oast_model::time::Timestamp;
 use oast_proto::v1;
-use oast_replication::consensus::change::is_address;
-use oast_replication::store::identity::ClusterId;
 use tonic::Status;
 
 use super::ownership::keeping_owner;

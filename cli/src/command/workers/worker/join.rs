@@ -1,10 +1,9 @@
 //! `oast worker join`: joins a farm as a worker and writes the configuration. The service then
 //! needs neither flag nor token.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::Context;
 use oast_daemon::clock::SystemClock;
@@ -12,8 +11,8 @@ use oast_daemon::config::load;
 use oast_daemon::exit::ProcessExit;
 use oast_model::document::reader::suggest_valid_name;
 use oast_model::names;
+use oast_tls::MemberAddress;
 use oast_worker::WorkerConfig;
-use oast_worker::address::MemberAddress;
 use oast_worker::join::JoinOptions;
 
 use super::read_join_token;

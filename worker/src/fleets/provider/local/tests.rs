@@ -12,7 +12,7 @@ use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
-use oast_local_cloud::permit::AddressPermits;
+use oast_http::permit::AddressPermits;
 use oast_local_cloud::{LocalCloudConfig, RunningCloud, start_local_cloud};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

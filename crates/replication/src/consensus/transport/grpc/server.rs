@@ -5,6 +5,7 @@ use std::pin::Pin;
 use futures_util::{Stream, StreamExt as _, stream};
 use oast_proto::peer::v1 as wire;
 use oast_proto::peer::v1::peer_server;
+use oast_types::cluster::is_address;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -12,7 +13,7 @@ use super::{
     MAX_MESSAGE, PROPOSE_MANY_MAX, REFUSAL, ReplyCodec, header_from_wire, message_from_wire,
     note_from_wire, outcome_to_wire,
 };
-use crate::consensus::change::{ChangeError, MembershipChange, is_address};
+use crate::consensus::change::{ChangeError, MembershipChange};
 use crate::consensus::format_error_chain;
 use crate::consensus::handle::{ReceiveError, ReplicaHandle, ServeError};
 use crate::consensus::machine::EncodedCommand;
