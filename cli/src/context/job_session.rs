@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use oast_daemon::config::process_env;
 use oast_daemon::secret::Secret;
-use oast_identity::job::{self, JobIdentityChoice};
+use oast_oidc::job::{self, JobIdentityChoice};
 use oast_proto::v1;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use jsonwebtoken::dangerous::insecure_decode;
 use oast_ledger::state::GROUPS_MAX;
-use oast_model::pipeline::rules::glob_matches;
+use oast_oidc::claims::{claim_strings, has_claim};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -36,22 +36,6 @@ pub(crate) fn unverified_issuer(token: &str) -> Result<String, IdentityError> {
     issuer
         .map(str::to_owned)
         .ok_or_else(|| refused("this token has no issuer (claim `iss`)"))
-}
-
-/// Whether the token names this audience. It is not verified, so use it only to select rules.
-pub(crate) fn names_audience(token: &str, audience: &str) -> bool {
-    let decoded = insecure_decode::<VerifiedClaims>(token);
-    decoded.is_ok_and(|decoded| decoded.claims.has("aud", audience))
-}
-
-/// A claim's values as text.
-fn claim_strings(value: &Value) -> Vec<String> {
-    match value {
-        Value::String(text) => vec![text.clone()],
-        Value::Bool(_) | Value::Number(_) => vec![value.to_string()],
-        Value::Array(values) => values.iter().flat_map(claim_strings).collect(),
-        Value::Null | Value::Object(_) => Vec::new(),
-    }
 }
 
 impl VerifiedClaims {
@@ -163,13 +147,7 @@ impl VerifiedClaims {
 
     /// Whether any value of a claim matches a pattern.
     pub(crate) fn has(&self, name: &str, pattern: &str) -> bool {
-        let fits = |value: &String| match pattern.contains('*') {
-            true => glob_matches(pattern, value),
-            false => value == pattern,
-        };
-        self.0
-            .get(name)
-            .is_some_and(|value| claim_strings(value).iter().any(fits))
+        has_claim(&self.0, name, pattern)
     }
 
     /// The rejection message for a job, quoting its identifying claims. It does not reveal what

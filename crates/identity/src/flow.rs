@@ -6,11 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use form_urlencoded::Serializer;
 use oast_daemon::secret::Secret;
+use oast_oidc::loopback::{LoopbackTarget, challenge_of, random_value};
 use serde_json::Value;
 
 use crate::claims::VerifiedClaims;
 use crate::config::OidcConfig;
-use crate::loopback::{LoopbackTarget, challenge_of, random_value};
 use crate::provider::{DiscoveryDocument, OidcProvider};
 use crate::{AdmittedIdentity, IdentityError, SignIn};
 

@@ -14,9 +14,7 @@
 mod claims;
 pub mod config;
 mod flow;
-pub mod job;
 mod job_names;
-pub mod loopback;
 mod provider;
 mod roles;
 mod verify;
@@ -34,6 +32,7 @@ use oast_model::principal::{TeamRole, same_user};
 use claims::VerifiedClaims;
 use config::{OidcConfig, WorkloadConfig};
 pub use flow::{DeviceCode, RedirectFlow};
+pub use oast_oidc::IdentityError;
 use provider::OidcProvider;
 
 /// The audience of Azure Pipelines' tokens, which a job cannot choose.
@@ -58,31 +57,6 @@ pub struct AdmittedIdentity {
     pub warnings: Vec<String>,
     /// Why the provider returned no groups, if groups were expected.
     pub groupless: Option<String>,
-}
-
-/// A failed authentication.
-#[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
-    /// The provider does not respond correctly. Existing tokens keep working.
-    #[error("the sign-in provider {issuer} is not responding: {why}")]
-    Unreachable {
-        /// The provider's issuer URL.
-        issuer: String,
-        /// The cause.
-        why: String,
-    },
-    /// The token or its subject is rejected.
-    #[error("{0}")]
-    Refused(String),
-    /// The user has not completed the sign-in yet.
-    #[error("the sign-in has not been confirmed yet")]
-    Pending {
-        /// The provider asks for a longer polling interval.
-        slow_down: bool,
-    },
-    /// No such provider is configured.
-    #[error("{0}")]
-    NotConfigured(&'static str),
 }
 
 /// The user sign-in configuration, the farm's client secret and the provider.
@@ -136,7 +110,7 @@ impl SignIn {
             )));
         };
         let mut azure = [AZURE_AUDIENCE, AZURE_AUDIENCE_ID].into_iter();
-        let azure = azure.find(|audience| claims::names_audience(token, audience));
+        let azure = azure.find(|audience| oast_oidc::claims::names_audience(token, audience));
         if let Some(audience) = azure {
             return self.admit_azure_job(&issuer, &provider.verify(token, audience, now)?);
         }

@@ -32,7 +32,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-daemon", &["oast-types"]),
     (
         "oast-identity",
-        &["oast-http", "oast-daemon", "oast-ledger", "oast-model"],
+        &[
+            "oast-oidc",
+            "oast-http",
+            "oast-daemon",
+            "oast-ledger",
+            "oast-model",
+        ],
     ),
     (
         "oast-replication",
@@ -80,6 +86,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-coordinator",
         &[
+            "oast-oidc",
             "oast-disk",
             "oast-outbox",
             "oast-git-host",
@@ -143,6 +150,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast",
         &[
+            "oast-oidc",
             "oast-dockerfile",
             "oast-git-host",
             "oast-guest-binary",
@@ -160,7 +168,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-artifacts",
             "oast-attest",
             "oast-daemon",
-            "oast-identity",
             "oast-ledger",
             "oast-model",
             "oast-packer",
@@ -221,6 +228,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-azure-sim",
         ],
     ),
+    ("oast-oidc", &["oast-daemon", "oast-http", "oast-model"]),
     ("oast-azure-sim", &[]),
     ("xtask", &[]),
 ];

@@ -5,11 +5,12 @@ mod device;
 mod loopback;
 
 use anyhow::Context as _;
+use browser::BrowserLogin;
 use oast_daemon::config::process_env;
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::secret::Secret;
-use oast_identity::job::{self, JobIdentityChoice};
-use oast_identity::loopback::PORT_MIN;
+use oast_oidc::job::{self, JobIdentityChoice};
+use oast_oidc::loopback::PORT_MIN;
 use oast_proto::v1;
 use tonic::Code;
 
@@ -18,7 +19,6 @@ use crate::context::{ConnectArgs, contexts_file_path, remember_job, remove_conte
 use crate::fail::CliError;
 use crate::output::{format_duration_ms, now_ms, print_note};
 use crate::sanitize::strip_control_sequences;
-use browser::BrowserLogin;
 
 /// Sign in as a user or as the current CI job
 #[derive(Debug, clap::Args)]

@@ -10,15 +10,15 @@ use axum::http::header::{CACHE_CONTROL, HeaderMap, LOCATION, SET_COOKIE};
 use axum::http::{StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use oast_daemon::secret::Secret;
-use oast_identity::loopback::{CALLBACK_PATH, LoopbackTarget};
 use oast_model::time::Timestamp;
+use oast_oidc::loopback::{CALLBACK_PATH, LoopbackTarget};
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 
 use super::session::{self, BrowserSession};
-use crate::api::ApiService;
+use crate::api::{ApiService, auth};
+use crate::ports;
 use crate::web::page;
-use crate::{api::auth, ports};
 
 /// How long a user may take to sign in at the provider.
 const PATIENCE: Duration = Duration::from_secs(600);

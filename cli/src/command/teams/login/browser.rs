@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::secret::Secret;
-use oast_identity::loopback::{challenge_of, random_value};
+use oast_oidc::loopback::{challenge_of, random_value};
 use oast_proto::v1;
 
 use super::loopback::{LoopbackListener, send_text_response};

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use oast_identity::loopback::{LOOPBACK_PATH, random_value};
+use oast_oidc::loopback::{LOOPBACK_PATH, random_value};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 

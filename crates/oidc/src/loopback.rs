@@ -62,7 +62,7 @@ impl LoopbackTarget {
         LoopbackTarget::new(port.parse().ok()?, state)
     }
 
-    pub(crate) fn oauth_state(&self) -> String {
+    pub fn oauth_state(&self) -> String {
         format!("{STATE_PREFIX}{}.{}", self.port, self.state)
     }
 
