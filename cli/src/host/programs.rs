@@ -5,9 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use oast_daemon::config::process_env;
-use oast_sandbox::preflight::{
-    HostPackage, PreflightFinding, PreflightOutcome, install_advice, install_command,
-};
+use oast_platform::packages::{HostPackage, install_advice, install_command};
+use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use rustix::process::geteuid;
 
 use super::new_finding;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use oast_artifacts::Digest;
-use oast_disk::inspect::layer_diff::LayerDiff;
+use oast_disk::layer_diff::LayerDiff;
 use oast_proto::v1;
 use oast_proto::v1::insights_server::Insights;
 use tokio::sync::Semaphore;

@@ -9,21 +9,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use camino::Utf8Path;
+use oast_platform::sparse::{DataExtent, data_extents, is_zero};
 use oast_types::digest::Digest;
 
 use crate::manifest::{BlobManifest, CHUNK_BYTES};
 use crate::parallel::{map_on_threads, on_threads};
-use crate::sparse::{DataExtent, data_extents};
 use crate::store::{ArtifactStore, ChunkBatch, StoreError, StoreObject, UNASKED_BYTES};
-
-/// A block of zeros that chunks are compared with to detect holes.
-static ZEROS: [u8; 4096] = [0; 4096];
-
-/// Whether every byte is zero. It compares whole pages, which is fast even without optimization.
-pub fn is_zero(bytes: &[u8]) -> bool {
-    let mut pieces = bytes.chunks(ZEROS.len());
-    pieces.all(|piece| piece == &ZEROS[..piece.len()])
-}
 
 /// Beyond this many threads, hashing is limited by page cache throughput.
 const MAX_THREADS: usize = 8;

@@ -32,17 +32,15 @@ mod notes;
 mod object;
 mod parallel;
 mod remote;
-mod sparse;
 mod store;
 mod tree;
-pub mod vhd;
 
 pub use backend::{
     APPEND_BYTES_MAX, APPENDS_MAX, BackendError, BackendErrorKind, DELETE_BATCH, DirectoryBackend,
     MemoryBackend, MirrorBackend, ObjectInfo, ObjectVersion, PageVisitor, SplitLogs, StoreBackend,
     SyntheticBackend, WriteCondition,
 };
-pub use blob::{BlobReader, ReadAt, StoredBlob, is_zero};
+pub use blob::{BlobReader, ReadAt, StoredBlob};
 pub use contents::{ArtifactContents, ContentsError};
 pub use copy::{copy_object, same_object};
 pub use evidence::{EVIDENCE_BATCHES, EVIDENCE_PER_BATCH};
@@ -52,13 +50,13 @@ pub use logs::{
 };
 pub use manifest::{BlobManifest, CHUNK_BYTES, ManifestError};
 pub use nearby::{CacheSecret, ChunkGrant, NearbyCaches, SealingKey};
+pub use oast_platform::sparse::{DataExtent, data_extents, is_zero};
 pub use oast_types::digest::Digest;
 pub use parallel::{PARALLEL_REQUESTS, for_each_parallel};
 pub use remote::{
     NoteAct, NoteOutcome, RemoteBlobStatus, RemoteStore, RemoteStoreError, SegmentKey,
     pack_digests, unpack_digests,
 };
-pub use sparse::{DataExtent, data_extents};
 pub use store::{
     ArtifactStore, CollectionStats, LocalSpace, PurgeStats, ReadWrapper, ReplacedBackend,
     StoreError, StoreObject, SweepStats, find_addresses,

@@ -4,9 +4,10 @@ use std::io;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use oast_artifacts::{ArtifactStore, BlobManifest, CHUNK_BYTES, Digest, StoreError, vhd};
+use oast_artifacts::{ArtifactStore, BlobManifest, CHUNK_BYTES, Digest, StoreError};
 use oast_azure::blob::{ByteSpan, UploadSource};
 use oast_daemon::task::TaskRegistry;
+use oast_model::vhd;
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
 

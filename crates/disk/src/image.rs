@@ -16,25 +16,19 @@
 //! from the merged tree, but a different block layout. Only after an [`exchange_layer`] does that
 //! layout also depend on earlier chains.
 
-pub(crate) mod boot;
-mod bytes;
+mod boot;
 pub mod check;
-pub mod command_line;
 mod defaults;
 pub mod disk;
 mod esp;
 mod exchange;
 mod ext4;
-pub mod gpt;
 mod imported;
 mod initrd;
 mod injection;
 mod merged;
-pub mod packages;
-mod qcow2;
 pub mod testing;
 mod tool;
-pub(crate) mod uki;
 mod undo;
 mod undo_log;
 pub mod vhd;
@@ -42,7 +36,6 @@ pub mod vhd;
 use oast_artifacts::FIXED_TIME;
 
 pub use boot::{BootLoader, BootTools};
-pub use bytes::DiskBytes;
 pub use check::{CheckError, CheckedDisk, check_disk};
 pub use defaults::default_files;
 pub use disk::{
@@ -55,8 +48,6 @@ pub use imported::{check_imported, grow_disk, patch_imported, repair_file_system
 pub use initrd::{has_generated_initrd, initramfs_script};
 pub use injection::{InjectedFile, inject_files};
 pub use merged::MergedTree;
-pub use packages::{ImagePackage, installed_packages};
-pub use qcow2::write_qcow2;
 pub use tool::{FileSystemMaker, ToolError};
 pub use undo::{DiskChanges, LayerUndo, WrittenRanges, is_too_large_to_undo};
 pub use vhd::{VhdError, make_fixed_vhd};

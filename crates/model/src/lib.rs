@@ -49,4 +49,4 @@ pub mod source;
 pub mod task;
 pub mod wording;
 
-pub use oast_types::{cluster, digest, ids, names, terminal, time, trace, units};
+pub use oast_types::{cluster, digest, ids, names, terminal, time, trace, units, vhd};

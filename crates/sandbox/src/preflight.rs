@@ -16,11 +16,9 @@ use tokio::io::AsyncReadExt;
 use crate::isolate::SyscallError;
 
 mod fix;
-mod packages;
 mod probe;
 
 pub use fix::shell_word;
-pub use packages::{HostPackage, install_advice, install_command};
 pub use probe::preflight_main;
 
 /// The findings of one preflight are a few lines. More output would be a bug.

@@ -11,7 +11,7 @@ use oast_artifacts::{ArtifactStore, Digest, StoreError};
 use oast_attest::inventory::PackageInventory;
 use oast_attest::sbom::{self, CopiedFile, Sbom};
 use oast_daemon::telemetry::error_chain;
-use oast_disk::inspect::disk::{DiskSource, root_of};
+use oast_disk_format::inspect::disk::{DiskSource, root_of};
 use oast_model::bake::{CachedLayer, SbomDigests};
 use oast_model::pipeline::{Arch, BakeSpec};
 use oast_model::time::Timestamp;

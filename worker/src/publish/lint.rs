@@ -8,8 +8,8 @@ use std::sync::Arc;
 use camino::Utf8Path;
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_daemon::task::TaskRegistry;
-use oast_disk::inspect::disk::{DiskReader, DiskSource};
-use oast_disk::inspect::lint::{self, LintFinding, LintReport, UploadMethod};
+use oast_disk_format::inspect::disk::{DiskReader, DiskSource};
+use oast_disk_format::inspect::lint::{self, LintFinding, LintReport, UploadMethod};
 use oast_model::azure::guest::GuestNeeds;
 
 use super::ImageCopy;

@@ -7,7 +7,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use oast_artifacts::{ArtifactStore, BlobManifest, CHUNK_BYTES};
 use oast_daemon::telemetry::error_chain;
-use oast_disk::image::DiskBytes;
+use oast_disk_format::bytes::DiskBytes;
 
 /// The number of chunks that are kept in memory.
 const CACHED_MAX: usize = 64;

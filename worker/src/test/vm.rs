@@ -10,16 +10,15 @@
 //! Azure's agents from starting. A listening port counts as open even if the image's own
 //! firewall blocks it.
 
-use std::fs;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use camino::Utf8Path;
 use oast_daemon::clock::{Clock, SharedClock, with_timeout};
 use oast_daemon::telemetry::error_chain;
 use oast_disk::image::{self, CheckedDisk, InjectedFile};
-use oast_disk::inspect::disk::DiskReader;
+use oast_disk_format::inspect::disk::DiskReader;
 use oast_local_cloud::agents;
 use oast_model::pipeline::{BootTest, ImageCheck};
 use oast_sandbox::Sandbox;

@@ -1,8 +1,8 @@
 //! A base for Azure, made of Debian's real packages. Their agents are replaced before anything boots.
 
 use anyhow::{Result, bail, ensure};
-use oast_disk::inspect::disk::DiskReader;
-use oast_disk::inspect::lint::{self, UploadMethod};
+use oast_disk_format::inspect::disk::DiskReader;
+use oast_disk_format::inspect::lint::{self, UploadMethod};
 use oast_model::task::AttemptOutcome;
 use oast_sandbox::cgroup;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use oast_daemon::testing::have;
-use oast_disk::inspect::disk::DiskReader;
-use oast_disk::inspect::ext4::Inode;
+use oast_disk_format::inspect::disk::DiskReader;
+use oast_disk_format::inspect::ext4::Inode;
 use oast_model::task::AttemptOutcome;
 use oast_sandbox::IdMap;
 

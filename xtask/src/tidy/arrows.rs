@@ -14,7 +14,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-model", &["oast-types", "oast-model-derive"]),
     ("oast-ledger", &["oast-model"]),
     ("oast-proto", &[]),
-    ("oast-artifacts", &["oast-types"]),
+    ("oast-artifacts", &["oast-platform", "oast-types"]),
     ("oast-attest", &[]),
     ("oast-guest-protocol", &[]),
     ("oast-guest", &["oast-guest-protocol"]),
@@ -44,7 +44,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         "oast-replication",
         &["oast-tls", "oast-types", "oast-daemon", "oast-proto"],
     ),
-    ("oast-sandbox", &["oast-http", "oast-daemon"]),
+    (
+        "oast-sandbox",
+        &["oast-platform", "oast-http", "oast-daemon"],
+    ),
     (
         "oast-debian",
         &[
@@ -58,6 +61,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-disk",
         &[
+            "oast-platform",
+            "oast-disk-format",
             "oast-types",
             "oast-sandbox",
             "oast-artifacts",
@@ -86,6 +91,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-coordinator",
         &[
+            "oast-disk-format",
             "oast-oidc",
             "oast-disk",
             "oast-outbox",
@@ -107,6 +113,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-worker",
         &[
+            "oast-platform",
+            "oast-disk-format",
             "oast-dockerfile",
             "oast-registry",
             "oast-guest-protocol",
@@ -128,6 +136,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-azure-farm",
         &[
+            "oast-disk-format",
             "oast-registry",
             // A test pulls from the simulated registry.
             "oast-http",
@@ -150,6 +159,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast",
         &[
+            "oast-platform",
+            "oast-disk-format",
             "oast-oidc",
             "oast-dockerfile",
             "oast-git-host",
@@ -157,7 +168,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-outbox",
             "oast-http",
             "oast-tls",
-            "oast-disk",
             "oast-local-cloud",
             "oast-replication",
             "oast-sandbox",
@@ -229,6 +239,11 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("oast-oidc", &["oast-daemon", "oast-http", "oast-model"]),
+    ("oast-platform", &[]),
+    (
+        "oast-disk-format",
+        &["oast-daemon", "oast-attest", "oast-platform", "oast-types"],
+    ),
     ("oast-azure-sim", &[]),
     ("xtask", &[]),
 ];

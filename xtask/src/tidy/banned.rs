@@ -23,6 +23,7 @@ const MODEL: &[&str] = &["crates/ledger/", "crates/model/", "crates/types/"];
 const WORKER: &[&str] = &[
     "crates/debian/",
     "crates/disk/",
+    "crates/disk-format/",
     "crates/local-cloud/",
     "crates/sandbox/",
     "worker/",

@@ -34,7 +34,9 @@ const HOSTS: [&str; 4] = [
 const NAMES_ARCHIVES: &str = "crates/debian/src/distribution.rs";
 
 /// Crates whose code may name no host.
-const PRODUCT: [&str; 17] = [
+const PRODUCT: [&str; 19] = [
+    "crates/disk-format/",
+    "crates/platform/",
     "crates/http/",
     "crates/server/",
     "crates/tls/",

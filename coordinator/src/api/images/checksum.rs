@@ -3,9 +3,10 @@
 //! The member hashes the stored disk itself and names the version in the signed text. The caller
 //! chooses only the file name, so it cannot get the farm's signature on other content.
 
-use oast_artifacts::{ArtifactStore, vhd};
+use oast_artifacts::ArtifactStore;
 use oast_attest::checksum::{ChecksumHasher, ChecksumName};
 use oast_model::bake::BakedImage;
+use oast_model::vhd;
 use oast_proto::v1;
 use tonic::{Code, Status};
 

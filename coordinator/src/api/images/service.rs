@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use oast_artifacts::{Digest, vhd};
+use oast_artifacts::Digest;
 use oast_attest::dsse;
 use oast_attest::key::VerifyingKey;
 use oast_ledger::state::{ImageRecord, ImageVersion, Ledger, ScopedKind};
 use oast_model::fleet::VersionRef;
 use oast_model::names::{ChannelName, ImageName, TeamName};
 use oast_model::principal::AccessVerb;
+use oast_model::vhd;
 use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use oast_proto::v1::images_client::ImagesClient;
@@ -17,9 +18,9 @@ use tonic::{Code, Response, Status};
 
 use super::sharing;
 use crate::api::auth::{ApiCaller, request_caller};
-use crate::api::page::PageRequest;
+use crate::api::page::{self, PageRequest};
 use crate::api::runs::service::{optional_name, parse_required_field};
-use crate::api::{ApiService, ResponseStream, page, status};
+use crate::api::{ApiService, ResponseStream, status};
 use crate::provenance::SBOM_MAX;
 
 /// Bytes of a document in one message.

@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 use oast_artifacts::Digest;
 use oast_attest::package::ListedPackage;
-use oast_disk::inspect::diff::compare_packages;
-use oast_disk::inspect::layer_diff::{
-    LayerDiff, LayerDiffError, collapse_directories, compare_layers,
-};
+use oast_disk::layer_diff::{LayerDiff, LayerDiffError, collapse_directories, compare_layers};
+use oast_disk_format::inspect::diff::compare_packages;
 use oast_ledger::state::{FleetRecord, ImageVersion, Ledger, RevisionRecord};
 use oast_model::release::{SettingChange, SettingsRevision};
 use oast_proto::v1;

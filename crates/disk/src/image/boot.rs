@@ -9,23 +9,18 @@
 //! Both chains start the same kernel with the same initrd and command line, and keep all they need
 //! in the boot partition, so the root file system does not depend on which it is.
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
+use oast_disk_format::boot::{KERNEL, MENUS, RAM_DISK};
+use oast_disk_format::command_line;
+use oast_disk_format::uki::{self, UkiSection};
 
-use super::command_line;
 use super::disk::{DiskError, io_at};
 use super::esp::LOADER;
-use super::uki::{self, UkiSection};
 
 const GRUB: &str = "EFI/BOOT/GRUBX64.EFI";
-pub(crate) const KERNEL: &str = "VMLINUZ";
-pub(crate) const RAM_DISK: &str = "INITRD.IMG";
-/// The paths where signed GRUB builds look for their menu. Each binary contains the path that it
-/// uses.
-pub(crate) const MENUS: [&str; 2] = ["EFI/DEBIAN/GRUB.CFG", "EFI/UBUNTU/GRUB.CFG"];
 
 /// Programs that the engine needs in addition to the image's own files.
 #[derive(Debug, Clone)]
@@ -127,17 +122,6 @@ fn grub_menu(parts: &BootParts<'_>) -> String {
         parts.release,
         command_line::to_grub(parts.command_line)
     )
-}
-
-/// Parses the release and command line from a menu that [`grub_menu`] generated. Returns `None` for
-/// other menus.
-pub(crate) fn read_menu(text: &str) -> Option<(String, String)> {
-    let line = |start: &str| text.lines().find_map(|line| line.strip_prefix(start));
-    let arguments = line("linux ")?.strip_prefix('/')?.strip_prefix(KERNEL)?;
-    Some((
-        line("set release=")?.to_owned(),
-        command_line::from_grub(arguments).join(" "),
-    ))
 }
 
 /// The missing part of a shim-based signed boot chain, if any.

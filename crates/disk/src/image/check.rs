@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use oast_disk_format::{gpt, uki};
 
 use super::ext4::{self, PartitionLocation};
 use super::tool::ToolError;
-use super::{boot, esp, gpt, uki, vhd};
+use super::{boot, esp, vhd};
 
 /// The sections that the stub needs to boot Linux.
 const SECTIONS: [&str; 3] = [".linux", ".initrd", ".cmdline"];

@@ -1,13 +1,12 @@
 //! Default files that layers can override. The engine generates them as the lowest layer of every
 //! disk, and shows them to steps.
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 use camino::Utf8Path;
 use oast_artifacts::Digest;
+use oast_disk_format::gpt::Guid;
 
-use super::gpt::Guid;
 use crate::layer::stack::{covers_path, visible_entry};
 use crate::layer::{GeneratedEntry, GeneratedNode, LayerIndex, LayerNode, UnpackedLayer};
 

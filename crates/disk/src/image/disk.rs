@@ -7,19 +7,20 @@ use std::os::unix::fs::FileExt;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
 use oast_daemon::staging::StagedPath;
+use oast_disk_format::command_line;
+use oast_disk_format::gpt::{self, GptPartition, Guid};
+use oast_disk_format::packages::{ImagePackage, installed_packages};
+use oast_disk_format::uki::UkiError;
 
 use super::boot::{self, BootParts, BootTools};
 use super::check::{CheckError, check_disk};
-use super::defaults::FSTAB;
+use super::defaults::{self, FSTAB};
+use super::esp;
 use super::ext4::{self, Ext4Error, PartitionLocation};
-use super::gpt::{self, GptPartition, Guid};
 use super::initrd::settings::{self, ModuleSettings};
 use super::initrd::{self, InitrdError, KernelModules};
 use super::merged::MergedTree;
-use super::packages::{ImagePackage, installed_packages};
-use super::uki::UkiError;
 use super::undo::DiskChanges;
-use super::{command_line, defaults, esp};
 use crate::layer::{LayerIndex, LayerNode, UnpackedLayer};
 
 const MIB: u64 = 1 << 20;

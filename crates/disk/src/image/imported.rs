@@ -9,11 +9,11 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use camino::Utf8Path;
+use oast_disk_format::gpt;
 
 use super::check::{CheckError, CheckedDisk};
 use super::disk::{DiskError, ParentDisk, finish_with, io_at};
 use super::ext4::{self, Ext4Error, PartitionLocation};
-use super::gpt;
 use super::merged::{MergedTree, TreeChange};
 use super::tool;
 use super::undo::DiskChanges;

@@ -426,7 +426,7 @@ fn an_image_without_a_kernel_is_no_disk() {
 
 #[test]
 fn a_disk_has_the_acls_of_its_layers_and_stays_clean_when_their_files_are_replaced() {
-    use crate::acl::{ACCESS, PosixAcl};
+    use oast_disk_format::acl::{ACCESS, PosixAcl};
     if !have_program("debugfs") {
         return;
     }

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_sandbox::preflight::{HostPackage, install_advice};
+use oast_platform::packages::{HostPackage, install_advice};
 
 use super::FIXED_TIME;
 

@@ -8,7 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_artifacts::{Digest, vhd};
+use oast_artifacts::Digest;
+use oast_types::vhd;
 
 pub const FOOTER_BYTES: u64 = vhd::FOOTER_BYTES as u64;
 const COOKIE: &[u8; 8] = b"conectix";

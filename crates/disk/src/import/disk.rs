@@ -15,6 +15,11 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 
 use camino::Utf8Path;
+use oast_disk_format::acl::PosixAcl;
+use oast_disk_format::inspect::disk::{
+    DiskOpenError, DiskReader, PartitionPurpose, PartitionTable,
+};
+use oast_disk_format::inspect::ext4::{Ext4ReadError, Ext4Reader, Inode, InodeKind};
 use tar::{EntryType, Header};
 use tokio_util::sync::CancellationToken;
 
@@ -22,10 +27,7 @@ use super::media::{self, MediaError};
 use super::unpack::{
     ACL_RECORDS, CAPABILITY_RECORD, TarLimits, TarUnpackError, TarUnpacker, WhiteoutMode,
 };
-use crate::acl::PosixAcl;
 use crate::image;
-use crate::inspect::disk::{DiskOpenError, DiskReader, PartitionPurpose, PartitionTable};
-use crate::inspect::ext4::{Ext4ReadError, Ext4Reader, Inode, InodeKind};
 use crate::layer::ImportedLayout;
 
 const MIB: u64 = 1 << 20;
@@ -397,7 +399,7 @@ impl<W: Write> TarStream<'_, W> {
 
 /// The content of a file, in pieces.
 struct FileContent<'a> {
-    pieces: crate::inspect::ext4::FileChunks<'a>,
+    pieces: oast_disk_format::inspect::ext4::FileChunks<'a>,
     piece: Vec<u8>,
     at: usize,
 }

@@ -13,13 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 
+use oast_disk_format::acl::{self, PosixAcl};
 use oast_sandbox::isolate::{highest_id, host_id};
 use oast_sandbox::root_tree::{EntryAttributes, RootTree, split_last_component};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags};
 use tar::EntryType;
 use tokio_util::sync::CancellationToken;
-
-use crate::acl::{self, PosixAcl};
 
 /// The longest path.
 const PATH_BYTES_MAX: usize = 4096;

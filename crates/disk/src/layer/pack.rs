@@ -9,15 +9,14 @@ use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, CHUNK_BYTES, Digest, StoreError};
+use oast_disk_format::acl::{PosixAcl, is_acl};
 use oast_sandbox::isolate::image_id;
 use rustix::fs::{lgetxattr, llistxattr, major, minor};
 
-use super::LayerRecord;
 use super::allocation::{allocated_zeros, count_zeros, is_significant};
 use super::index::{LayerEntry, LayerIndex, LayerNode, Xattr};
 use super::sections::{LARGE_LAYER_BYTES, data_files, ends_section};
-use super::time;
-use crate::acl::{PosixAcl, is_acl};
+use super::{LayerRecord, time};
 
 /// The kernel's own limit for one attribute and for the list of names.
 pub(super) const MAX_XATTR_BYTES: usize = 64 << 10;

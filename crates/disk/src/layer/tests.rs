@@ -420,7 +420,7 @@ fn verification_detects_a_directory_that_differs_from_its_layer() {
 
 #[test]
 fn an_acl_names_the_same_image_user_on_every_worker() {
-    use crate::acl::{ACCESS, DEFAULT, PosixAcl};
+    use oast_disk_format::acl::{ACCESS, DEFAULT, PosixAcl};
     let is_root = rustix::process::geteuid().is_root();
     if !oast_daemon::testing::have(is_root, "root, to change owners", "the ACLs of a layer") {
         return;

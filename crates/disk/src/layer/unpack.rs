@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, StoreError};
 use oast_daemon::staging::{StagedPath, VerifiedPath};
+use oast_disk_format::acl::{PosixAcl, is_acl};
 use oast_sandbox::isolate::host_id;
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags, chownat, lsetxattr,
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::allocation::BLOCK_BYTES;
 use super::index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_index};
 use super::{LayerDamage, LayerRecord, UnpackedLayer, verify};
-use crate::acl::{self, PosixAcl, is_acl};
+use crate::acl;
 
 const CAPABILITY: &str = "security.capability";
 /// Additional threads would only wait for the disk.

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::packages::{HostPackage, install_advice};
+use oast_platform::packages::{HostPackage, install_advice};
+
 use crate::isolate::SyscallError;
 
 const APPARMOR: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";

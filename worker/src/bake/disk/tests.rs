@@ -6,8 +6,8 @@ use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::testing::have_program;
 use oast_disk::image::BootLoader;
 use oast_disk::image::testing::fake_stub;
-use oast_disk::inspect::disk::DiskSource;
 use oast_disk::layer::{PackOptions, pack};
+use oast_disk_format::inspect::disk::DiskSource;
 
 use super::*;
 

@@ -2,8 +2,9 @@
 //!
 //! GRUB's settings are shell code, so the image's shell evaluates them, as `update-grub` would.
 
-use oast_disk::image::{command_line, has_generated_initrd, initramfs_script};
+use oast_disk::image::{has_generated_initrd, initramfs_script};
 use oast_disk::layer::{UnpackedLayer, stack};
+use oast_disk_format::command_line;
 use oast_model::bake::StepLabel;
 use oast_model::pipeline::{BaseImage, RunStep, StepNetwork};
 use oast_model::units::TimeSpan;

@@ -26,9 +26,9 @@ use oast_artifacts::{
 use oast_daemon::clock::SystemClock;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::testing::have_program;
-use oast_disk::image::gpt::{self, GptPartition, Guid};
 use oast_disk::layer::{manifest, read_index, verify};
 use oast_disk::lru::LruCache;
+use oast_disk_format::gpt::{self, GptPartition, Guid};
 use oast_model::bake::TrustScope;
 use oast_model::ids::{LeaseToken, Seq, TaskId};
 use oast_model::pipeline;

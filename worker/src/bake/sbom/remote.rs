@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use oast_attest::inventory::{EvidenceKind, FileFinding, PackageInventory};
-use oast_disk::inspect::ext4::{Ext4Reader, InodeKind};
+use oast_disk_format::inspect::ext4::{Ext4Reader, InodeKind};
 
 pub(super) fn read_inventory(root: &Ext4Reader) -> io::Result<PackageInventory> {
     let mut findings: Vec<(String, FileFinding)> = Vec::new();

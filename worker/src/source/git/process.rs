@@ -11,7 +11,7 @@ use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::credentials::memory_file;
 use oast_daemon::git::explain_failure;
 use oast_daemon::task::hold_until;
-use oast_sandbox::preflight::{HostPackage, install_advice};
+use oast_platform::packages::{HostPackage, install_advice};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};

@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 
 use anyhow::{Result, anyhow};
 use oast_artifacts::Digest;
-use oast_disk::inspect::disk::{DiskSource, root_of};
-use oast_disk::inspect::ext4::{Ext4Reader, Inode, InodeKind};
+use oast_disk_format::inspect::disk::{DiskSource, root_of};
+use oast_disk_format::inspect::ext4::{Ext4Reader, Inode, InodeKind};
 
 /// The description of each changed path.
 pub type FileChanges = BTreeMap<String, String>;

@@ -1,16 +1,16 @@
 //! `oast doctor --config`: checks a host for the role that a configuration file describes.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::{fs, io};
 
 use oast_coordinator::config::{BackupConfig, CoordinatorConfig, MEMBER_ENV};
 use oast_daemon::clock::{Clock as _, SystemClock};
 use oast_daemon::config::{load, process_env};
+use oast_platform::packages::HostPackage;
 use oast_replication::store::identity::MemberIdentity;
-use oast_sandbox::preflight::{HostPackage, PreflightFinding, PreflightOutcome};
+use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_tls::{IDENTITY_FILE, PemBundle};
 use oast_worker::WorkerConfig;
 

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use oast_daemon::exit::ProcessExit;
-use oast_disk::inspect::diff::{
+use oast_disk_format::inspect::diff::{
     self, ChangeKind, FileChange, ImageSizes, PackageChange, compare_packages,
 };
 use oast_proto::v1;

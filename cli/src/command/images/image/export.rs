@@ -14,8 +14,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
-use oast_disk::inspect::archive::{TarExportError, write_tar};
-use oast_disk::inspect::disk::DiskReader;
+use oast_disk_format::inspect::archive::{TarExportError, write_tar};
+use oast_disk_format::inspect::disk::DiskReader;
 use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use tonic::{Status, Streaming};
@@ -221,7 +221,7 @@ async fn download_and_convert(
         _ => {
             let raw = File::open(&raw)?;
             let length = raw.metadata()?.len();
-            oast_disk::image::write_qcow2(&raw, length, &draft.file).map_err(failed)?;
+            oast_disk_format::qcow2::write_qcow2(&raw, length, &draft.file).map_err(failed)?;
         }
     }
     let size = draft.file.metadata()?.len();

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use oast_daemon::exit::ProcessExit;
-use oast_disk::inspect::lint::{
+use oast_disk_format::inspect::lint::{
     FeatureFit, LintReport, LintSeverity, UploadMethod, lint_for_azure,
 };
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_disk::inspect::disk::DiskReader;
+use oast_disk_format::inspect::disk::DiskReader;
 use oast_model::names::scoped;
 use oast_proto::v1;
 

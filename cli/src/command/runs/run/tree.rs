@@ -21,7 +21,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 use oast_model::source::pointer::LfsPointer;
-use oast_sandbox::preflight::{HostPackage, install_advice};
+use oast_platform::packages::{HostPackage, install_advice};
 
 use crate::fail::CliError;
 

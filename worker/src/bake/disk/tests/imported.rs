@@ -8,12 +8,12 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::testing::have_program;
-use oast_disk::image::gpt::{self, GptPartition, Guid};
 use oast_disk::import::{BaseImport, ImportError, ImportedBase, TarLimits};
-use oast_disk::inspect::disk::{DiskReader, PartitionTable};
-use oast_disk::inspect::ext4::Ext4Reader;
 use oast_disk::layer::{BaseDisk, PackOptions, UnpackedLayer, pack};
 use oast_disk::lru::LruCache;
+use oast_disk_format::gpt::{self, GptPartition, Guid};
+use oast_disk_format::inspect::disk::{DiskReader, PartitionTable};
+use oast_disk_format::inspect::ext4::Ext4Reader;
 use oast_model::pipeline::{Arch, FileFormat};
 use tokio_util::sync::CancellationToken;
 

@@ -2,8 +2,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 use oast_artifacts::Digest;
-use oast_disk::acl::{ACCESS, DEFAULT, PosixAcl};
 use oast_disk::layer::{PackOptions, pack, unpack};
+use oast_disk_format::acl::{ACCESS, DEFAULT, PosixAcl};
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 
 use super::*;

@@ -1,8 +1,8 @@
 //! A template's upload, which works like `scp -r` by its login user.
 
 use oast_artifacts::SourceTree;
-use oast_disk::acl::is_acl;
 use oast_disk::layer::{LayerEntry, UnpackedLayer, stack};
+use oast_disk_format::acl::is_acl;
 use oast_model::pipeline::CopyFiles;
 use oast_model::source::tree_path::{clean_path, join_path, last_name};
 

@@ -5,10 +5,12 @@ use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::process::Command;
 
 use oast_daemon::testing::have_program;
+use oast_disk_format::inspect::disk::DiskReader;
+use oast_disk_format::inspect::lint::{
+    EXTENSIONS, LintReport, SYSLOG, UploadMethod, lint_for_azure,
+};
 
 use super::folder;
-use crate::inspect::disk::DiskReader;
-use crate::inspect::lint::{EXTENSIONS, LintReport, SYSLOG, UploadMethod, lint_for_azure};
 
 /// A path and its content. `->` starts the target of a link, and `-` alone removes the file.
 type Change = (&'static str, &'static str);

@@ -3,7 +3,7 @@
 //! Azure accepts only this format, with a size in whole MiB. The footer depends only on the disk's
 //! length and an id, so an image always exports to the same file.
 
-use oast_types::digest::Digest;
+use crate::digest::Digest;
 
 /// Length of the footer.
 pub const FOOTER_BYTES: usize = 512;

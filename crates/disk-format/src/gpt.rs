@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use oast_artifacts::Digest;
+use oast_types::digest::Digest;
 
-use super::bytes::DiskBytes;
+use crate::bytes::DiskBytes;
 
 pub const SECTOR: u64 = 512;
 const ENTRIES: u32 = 128;

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::disk::DiskReader;
 use super::ext4::{Ext4ReadError, Ext4Reader, Inode, InodeKind};
-use crate::image::installed_packages;
+use crate::packages::installed_packages;
 
 /// How a package changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -1,7 +1,7 @@
 //! The kernel's command line, and GRUB's syntax for it.
 
 /// The longest command line that an x86-64 kernel takes whole.
-pub(super) const BYTES_MAX: usize = 2047;
+pub const BYTES_MAX: usize = 2047;
 
 /// The arguments that GRUB passes to the kernel for this text on its `linux` line. Its variables
 /// are empty.
@@ -37,7 +37,7 @@ pub fn from_grub(text: &str) -> Vec<String> {
 }
 
 /// The text with which GRUB passes this command line. It adds the quotes of spaces itself.
-pub(super) fn to_grub(command_line: &str) -> String {
+pub fn to_grub(command_line: &str) -> String {
     let mut is_quoted = false;
     let words = command_line.split(|character: char| {
         is_quoted ^= character == '"';

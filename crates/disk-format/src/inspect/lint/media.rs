@@ -1,6 +1,6 @@
 //! The file, its footer and its partition table.
 
-use oast_artifacts::vhd::ALIGNMENT;
+use oast_types::vhd::ALIGNMENT;
 
 use super::{LintFinding, UploadMethod};
 use crate::inspect::disk::{DiskReader, PartitionTable, VhdFooter};

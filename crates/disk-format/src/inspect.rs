@@ -7,7 +7,6 @@
 //!     |--archive--> the same files as tar
 //!     |--lint-----> findings, compatibility
 //!     '--diff-----> packages, files, sizes
-//! layers in the store --layer_diff--> files
 //! ```
 //!
 //! Files are parsed in process, without external tools or privileges, and are untrusted. Every
@@ -22,8 +21,4 @@ pub mod diff;
 pub mod disk;
 pub mod ext4;
 mod initrd;
-pub mod layer_diff;
 pub mod lint;
-
-#[cfg(test)]
-mod tests;

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 
 use oast_daemon::testing::have_program;
+use oast_disk_format::inspect::diff::{ChangeKind, diff_images};
+use oast_disk_format::inspect::disk::DiskReader;
 
 use crate::image::tests::{Fixture, options};
 use crate::image::{DiskPurpose, build_disk};
-use crate::inspect::diff::{ChangeKind, diff_images};
-use crate::inspect::disk::DiskReader;
 
 #[test]
 fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
@@ -131,8 +131,8 @@ fn two_images_differ_in_what_was_changed_and_in_nothing_else() {
     // A boot partition that cannot be read is no empty one.
     let disk = DiskReader::open(&two).unwrap();
     let partitions = disk.table.partitions().iter();
-    let mut boot =
-        partitions.filter(|found| found.purpose == crate::inspect::disk::PartitionPurpose::Esp);
+    let mut boot = partitions
+        .filter(|found| found.purpose == oast_disk_format::inspect::disk::PartitionPurpose::Esp);
     let start = boot.next().unwrap().start;
     let file = File::options().write(true).open(&two).unwrap();
     file.write_all_at(&[0; 4096], start).unwrap();

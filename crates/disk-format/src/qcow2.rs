@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use oast_artifacts::data_extents;
+use oast_platform::sparse::data_extents;
 
 const CLUSTER_BITS: u32 = 16;
 const CLUSTER: u64 = 1 << CLUSTER_BITS;
@@ -47,7 +47,7 @@ pub fn write_qcow2(raw: &File, len: u64, out: &File) -> io::Result<()> {
             piece.fill(0);
             raw.read_exact_at(&mut piece[..size], start)?;
             // The last cluster of one extent may be the first of the next.
-            if map[to_usize(cluster)] != 0 || oast_artifacts::is_zero(&piece) {
+            if map[to_usize(cluster)] != 0 || oast_platform::sparse::is_zero(&piece) {
                 continue;
             }
             out.write_all_at(&piece, next * CLUSTER)?;

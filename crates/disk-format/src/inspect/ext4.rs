@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::acl::{PosixAcl, is_acl};
-use crate::image::DiskBytes;
+use crate::bytes::DiskBytes;
 
 /// The superblock's offset and length.
 const SUPERBLOCK: u64 = 1024;
@@ -457,7 +457,7 @@ impl Ext4Reader {
                 // Use the smallest block size, so that file systems with different block sizes are
                 // comparable.
                 for (place, piece) in buffer[..some].chunks(PIECE).enumerate() {
-                    if !oast_artifacts::is_zero(piece) {
+                    if !oast_platform::sparse::is_zero(piece) {
                         hasher.update(&(at + (place * PIECE) as u64).to_le_bytes());
                         hasher.update(piece);
                     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use oast_disk_format::inspect::diff::{ChangeKind, FileChange};
+
 use super::LayerDiff;
-use crate::inspect::diff::{ChangeKind, FileChange};
 
 /// An added or removed directory with more paths than this becomes one entry.
 const LISTED_PATHS_MAX: usize = 20;

@@ -9,10 +9,10 @@ use std::process::Command;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::Digest;
 use oast_daemon::testing::have_program;
+use oast_disk_format::inspect::disk::{DiskOpenError, DiskReader};
+use oast_disk_format::inspect::ext4::{Ext4Reader, InodeKind};
+use oast_disk_format::inspect::lint::{LintReport, LintSeverity, UploadMethod, lint_for_azure};
 
-use super::disk::{DiskOpenError, DiskReader};
-use super::ext4::{Ext4Reader, InodeKind};
-use super::lint::{LintReport, LintSeverity, UploadMethod, lint_for_azure};
 use crate::image::tests::{Fixture, options};
 use crate::image::{DiskPurpose, build_disk, make_fixed_vhd};
 
@@ -332,7 +332,7 @@ fn an_image_that_azure_takes_has_no_finding_as_a_vhd_and_one_as_a_raw_disk() {
     make_fixed_vhd(&disk, Digest::of(b"id")).unwrap();
     let report = lint_for_azure(&DiskReader::open(&disk).unwrap(), UploadMethod::AsIs, None);
     assert_eq!(report.findings, []);
-    let fits = |fits: &[super::lint::FeatureFit]| -> Vec<_> {
+    let fits = |fits: &[oast_disk_format::inspect::lint::FeatureFit]| -> Vec<_> {
         fits.iter()
             .filter(|fit| fit.fits)
             .map(|fit| fit.name)
@@ -669,7 +669,7 @@ fn an_archive_has_the_tree_that_the_disk_was_made_of() {
     let system = Ext4Reader::open(File::open(&image).unwrap(), 0, len).unwrap();
     let archive = root.join("root.tar");
     let out = File::create(&archive).unwrap();
-    super::archive::write_tar(&system, out).unwrap();
+    oast_disk_format::inspect::archive::write_tar(&system, out).unwrap();
     let to = root.join("to");
     fs::create_dir(&to).unwrap();
     let unpacked = Command::new("tar")

@@ -14,7 +14,8 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use oast_artifacts::{ArtifactStore, BlobReader, CHUNK_BYTES, Digest, StoreError};
 
 pub use self::collapse::collapse_directories;
-use super::diff::{ChangeKind, FileChange};
+use oast_disk_format::inspect::diff::{ChangeKind, FileChange};
+
 use crate::layer::manifest::{self, LayerManifestError};
 use crate::layer::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, read_index};
 

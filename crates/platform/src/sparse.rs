@@ -42,6 +42,15 @@ pub fn data_extents(file: &File) -> io::Result<Vec<DataExtent>> {
     Ok(extents)
 }
 
+/// A block of zeros that chunks are compared with to detect holes.
+static ZEROS: [u8; 4096] = [0; 4096];
+
+/// Whether every byte is zero. It compares whole pages, which is fast even without optimization.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    let mut pieces = bytes.chunks(ZEROS.len());
+    pieces.all(|piece| piece == &ZEROS[..piece.len()])
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;

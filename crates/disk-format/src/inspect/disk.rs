@@ -8,11 +8,11 @@ use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use oast_artifacts::vhd as footer;
+use oast_types::vhd as footer;
 
 use super::ext4::{Ext4ReadError, Ext4Reader, Inode, InodeKind};
-use crate::image::DiskBytes;
-use crate::image::gpt::{self, Guid};
+use crate::bytes::DiskBytes;
+use crate::gpt::{self, Guid};
 
 const MIB: u64 = 1 << 20;
 const SECTOR: u64 = 512;

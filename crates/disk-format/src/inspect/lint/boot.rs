@@ -2,8 +2,8 @@
 
 use super::kernel::{DriverLocation, InstalledKernel};
 use super::{FeatureFit, LintFinding};
-use crate::image::{boot, uki};
 use crate::inspect::disk::{DiskReader, PartitionPurpose, PartitionTable};
+use crate::{boot, uki};
 
 /// The default UEFI boot loader paths for a disk without boot entries, by machine type.
 const LOADERS: [(&str, u16); 2] = [

@@ -1,0 +1,4 @@
+//! What differs between operating systems and distributions.
+
+pub mod packages;
+pub mod sparse;
