@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use camino::Utf8PathBuf;
+use oast_client::command::workers::worker::DaemonArgs;
+use oast_client::fail;
+use oast_client::output::print_note;
+use oast_client::version::build_info;
 use oast_coordinator::RunError;
 use oast_coordinator::config::ExportConfig;
 use oast_coordinator::export::ExportDestinations;
@@ -33,10 +37,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::accounts::{account_opener, check_account_settings};
-use crate::command::workers::worker::DaemonArgs;
-use crate::fail;
-use crate::output::print_note;
-use crate::version::build_info;
 
 /// Deadline for a daemon's graceful shutdown.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
@@ -226,10 +226,10 @@ pub fn local_cloud(config: Option<&Path>) -> anyhow::Result<()> {
 }
 
 /// Exports farm activity to Log Analytics until the process receives a signal.
-pub fn run_log_shipper(args: &crate::command::farm::ship::Args) -> anyhow::Result<()> {
-    let config = args.config()?;
+pub fn run_log_shipper(args: &oast_client::command::farm::ship::Args) -> anyhow::Result<()> {
+    let config = crate::command::farm::ship::config(args)?;
     run_daemon(|tasks| async move {
-        let client = args.client()?;
+        let client = args.connect.client()?;
         tokio::select! {
             ended = crate::command::farm::ship::run(config, client) => ended.context("cannot ship records"),
             () = tasks.cancelled().cancelled_owned() => Ok(()),

@@ -23,13 +23,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use clap::Args;
+use oast_client::client::FarmClient;
+use oast_client::command::farm::quickstart::QuickstartArgs;
+use oast_client::context;
+use oast_client::fail::CliError;
+use oast_client::output::print_note;
 use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::lock::DirLock;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::{random, shutdown};
-use oast_model::units::ByteSize;
 use oast_proto::v1::{
     ApplyResourceRequest, CreateTokenRequest, InitFarmRequest, ListPeersRequest,
     ListResourcesRequest, WhoAmIRequest,
@@ -39,7 +42,7 @@ use oast_sandbox::isolate::{FarmEvent, FarmEvents, FarmNamespace, FarmSpec};
 use tokio_util::sync::CancellationToken;
 
 use self::demo::{DemoContext, follow_fleet};
-use self::layout::{CACHE, QuickstartLayout, last_log_lines, parse_cache_size, parse_permit};
+use self::layout::{QuickstartLayout, last_log_lines};
 use self::load::LoadGenerator;
 use self::observer::{StepCounter, VersionObserver};
 use self::report::DemoReport;
@@ -47,12 +50,7 @@ use self::repository::DemoRepository;
 use self::sudo::{SudoCaller, change_contexts};
 use self::supervisor::{HeldProcesses, ProcessSupervisor};
 use self::ui::DemoUi;
-use crate::client::FarmClient;
-use crate::context;
-use crate::fail::CliError;
-use crate::host::ports::PORT_BASE;
 use crate::host::programs::offer_installation;
-use crate::output::print_note;
 
 /// How long the farm may take to elect a leader and to connect its workers.
 const START_DEADLINE: Duration = Duration::from_secs(30);
@@ -64,44 +62,6 @@ const LOOK: Duration = Duration::from_millis(50);
 const LINK_LIFETIME_MS: u64 = 12 * 3600 * 1000;
 /// Lines of a process's log that an error shows.
 const LOG_LINES: usize = 15;
-
-/// Arguments of `oast quickstart`.
-#[derive(Args, Clone, Debug)]
-pub struct QuickstartArgs {
-    /// Directory for all of the farm's data.
-    #[arg(
-        long = "data-dir",
-        alias = "data",
-        value_name = "DIR",
-        default_value = ".oast/quickstart"
-    )]
-    data: PathBuf,
-    /// First loopback port for members, local cloud and workers; the fleet listens on this
-    /// port + 637.
-    #[arg(long, value_name = "PORT", default_value_t = PORT_BASE)]
-    port_base: u16,
-    /// Disk limit for the workers' caches, such as 8GiB; published images are not counted.
-    #[arg(long, value_name = "SIZE", default_value_t = CACHE, value_parser = parse_cache_size)]
-    cache: ByteSize,
-    /// Let fleets connect to this target with `local.connect`, such as 127.0.0.1:5432 (repeatable).
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_permit)]
-    permit: Vec<String>,
-    /// Use this URL as a mirror of Docker Hub, or of the registry HOST (repeatable).
-    #[arg(long, value_name = "[HOST=]URL", value_parser = mirror::RegistryMirror::parse)]
-    registry_mirror: Vec<mirror::RegistryMirror>,
-    /// Skip the demo; a new farm then has only the team `demo`.
-    #[arg(long)]
-    no_demo: bool,
-    /// Print every step of the demo, and all of its measurements.
-    #[arg(long, conflicts_with = "no_demo")]
-    verbose: bool,
-    /// Exit after the demo, with 0 on success and 1 on failure.
-    #[arg(long)]
-    exit: bool,
-    /// Remove the data of an earlier quickstart and exit.
-    #[arg(long)]
-    clean: bool,
-}
 
 /// Runs the demo and returns whether it succeeded.
 pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
@@ -487,7 +447,7 @@ async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Re
         let call = operator.init_farm(request.clone());
         let error = match with_timeout(&clock, Duration::from_secs(2), call).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) if crate::client::is_retryable(&status) => status.to_string(),
+            Ok(Err(status)) if oast_client::client::is_retryable(&status) => status.to_string(),
             Ok(Err(status)) => return Err(status).context("cannot initialize the farm"),
             Err(late) => late.to_string(),
         };

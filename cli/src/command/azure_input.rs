@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use oast_client::fail::CliError;
 use oast_daemon::config::{load, process_env};
 use oast_model::document::CheckedDocument;
 use oast_model::resource::{self, FleetSpec, Resource};
 use oast_worker::WorkerConfig;
 use serde_json::Value;
-
-use crate::fail::CliError;
 
 /// Reads the table `[azure]` of a worker's configuration.
 pub fn read_azure_table(path: &Path) -> anyhow::Result<Value> {
@@ -27,10 +26,10 @@ pub fn read_yaml_document<T>(
     parse: fn(&str, &str) -> CheckedDocument<T>,
 ) -> anyhow::Result<T> {
     let name = path.display().to_string();
-    let text =
-        crate::validate::read_limited_text(path).with_context(|| format!("cannot read {name}"))?;
+    let text = oast_client::validate::read_limited_text(path)
+        .with_context(|| format!("cannot read {name}"))?;
     let parse_result = parse(&name, &text);
-    crate::validate::print_problems(&name, &text, parse_result.problems)?;
+    oast_client::validate::print_problems(&name, &text, parse_result.problems)?;
     Ok(parse_result
         .value
         .ok_or_else(|| CliError::failed(format!("{name} is invalid")))?)

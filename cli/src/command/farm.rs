@@ -1,9 +1,5 @@
-//! The commands that operate the farm as a whole.
+//! The commands that check a host or need a member's code.
 
-pub mod audit;
-pub(super) mod changes;
 pub mod doctor;
-pub mod metrics;
 pub mod operator;
-pub mod pki;
 pub mod ship;

@@ -1,4 +1,3 @@
-//! The commands that show and operate fleets.
+//! The commands that change a scale set with a worker's identity.
 
-pub(super) mod evidence;
-pub mod fleet;
+pub mod adopt;

@@ -1,4 +1,3 @@
-//! The commands that list and admit workers.
+//! The command that makes this host a worker.
 
-pub mod worker;
-pub mod worker_token;
+pub mod join;

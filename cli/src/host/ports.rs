@@ -3,8 +3,6 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
-/// The default of `--port-base`.
-pub const PORT_BASE: u16 = 7443;
 /// The number of consecutive ports of its processes.
 pub const PROCESS_PORTS: u16 = 9;
 /// Default offset of the fleet's port from the first member's.

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
+use oast_client::fail::CliError;
+use oast_client::output::ask_yes_no;
 use oast_daemon::config::process_env;
 use oast_platform::packages::{HostPackage, install_advice, install_command};
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use rustix::process::geteuid;
 
 use super::new_finding;
-use crate::fail::CliError;
-use crate::output::ask_yes_no;
 
 /// Programs that a farm runs, and the packages that provide them.
 const PROGRAMS: [(&str, HostPackage); 8] = [

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use oast_client::client::FarmClient;
 use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_proto::v1::{
@@ -22,7 +23,6 @@ use super::observer::{StepCounter, VersionObserver};
 use super::repository::DemoRepository;
 use super::supervisor::HeldProcesses;
 use super::ui::{DemoUi, RunTeller};
-use crate::client::FarmClient;
 
 /// The fleet of the example.
 pub const FLEET: &str = "web-prod";
@@ -178,7 +178,7 @@ impl DemoContext {
             );
         }
         if good {
-            let line = crate::command::images::image::signed_provenance(
+            let line = oast_client::command::images::image::signed_provenance(
                 &self.client,
                 &chapter.run.version,
             )

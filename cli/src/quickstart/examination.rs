@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use oast_client::fail::CliError;
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::process_env;
 use oast_daemon::lock::DirLock;
@@ -11,7 +12,6 @@ use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome};
 use super::QuickstartArgs;
 use super::layout::QuickstartLayout;
 use super::ui::DemoUi;
-use crate::fail::CliError;
 use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_data_owner, examine_host, ports, programs};
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use oast_artifacts::ArtifactStore;
+use oast_client::command::farm::quickstart::RegistryMirror;
 use oast_daemon::clock::{Clock, SystemClock};
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
@@ -24,7 +25,7 @@ use oast_tls::{
     create_key_directory,
 };
 
-use super::mirror::{RegistryMirror, worker_entries};
+use super::mirror::worker_entries;
 use crate::host::ports::{FLEET_PORT_OFFSET, PROCESS_PORTS};
 
 /// Number of members.
@@ -40,10 +41,6 @@ const _: () = assert!(2 * MEMBERS + WORKERS + 1 == PROCESS_PORTS);
 const FARM: &str = "quickstart";
 /// The farm's CA with its private key, stored here because everything runs on one machine.
 const AUTHORITY: &str = "tls/authority.pem";
-/// Default disk space for the workers' caches: enough for a dozen images of typical size.
-pub const CACHE: ByteSize = ByteSize::from_bytes(16 << 30);
-/// The minimum that holds one image on each worker.
-const CACHE_MIN: ByteSize = ByteSize::from_bytes(4 << 30);
 /// Environment variables that are passed to the daemons, in addition to the proxy variables.
 const ENV_KEPT: [&str; 4] = ["PATH", "HOME", "LANG", "SSL_CERT_FILE"];
 /// Where Debian and Ubuntu keep the CAs that were added to this machine. Steps trust them too, so
@@ -57,22 +54,6 @@ pub struct QuickstartLayout {
     exe: PathBuf,
     base_port: u16,
     cache: ByteSize,
-}
-
-/// Parses the value of `--cache`.
-pub fn parse_cache_size(text: &str) -> Result<ByteSize, String> {
-    let size: ByteSize = text.parse().map_err(|why| format!("{why}"))?;
-    match size >= CACHE_MIN {
-        true => Ok(size),
-        false => Err(format!(
-            "use at least {CACHE_MIN}, so that the workers' images fit"
-        )),
-    }
-}
-
-/// Parses a value of `--permit`.
-pub fn parse_permit(text: &str) -> Result<String, String> {
-    text.parse::<TargetRule>().map(|_| text.to_owned())
 }
 
 impl QuickstartLayout {
@@ -441,6 +422,8 @@ fn kept_variables(verb: &str) -> Vec<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use oast_client::command::farm::quickstart::{CACHE, parse_permit};
+
     use oast_local_cloud::LocalCloudConfig;
 
     use super::*;

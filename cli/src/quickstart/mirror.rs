@@ -1,33 +1,6 @@
 //! `--registry-mirror`: where the workers pull a registry's images.
 
-use oast_model::pipeline::registry_host;
-use url::Url;
-
-/// The registry of image names without a host.
-const DEFAULT_HOST: &str = "docker.io";
-
-/// A registry, and the one that is asked instead.
-#[derive(Clone, Debug)]
-pub struct RegistryMirror {
-    host: String,
-    url: Url,
-}
-
-impl RegistryMirror {
-    /// Parses `[HOST=]URL`.
-    pub fn parse(text: &str) -> Result<RegistryMirror, String> {
-        let (host, url) = text.split_once('=').unwrap_or((DEFAULT_HOST, text));
-        let host = registry_host(host).ok_or("HOST must be a host name with an optional port")?;
-        let is_origin = |url: &Url| {
-            matches!(url.scheme(), "http" | "https")
-                && url.username().is_empty()
-                && url.password().is_none()
-        };
-        let url = Url::parse(url).ok().filter(is_origin);
-        let url = url.ok_or("use a URL without credentials, such as http://127.0.0.1:5000")?;
-        Ok(RegistryMirror { host, url })
-    }
-}
+use oast_client::command::farm::quickstart::RegistryMirror;
 
 /// The entries for a worker's configuration. The last mirror of a host counts.
 pub fn worker_entries(mirrors: &[RegistryMirror]) -> String {

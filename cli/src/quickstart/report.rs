@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use oast_client::output::format_table;
+
 use super::demo::{CrashResult, PushResult};
 use super::example::SLOW_STEPS;
 use super::load::LoadCounts;
-use crate::output::format_table;
 
 /// Minimum number of requests served during the rolling update.
 const REQUESTS_MIN: u64 = 1_000;

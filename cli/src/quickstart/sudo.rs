@@ -9,13 +9,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
+use oast_client::context::{contexts_file_in, contexts_file_path};
+use oast_client::output::print_note;
 use oast_daemon::config::process_env;
 use oast_sandbox::cgroup;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
-use crate::context::{contexts_file_in, contexts_file_path};
 use crate::host::{check_data_owner, check_machine};
-use crate::output::print_note;
 use crate::service_user::ServiceUser;
 
 /// The ordinary user who ran sudo.

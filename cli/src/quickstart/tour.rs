@@ -1,11 +1,11 @@
 //! What quickstart tells a new user: where to look, what each push did, and what to try next.
 
+use oast_client::context::LocalContext;
+use oast_client::output::{format_facts, strip_control_sequences};
 use oast_daemon::secret::Secret;
 
 use super::demo::PushResult;
 use super::layout::QuickstartLayout;
-use crate::context::LocalContext;
-use crate::output::{format_facts, strip_control_sequences};
 
 /// The next step on a farm without the demo.
 pub const EMPTY_FARM: &str =
@@ -98,7 +98,8 @@ pub fn next_steps(layout: &QuickstartLayout) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::super::layout::CACHE;
+    use oast_client::command::farm::quickstart::CACHE;
+
     use super::*;
 
     fn layout() -> QuickstartLayout {

@@ -6,9 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use oast_client::output::{print_note, strip_control_sequences};
 use oast_proto::v1::{Rollout, Run, Step};
-
-use crate::output::{print_note, strip_control_sequences};
 
 /// Width of a bar in characters.
 const BAR_WIDTH: u16 = 24;

@@ -113,7 +113,7 @@ pub async fn run_all(farm: &Farm, cli: &Cli, directory: &Path) -> Result<()> {
             format!("http://{closed}/acme/shop.git"),
         ),
     ];
-    let examples = fs::read_to_string(need::workspace().join("cli/src/help/examples.txt"))?;
+    let examples = fs::read_to_string(need::workspace().join("cli/client/src/help/examples.txt"))?;
     let lines: Vec<&str> = examples
         .lines()
         .filter(|it| it.starts_with("oast "))

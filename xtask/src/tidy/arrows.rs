@@ -159,11 +159,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast",
         &[
+            "oast-client",
             "oast-platform",
-            "oast-disk-format",
-            "oast-oidc",
-            "oast-dockerfile",
-            "oast-git-host",
             "oast-guest-binary",
             "oast-outbox",
             "oast-http",
@@ -176,7 +173,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-worker",
             "oast-proto",
             "oast-artifacts",
-            "oast-attest",
             "oast-daemon",
             "oast-ledger",
             "oast-model",
@@ -244,12 +240,41 @@ const ARROWS: &[(&str, &[&str])] = &[
         "oast-disk-format",
         &["oast-daemon", "oast-attest", "oast-platform", "oast-types"],
     ),
+    (
+        "oast-client",
+        &[
+            "oast-attest",
+            "oast-daemon",
+            "oast-disk-format",
+            "oast-dockerfile",
+            "oast-git-host",
+            "oast-http",
+            "oast-model",
+            "oast-oidc",
+            "oast-packer",
+            "oast-platform",
+            "oast-proto",
+            "oast-tls",
+        ],
+    ),
     ("oast-azure-sim", &[]),
     ("xtask", &[]),
 ];
 
 /// Crates that must not be reachable from a crate through normal dependencies, at any depth.
-const UNREACHABLE: [(&str, &[&str], &str); 6] = [
+const UNREACHABLE: [(&str, &[&str], &str); 7] = [
+    (
+        "oast-client",
+        &[
+            "oast-artifacts",
+            "oast-coordinator",
+            "oast-ledger",
+            "oast-replication",
+            "oast-sandbox",
+            "oast-worker",
+        ],
+        "the client also runs on macOS and Windows, and an edit of a server must not recompile it",
+    ),
     // This also covers the model, on which it depends.
     (
         "oast-ledger",

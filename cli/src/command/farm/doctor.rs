@@ -10,8 +10,14 @@ mod keys;
 mod store;
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use oast_client::client::FarmClient;
+use oast_client::command::block_on;
+use oast_client::command::farm::doctor::Args;
+use oast_client::command::farm::quickstart::PORT_BASE;
+use oast_client::context::{ConnectArgs, saved_contexts};
+use oast_client::output::{DECLINED, strip_control_sequences};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::{load, process_env};
 use oast_daemon::exit::ProcessExit;
@@ -21,38 +27,9 @@ use oast_sandbox::cgroup;
 use oast_sandbox::preflight::{self, PreflightFinding, PreflightOutcome};
 use oast_worker::WorkerConfig;
 
-use crate::client::FarmClient;
-use crate::command::block_on;
-use crate::context::{ConnectArgs, saved_contexts};
-use crate::host::ports::{PORT_BASE, check_ports, last_port_base};
+use crate::host::ports::{check_ports, last_port_base};
 use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_data_owner, examine_host, new_finding};
-use crate::output::{DECLINED, OutputArgs, strip_control_sequences};
-
-/// Check this machine's prerequisites and suggest fixes
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Data directory to check
-    #[arg(
-        long = "data-dir",
-        alias = "data",
-        value_name = "DIR",
-        default_value = ".oast/quickstart"
-    )]
-    data: PathBuf,
-    /// Check this host against a member or worker configuration instead
-    #[arg(long, value_name = "FILE", conflicts_with = "azure")]
-    config: Option<PathBuf>,
-    /// Check the Azure access of this worker configuration instead
-    #[arg(long, value_name = "WORKER.TOML")]
-    azure: Option<PathBuf>,
-    #[command(flatten)]
-    check: create::CreateArgs,
-    #[command(flatten)]
-    connect: ConnectArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
 
 /// Runs `oast doctor`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
@@ -61,7 +38,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         // Quickstart does the same, so both find the same control groups.
         cgroup::restart_in_user_scope(&exe)?;
     }
-    let fleets = args.check.fleets()?;
+    let fleets = create::fleets(&args.check)?;
     let mut findings = block_on(async {
         if let Some(config) = &args.azure {
             return check_azure_access(config, &fleets).await;

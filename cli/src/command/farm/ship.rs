@@ -4,13 +4,14 @@
 //! each finished run. It needs only the viewer role, runs anywhere, and can be offline for as long
 //! as the farm retains changes.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
 use oast_azure_farm::logs::instances::InstanceRecorder;
 use oast_azure_farm::logs::record::ChangeRecorder;
 use oast_azure_farm::logs::{self, LogIntake, ShipConfig};
+use oast_client::client::{FarmClient, MemberClient};
+use oast_client::command::farm::ship::Args;
 use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_daemon::config::{COMMON_ENV, load, process_env};
 use oast_daemon::secret::redact_urls;
@@ -22,9 +23,6 @@ use oast_proto::{fault, v1};
 use tonic::{Code, Status, Streaming};
 use tracing::{info, warn};
 
-use crate::client::{FarmClient, MemberClient};
-use crate::context::ConnectArgs;
-
 /// A member reports its position every 5 s. After this long without a message, the watch switches
 /// to another member.
 const SILENCE: Duration = Duration::from_secs(16);
@@ -33,28 +31,11 @@ const AUDIT_PAGE: u32 = 500;
 /// Delay before a broken watch is resumed.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Export farm activity to Log Analytics or a trace collector
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Configuration file (TOML)
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    #[command(flatten)]
-    connect: ConnectArgs,
-}
-
-impl Args {
-    /// Loads the configuration and initializes logging.
-    pub fn config(&self) -> anyhow::Result<ShipConfig> {
-        let config: ShipConfig = load(Some(&self.config), &COMMON_ENV, &process_env)?;
-        telemetry::init(&config.log)?;
-        Ok(config)
-    }
-
-    /// A client for the farm.
-    pub fn client(&self) -> anyhow::Result<FarmClient> {
-        self.connect.client()
-    }
+/// Loads the configuration and initializes logging.
+pub fn config(args: &Args) -> anyhow::Result<ShipConfig> {
+    let config: ShipConfig = load(Some(&args.config), &COMMON_ENV, &process_env)?;
+    telemetry::init(&config.log)?;
+    Ok(config)
 }
 
 /// Ships until the process ends.

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use oast_client::client::FarmClient;
+use oast_client::output::{format_bytes, format_time_ago, now_ms, strip_control_sequences};
 use oast_coordinator::backup::BACKUP_OLD_MS;
 use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_proto::v1;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
 use super::new_finding;
-use crate::client::FarmClient;
-use crate::output::{format_bytes, format_time_ago, now_ms, strip_control_sequences};
 
 /// Timeout for one member's response.
 const ANSWER: Duration = Duration::from_secs(6);

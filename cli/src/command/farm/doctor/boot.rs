@@ -1,12 +1,12 @@
 //! Checks that machine steps run in a booted system.
 
+use oast_client::client::FarmClient;
 use oast_model::class::BOOT_CAPABILITY;
 use oast_proto::v1;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_worker::WorkerConfig;
 
 use super::new_finding;
-use crate::client::FarmClient;
 
 const NAME: &str = "machine steps";
 const STAND_INS: &str =

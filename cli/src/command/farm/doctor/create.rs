@@ -1,10 +1,12 @@
 //! `oast doctor --azure FILE --create`: asks for confirmation and runs the end-to-end check.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context as _;
 use oast_artifacts::ArtifactStore;
 use oast_azure_farm::doctor::CreateCheck;
+use oast_client::command::farm::doctor::CreateArgs;
+use oast_client::output::{confirm_action, print_note};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
@@ -15,44 +17,14 @@ use oast_sandbox::preflight::PreflightFinding;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::command::azure_input;
-use crate::output::{confirm_action, print_note};
 
-/// Options of the end-to-end check.
-#[derive(Debug, clap::Args)]
-pub struct CreateArgs {
-    /// Also create, use and delete one of each Azure resource that bakes and fleets need. This
-    /// costs money
-    #[arg(long, requires = "azure", conflicts_with = "config")]
-    pub create: bool,
-    /// Use this pipeline's base image and Azure settings for --create
-    #[arg(long, value_name = "FILE", requires = "create")]
-    pipeline: Option<PathBuf>,
-    /// Check the network, quota and permissions of the fleets in this file, and use their Azure
-    /// settings for --create; repeatable
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "azure",
-        conflicts_with = "config"
-    )]
-    fleet: Vec<PathBuf>,
-    /// Also boot this published gallery image version for --create
-    #[arg(long, value_name = "AZURE_ID", requires = "create")]
-    image: Option<String>,
-    /// Skip the confirmation
-    #[arg(long, requires = "create")]
-    yes: bool,
-}
-
-impl CreateArgs {
-    /// The fleets of all `--fleet` files.
-    pub fn fleets(&self) -> anyhow::Result<Vec<FleetSpec>> {
-        let mut fleets = Vec::new();
-        for path in &self.fleet {
-            fleets.extend(azure_input::read_fleet_specs(path)?);
-        }
-        Ok(fleets)
+/// The fleets of all `--fleet` files.
+pub fn fleets(args: &CreateArgs) -> anyhow::Result<Vec<FleetSpec>> {
+    let mut fleets = Vec::new();
+    for path in &args.fleet {
+        fleets.extend(azure_input::read_fleet_specs(path)?);
     }
+    Ok(fleets)
 }
 
 /// Runs the check. Returns `None` if the user declines.

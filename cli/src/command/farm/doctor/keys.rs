@@ -1,5 +1,7 @@
 //! Checks that members can decrypt secrets and sign.
 
+use oast_client::client::FarmClient;
+use oast_client::output::strip_control_sequences;
 use oast_coordinator::config::CoordinatorConfig;
 use oast_coordinator::secrets::SecretError;
 use oast_coordinator::secrets::monitor::last_seen_key;
@@ -10,8 +12,6 @@ use oast_proto::v1;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
 use super::new_finding;
-use crate::client::FarmClient;
-use crate::output::strip_control_sequences;
 
 /// Timeout for one member's response.
 const ANSWER: std::time::Duration = std::time::Duration::from_secs(6);

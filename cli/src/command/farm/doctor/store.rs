@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use oast_client::client::FarmClient;
 use oast_coordinator::config::CoordinatorConfig;
 use oast_coordinator::operations::store::{
     AccountEvidence, check_account, read_account_copy, read_identity_copy,
@@ -15,7 +16,6 @@ use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 
 use super::new_finding;
 use crate::accounts::account_opener;
-use crate::client::FarmClient;
 
 /// A folder hangs if it does not respond within this time.
 const HANG: Duration = Duration::from_secs(10);

@@ -6,10 +6,17 @@ mod restore;
 mod source;
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use oast_client::client::FarmClient;
+use oast_client::command::farm::operator::backup::{
+    BackupCommand, BackupCreateArgs, BackupVerifyArgs,
+};
+use oast_client::context::ConnectArgs;
+use oast_client::fail::CliError;
+use oast_client::output::{OutputArgs, format_bytes, format_count, print_note};
 use oast_coordinator::backup::{
     BackupDirectory, BackupOptions, FarmBackupError, OpenedBackup, WritableBackups, create,
     require_key,
@@ -24,66 +31,6 @@ use serde_json::json;
 use self::report::with_progress;
 use self::source::FarmSource;
 use super::ownership::give_to_owner;
-use crate::client::FarmClient;
-use crate::context::ConnectArgs;
-use crate::fail::CliError;
-use crate::output::{OutputArgs, format_bytes, format_count, print_note};
-
-#[derive(Debug, clap::Subcommand)]
-pub enum BackupCommand {
-    /// Back up a running farm: its state, artifacts, logs and hosted repositories
-    ///
-    /// Backups in one directory share their files, so only new data is transferred, even after an
-    /// interruption. The encryption key, certificates and configuration are never in a backup.
-    Create(BackupCreateArgs),
-    /// List the backups in a directory (offline)
-    List {
-        /// Backup directory
-        dir: PathBuf,
-    },
-    /// Read a whole backup, and report what is missing or damaged (offline)
-    Verify(BackupVerifyArgs),
-    /// Restore missing and damaged objects to a running farm's store
-    ///
-    /// Runs `oast operator store check` and uploads each affected object found in any backup in the
-    /// directory. Nothing else in the farm changes.
-    Repair(repair::Args),
-    /// Restore a member's state, and the store and repositories if they are missing (offline)
-    ///
-    /// Run it on each member of the new cluster, one after another, before you start any of them.
-    Restore(restore::Args),
-}
-
-#[derive(Debug, clap::Args)]
-pub struct BackupCreateArgs {
-    /// Backup directory; it is created if its parent exists
-    dir: PathBuf,
-    /// Save only the state, and list the artifacts and logs that stay in the farm's storage account
-    #[arg(long)]
-    state_only: bool,
-    /// Afterwards, keep only this many backups [default: keep all]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-    keep: Option<u32>,
-    /// Also verify the files already in the directory, and replace damaged ones
-    #[arg(long, conflicts_with = "state_only")]
-    recheck: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct BackupVerifyArgs {
-    /// Backup directory
-    dir: PathBuf,
-    /// Backup to verify [default: the newest]
-    #[arg(long)]
-    id: Option<String>,
-    /// Check that this `secrets_key_file` or `peer_token_file` holds the backup's encryption key
-    #[arg(long, value_name = "FILE", conflicts_with = "config")]
-    key_file: Option<PathBuf>,
-    /// Use this member configuration to check the key and the storage account objects that the
-    /// backup needs
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-}
 
 pub async fn run(
     command: &BackupCommand,

@@ -1,7 +1,8 @@
 //! `oast operator move-private`: moves member-only data out of the shared store.
 
-use std::path::PathBuf;
-
+use oast_client::command::farm::operator::private::Args;
+use oast_client::fail::CliError;
+use oast_client::output::{OutputArgs, print_note};
 use oast_coordinator::config::CoordinatorConfig;
 use oast_coordinator::operations::private::move_to;
 use oast_daemon::clock::SystemClock;
@@ -9,18 +10,6 @@ use oast_daemon::config::{COMMON_ENV, load, process_env};
 use oast_daemon::exit::ProcessExit;
 
 use super::ownership::keeping_owner;
-use crate::fail::CliError;
-use crate::output::{OutputArgs, print_note};
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Configuration file of a member; all members must be stopped
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// Directory shared by all members and inaccessible to workers
-    #[arg(long, value_name = "DIR")]
-    to: PathBuf,
-}
 
 pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     if !args.to.is_absolute() {

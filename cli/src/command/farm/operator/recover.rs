@@ -1,23 +1,12 @@
 //! `oast operator recover`: recovers a farm after permanent loss of quorum.
 
-use std::path::PathBuf;
-
+use oast_client::command::farm::operator::recover::Args;
+use oast_client::output::{OutputArgs, format_facts, print_note};
 use oast_coordinator::operations::recover::{SurvivorState, inspect_survivor, recover_member};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 
 use super::ownership::keeping_owner;
-use crate::output::{OutputArgs, format_facts, print_note};
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Data directory of a stopped member
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
-    /// Make this the only member, permanently discarding writes stored only on the lost members
-    #[arg(long)]
-    i_accept_that_acknowledged_writes_may_be_lost: bool,
-}
 
 pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     if !args.i_accept_that_acknowledged_writes_may_be_lost {

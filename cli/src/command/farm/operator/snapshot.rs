@@ -3,66 +3,27 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context as _;
+use oast_client::client::is_retryable;
+use oast_client::command::farm::operator::snapshot::SnapshotCommand;
+use oast_client::context::ConnectArgs;
+use oast_client::fail::CliError;
+use oast_client::output::{OutputArgs, format_facts, print_note};
 use oast_coordinator::operations::inspect::{BackupContents, inspect_backup};
 use oast_coordinator::operations::restore::{RestorePlan, restore_member};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
-use oast_model::cluster::{ClusterId, is_address};
 use oast_model::ids::Seq;
 use oast_model::time::Timestamp;
 use oast_proto::v1;
 use tonic::Status;
 
 use super::ownership::keeping_owner;
-use crate::client::is_retryable;
-use crate::context::ConnectArgs;
-use crate::fail::CliError;
-use crate::output::{OutputArgs, format_facts, print_note};
 
 /// How many times a broken stream is restarted on another member.
 const ATTEMPTS: usize = 5;
-
-#[derive(Debug, clap::Subcommand)]
-pub enum SnapshotCommand {
-    /// Back up a running farm's live state and history to a file
-    ///
-    /// The backup contains the whole ledger: token hashes, teams, repositories, fleets, runs,
-    /// images, rollouts and all finished work. It does not contain the artifact store (layers,
-    /// disks, logs, hosted repositories); `oast operator backup create` saves those too.
-    Save {
-        /// Output file; must not exist
-        file: PathBuf,
-        /// Save the member's local state without a quorum check, for a farm that has lost quorum
-        #[arg(long)]
-        without_quorum: bool,
-    },
-    /// Verify a backup's integrity and summarize its contents (offline)
-    Inspect {
-        /// Backup file
-        file: PathBuf,
-    },
-    /// Create a data directory for a new cluster from a backup (offline)
-    Restore {
-        /// Backup file
-        file: PathBuf,
-        /// Data directory of the member; must be absent or empty
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
-        /// The member's ID
-        #[arg(long, value_name = "ID", default_value_t = 1)]
-        member: u64,
-        /// All members of the new cluster, each as ID=HOST:PORT, or as ID if every configuration
-        /// lists it under `peers` [default: only this member]
-        #[arg(long, value_name = "MEMBERS", value_delimiter = ',', value_parser = parse_member)]
-        members: Vec<(u64, Option<String>)>,
-        /// Cluster ID printed by the first restore; required for each additional member
-        #[arg(long, value_name = "ID")]
-        cluster_id: Option<ClusterId>,
-    },
-}
 
 pub async fn run(
     command: &SnapshotCommand,
@@ -103,18 +64,6 @@ pub async fn run(
             };
             run_restore(&plan, output)
         }
-    }
-}
-
-/// Parses `ID` or `ID=HOST:PORT`.
-pub(super) fn parse_member(text: &str) -> Result<(u64, Option<String>), String> {
-    let (id, address) = match text.split_once('=') {
-        Some((id, address)) => (id, Some(address)),
-        None => (text, None),
-    };
-    match (id.parse(), address.is_none_or(is_address)) {
-        (Ok(id), true) => Ok((id, address.map(str::to_owned))),
-        _ => Err("expected ID or ID=HOST:PORT, such as 1=m1.example:7444".to_owned()),
     }
 }
 
@@ -167,7 +116,7 @@ async fn save_snapshot(
 
 /// Makes one attempt. The outer error is local; the inner one comes from the farm.
 async fn try_download_snapshot(
-    member: &crate::client::MemberClient,
+    member: &oast_client::client::MemberClient,
     partial: &Path,
     stale: bool,
 ) -> anyhow::Result<Result<(), Status>> {

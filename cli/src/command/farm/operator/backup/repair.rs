@@ -1,9 +1,16 @@
 //! `oast operator backup repair`.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use oast_artifacts::StoreObject;
+use oast_client::client::FarmClient;
+use oast_client::command::farm::operator::backup::repair::Args;
+use oast_client::command::farm::operator::store::check;
+use oast_client::context::ConnectArgs;
+use oast_client::fail::CliError;
+use oast_client::output::{
+    OutputArgs, OutputFormat, format_bytes, format_count, print_note, strip_control_sequences,
+};
 use oast_coordinator::backup::{BackupDirectory, FarmBackupError, RepairTarget, repair};
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
@@ -12,22 +19,6 @@ use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::report::{note_gaps, with_progress};
-use crate::client::FarmClient;
-use crate::command::farm::operator::store::check;
-use crate::context::ConnectArgs;
-use crate::fail::CliError;
-use crate::output::{
-    OutputArgs, OutputFormat, format_bytes, format_count, print_note, strip_control_sequences,
-};
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Backup directory; all its backups are searched
-    dir: PathBuf,
-    /// Read every byte of the store to find damaged objects as well as missing ones
-    #[arg(long)]
-    read_all: bool,
-}
 
 pub(super) async fn run(
     args: &Args,

@@ -5,6 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use oast_client::fail::CliError;
+use oast_client::output::{
+    OutputArgs, format_bytes, format_count, format_facts, format_table, format_time_ago,
+    print_note, strip_control_sequences,
+};
 use oast_coordinator::backup::{
     BackupDirectory, BackupGap, BackupProgress, BackupSummary, FarmBackupError, FileCount,
 };
@@ -15,12 +20,6 @@ use oast_daemon::telemetry::error_chain;
 use oast_model::time::Timestamp;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
-
-use crate::fail::CliError;
-use crate::output::{
-    OutputArgs, format_bytes, format_count, format_facts, format_table, format_time_ago,
-    print_note, strip_control_sequences,
-};
 
 /// Interval between lines of progress on a terminal.
 const PROGRESS_ON_TERMINAL: Duration = Duration::from_secs(2);

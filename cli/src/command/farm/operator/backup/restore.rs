@@ -1,10 +1,12 @@
 //! `oast operator backup restore`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use oast_artifacts::StoreBackend;
+use oast_client::command::farm::operator::backup::restore::Args;
+use oast_client::output::{DECLINED, OutputArgs, confirm_action, format_facts, print_note};
 use oast_coordinator::backup::{
     BackupDirectory, BackupRestore, FarmBackupError, OpenedBackup, RestoreChoices,
 };
@@ -18,47 +20,9 @@ use serde_json::json;
 
 use super::report::{fail_on, note_gaps, with_progress};
 use crate::command::farm::operator::ownership::{give_to_owner, keeping_owner};
-use crate::command::farm::operator::snapshot::parse_member;
-use crate::output::{DECLINED, OutputArgs, confirm_action, format_facts, print_note};
 
 /// The mask of the package's services.
 const SERVICE_UMASK: u32 = 0o077;
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Backup directory. Once the first member is restored, a copy without `objects` is enough
-    dir: PathBuf,
-    /// The member's configuration, which names its data directory, the store and the encryption key
-    #[arg(
-        long,
-        value_name = "FILE",
-        default_value = "/etc/oast/member/coordinator.toml"
-    )]
-    config: PathBuf,
-    /// All members of the new cluster as ID=HOST:PORT, with their internal ports [default: `peers`
-    /// in the configuration]
-    #[arg(long, value_name = "MEMBERS", value_delimiter = ',', value_parser = parse_addressed)]
-    members: Vec<(u64, String)>,
-    /// Backup to restore [default: the newest]
-    #[arg(long)]
-    id: Option<String>,
-    /// Restore even if files are missing or damaged
-    #[arg(long)]
-    allow_missing: bool,
-    /// Restore without the encryption key; all secrets and the signing key are lost
-    #[arg(long)]
-    without_key: bool,
-    /// Skip the confirmation when the store already holds a farm's data
-    #[arg(long)]
-    yes: bool,
-}
-
-fn parse_addressed(text: &str) -> Result<(u64, String), String> {
-    match parse_member(text) {
-        Ok((id, Some(address))) => Ok((id, address)),
-        _ => Err("expected ID=HOST:PORT, such as 1=m1.example:7444".to_owned()),
-    }
-}
 
 pub(super) fn load_config(file: &Path) -> anyhow::Result<CoordinatorConfig> {
     Ok(load(Some(file), &MEMBER_ENV, &process_env)?)

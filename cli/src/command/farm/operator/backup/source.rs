@@ -4,13 +4,12 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
+use oast_client::client::{FarmClient, MemberClient, is_retryable};
 use oast_coordinator::backup::{BackupEntry, BackupIndex, BackupSource, FarmBackupError};
 use oast_proto::v1;
 use oast_replication::store::disk::io_error_at;
 use tokio::runtime::Handle;
 use tonic::Status;
-
-use crate::client::{FarmClient, MemberClient, is_retryable};
 
 /// How many times in a row a broken stream is continued on another member.
 const ATTEMPTS: usize = 5;

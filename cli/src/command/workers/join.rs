@@ -2,10 +2,14 @@
 //! needs neither flag nor token.
 
 use std::os::unix::fs::{PermissionsExt, lchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use anyhow::Context;
+use oast_client::command::workers::worker::join::Args;
+use oast_client::command::workers::worker::read_join_token;
+use oast_client::fail::CliError;
+use oast_client::output::print_note;
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::load;
 use oast_daemon::exit::ProcessExit;
@@ -15,31 +19,8 @@ use oast_tls::MemberAddress;
 use oast_worker::WorkerConfig;
 use oast_worker::join::JoinOptions;
 
-use super::read_join_token;
-use crate::fail::CliError;
 use crate::host::programs::require_programs;
-use crate::output::print_note;
 use crate::service_user::{SERVICE_USER, ServiceUser};
-
-/// Join a farm as a worker; reads the token from standard input
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Comma-separated internal addresses of members, host:port
-    #[arg(long, value_name = "ADDRS", value_delimiter = ',', required = true)]
-    coordinator: Vec<MemberAddress>,
-    /// Fingerprint of the farm's CA: sha256:...
-    #[arg(long, value_name = "PIN")]
-    ca_hash: String,
-    /// Worker name [default: the host name]
-    #[arg(long, value_name = "NAME")]
-    name: Option<String>,
-    /// Configuration file to write
-    #[arg(long, value_name = "FILE", default_value = "/etc/oast/worker.toml")]
-    config: PathBuf,
-    /// Directory for caches and work in progress
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/oast/worker")]
-    data_dir: PathBuf,
-}
 
 /// Writes the configuration, joins the farm, and makes the service's user the owner of the
 /// resulting files.

@@ -101,7 +101,7 @@ fn packer_template_steps(name: &str, bytes: Vec<u8>) -> Option<String> {
 fn parsed_file_values(name: &str, bytes: Vec<u8>) -> Option<String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), &bytes).expect("write");
-    let text = || super::read_limited_text(file.path()).ok();
+    let text = || oast_client::validate::read_limited_text(file.path()).ok();
     match name {
         "oast.yaml" => Some(format!(
             "{:?}",

@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn the_example_for_prometheus_hides_no_label_of_a_metric() {
-        let config = include_str!("../../../../deploy/prometheus/prometheus.yml");
+        let config = include_str!("../../../../../deploy/prometheus/prometheus.yml");
         let targets = config
             .lines()
             .filter_map(|line| line.split_once("labels: {"));

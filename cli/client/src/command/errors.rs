@@ -14,7 +14,7 @@ use crate::fail::CliError;
 use crate::output::OutputArgs;
 
 /// The page that lists the reasons.
-const API: &str = include_str!("../../../docs/reference/api.md");
+const API: &str = include_str!("../../../../docs/reference/api.md");
 
 /// Explain error codes
 #[derive(Debug, clap::Args)]
@@ -41,11 +41,11 @@ enum ErrorsCommand {
 
 /// A code with its meaning.
 #[derive(Debug, Serialize)]
-struct ExplainedCode {
-    code: String,
-    meaning: String,
+pub struct ExplainedCode {
+    pub code: String,
+    pub meaning: String,
     /// What to do; empty where the meaning says it.
-    way: String,
+    pub way: String,
 }
 
 /// Runs `oast errors`.
@@ -82,7 +82,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     Ok(ProcessExit::Ok)
 }
 
-fn find_error_code<'a>(
+pub fn find_error_code<'a>(
     all: &'a [ExplainedCode],
     code: &str,
 ) -> Result<&'a ExplainedCode, CliError> {
@@ -104,7 +104,7 @@ fn find_error_code<'a>(
     })
 }
 
-fn all_error_codes() -> Vec<ExplainedCode> {
+pub fn all_error_codes() -> Vec<ExplainedCode> {
     let files = DiagnosticCode::ALL.iter().map(|code| ExplainedCode {
         code: code.to_string(),
         meaning: code.explain().to_owned(),
@@ -173,15 +173,6 @@ pub fn exit_codes(args: &ExitCodes) -> anyhow::Result<ProcessExit> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_reason_of_the_farm_is_explained() {
-        let all = all_error_codes();
-        for (reason, _) in oast_coordinator::status::REASONS {
-            let one = find_error_code(&all, reason).expect(reason);
-            assert!(!one.meaning.is_empty(), "{reason}");
-        }
-    }
 
     #[test]
     fn error_code_lookup_ignores_case_and_brackets_and_suggests_on_a_typo() {

@@ -49,6 +49,13 @@ impl CliError {
     }
 }
 
+/// The client's answer to a host command. The full binary runs those before it asks the client.
+pub(crate) fn needs_linux() -> anyhow::Error {
+    CliError::usage("this command needs Linux and the full `oast` binary; this is only the client")
+        .hint("run it on a Linux host with the full binary: see docs/operations/install.md")
+        .into()
+}
+
 /// The displayed form of an error.
 #[derive(Debug, PartialEq, Eq)]
 struct ErrorOutput {
@@ -164,7 +171,8 @@ pub fn exit_of(code: Code) -> ProcessExit {
     }
 }
 
-fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
+/// What to do after the farm has refused a call.
+pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
     let message = status.message();
     Some(match (status.code(), reason) {
         (Code::Unavailable, Some("NO_LEADER")) => {
@@ -334,18 +342,6 @@ mod tests {
             (shown.exit, shown.hint.as_deref()),
             (ProcessExit::Usage, Some("yes"))
         );
-    }
-
-    #[test]
-    fn refusals_after_a_failed_rollout_name_the_command_that_repeats_it() {
-        let run = "r-160".parse().unwrap();
-        for message in [
-            "shop:2 was rolled back on fleet `stg` and is barred there".to_owned(),
-            oast_ledger::state::RetryProblem::Published { run }.to_string(),
-        ] {
-            let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", &message)).hint;
-            assert!(hint.unwrap().contains("oast rollout retry"), "{message}");
-        }
     }
 
     #[test]

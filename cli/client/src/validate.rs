@@ -472,9 +472,6 @@ fn reports_json(reports: &[ValidationReport], ok: bool) -> serde_json::Value {
 }
 
 #[cfg(test)]
-mod saved_files;
-
-#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -1,6 +1,6 @@
 //! `oast worker list` and `join`. `oast worker` itself is the daemon.
 
-mod join;
+pub mod join;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use crate::browser::show_page;
 use crate::context::ConnectArgs;
+use crate::fail::needs_linux;
 use crate::json;
 use crate::output::{
     ColumnRules, OutputArgs, format_duration_ms, format_time_ago, or_dash, table_with,
@@ -96,7 +97,7 @@ impl DaemonArgs {
 }
 
 /// Reads a join token, given literally, in a file (`@FILE`), or on standard input (`-`).
-fn read_join_token(argument: &str) -> anyhow::Result<Secret<String>> {
+pub fn read_join_token(argument: &str) -> anyhow::Result<Secret<String>> {
     let mut text = Zeroizing::new(String::new());
     if argument == "-" {
         io::stdin()
@@ -141,7 +142,7 @@ pub enum WorkerCommand {
 pub fn run(command: &WorkerCommand) -> anyhow::Result<ProcessExit> {
     crate::command::block_on(async {
         match command {
-            WorkerCommand::Join(args) => join::run(args).await,
+            WorkerCommand::Join(_) => Err(needs_linux()),
             WorkerCommand::List {
                 web: true,
                 connect,

@@ -1,6 +1,6 @@
 //! `oast operator store`: the state of the shared folders, freeing space, and accepting new ones.
 
-pub(super) mod check;
+pub mod check;
 mod migrate;
 
 use anyhow::Context as _;

@@ -28,9 +28,9 @@ impl SchemaKind {
     /// types.
     pub const fn text(self) -> &'static str {
         match self {
-            Self::Pipeline => include_str!("../../docs/schema/pipeline.v1.json"),
-            Self::Resource => include_str!("../../docs/schema/resource.v1.json"),
-            Self::Policy => include_str!("../../docs/schema/policy.v1.json"),
+            Self::Pipeline => include_str!("../../../docs/schema/pipeline.v1.json"),
+            Self::Resource => include_str!("../../../docs/schema/resource.v1.json"),
+            Self::Policy => include_str!("../../../docs/schema/policy.v1.json"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `oast fleet`: shows fleets and their instances, restarts them, and promotes versions.
 
-mod adopt;
+pub mod adopt;
 pub(crate) mod commands;
 mod delivery;
 mod exec;
@@ -15,6 +15,8 @@ use std::io::IsTerminal;
 
 use oast_daemon::exit::ProcessExit;
 use oast_proto::{release, v1};
+
+use crate::fail::needs_linux;
 
 pub(crate) use self::last_rollback::fetch_last_rollback;
 use super::evidence;
@@ -32,15 +34,15 @@ use crate::output::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    command: FleetCommand,
+    pub command: FleetCommand,
     #[command(flatten)]
-    connect: ConnectArgs,
+    pub connect: ConnectArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    pub output: OutputArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum FleetCommand {
+pub enum FleetCommand {
     /// List fleets
     List {
         /// Open the page in a browser
@@ -90,8 +92,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
-            FleetCommand::Adopt(args) => adopt::adopt_scale_set(args, output).await,
-            FleetCommand::Disown(args) => adopt::release_scale_set(args, output).await,
+            FleetCommand::Adopt(_) | FleetCommand::Disown(_) => Err(needs_linux()),
             FleetCommand::Restart(args) => restart::restart_fleet(connect, output, args).await,
             FleetCommand::Run(args) => commands::run_fleet_command(connect, output, args).await,
             FleetCommand::Commands(args) => commands::list_commands(connect, output, args).await,

@@ -2,56 +2,19 @@
 //! exactly that plan.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
 
 use oast_azure_farm::{AdoptionPlan, SetAdopter};
+use oast_client::command::fleets::fleet::adopt::{AdoptArgs, ScaleSetArgs};
+use oast_client::fail::CliError;
+use oast_client::output::{
+    DECLINED, OutputArgs, confirm_action, format_count, print_note, strip_control_sequences,
+};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 use oast_ledger::state::name_with_id;
 use oast_worker::fleets::fleet::{set_spec, team_tags};
 
 use crate::command::azure_input;
-use crate::fail::CliError;
-use crate::output::{
-    DECLINED, OutputArgs, confirm_action, format_count, print_note, strip_control_sequences,
-};
-
-/// The scale set to adopt or release.
-#[derive(Debug, clap::Args)]
-pub struct ScaleSetArgs {
-    /// The scale set's resource group and name
-    #[arg(value_name = "GROUP/NAME")]
-    scale_set: String,
-    /// The worker configuration whose Azure identity is used
-    #[arg(long, value_name = "WORKER.TOML")]
-    azure: PathBuf,
-    /// Only show what would change
-    #[arg(long, alias = "plan", conflicts_with = "yes")]
-    dry_run: bool,
-    /// Skip the confirmation
-    #[arg(long)]
-    yes: bool,
-}
-
-/// A scale set and the fleet that adopts it.
-#[derive(Debug, clap::Args)]
-pub struct AdoptArgs {
-    #[command(flatten)]
-    target: ScaleSetArgs,
-    /// The file that defines the fleet
-    #[arg(short, long, value_name = "FILE")]
-    file: PathBuf,
-    /// Entry in `sets` to adopt the scale set as, if the file has several; use
-    /// TEAM/FLEET/SET if `oast apply` shows the fleet as TEAM/FLEET
-    #[arg(long, value_name = "FLEET/SET")]
-    set: Option<String>,
-    /// The ID of the fleet's team, if the team reuses the name of a deleted one
-    #[arg(long, value_name = "ID")]
-    team_id: Option<u64>,
-    /// The fleet's original team, if it was renamed or the fleet was moved
-    #[arg(long, value_name = "TEAM", conflicts_with = "team_id")]
-    owner: Option<String>,
-}
 
 /// Adopts a scale set.
 pub async fn adopt_scale_set(args: &AdoptArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {

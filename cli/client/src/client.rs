@@ -7,7 +7,7 @@ mod renewal;
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,6 +28,7 @@ use oast_proto::v1::resources_client::ResourcesClient;
 use oast_proto::v1::runs_client::RunsClient;
 use oast_proto::v1::sign_in_client::SignInClient;
 use oast_proto::v1::worker_tokens_client::WorkerTokensClient;
+use renewal::BearerHeader;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -36,7 +37,6 @@ use tonic::{Code, Request, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::connection::{ClientError, TlsTrust};
-use renewal::BearerHeader;
 pub use renewal::TokenRenewer;
 
 /// Deadline for one attempt of a non-streaming call.
@@ -69,6 +69,13 @@ pub struct AuthInterceptor {
     deadline: Option<Duration>,
 }
 
+/// Omits the token.
+impl fmt::Debug for AuthInterceptor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthInterceptor").finish_non_exhaustive()
+    }
+}
+
 impl Interceptor for AuthInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(value) = self.token.get() {
@@ -99,7 +106,7 @@ pub enum StaleArgs {
 }
 
 /// One member's services.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct MemberClient {
     place: usize,
     channel: Channel,
@@ -142,6 +149,13 @@ pub struct FarmClient {
     clock: SharedClock,
     jitter: SharedJitter,
     renewer: Option<Arc<tokio::sync::Mutex<Box<dyn TokenRenewer>>>>,
+}
+
+/// Omits the token.
+impl fmt::Debug for FarmClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FarmClient").finish_non_exhaustive()
+    }
 }
 
 impl FarmClient {

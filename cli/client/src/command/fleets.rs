@@ -1,0 +1,4 @@
+//! The commands that show and operate fleets.
+
+pub(super) mod evidence;
+pub mod fleet;
