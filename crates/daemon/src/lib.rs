@@ -20,10 +20,12 @@
 pub mod build_info;
 pub mod clock;
 pub mod config;
+#[cfg(target_os = "linux")]
 pub mod credentials;
 pub mod exit;
 pub mod git;
 pub mod health;
+#[cfg(target_os = "linux")]
 pub mod lock;
 pub mod metrics;
 pub mod panic;
@@ -31,6 +33,7 @@ pub mod process;
 pub mod random;
 pub mod retry;
 pub mod secret;
+#[cfg(target_os = "linux")]
 pub mod shutdown;
 pub mod staging;
 pub mod task;

@@ -3,8 +3,9 @@
 use std::fmt::Debug;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
+
+use oast_platform::files::FileExt as _;
 
 /// The byte source for a disk's partition tables and file systems.
 pub trait DiskBytes: Debug + Send + Sync {

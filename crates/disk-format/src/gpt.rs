@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
+use oast_platform::files::FileExt;
 use oast_types::digest::Digest;
 
 use crate::bytes::DiskBytes;

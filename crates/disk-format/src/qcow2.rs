@@ -6,8 +6,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
+use oast_platform::files::FileExt;
 use oast_platform::sparse::data_extents;
 
 const CLUSTER_BITS: u32 = 16;

@@ -90,6 +90,9 @@ impl TrustStore {
         if valid + invalid == 0 {
             roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         }
+        // macOS and Windows keep a company's CAs in no file.
+        #[cfg(not(target_os = "linux"))]
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         add(&mut roots, self.additional_file.as_ref().and_then(read));
         roots.extend(self.additional.roots.iter().cloned());
         roots

@@ -2,10 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
-
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
 
 /// A run of bytes that is not a hole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,12 +14,16 @@ pub struct DataExtent {
 /// extent.
 ///
 /// Changes the file's offset.
+#[cfg(unix)]
 pub fn data_extents(file: &File) -> io::Result<Vec<DataExtent>> {
+    use rustix::fs::{SeekFrom, seek};
+    use rustix::io::Errno;
+
     let len = file.metadata()?.len();
     let mut extents = Vec::new();
     let mut at = 0;
     while at < len {
-        let start = match seek(file.as_fd(), SeekFrom::Data(at)) {
+        let start = match seek(file, SeekFrom::Data(at)) {
             Ok(start) => start,
             // The rest of the file is a hole.
             Err(Errno::NXIO) => break,
@@ -32,7 +32,7 @@ pub fn data_extents(file: &File) -> io::Result<Vec<DataExtent>> {
             }
             Err(errno) => return Err(errno.into()),
         };
-        let end = seek(file.as_fd(), SeekFrom::Hole(start))?.min(len);
+        let end = seek(file, SeekFrom::Hole(start))?.min(len);
         if start >= end {
             break;
         }
@@ -40,6 +40,15 @@ pub fn data_extents(file: &File) -> io::Result<Vec<DataExtent>> {
         at = end;
     }
     Ok(extents)
+}
+
+/// Returns the whole file as one extent, because Windows cannot seek to a hole.
+#[cfg(windows)]
+pub fn data_extents(file: &File) -> io::Result<Vec<DataExtent>> {
+    let end = file.metadata()?.len();
+    Ok(Vec::from_iter(
+        (end > 0).then_some(DataExtent { start: 0, end }),
+    ))
 }
 
 /// A block of zeros that chunks are compared with to detect holes.
@@ -53,9 +62,8 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt;
-
     use super::*;
+    use crate::files::FileExt;
 
     #[test]
     fn only_written_ranges_are_data() {

@@ -8,16 +8,15 @@
 //!
 //! There is no built-in timeout; the caller sets one (an endpoint's `connect_timeout`).
 
-use std::fmt;
 use std::future::Future;
-use std::io;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::{fmt, io};
 
 use axum::http::Uri;
 use hyper_util::rt::TokioIo;
+use oast_daemon::clock::SharedClock;
 use rustls::ClientConfig;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::ring;
@@ -29,13 +28,9 @@ use tokio_rustls::client::TlsStream;
 
 use super::certificate::{Certificate, PIN_PREFIX};
 use super::identity::{RustlsClock, TlsIdentity, root_store};
-use super::pem::{FileError, PemBundle};
+use super::pem::FileError;
 use super::problem::CertificateProblem;
 use super::verify::{ExternalTrust, ExternalVerifier, capture_problem};
-use oast_daemon::clock::SharedClock;
-
-/// The public CA bundle on Debian and its derivatives.
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// A connection failed, or was rejected after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -141,11 +136,7 @@ impl MemberDialer {
     /// # Errors
     /// [`DialError`]. If the host has no CA bundle, the message explains how to supply a CA.
     pub fn system(clock: SharedClock) -> Result<MemberDialer, DialError> {
-        let path = PathBuf::from(SYSTEM_ROOTS);
-        if !path.exists() {
-            return Err(DialError::NoRoots);
-        }
-        MemberDialer::trusting(&PemBundle::read(&path)?.chain, clock)
+        MemberDialer::trusting(&system_roots()?, clock)
     }
 
     /// A dialer without a client certificate that accepts a server whose root matches this pin.
@@ -417,4 +408,22 @@ impl AsyncWrite for DialedStream {
             DialedStream::Tls(tls) => tls.stream.is_write_vectored(),
         }
     }
+}
+
+/// The public CA bundle on Debian and its derivatives.
+#[cfg(target_os = "linux")]
+fn system_roots() -> Result<Vec<Certificate>, FileError> {
+    let path = std::path::Path::new("/etc/ssl/certs/ca-certificates.crt");
+    match path.exists() {
+        true => Ok(super::pem::PemBundle::read(path)?.chain),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// The CAs of the keychain or the certificate store. An obsolete one must not disable the others.
+#[cfg(not(target_os = "linux"))]
+fn system_roots() -> Result<Vec<Certificate>, FileError> {
+    let found = rustls_native_certs::load_native_certs().certs;
+    let roots = found.iter().filter_map(|der| Certificate::read(der).ok());
+    Ok(roots.filter(|root| root_store([root]).is_ok()).collect())
 }

@@ -17,6 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use oast_daemon::clock::SharedClock;
+use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
+use oast_platform::files::{FileStamp, file_stamp};
 use oast_types::time::Timestamp;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::{CryptoProvider, ring};
@@ -29,10 +32,8 @@ use super::authority::{CertificateAuthority, IssueError};
 use super::certificate::Certificate;
 use super::key::{KeyError, PrivateKey};
 use super::name::{CertificateName, CertificateRole};
-use super::pem::{FileError, FileStamp, PemBundle, file_stamp};
+use super::pem::{FileError, PemBundle};
 use super::verify::{CallerVerifier, MemberVerifier};
-use oast_daemon::clock::SharedClock;
-use oast_daemon::metrics::{GaugeFamily, Metric, MetricsRegistry};
 
 /// File of the roots.
 pub const CA_FILE: &str = "ca.pem";

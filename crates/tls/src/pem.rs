@@ -3,19 +3,21 @@
 //! A key and its chain share one file, so that one rename replaces both: a concurrent reader sees
 //! the old pair or the new one, never a key with another's certificate.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use oast_daemon::random;
+use oast_platform::files::{
+    create_private_directory, has_public_mode, sync_directory, write_options,
+};
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::certificate::Certificate;
 use super::key::{PrivateKey, SecretText};
-use oast_daemon::random;
 
 /// Maximum file size. Even a bundle of many roots is far smaller.
 const FILE_MAX: u64 = 1 << 20;
@@ -88,14 +90,14 @@ impl PemBundle {
             err,
         };
         let file = File::open(path).map_err(failed)?;
-        let mode = file.metadata().map_err(failed)?.mode();
+        let is_public = has_public_mode(&file.metadata().map_err(failed)?);
         let mut text = Zeroizing::new(Vec::new());
         file.take(FILE_MAX).read_to_end(&mut text).map_err(failed)?;
         let bundle = PemBundle::parse(&text).map_err(|what| FileError::Contents {
             path: path.to_owned(),
             what,
         })?;
-        if bundle.key.is_some() && mode & 0o007 != 0 {
+        if bundle.key.is_some() && is_public {
             return Err(FileError::Open {
                 path: path.to_owned(),
             });
@@ -205,16 +207,11 @@ impl PemBundle {
             None => PUBLIC_MODE,
         };
         let write_result = (|| {
-            let mut options = OpenOptions::new();
-            let mut file = options
-                .write(true)
-                .create_new(true)
-                .mode(mode)
-                .open(&draft)?;
+            let mut file = write_options(mode).create_new(true).open(&draft)?;
             file.write_all(self.text().as_bytes())?;
             file.sync_all()?;
             place(&draft)?;
-            File::open(folder)?.sync_all()
+            sync_directory(folder)
         })();
         if write_result.is_err() {
             // The temporary file may not exist, and a failure to remove it cannot be handled.
@@ -229,11 +226,7 @@ impl PemBundle {
 /// # Errors
 /// [`FileError::Write`].
 pub fn create_key_directory(path: &Path) -> Result<(), FileError> {
-    let create_result = fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path);
-    create_result.map_err(|err| FileError::Write {
+    create_private_directory(path).map_err(|err| FileError::Write {
         path: path.to_owned(),
         err,
     })
@@ -266,22 +259,4 @@ fn push_pem_block(out: &mut SecretText, kind: &str, der: &[u8]) {
     out.push_str("-----END ");
     out.push_str(kind);
     out.push_str("-----\n");
-}
-
-/// Metadata that detects a change to a file without reading it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileStamp {
-    inode: u64,
-    length: u64,
-    changed: (i64, i64),
-}
-
-/// Returns `None` if the file does not exist.
-pub(crate) fn file_stamp(path: &Path) -> Option<FileStamp> {
-    let metadata = fs::metadata(path).ok()?;
-    Some(FileStamp {
-        inode: metadata.ino(),
-        length: metadata.len(),
-        changed: (metadata.ctime(), metadata.ctime_nsec()),
-    })
 }

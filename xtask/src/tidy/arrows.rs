@@ -26,7 +26,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "oast-outbox",
         &["oast-daemon", "oast-http", "oast-proto", "oast-types"],
     ),
-    ("oast-tls", &["oast-daemon", "oast-types"]),
+    ("oast-tls", &["oast-platform", "oast-daemon", "oast-types"]),
     ("oast-server", &["oast-daemon", "oast-tls", "oast-types"]),
     ("oast-types", &[]),
     ("oast-daemon", &["oast-types"]),

@@ -64,6 +64,7 @@ impl MetricsRegistry {
         let cpu = metrics.counter(Metric::ProcessCpu);
         let memory = metrics.gauge(Metric::ProcessMemory);
         let fds = metrics.gauge(Metric::ProcessFds);
+        #[cfg(target_os = "linux")]
         if let Some(max) = max_fds() {
             metrics.gauge(Metric::ProcessMaxFds).set(max);
         }
@@ -115,6 +116,7 @@ fn open_fds() -> Option<u64> {
     u64::try_from(count).ok()
 }
 
+#[cfg(target_os = "linux")]
 fn max_fds() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
