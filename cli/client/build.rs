@@ -1,4 +1,4 @@
-//! Records the commit in the binary.
+//! Records the commit in the binary, and sets its stack size on Windows.
 
 #![allow(
     clippy::disallowed_macros,
@@ -18,6 +18,10 @@ fn main() {
     let commit = std::env::var(COMMIT_VARIABLE).ok().or_else(checkout_commit);
     let commit = commit.unwrap_or_default();
     println!("cargo:rustc-env={COMMIT_VARIABLE}={commit}");
+    if std::env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|name| name == "msvc") {
+        // The main thread gets the 8 MiB that it has on Linux and macOS, instead of one.
+        println!("cargo:rustc-link-arg-bins=/STACK:{}", 8 << 20);
+    }
 }
 
 /// The commit that is checked out, or `None` outside a Git checkout.

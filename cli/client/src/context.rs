@@ -10,24 +10,24 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use job_session::JobSession;
 use oast_daemon::config::process_env;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_model::names::TeamName;
 use oast_model::units::TimeSpan;
+use oast_platform::files::{create_private_directory, write_options};
 use oast_tls::{PemBundle, encode_certificates};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{FarmClient, StaleArgs};
 use crate::connection::TlsTrust;
 use crate::fail::CliError;
-use job_session::JobSession;
 pub use job_session::remember_job;
 
 /// Timeout for probing another farm on this machine.
@@ -515,16 +515,11 @@ fn write_contexts_file(path: &Path, file: &ContextsFile) -> anyhow::Result<()> {
 /// Writes a private file atomically, by renaming a temporary file.
 fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
     let folder = path.parent().context("the context file is in a folder")?;
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder)
+    create_private_directory(folder)
         .with_context(|| format!("cannot create {}", folder.display()))?;
     let draft = folder.join(format!(".config-{:016x}", random::number()));
-    let mut out = fs::OpenOptions::new()
-        .write(true)
+    let mut out = write_options(0o600)
         .create_new(true)
-        .mode(0o600)
         .open(&draft)
         .with_context(|| format!("cannot write {}", draft.display()))?;
     out.write_all(text.as_bytes())?;

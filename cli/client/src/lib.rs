@@ -132,6 +132,8 @@ pub enum InternalCommand {
 
 /// Parses the process's arguments, runs the command with `dispatch`, and reports its error.
 pub fn run_command_line(dispatch: fn(TopCommand) -> anyhow::Result<ProcessExit>) -> ExitCode {
+    #[cfg(windows)]
+    let _console = terminal::enable_escape_sequences();
     let cli = match parse_cli() {
         Ok(cli) => cli,
         Err(err) => return report_parse_error(&err).into(),

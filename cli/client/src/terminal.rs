@@ -1,49 +1,28 @@
-//! This process's terminal, for commands that attach it to a remote program.
+//! This process's terminal, for prompts and for commands that attach it to a remote program.
+
+#[cfg(unix)]
+#[path = "terminal/unix.rs"]
+mod system;
+#[cfg(windows)]
+#[path = "terminal/windows.rs"]
+mod system;
 
 use std::io::Read as _;
 
 use oast_proto::v1;
-use rustix::termios::{OptionalActions, Termios};
+
+pub use self::system::*;
 
 /// Bytes read from standard input at once.
 const PIECE: usize = 32 << 10;
 
-/// Puts the terminal into raw mode, and restores it on drop.
-pub struct RawTerminal(Option<Termios>);
-
-impl RawTerminal {
-    pub fn new() -> RawTerminal {
-        let stdin = std::io::stdin();
-        let before = rustix::termios::tcgetattr(&stdin).ok();
-        if let Some(before) = &before {
-            let mut raw = before.clone();
-            raw.make_raw();
-            // If this fails, keys are echoed twice, which is not worth an error.
-            let _ = rustix::termios::tcsetattr(&stdin, OptionalActions::Now, &raw);
-        }
-        RawTerminal(before)
-    }
-}
-
-impl Drop for RawTerminal {
-    fn drop(&mut self) {
-        if let Some(before) = &self.0 {
-            let _ = rustix::termios::tcsetattr(std::io::stdin(), OptionalActions::Now, before);
-        }
-    }
-}
-
 /// The terminal's size, or 80 by 24 without one.
 pub fn terminal_size() -> v1::TerminalSize {
-    match rustix::termios::tcgetwinsize(std::io::stdout()) {
-        Ok(size) if size.ws_col > 0 => v1::TerminalSize {
-            columns: size.ws_col.into(),
-            rows: size.ws_row.into(),
-        },
-        _ => v1::TerminalSize {
-            columns: 80,
-            rows: 24,
-        },
+    let size = window_size().filter(|(columns, _)| *columns > 0);
+    let (columns, rows) = size.unwrap_or((80, 24));
+    v1::TerminalSize {
+        columns: columns.into(),
+        rows: rows.into(),
     }
 }
 

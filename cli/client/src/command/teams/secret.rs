@@ -19,7 +19,6 @@ use oast_model::names::{FleetName, SecretName};
 use oast_model::resource::NO_STEP_BRANCH;
 use oast_proto::v1;
 use piped::without_line_break;
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::client::FarmClient;
 use crate::command::block_on;
@@ -31,6 +30,7 @@ use crate::output::{
     DECLINED, OutputArgs, confirm_action, format_table, format_time_ago, print_note,
     strip_control_sequences,
 };
+use crate::terminal::EchoGuard;
 
 /// Maximum size of a value. The farm enforces its own, lower limit.
 const VALUE_MAX: u64 = 1 << 20;
@@ -402,28 +402,6 @@ pub(crate) fn prompt_for_secret(question: &str) -> anyhow::Result<Secret<Vec<u8>
     drop(quiet);
     print_note("");
     Ok(Secret::new(without_line_break(line.into_bytes())))
-}
-
-/// A terminal that does not show what is typed, until dropped.
-struct EchoGuard(Termios);
-
-impl EchoGuard {
-    fn new() -> io::Result<EchoGuard> {
-        let before = tcgetattr(io::stdin())?;
-        let mut quiet = before.clone();
-        quiet.local_modes.remove(LocalModes::ECHO);
-        quiet.local_modes.insert(LocalModes::ECHONL);
-        // Flush, so that input typed before the prompt is not taken as the answer.
-        tcsetattr(io::stdin(), OptionalActions::Flush, &quiet)?;
-        Ok(EchoGuard(before))
-    }
-}
-
-impl Drop for EchoGuard {
-    fn drop(&mut self) {
-        // Ignore errors, because the terminal may be gone.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
-    }
 }
 
 /// Lists the secrets of a fleet, or of a team and all its fleets.

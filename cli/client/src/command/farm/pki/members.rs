@@ -4,11 +4,11 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use oast_daemon::random;
+use oast_platform::files::{set_mode, write_options};
 use serde::{Deserialize, Serialize};
 
 /// The file that describes the farm, next to the CA.
@@ -207,11 +207,9 @@ impl MembersArgs {
 
 fn write_file_with_mode(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let writing = || {
-        let mut options = fs::OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(mode);
-        let mut file = options.open(path)?;
+        let mut file = write_options(mode).create(true).truncate(true).open(path)?;
         // The file may already have existed with another mode.
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        set_mode(&file, mode)?;
         file.write_all(text.as_bytes())
     };
     writing().with_context(|| format!("cannot write {}", path.display()))

@@ -6,14 +6,13 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 use oast_proto::v1::exec_input::Input;
 use oast_proto::v1::exec_output::Output;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{print_note, strip_control_sequences};
-use crate::terminal::{self, RawTerminal};
+use crate::terminal::{self, RawTerminal, watch_size};
 
 /// Pieces of standard input that may wait to be sent.
 const QUEUE: usize = 16;
@@ -95,7 +94,7 @@ pub async fn exec_on_instance(
         .exec_command(ReceiverStream::new(queue))
         .await?
         .into_inner();
-    let mut resized = signal(SignalKind::window_change())?;
+    let mut resized = watch_size()?;
     let mut _raw = None;
     loop {
         let message = tokio::select! {

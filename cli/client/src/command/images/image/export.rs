@@ -16,6 +16,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_disk_format::inspect::archive::{TarExportError, write_tar};
 use oast_disk_format::inspect::disk::DiskReader;
+use oast_platform::files::set_sparse_length;
 use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use tonic::{Status, Streaming};
@@ -314,9 +315,7 @@ impl PartialFile {
 
     fn prepare(&mut self, size: u64) -> anyhow::Result<()> {
         self.expected = size;
-        self.file
-            .set_len(size)
-            .map_err(|err| write_failure(&self.wanted, err))
+        set_sparse_length(&self.file, size).map_err(|err| write_failure(&self.wanted, err))
     }
 
     fn data(&mut self, data: &[u8]) -> anyhow::Result<()> {

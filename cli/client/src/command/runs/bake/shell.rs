@@ -9,7 +9,6 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 use oast_proto::v1::shell_input::Input;
 use oast_proto::v1::shell_output::Output;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -18,7 +17,7 @@ use crate::command::runs::watch::run_id;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{print_note, strip_control_sequences};
-use crate::terminal::{RawTerminal, forward_input, terminal_size};
+use crate::terminal::{RawTerminal, forward_input, terminal_size, watch_size};
 
 /// Capacity of the type-ahead queue.
 const QUEUE: usize = 64;
@@ -69,7 +68,7 @@ pub fn open_shell(
                 }
             })
             .await?;
-        let mut resized = signal(SignalKind::window_change())?;
+        let mut resized = watch_size()?;
         let mut raw = None;
         loop {
             let message = tokio::select! {

@@ -15,7 +15,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -490,7 +489,7 @@ impl LocalGit {
         let own = scratch.join("objects");
         fs::create_dir_all(own.join("info"))
             .context("cannot create a directory for Git objects")?;
-        let alternates = [objects.as_os_str().as_bytes(), b"\n"].concat();
+        let alternates = [objects.as_os_str().as_encoded_bytes(), b"\n"].concat();
         fs::write(own.join("info/alternates"), alternates)
             .context("cannot link to the repository's Git objects")?;
         self.env = vec![("GIT_INDEX_FILE", copy), ("GIT_OBJECT_DIRECTORY", own)];
