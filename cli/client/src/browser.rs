@@ -12,26 +12,43 @@ use crate::fail::CliError;
 use crate::output::{OutputArgs, print_note, strip_control_sequences};
 
 /// The program that opens a URL, if this session has one.
-pub fn browser_program() -> Option<String> {
+pub fn browser_program() -> Option<Command> {
     let variable = |name: &str| process_env(name).filter(|value| !value.is_empty());
-    let display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY"));
-    variable("BROWSER").or_else(|| display.map(|_| "xdg-open".to_owned()))
+    if let Some(program) = variable("BROWSER") {
+        return Some(Command::new(program));
+    }
+    match std::env::consts::OS {
+        // The page would open on a screen that the user does not see.
+        "macos" | "windows" if variable("SSH_CONNECTION").is_some() => None,
+        "macos" => Some(Command::new("open")),
+        "windows" => {
+            // Unlike `start`, it needs no shell, which would read the `&` of a query.
+            let mut opener = Command::new("rundll32");
+            opener.arg("url.dll,FileProtocolHandler");
+            Some(opener)
+        }
+        _ => {
+            let display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY"));
+            display.map(|_| Command::new("xdg-open"))
+        }
+    }
 }
 
 /// Starts the browser, which may outlive this process. Returns whether it started.
 pub fn open_url(url: &str) -> bool {
     // An opener would also take a file or an option.
     let is_web = url.starts_with("https://") || url.starts_with("http://");
-    let Some(program) = browser_program().filter(|_| is_web) else {
+    let Some(mut opener) = browser_program().filter(|_| is_web) else {
         return false;
     };
-    let started = Command::new(&program)
+    let started = opener
         .arg(url)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
     if let Err(err) = &started {
+        let program = opener.get_program().display();
         print_note(format!("warning: cannot start `{program}`: {err}"));
     }
     started.is_ok()

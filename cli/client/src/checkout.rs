@@ -1,7 +1,10 @@
 //! Finds where a directory lies in its Git repository. A push reads every path from the top.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+
+use oast_platform::paths::{canonicalize, with_slashes};
 
 /// The place of a directory in a working copy.
 #[derive(Debug)]
@@ -16,11 +19,11 @@ impl CheckoutPlace {
     /// None if no commit would hold the directory: it is outside any repository, or ignored.
     pub fn of(directory: &Path) -> Option<CheckoutPlace> {
         // The directory may be the empty path.
-        let directory = Path::new(".").join(directory).canonicalize().ok()?;
+        let directory = canonicalize(Path::new(".").join(directory)).ok()?;
         let top = directory
             .ancestors()
             .find(|one| one.join(".git").exists())?;
-        let prefix = match directory.strip_prefix(top).ok()?.to_str()? {
+        let prefix = match with_slashes(directory.strip_prefix(top).ok()?)?.as_str() {
             "" => String::new(),
             _ if is_ignored(&directory) => return None,
             path => format!("{path}/"),
@@ -35,6 +38,14 @@ fn is_ignored(directory: &Path) -> bool {
     git.args(["check-ignore", "--quiet", "."]);
     let status = git.current_dir(directory).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
+}
+
+/// A typed path as a repository spells it. PowerShell completes `ci/web.yaml` to `.\ci\web.yaml`.
+pub fn repository_path(typed: &str) -> Result<String, Infallible> {
+    Ok(match cfg!(windows) {
+        true => typed.trim_start_matches(r".\").replace('\\', "/"),
+        false => typed.to_owned(),
+    })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Selects the farm that the CLI connects to: from flags, then the environment, then the current
 //! context.
 //!
-//! `$XDG_CONFIG_HOME/oast/config.toml` (else `~/.config/oast/config.toml`) holds named contexts;
-//! it is readable by its owner alone because it holds tokens.
+//! `oast/config.toml` in the user's configuration directory holds named contexts; it is readable by
+//! its owner alone because it holds tokens.
 
 mod job_session;
 
@@ -473,9 +473,18 @@ pub fn set_current_context(name: &str) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// The variable that names the user's directory on this system, and the contexts file in it.
+const CONTEXTS_PLACE: (&str, &str) = if cfg!(windows) {
+    ("APPDATA", r"oast\config.toml")
+} else if cfg!(target_os = "macos") {
+    ("HOME", "Library/Application Support/oast/config.toml")
+} else {
+    ("HOME", ".config/oast/config.toml")
+};
+
 /// The path of the contexts file.
 pub fn contexts_file_path() -> anyhow::Result<PathBuf> {
-    contexts_file_in(process_env("HOME").as_deref())
+    contexts_file_in(process_env(CONTEXTS_PLACE.0).as_deref())
 }
 
 /// The file of saved contexts for a user with this home directory.
@@ -483,10 +492,13 @@ pub fn contexts_file_in(home: Option<&str>) -> anyhow::Result<PathBuf> {
     if let Some(folder) = process_env("XDG_CONFIG_HOME").filter(|folder| !folder.is_empty()) {
         return Ok(Path::new(&folder).join("oast/config.toml"));
     }
+    let (variable, file) = CONTEXTS_PLACE;
     match home.filter(|home| !home.is_empty()) {
-        Some(home) => Ok(Path::new(home).join(".config/oast/config.toml")),
+        Some(home) => Ok(Path::new(home).join(file)),
         None => {
-            bail!("neither HOME nor XDG_CONFIG_HOME is set: use --addr and OAST_TOKEN instead")
+            bail!(
+                "neither {variable} nor XDG_CONFIG_HOME is set: use --addr and OAST_TOKEN instead"
+            )
         }
     }
 }

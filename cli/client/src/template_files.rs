@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use oast_packer::files::{FILE_BYTES_MAX, FileKind, TemplateFiles, normalize_path};
+use oast_platform::paths::{canonicalize, with_slashes};
+
+use crate::checkout::repository_path;
 
 /// Maximum number of files listed below a directory.
 const FILES_MAX: usize = 100_000;
@@ -31,11 +34,10 @@ impl LocalFiles {
     /// the working directory if it contains the template, otherwise the repository root, otherwise
     /// the template's own directory.
     pub fn for_template(path: &Path) -> anyhow::Result<(LocalFiles, String)> {
-        let full = path
-            .canonicalize()
+        let full = canonicalize(path)
             .with_context(|| format!("cannot open the template {}", path.display()))?;
         let here = std::env::current_dir().context("cannot find the working directory")?;
-        let here = here.canonicalize().unwrap_or(here);
+        let here = canonicalize(&here).unwrap_or(here);
         let mut above = full.ancestors().skip(1);
         let top = if full.starts_with(&here) {
             here
@@ -52,7 +54,7 @@ impl LocalFiles {
             }
         };
         let inner = full.strip_prefix(&top).unwrap_or(&full);
-        let Some(inner) = inner.to_str().and_then(normalize_path) else {
+        let Some(inner) = with_slashes(inner).as_deref().and_then(normalize_path) else {
             bail!("the path {} is not valid UTF-8", path.display());
         };
         Ok((LocalFiles::below_top(top), inner))
@@ -61,6 +63,7 @@ impl LocalFiles {
     /// Makes a file that the user named readable wherever it is, and returns its name for the
     /// template reader, which accepts only paths within the repository.
     pub fn admit(&mut self, path: &str) -> anyhow::Result<String> {
+        let path = &repository_path(path)?;
         let leaves = normalize_path(path).is_none() && Path::new(path).is_file();
         if !Path::new(path).is_absolute() && !leaves {
             return Ok(path.to_owned());
@@ -68,7 +71,7 @@ impl LocalFiles {
         // Links stay unresolved, because the file's own extension selects HCL or JSON.
         let full = std::path::absolute(path).with_context(|| format!("--var-file {path}"))?;
         ensure!(full.exists(), "--var-file {path}: the file does not exist");
-        let name = full.to_str().and_then(normalize_path);
+        let name = with_slashes(&full).as_deref().and_then(normalize_path);
         let name = name.with_context(|| format!("--var-file {path}: the path is not valid"))?;
         self.outside.insert(name.clone(), full);
         Ok(name)
@@ -91,8 +94,8 @@ impl LocalFiles {
             // Symlinks are not followed, because they may form a cycle.
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 self.walk(&path, all);
-            } else if let Some(name) = path.strip_prefix(&self.root).ok().and_then(Path::to_str) {
-                all.push(name.to_owned());
+            } else if let Some(name) = path.strip_prefix(&self.root).ok().and_then(with_slashes) {
+                all.push(name);
             }
         }
     }

@@ -10,6 +10,7 @@ use oast_dockerfile::{
 };
 use oast_model::document::{Diagnostic, DiagnosticSeverity};
 use oast_model::pipeline::{self, Pipeline};
+use oast_platform::paths::canonicalize;
 
 use super::ValidationReport;
 
@@ -124,7 +125,7 @@ fn repository_top(file: &Path, pipeline: &Pipeline) -> PathBuf {
     let Some(build) = stages.find_map(|stage| stage.dockerfile.as_ref()) else {
         return beside;
     };
-    let Ok(real) = file.canonicalize() else {
+    let Ok(real) = canonicalize(file) else {
         return beside;
     };
     let (mut top, mut nearest) = (beside.clone(), None);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use oast_model::document::yaml;
+use oast_platform::paths::canonicalize;
 
 use crate::fail::CliError;
 use crate::output::strip_control_sequences;
@@ -117,7 +118,7 @@ impl DirectoryWalk {
 }
 
 fn real_path(path: &Path) -> anyhow::Result<PathBuf> {
-    fs::canonicalize(path).with_context(|| cannot_read(path))
+    canonicalize(path).with_context(|| cannot_read(path))
 }
 
 fn cannot_read(path: &Path) -> String {

@@ -21,6 +21,7 @@ use oast_proto::v1;
 use super::watch::{follow_run, run_id, watch_run};
 use super::{logs, progress, retry};
 use crate::browser::show_page;
+use crate::checkout::repository_path;
 use crate::client::FarmClient;
 use crate::command::block_on;
 use crate::command::fleets::evidence::{self, WithEvidence};
@@ -70,7 +71,7 @@ struct SubmitArgs {
     dir: PathBuf,
     /// Pipeline file in the directory or repository [default: oast.yaml, or the repository's
     /// setting]
-    #[arg(short, long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE", value_parser = repository_path)]
     file: Option<String>,
     /// Set an input; may be repeated
     #[arg(long = "var", alias = "input", value_name = "NAME=VALUE", value_parser = parse_variable)]

@@ -4,11 +4,12 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 
 use anyhow::Context;
 use oast_daemon::random;
 use oast_platform::files::{set_mode, write_options};
+use oast_platform::paths::canonicalize;
 use serde::{Deserialize, Serialize};
 
 /// The file that describes the farm, next to the CA.
@@ -143,7 +144,7 @@ impl MembersArgs {
         let member = MemberArgument {
             name: name.to_owned(),
             host: host.to_owned(),
-            out: fs::canonicalize(out)?,
+            out: canonicalize(out)?,
             at: at.to_owned(),
         };
         match self.members.iter_mut().find(|known| known.name == name) {
@@ -165,7 +166,10 @@ impl MembersArgs {
     fn config(&self, place: usize) -> String {
         let member = &self.members[place];
         let address = |member: &MemberArgument| format!("{}:{FARM}", member.host);
-        let quoted = |path: &Path| toml::Value::from(path.display().to_string());
+        // A member runs on Linux, wherever its files are written.
+        let quoted = |path: &Path| {
+            toml::Value::from(path.display().to_string().replace(MAIN_SEPARATOR, "/"))
+        };
         let mut text = format!("farm = \"{}\"\n", self.farm);
         let others = self
             .members

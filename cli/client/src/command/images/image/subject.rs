@@ -28,7 +28,8 @@ fn is_file(text: &str) -> bool {
     let may_be_image = !text.contains('.') && scoped::check_scoped(name).is_ok();
     let path = Utf8Path::new(text);
     let is_in_directory = may_be_path(text) && path.parent().is_some_and(Utf8Path::is_dir);
-    text.contains(['.', '/']) && (!may_be_image || path.is_file() || is_in_directory)
+    text.contains(['.', '/', std::path::MAIN_SEPARATOR])
+        && (!may_be_image || path.is_file() || is_in_directory)
 }
 
 /// Whether an argument has a directory, and neither a version nor a channel.

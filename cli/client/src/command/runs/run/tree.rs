@@ -21,6 +21,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 use oast_model::source::pointer::LfsPointer;
 use oast_platform::packages::{HostPackage, install_advice};
+use oast_platform::paths::canonicalize;
 
 use crate::fail::CliError;
 
@@ -87,8 +88,7 @@ pub struct WorkingFile {
 
 /// Collects the working tree by running Git.
 pub fn collect_working_tree(folder: &Path) -> anyhow::Result<WorkingTree> {
-    let root = folder
-        .canonicalize()
+    let root = canonicalize(folder)
         .with_context(|| format!("cannot open the directory {}", folder.display()))?;
     let mut git = LocalGit::new(&root);
     require_work_tree(&git, &root)?;
