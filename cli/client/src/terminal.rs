@@ -11,7 +11,7 @@ use std::io::Read as _;
 
 use oast_proto::v1;
 
-pub use self::system::*;
+pub(crate) use self::system::*;
 
 /// Bytes read from standard input at once.
 const PIECE: usize = 32 << 10;

@@ -6,7 +6,7 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwins
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Puts the terminal into raw mode, and restores it on drop.
-pub struct RawTerminal(Option<Termios>);
+pub(crate) struct RawTerminal(Option<Termios>);
 
 impl RawTerminal {
     pub fn new() -> RawTerminal {
@@ -31,7 +31,7 @@ impl Drop for RawTerminal {
 }
 
 /// A terminal that does not show what is typed, until dropped.
-pub struct EchoGuard(Termios);
+pub(crate) struct EchoGuard(Termios);
 
 impl EchoGuard {
     pub fn new() -> io::Result<EchoGuard> {

@@ -11,7 +11,7 @@ use windows_sys::Win32::System::Console::{
     GetConsoleScreenBufferInfo, SetConsoleMode,
 };
 
-/// How often the size is read. The console reports a change only to whoever reads its keys as events.
+/// How often the size is read. The console reports a change only among its raw input events.
 const SIZE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A change of a standard stream's console mode, which is undone on drop.
@@ -50,7 +50,7 @@ pub fn enable_escape_sequences() -> impl Sized {
 }
 
 /// Makes the console pass on each key as a Unix terminal would, until dropped.
-pub struct RawTerminal {
+pub(crate) struct RawTerminal {
     _change: Option<ModeChange>,
 }
 
@@ -65,7 +65,7 @@ impl RawTerminal {
 }
 
 /// A console that does not show what is typed, until dropped.
-pub struct EchoGuard {
+pub(crate) struct EchoGuard {
     _change: ModeChange,
 }
 
