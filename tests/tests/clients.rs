@@ -5,7 +5,7 @@ mod browser_login;
 mod ci_jobs;
 mod job_tokens;
 mod key_vault;
-mod sign_in;
+pub(crate) mod sign_in;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,7 +18,7 @@ use oast_tests::need;
 const PUBLISHED: &str = "proto/published.binpb";
 
 /// Programs that `cargo xtask test` installs, by the variable that names their folder.
-fn programs(variable: &str, test: &str) -> Option<PathBuf> {
+pub(crate) fn programs(variable: &str, test: &str) -> Option<PathBuf> {
     let folder = std::env::var_os(variable).map(PathBuf::from);
     let there = folder.as_ref().is_some_and(|folder| folder.exists());
     let what = format!("{variable}: `cargo xtask test` installs what it names");
@@ -26,7 +26,7 @@ fn programs(variable: &str, test: &str) -> Option<PathBuf> {
     need::have(there, &what, test).then_some(folder).flatten()
 }
 
-fn run(command: &mut Command) -> Result<String> {
+pub(crate) fn run(command: &mut Command) -> Result<String> {
     let done = command
         .output()
         .with_context(|| format!("cannot start {command:?}"))?;

@@ -33,6 +33,7 @@ mod operations;
 mod overlapping;
 mod packages;
 mod placement;
+mod platforms;
 mod power;
 mod readme;
 mod released;

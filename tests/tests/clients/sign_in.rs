@@ -16,7 +16,7 @@ use oast_tests::wait::{seen, until_blocking};
 const STARTED: Duration = Duration::from_secs(20);
 
 /// A process that ends with the test.
-pub(super) struct Own(pub(super) Child);
+pub(crate) struct Own(pub(crate) Child);
 
 impl Drop for Own {
     fn drop(&mut self) {
@@ -26,7 +26,7 @@ impl Drop for Own {
     }
 }
 
-pub(super) fn node(script: &str, words: &[&str], modules: &Path) -> Command {
+pub(crate) fn node(script: &str, words: &[&str], modules: &Path) -> Command {
     let mut command = Command::new("node");
     command
         .arg(need::workspace().join("tests/tests/tools").join(script))
@@ -37,7 +37,7 @@ pub(super) fn node(script: &str, words: &[&str], modules: &Path) -> Command {
 }
 
 /// The first line of a file that has this, once it is there.
-pub(super) fn line(file: &Path, with: &str) -> Result<String> {
+pub(crate) fn line(file: &Path, with: &str) -> Result<String> {
     let mut found = String::new();
     until_blocking(&format!("a line with `{with}`"), STARTED, || {
         let text = fs::read_to_string(file)?;

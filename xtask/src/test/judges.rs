@@ -144,6 +144,22 @@ pub const GRPC: ExternalChecker = ExternalChecker {
     variable: "OAST_GRPC",
 };
 
+/// Rust's standard library for Windows, in the version of rust-toolchain.toml.
+pub const WINDOWS_STD: ExternalChecker = ExternalChecker {
+    requirements: "tests/tests/platforms/windows.txt",
+    installer: PackageInstaller::Conda,
+    folder: "windows-std",
+    variable: "OAST_WINDOWS_STD",
+};
+
+/// A Rust compiler with the standard library for macOS.
+pub const MACOS_RUST: ExternalChecker = ExternalChecker {
+    requirements: "tests/tests/platforms/macos.txt",
+    installer: PackageInstaller::Conda,
+    folder: "macos-rust",
+    variable: "OAST_MACOS_RUST",
+};
+
 /// Checks the GitHub workflows.
 pub const ACTIONLINT: ExternalChecker = ExternalChecker {
     requirements: ".ci/packages.txt",
@@ -167,6 +183,8 @@ pub fn checker(name: &str) -> Option<&'static ExternalChecker> {
         &GITHUB_API,
         &TOOLS,
         &GRPC,
+        &WINDOWS_STD,
+        &MACOS_RUST,
     ];
     all.into_iter().find(|checker| checker.folder == name)
 }

@@ -192,6 +192,17 @@ pub const NETAVARK: SuiteRequirement = SuiteRequirement {
     why: "buildah does not start without it",
 };
 
+pub const WINE: SuiteRequirement = SuiteRequirement {
+    what: "wine",
+    package: "wine",
+    why: "runs the client for Windows",
+};
+pub const MINGW: SuiteRequirement = SuiteRequirement {
+    what: "x86_64-w64-mingw32-gcc",
+    package: "gcc-mingw-w64-x86-64-win32",
+    why: "compiles its C code, and has its C runtime",
+};
+
 impl SuiteRequirement {
     fn present(&self) -> bool {
         match self.what.starts_with('/') {
@@ -234,6 +245,8 @@ pub const ALL: &[&SuiteRequirement] = &[
     &POSTGRESQL,
     &MARIADB,
     &MARIADB_CLIENT,
+    &WINE,
+    &MINGW,
 ];
 
 /// The name in `needs` for everything that `oast_registry::testing` uses.
