@@ -66,7 +66,7 @@ pub const AZURITE: ExternalChecker = ExternalChecker {
 
 /// A real Terraform plans and applies.
 pub const TERRAFORM: ExternalChecker = ExternalChecker {
-    requirements: "cli/tests/terraform/requirements.txt",
+    requirements: "cli/client/tests/terraform/requirements.txt",
     installer: PackageInstaller::Pip,
     folder: "terraform",
     variable: "OAST_TERRAFORM",
