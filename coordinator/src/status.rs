@@ -13,7 +13,8 @@ use oast_daemon::telemetry::error_chain;
 use oast_ledger::state::{CommandRejection, ForeignPosition};
 use oast_model::document::suggest;
 use oast_model::principal::AccessDenied;
-use oast_model::wording::reword_stored_text;
+use oast_model::reason::EndReason;
+
 use oast_replication::consensus::replica::ReplicaReadError;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
@@ -151,7 +152,22 @@ pub fn invalid_fields(message: impl Into<String>, violations: Vec<FieldViolation
 /// The named object does not exist or is not visible to the caller.
 pub fn not_found(kind: &str, name: impl std::fmt::Display) -> Status {
     let message = format!("there is no {kind} `{name}`");
-    with_reason(Code::NotFound, "NOT_FOUND", message)
+    missing_object(kind, message)
+}
+
+fn missing_object(kind: &str, message: String) -> Status {
+    error_with_metadata(
+        Code::NotFound,
+        "NOT_FOUND",
+        message,
+        [("kind", kind.to_owned())],
+    )
+}
+
+/// A failed precondition whose metadata has the code of its cause.
+pub fn coded_refusal(reason: &str, cause: &EndReason) -> Status {
+    let facts = [("code", cause.code_name().to_owned())];
+    error_with_metadata(Code::FailedPrecondition, reason, cause.to_string(), facts)
 }
 
 /// Like [`not_found`], but suggests the closest name that the caller may see.
@@ -164,7 +180,7 @@ pub fn not_found_near<N: AsRef<str>>(
     match suggest::nearest_match(name, known_names.iter().map(AsRef::as_ref)) {
         Some(near) => {
             let message = format!("there is no {kind} `{name}`, did you mean `{near}`?");
-            with_reason(Code::NotFound, "NOT_FOUND", message)
+            missing_object(kind, message)
         }
         None => not_found(kind, name),
     }
@@ -243,23 +259,27 @@ pub fn too_long(headers: &http::HeaderMap) -> Option<Status> {
 pub fn from_rejection(rejected: &CommandRejection) -> Status {
     let (code, reason) = match rejected {
         CommandRejection::Denied(_) => (Code::PermissionDenied, "DENIED"),
-        CommandRejection::NotFound { .. } => (Code::NotFound, "NOT_FOUND"),
+        CommandRejection::NotFound { kind, name } => return not_found(kind, name),
         CommandRejection::StaleToken { .. } => (Code::FailedPrecondition, "STALE_TOKEN"),
         CommandRejection::WrongState(_) => (Code::FailedPrecondition, "WRONG_STATE"),
         CommandRejection::Moved { .. } => (Code::Aborted, "MOVED"),
-        CommandRejection::Forbidden(_) | CommandRejection::Settings(_) => {
-            (Code::FailedPrecondition, "FORBIDDEN")
+        // Below cluster version 5, a code arrives as its sentence.
+        CommandRejection::Forbidden(text) => {
+            return coded_refusal("FORBIDDEN", &text.as_str().into());
+        }
+        CommandRejection::Refused(_) | CommandRejection::Settings(_) => {
+            return coded_refusal("FORBIDDEN", &rejected.clone().into());
         }
         CommandRejection::Policy(_) => (Code::PermissionDenied, "POLICY"),
         CommandRejection::Exhausted(_) => (Code::ResourceExhausted, "EXHAUSTED"),
         CommandRejection::Reused(_) => (Code::FailedPrecondition, "REQUEST_ID_REUSED"),
         // With one choice, the name as written means nothing.
-        CommandRejection::Ambiguous { choices, .. } if choices.len() == 1 => {
-            (Code::NotFound, "NOT_FOUND")
+        CommandRejection::Ambiguous { kind, choices, .. } if choices.len() == 1 => {
+            return missing_object(kind, rejected.to_string());
         }
         CommandRejection::Ambiguous { .. } => return ambiguous_name(rejected.to_string()),
     };
-    with_reason(code, reason, reword_stored_text(&rejected.to_string()))
+    with_reason(code, reason, rejected.to_string())
 }
 
 impl From<WriteError> for Status {

@@ -13,7 +13,8 @@ use oast_coordinator::operations::inspect::inspect_backup;
 use oast_coordinator::state_machine::LedgerMachine;
 use oast_ledger::state::VERSION;
 use oast_model::digest::Digest;
-use oast_model::wording::reword_stored_text;
+use oast_model::reason::EndReason;
+
 use oast_proto::v1::{Run, SteerRolloutRequest};
 use oast_replication::consensus::entry;
 use oast_replication::consensus::machine::{CommandPosition, StateMachine as _};
@@ -452,7 +453,11 @@ fn lost(old: &Value, new: &Value, place: &str) -> Vec<String> {
             .map(|line| format!("{place} had the line {line:?}"))
             .collect(),
         _ if old == new => Vec::new(),
-        (Value::String(old), Value::String(new)) if reword_stored_text(old) == *new => Vec::new(),
+        (Value::String(old), Value::String(new))
+            if EndReason::from(old.as_str()).to_string() == *new =>
+        {
+            Vec::new()
+        }
         _ => vec![format!("{place} was {old}, and is {new}")],
     }
 }

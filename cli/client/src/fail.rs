@@ -173,7 +173,8 @@ pub fn exit_of(code: Code) -> ProcessExit {
 
 /// What to do after the farm has refused a call.
 pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
-    let message = status.message();
+    let facts = status.get_details_error_info().map(|info| info.metadata);
+    let fact = |name: &str| facts.as_ref()?.get(name).map(String::as_str);
     Some(match (status.code(), reason) {
         (Code::Unavailable, Some("NO_LEADER")) => {
             "a leader is usually elected within seconds; try again, or check the members with \
@@ -209,43 +210,35 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
              --override-policy REASON"
         }
         (Code::PermissionDenied, _) => "run `oast whoami` to see your identity and role",
-        (Code::NotFound, _) if message.contains("no run ") => "run `oast run list` to see the runs",
-        (Code::NotFound, _) if message.contains("no image ") => {
-            "run `oast image list` to see the images"
-        }
-        (Code::NotFound, _) if message.contains("no fleet ") => {
-            "run `oast fleet list` to see the fleets"
-        }
-        (Code::NotFound, _) if message.contains("no worker ") => {
-            "run `oast worker list` to see the connected workers"
-        }
-        (Code::NotFound, _) if message.contains("no rollout ") => {
-            "run `oast rollout list` to see the rollouts"
-        }
-        (Code::NotFound, _) if message.contains("no team member ") => {
-            "run `oast team members TEAM` to see the members; to revoke a former member's tokens, \
-             use `oast team revoke-tokens`"
-        }
-        (Code::NotFound, _)
-            if message.contains("no team ") || message.contains("no repository ") =>
-        {
-            "run `oast resource list` to see the resources, or create one with `oast apply -f FILE`"
-        }
-        (Code::FailedPrecondition, _)
-            if message.contains("is blocked there") || message.contains("is barred there") =>
-        {
-            "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
-        }
-        (Code::FailedPrecondition, _) if message.contains("has published its image") => {
-            "to repeat a failed rollout without baking again, run `oast rollout retry FLEET`; to \
-             list the fleets, run `oast run show RUN`"
-        }
-        _ if message.contains("is permanently revoked")
-            || message.contains("is revoked, and that is for") =>
-        {
-            "this error shows the layer's address, whereas `oast bake explain` shows its key; \
-             run `oast image show VERSION` to see why it was revoked"
-        }
+        (Code::NotFound, _) => match fact("kind")? {
+            "run" => "run `oast run list` to see the runs",
+            "image" | "image version" => "run `oast image list` to see the images",
+            "fleet" => "run `oast fleet list` to see the fleets",
+            "worker" => "run `oast worker list` to see the connected workers",
+            "rollout" => "run `oast rollout list` to see the rollouts",
+            "team member" => {
+                "run `oast team members TEAM` to see the members; to revoke a former member's tokens, \
+                 use `oast team revoke-tokens`"
+            }
+            "team" | "repository" => {
+                "run `oast resource list` to see the resources, or create one with `oast apply -f FILE`"
+            }
+            _ => return None,
+        },
+        (Code::FailedPrecondition, _) => match fact("code")? {
+            "version_blocked" => {
+                "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
+            }
+            "already_published" => {
+                "to repeat a failed rollout without baking again, run `oast rollout retry FLEET`; to \
+                 list the fleets, run `oast run show RUN`"
+            }
+            "permanently_revoked" => {
+                "this error shows the layer's address, whereas `oast bake explain` shows its key; \
+                 run `oast image show VERSION` to see why it was revoked"
+            }
+            _ => return None,
+        },
         (Code::Aborted, Some("MOVED")) => {
             "the resource was modified concurrently; run the command again to see the new state"
         }
@@ -273,7 +266,12 @@ mod tests {
     }
 
     fn status(code: Code, reason: &str, message: &str) -> Status {
-        let details = ErrorDetails::with_error_info(reason, "oast.dev", []);
+        with_fact(code, reason, message, ("", ""))
+    }
+
+    fn with_fact(code: Code, reason: &str, message: &str, (name, value): (&str, &str)) -> Status {
+        let facts = [(name.to_owned(), value.to_owned())];
+        let details = ErrorDetails::with_error_info(reason, "oast.dev", facts);
         Status::with_error_details(code, message, details)
     }
 
@@ -310,7 +308,8 @@ mod tests {
 
     #[test]
     fn a_status_shows_its_reason_and_what_to_type_next() {
-        let shown = shown(status(Code::NotFound, "NOT_FOUND", "there is no run `r-9`"));
+        let (message, fact) = ("there is no run `r-9`", ("kind", "run"));
+        let shown = shown(with_fact(Code::NotFound, "NOT_FOUND", message, fact));
         assert_eq!(
             shown,
             ErrorOutput {
@@ -346,8 +345,17 @@ mod tests {
 
     #[test]
     fn the_hint_for_a_revoked_layer_mentions_its_address() {
-        let message = "layer c1dc of web:2 is revoked, and that is forever: bake it again";
-        let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", message)).hint;
-        assert!(hint.unwrap().contains("address"));
+        let message = "frozen by ann: the key is permanently revoked";
+        let hint = |code: &str| {
+            shown(with_fact(
+                Code::FailedPrecondition,
+                "FORBIDDEN",
+                message,
+                ("code", code),
+            ))
+            .hint
+        };
+        assert!(hint("permanently_revoked").unwrap().contains("address"));
+        assert_eq!(hint("other"), None);
     }
 }

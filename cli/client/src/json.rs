@@ -77,6 +77,7 @@ shapes! {
         rollouts: Vec<String>, priority: String, retry_of: String, trace: String,
         waiting: String, fleets: Vec<RunFleet>, warnings: Vec<String>,
         status: Option<StatusSummary>, tag: String, pull_request: Option<RunPullRequest>,
+        reason_code: String,
     }
     RunPullRequest {
         number: u64, title: String, author: String, source_branch: String, target_branch: String,
@@ -136,13 +137,20 @@ shapes! {
         fleet: String, team: String, deployments: u32, changes: u32, failed_changes: u32,
         lead_time_ms: Option<u64>, time_to_restore_ms: Option<u64>, age_days: u32,
     }
-    RunFleet { fleet: String, turn: u32, result: String, rollout: String, reason: String }
+    RunFleet {
+        fleet: String, turn: u32, result: String, rollout: String, reason: String,
+        reason_code: String,
+    }
     Task {
         id: String, kind: String, name: String, phase: String, waiting: String, reason: String,
         created_at_ms: u64, ended_at_ms: u64, attempts: Vec<Attempt>, steps: Vec<Step>,
+        reason_code: String,
     }
     Reorganized { changes: Vec<String>, notes: Vec<String> }
-    Attempt { token: u64, worker: String, granted_at_ms: u64, ended_at_ms: u64, ended: String }
+    Attempt {
+        token: u64, worker: String, granted_at_ms: u64, ended_at_ms: u64, ended: String,
+        ended_code: String,
+    }
     Step {
         title: String, phase: String, cached: bool, took_ms: u64, since_ms: u64, token: u64,
         layer: String, reason: String,
@@ -234,6 +242,7 @@ shapes! {
         hooks: Vec<RolloutHook>,
         status: Option<StatusSummary>,
         from_revision: u64, to_revision: u64, settings: Vec<String>,
+        reason_code: String,
     }
     RolloutHook {
         time: String, command: String, state: String, reason: String, execution: String,
@@ -282,6 +291,7 @@ shapes! {
         kind: String, instances: Vec<String>, version: String, phase: String, reason: String,
         began_at_ms: u64, readings: Vec<GateReading>, attempts: Vec<Attempt>,
         soaks_since_ms: u64, soak_ms: u64, route: String,
+        reason_code: String,
     }
     GateReading { gate: u32, instance: String, outcome: String, measured: String }
     Worker {
@@ -468,7 +478,7 @@ mod tests {
         let json = serde_json::to_string(&Run::from(run)).expect("json");
         assert_eq!(
             json,
-            r#"{"id":"r-7","seq":9,"team":"demo","pipeline":"","repository":"","branch":"","commit":"","subject":"","author":"","dirty":false,"cause":"","startedBy":"","startedAtMs":0,"endedAtMs":0,"phase":"baking","ended":false,"reason":"","details":[],"tasks":[{"id":"t-8-0","kind":"bake","name":"","phase":"","waiting":"","reason":"","createdAtMs":0,"endedAtMs":0,"attempts":[],"steps":[{"title":"run: true","phase":"pending","cached":false,"tookMs":0,"sinceMs":0,"token":0,"layer":"","reason":"","stage":"","place":"","isSetting":false}]}],"version":"","rollouts":[],"priority":"","retryOf":"","trace":"","waiting":"","fleets":[],"warnings":[],"status":null,"tag":"","pullRequest":null}"#
+            r#"{"id":"r-7","seq":9,"team":"demo","pipeline":"","repository":"","branch":"","commit":"","subject":"","author":"","dirty":false,"cause":"","startedBy":"","startedAtMs":0,"endedAtMs":0,"phase":"baking","ended":false,"reason":"","details":[],"tasks":[{"id":"t-8-0","kind":"bake","name":"","phase":"","waiting":"","reason":"","createdAtMs":0,"endedAtMs":0,"attempts":[],"steps":[{"title":"run: true","phase":"pending","cached":false,"tookMs":0,"sinceMs":0,"token":0,"layer":"","reason":"","stage":"","place":"","isSetting":false}],"reasonCode":""}],"version":"","rollouts":[],"priority":"","retryOf":"","trace":"","waiting":"","fleets":[],"warnings":[],"status":null,"tag":"","pullRequest":null,"reasonCode":""}"#
         );
     }
 

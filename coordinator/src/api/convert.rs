@@ -16,12 +16,13 @@ pub(super) use oast_ledger::status::{
 };
 use oast_model::fleet::{GateOutcome, InstanceState, ObservedFleet};
 use oast_model::pipeline::{BakeSpec, StepAction};
+use oast_model::reason::EndReason;
 use oast_model::resource::FleetPolicy;
 use oast_model::task::{
     AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskPhase,
 };
 use oast_model::time::Timestamp;
-use oast_model::wording::reword_stored_text;
+
 use oast_proto::v1;
 
 /// The scheduler's state, used to fill in `waiting`.
@@ -70,7 +71,8 @@ pub(super) fn run_with<'a>(
         ended_at_ms: run.ended_at.map_or(0, Timestamp::as_millis),
         phase: run_phase(run.phase()).to_owned(),
         ended: run.ended(),
-        reason: reword_stored_text(&string_or_empty(run.reason.as_ref())),
+        reason: string_or_empty(run.reason.as_ref()),
+        reason_code: code_or_empty(run.reason.as_ref()),
         details: run.details.clone(),
         tasks: tasks
             .into_iter()
@@ -105,22 +107,26 @@ pub(super) fn run_with<'a>(
     }
 }
 
+fn code_or_empty(reason: Option<&EndReason>) -> String {
+    reason.map_or("", EndReason::code_name).to_owned()
+}
+
 fn run_fleet(progress: &FleetProgress<'_>) -> v1::RunFleet {
     v1::RunFleet {
         fleet: progress.fleet.to_string(),
         turn: progress.turn,
         result: progress.outcome.as_str().to_owned(),
         rollout: string_or_empty(progress.rollout.as_ref()),
-        reason: reword_stored_text(&string_or_empty(progress.reason)),
+        reason: string_or_empty(progress.reason),
+        reason_code: code_or_empty(progress.reason),
     }
 }
 
 pub(super) fn status_to_proto(status: StatusSummary) -> v1::StatusSummary {
-    let reason = status.reason;
     v1::StatusSummary {
         state: status.state.to_owned(),
         level: status.level.as_str().to_owned(),
-        reason: reword_stored_text(&reason),
+        reason: status.reason,
     }
 }
 
@@ -156,7 +162,8 @@ fn task_to_proto(run: &Run, task: &Task, scheduler: Option<&SchedulerContext<'_>
         name: task.kind.title(),
         phase: phase.to_owned(),
         waiting,
-        reason: reword_stored_text(&string_or_empty(task.reason.as_ref())),
+        reason: string_or_empty(task.reason.as_ref()),
+        reason_code: code_or_empty(task.reason.as_ref()),
         created_at_ms: task.created_at.as_millis(),
         ended_at_ms: task.ended_at.map_or(0, Timestamp::as_millis),
         attempts: task.attempts.iter().map(attempt_to_proto).collect(),
@@ -199,6 +206,7 @@ fn attempt_to_proto(attempt: &AttemptRecord) -> v1::Attempt {
         granted_at_ms: attempt.granted_at.as_millis(),
         ended_at_ms: attempt_end.map_or(0, |(at, _)| at.as_millis()),
         ended: string_or_empty(attempt_end.map(|(_, how)| how)),
+        ended_code: code_or_empty(attempt_end.map(|(_, how)| how)),
     }
 }
 
@@ -228,7 +236,7 @@ fn step_to_proto(step: &StepRecord, task: &Task) -> v1::Step {
             took_ms: *took_ms,
             since_ms,
             token: token.as_u64(),
-            reason: reword_stored_text(&string_or_empty(task.reason.as_ref())),
+            reason: string_or_empty(task.reason.as_ref()),
             ..step_message
         },
         StepPhase::Running { token, since } => v1::Step {
@@ -311,7 +319,7 @@ pub(super) fn version_to_proto(
         },
         tag: version.tag.clone().unwrap_or_default(),
         published_at_ms: version.published_at.as_millis(),
-        missing_replica: version.missing_replica().unwrap_or_default(),
+        missing_replica: string_or_empty(version.missing_replica().as_ref()),
         regions: version.regions.iter().map(ToString::to_string).collect(),
         channels: channels
             .filter(|(_, number)| **number == version.version.number)
@@ -549,7 +557,15 @@ pub(super) fn rollout_to_proto(record: &RolloutRecord) -> v1::Rollout {
         settings: rollout.settings.describe(),
         phase: rollout_phase(phase).to_owned(),
         ended: rollout.ended_at.is_some(),
-        reason: reword_stored_text(&string_or_empty(rollout.reason.as_ref())),
+        reason: string_or_empty(rollout.reason.as_ref()),
+        reason_code: code_or_empty(rollout.reason.as_ref()),
+        rollback_details: string_or_empty(
+            rollout
+                .reason
+                .as_ref()
+                .and_then(EndReason::rollback_details)
+                .as_ref(),
+        ),
         debt: rollout.debt.clone(),
         batches: rollout
             .batches
@@ -607,10 +623,10 @@ fn batch_to_proto(
         _ => None,
     };
     let (phase, reason) = match &batch.phase {
-        BatchPhase::Running => ("running", String::new()),
-        BatchPhase::Soaking { .. } => ("soaking", String::new()),
-        BatchPhase::Passed => ("passed", String::new()),
-        BatchPhase::Failed { reason } => ("failed", reword_stored_text(reason)),
+        BatchPhase::Running => ("running", None),
+        BatchPhase::Soaking { .. } => ("soaking", None),
+        BatchPhase::Passed => ("passed", None),
+        BatchPhase::Failed { reason } => ("failed", Some(reason)),
     };
     let readings = batch.readings.iter().map(|reading| {
         let outcome = match reading.outcome {
@@ -632,7 +648,8 @@ fn batch_to_proto(
         instances: batch.instances.iter().map(ToString::to_string).collect(),
         version: batch.version.to_string(),
         phase: phase.to_owned(),
-        reason,
+        reason: string_or_empty(reason),
+        reason_code: code_or_empty(reason),
         began_at_ms: batch.began_at.as_millis(),
         readings: readings.collect(),
         attempts: task

@@ -3,7 +3,7 @@
 use oast_ledger::state::{
     Command, CommandRejection, CommandReply, Ledger, Rollout, RolloutControl,
 };
-use oast_model::wording::reword_stored_text;
+
 use oast_proto::v1;
 
 use super::ApiService;
@@ -68,7 +68,9 @@ impl ApiService {
             Err(CommandRejection::Denied(_)) => {
                 "your role does not allow you to continue it".to_owned()
             }
-            Err(rejection) => reword_stored_text(&rejection.to_string()),
+            Err(rejection) => crate::status::from_rejection(&rejection)
+                .message()
+                .to_owned(),
         };
     }
 }

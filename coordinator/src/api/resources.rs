@@ -412,7 +412,7 @@ fn resource_status(view: &Ledger, resource: &Resource, now: Timestamp) -> v1::Re
     let record = view.repositories().get(name);
     let poll_error = record.and_then(|record| record.poll_error.clone());
     v1::Resource {
-        poll_error: poll_error.unwrap_or_default(),
+        poll_error: poll_error.unwrap_or_default().to_string(),
         default_branch: view.default_branch(name).unwrap_or_default().to_owned(),
         warnings: view.trigger_warnings(name),
         moved: view.was_moved(ScopedKind::Repository, name.as_str()),

@@ -18,6 +18,7 @@ use oast_ledger::state::{
 use oast_model::ids::{RunId, Seq};
 use oast_model::names::RepositoryName;
 use oast_model::principal::Principal;
+use oast_model::reason::ReasonCode;
 use oast_model::resource::RepositorySpec;
 use oast_model::task::PullRequestHead;
 use oast_model::trace::TraceSpan;
@@ -66,7 +67,7 @@ impl RefKind {
 pub(super) struct ScanOutcome {
     pub runs: Vec<(RepositoryName, RunId)>,
     /// Why some or all of the scanned Repository's refs start no runs.
-    pub problem: Option<String>,
+    pub problem: Option<ReasonCode>,
 }
 
 /// A scan of one kind of ref.
@@ -105,12 +106,15 @@ impl OtherRefsScanner<'_> {
                             RefKind::PullRequests => "pull requests",
                         };
                         let is_own = self.kind.is_watched_by(self.repository);
-                        outcome.problem = is_own
-                            .then(|| format!("cannot list the {what}: {}", redact_urls(&why)));
+                        outcome.problem = is_own.then(|| ReasonCode::RefsUnreadable {
+                            message: format!("cannot list the {what}: {}", redact_urls(&why)),
+                        });
                         break;
                     }
                 };
-            outcome.problem = scan.problem(self.repository);
+            outcome.problem = scan
+                .problem(self.repository)
+                .map(|message| ReasonCode::RefsIgnored { message });
             branches.clone().await;
             let reports = receivers.iter().map(|name| self.report(name, &scan, since));
             let mut is_outdated = false;

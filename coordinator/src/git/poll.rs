@@ -22,6 +22,7 @@ use oast_model::feature::Feature;
 use oast_model::ids::RunId;
 use oast_model::names::RepositoryName;
 use oast_model::principal::Principal;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::RepositorySpec;
 use oast_model::trace::TraceSpan;
 use tokio::sync::oneshot;
@@ -180,7 +181,7 @@ pub(crate) async fn poll_repository(
         ignored.get_or_init(|| farm.view().scan_problem(name, &heads.scan));
         Ok(heads)
     };
-    let shorten = |text: &str| text.chars().take(ERROR_MAX).collect::<String>();
+
     let (has_branches, after_branches) = oneshot::channel::<()>();
     let after_branches = after_branches.map(drop).shared();
     let branches = async {
@@ -198,26 +199,29 @@ pub(crate) async fn poll_repository(
     )
     .await;
     let scanned = branches.and_then(|mut runs| {
-        let mut problem = ignored.get().cloned().flatten();
+        let ignored = ignored.get().cloned().flatten();
+        let mut problem = ignored.map(|message| ReasonCode::RefsIgnored { message });
         for other in [tags, pulls] {
             let other = other.map_err(RefSyncError::Write)?;
             runs.extend(other.runs);
             problem = problem.or(other.problem);
         }
-        Ok((runs, problem.unwrap_or_default()))
+        Ok((runs, problem))
     });
     match scanned {
         Ok((runs, problem)) => {
             for (repository, run) in &runs {
                 info!(%repository, run_id = %run, "A scan started a run.");
             }
-            record_poll_problem(farm, repository, shorten(&problem)).await;
+            record_poll_problem(farm, repository, problem).await;
             Ok(runs)
         }
         Err(RefSyncError::Look(error)) => {
-            let error = shorten(&redact_urls(&error_chain(&error).to_string()));
+            let error = shorten_problem(&redact_urls(&error_chain(&error).to_string()));
             warn!(repository = %name, %error, "Failed to poll a repository.");
-            record_poll_problem(farm, repository, error.clone()).await;
+            let message = error.clone();
+            let problem = ReasonCode::RefsUnreadable { message };
+            record_poll_problem(farm, repository, Some(problem)).await;
             Err(PollFailure::Remote(error))
         }
         Err(RefSyncError::Write(error)) => {
@@ -227,17 +231,32 @@ pub(crate) async fn poll_repository(
     }
 }
 
+fn shorten_problem(text: &str) -> String {
+    text.chars().take(ERROR_MAX).collect()
+}
+
 /// Stores a poll's problem, or its absence, if it has changed.
-async fn record_poll_problem(farm: &LedgerClient, repository: &RepositorySpec, problem: String) {
+async fn record_poll_problem(
+    farm: &LedgerClient,
+    repository: &RepositorySpec,
+    mut problem: Option<ReasonCode>,
+) {
+    if let Some(ReasonCode::RefsIgnored { message } | ReasonCode::RefsUnreadable { message }) =
+        &mut problem
+    {
+        *message = shorten_problem(message);
+    }
     let view = farm.view();
     let current = view.repositories().get(&repository.name);
     let Some(current) = current.filter(|current| current.spec == *repository) else {
         return;
     };
     // Git's messages contain durations, which must not cause a write at every poll.
-    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-    let stored = current.poll_error.as_deref().unwrap_or_default();
-    if !view.has(Feature::RefLookups) || words(stored) == words(&problem) {
+    let words = |reason: &EndReason| reason.to_string().replace(|c: char| c.is_ascii_digit(), "");
+    let stored = current.poll_error.clone().unwrap_or_default();
+    let problem = problem.map(|code| view.proposable_reason(code));
+    let problem = problem.unwrap_or_default();
+    if !view.has(Feature::RefLookups) || words(&stored) == words(&problem) {
         return;
     }
     let request = CommandRequest {

@@ -51,7 +51,7 @@ fn command_of(view: &FarmView, action: PageAction, on: &str, version: &str) -> O
         PageAction::RetryRun => return None,
         PageAction::AbortRollout => Command::AbortRollout {
             rollout: on.parse().ok()?,
-            reason,
+            reason: reason.into(),
             errored: false,
         },
         PageAction::Pause

@@ -43,6 +43,7 @@ use oast_model::names::{
     FleetName, ImageName, PipelineName, RepositoryName, SecretName, TeamName, WorkerName,
 };
 use oast_model::principal::{AccessVerb, Principal, authorize_access};
+use oast_model::reason::EndReason;
 use oast_model::release::SettingsRevision;
 use oast_model::site::WorkerSite;
 use oast_model::task::Task;
@@ -157,6 +158,28 @@ pub struct ApplyContext {
     pub now: Timestamp,
     /// The number of this command.
     pub seq: Seq,
+    /// Whether the farm has [`Feature::ReasonCodes`].
+    has_codes: bool,
+}
+
+impl ApplyContext {
+    fn new(ledger: &Ledger, now: Timestamp, seq: Seq) -> ApplyContext {
+        let has_codes = ledger.has(Feature::ReasonCodes);
+        ApplyContext {
+            now,
+            seq,
+            has_codes,
+        }
+    }
+
+    /// A reason in the form that this cluster version stores. Every reason passes here before it is
+    /// written to a record.
+    fn stored(&self, reason: impl Into<EndReason>) -> EndReason {
+        match self.has_codes {
+            true => reason.into(),
+            false => reason.into().into_released(),
+        }
+    }
 }
 
 /// The singleton record of farm-wide values.
@@ -469,7 +492,7 @@ impl Ledger {
             .get_mut(&0)
             .expect("the farm's own record always exists");
         farm.seq = farm.seq.next();
-        let cx = ApplyContext { now, seq: farm.seq };
+        let cx = ApplyContext::new(self, now, self.seq());
         if !self.known.is_built() {
             self.known = derived::DerivedIndexes::of(self);
         }
@@ -489,6 +512,13 @@ impl Ledger {
                 self.store_result(&cx, fingerprint, &result);
             }
             result
+        });
+        // Members exchange rejections.
+        let result = result.map_err(|rejection| match rejection {
+            CommandRejection::Refused(_) if !cx.has_codes => {
+                CommandRejection::Forbidden(rejection.stable_text())
+            }
+            rejection => rejection,
         });
         AppliedCommand {
             seq: cx.seq,

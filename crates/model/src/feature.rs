@@ -285,5 +285,7 @@ features! {
         LenientHealth = "lenient-health",
         /// A run waits for a later one that was baked without knowing its image.
         OvertakenBakes = "overtaken-bakes",
+        /// Reasons and the figures of gates are stored as codes with fields.
+        ReasonCodes = "reason-codes",
     }
 }

@@ -4,6 +4,7 @@ mod figures;
 mod guest;
 mod history;
 pub mod instances;
+mod reading;
 mod release;
 
 use std::fmt;
@@ -22,6 +23,7 @@ pub use figures::{
 };
 pub use guest::{DaemonVersion, GuestReport, ServiceCondition, ServiceReport};
 pub use history::{FigureHistory, FigureIncreases};
+pub use reading::{GateMeasurement, GateOutcome, GateReading, GateValues, ReleaseValues};
 pub use release::{ParseReleaseError, ReleaseRef, SettingsRevision};
 
 /// An image version by name and number, written `web:3`.
@@ -174,31 +176,6 @@ impl LogAgentState {
             LogAgentState::Failed(_) => "failed",
         }
     }
-}
-
-/// The outcome of a gate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum GateOutcome {
-    /// Passed.
-    Open,
-    /// No result. This does not count as passed.
-    Unknown,
-    /// Failed.
-    Shut,
-}
-
-/// One evaluation of a gate, with what was measured.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GateReading {
-    /// Index of the gate in the rollout's policy.
-    pub gate: u16,
-    /// The probed instance, for per-instance gates.
-    pub instance: Option<InstanceName>,
-    /// The outcome.
-    pub outcome: GateOutcome,
-    /// A short description of the measurement.
-    pub measured: String,
 }
 
 /// A fleet as a worker's provider sees it now.

@@ -47,6 +47,5 @@ pub mod shared;
 pub mod site;
 pub mod source;
 pub mod task;
-pub mod wording;
 
 pub use oast_types::{cluster, digest, ids, names, terminal, time, trace, units, vhd};

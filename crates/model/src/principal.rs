@@ -219,13 +219,13 @@ pub fn authorize_access(
     match (principal.kind, verb) {
         (PrincipalKind::Farm, _) | (PrincipalKind::Worker, AccessVerb::Report) => return Ok(()),
         (PrincipalKind::Worker, _) => {
-            return denied("a worker's token only reports work".into());
+            return denied("a worker token can only be used to report on tasks".into());
         }
         (PrincipalKind::User, AccessVerb::Report) => {
-            return denied("only a worker's token reports work".into());
+            return denied("only a worker token can be used to report on tasks".into());
         }
         (PrincipalKind::User, AccessVerb::Lead) => {
-            return denied("only the leader decides this".into());
+            return denied("only the leader can do this".into());
         }
         (PrincipalKind::User, _) => {}
     }

@@ -209,7 +209,7 @@ impl fmt::Display for SettingsProblem {
             ),
             SettingsMismatch::Missing(names) => write!(
                 f,
-                "{version} needs {}, which fleet `{fleet}` does not set: add to `settings.env` or `settings.files` what `app.needs` lists",
+                "{version} needs {}, which fleet `{fleet}` does not set: add the names listed in `app.needs` to `settings.env` or `settings.files`",
                 quoted_list(names)
             ),
             SettingsMismatch::UnknownSecrets(names) => {
@@ -230,7 +230,7 @@ impl fmt::Display for SettingsProblem {
             ),
             SettingsMismatch::StoredSecret(name) => write!(
                 f,
-                "{version} has no guest daemon, so its instances cannot receive the value of secret `{name}`: store it in the team's key vault with the tag `oast-fleet={fleet}`, and they get its URL"
+                "{version} has no guest daemon, so its instances cannot receive the value of secret `{name}`: store it in the team's key vault with the tag `oast-fleet={fleet}` so that they receive its URL instead"
             ),
             SettingsMismatch::TooLarge => write!(
                 f,
@@ -239,7 +239,7 @@ impl fmt::Display for SettingsProblem {
             ),
             SettingsMismatch::UserData(size) => write!(
                 f,
-                "instances of {version} in fleet `{fleet}` would need up to {size} bytes of user data, and Azure allows {USER_DATA_MAX}: shorten `azure.userData`, or the `settings` of a Windows fleet"
+                "instances of {version} in fleet `{fleet}` would need up to {size} bytes of user data, but Azure allows only {USER_DATA_MAX}: shorten `azure.userData`, or the `settings` of a Windows fleet"
             ),
             SettingsMismatch::Blocked(rollout) => write!(
                 f,
@@ -249,19 +249,10 @@ impl fmt::Display for SettingsProblem {
     }
 }
 
-fn quoted_list<T: fmt::Display>(names: &[T]) -> String {
+pub(crate) fn quoted_list<T: fmt::Display>(names: &[T]) -> String {
     let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
     match names.is_empty() {
         true => "none".to_owned(),
         false => names.join(", "),
     }
-}
-
-/// How the reason of a user's rollback begins. Stored text: it must never change.
-pub const REASON_PREFIX: &str = "rollback to ";
-
-/// The version, user and explanation in a rollout's reason, if it is that of a user's rollback.
-#[must_use]
-pub fn rollback_details(reason: &str) -> Option<&str> {
-    reason.strip_prefix(REASON_PREFIX)
 }

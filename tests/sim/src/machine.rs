@@ -208,7 +208,10 @@ impl SimMachine {
                 let end = CommandRequest {
                     principal: Principal::farm(),
                     request_id: None,
-                    command: Command::ExpireLease { token, reason },
+                    command: Command::ExpireLease {
+                        token,
+                        reason: reason.into(),
+                    },
                 };
                 self.0.apply(at, end);
             }

@@ -79,6 +79,7 @@ pub async fn http_gate(
 ) -> GateReading {
     let (outcome, measured) = evaluate_http(clock, check, subject).await;
     GateReading {
+        values: None,
         gate,
         instance: Some(subject.name.clone()),
         outcome,

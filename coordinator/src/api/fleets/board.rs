@@ -8,7 +8,6 @@ use oast_ledger::state::{FleetRecord, RolloutPhase};
 use oast_model::fleet::VersionRef;
 use oast_model::names::{ImageName, TeamName};
 use oast_model::principal::AccessVerb;
-use oast_model::release::rollback_details;
 use oast_proto::v1;
 use tonic::Status;
 
@@ -55,8 +54,7 @@ impl ApiService {
             return None;
         }
         let record = self.visible_rollout(&view, id, caller).await.ok()?;
-        let rollout = self.rollout(&view, &record);
-        rollback_details(&rollout.reason).map(str::to_owned)
+        record.rollout.reason?.rollback_details()
     }
 }
 

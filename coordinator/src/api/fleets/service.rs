@@ -305,7 +305,7 @@ impl Fleets for ApiService {
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
         let rollout = parse_required_field("rollout", &params.rollout)?;
-        let reason = validate_reason(params.reason)?;
+        let reason = validate_reason(params.reason)?.into();
         self.rollout_record(rollout, &caller).await?;
         let command = Command::AbortRollout {
             rollout,

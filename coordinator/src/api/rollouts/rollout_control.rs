@@ -216,7 +216,8 @@ impl ApiService {
         warnings.extend(early_deletions(&fleet.spec, &plan, &observation));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);
-        let plan = plan_to_proto(plan, id, problem, warnings, routes);
+        let mut plan = plan_to_proto(plan, id, problem, warnings, routes);
+        plan.lacks_secret = view.lacks_secret(fleet, &request);
         Ok(releases::with_settings(plan, &settings))
     }
 
@@ -265,7 +266,7 @@ pub(crate) fn prefer_revocation(
     let is_policy = oast_proto::fault::stable_reason(&refusal).as_deref() == Some("POLICY");
     match view.rollout_blocker(fleet, version) {
         Some(problem) if is_policy && is_revoked(view, version) => {
-            status::from_rejection(&CommandRejection::Forbidden(problem))
+            status::from_rejection(&CommandRejection::from(problem))
         }
         _ => refusal,
     }
@@ -285,7 +286,7 @@ fn start_blocker(
         return format!("{version} and the fleet belong to different teams");
     }
     if let Some(unready) = view.rollout_blocker(fleet, version) {
-        return unready;
+        return unready.to_string();
     }
     if fleet.barred.contains(version) && !again {
         let by = before.map_or_else(|| "ROLLOUT".to_owned(), |before| before.to_string());
@@ -354,6 +355,7 @@ pub(super) fn plan_to_proto(
             .collect(),
         text,
         problem,
+        lacks_secret: false,
         warnings,
         routes,
     }
@@ -379,7 +381,7 @@ pub(crate) fn begin_command(
         if let Some(rollout) = target.and_then(|to| view.rollout_to_abort(fleet, &to)) {
             return Ok(Command::AbortRollout {
                 rollout,
-                reason,
+                reason: reason.into(),
                 errored: false,
             });
         }

@@ -25,6 +25,7 @@ use oast_model::names::RepositoryName;
 use oast_model::pipeline::rules::TextRule;
 use oast_model::principal::AccessVerb;
 use oast_model::priority::Priority;
+use oast_model::reason::{ReasonCode, released};
 use oast_model::task::RunOrigin;
 use oast_model::trace::TraceSpan;
 use oast_proto::{fault, v1};
@@ -158,7 +159,8 @@ impl ApiService {
                 );
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             }
-            RetryProblem::Open { .. } | RetryProblem::Published { .. } => {
+            RetryProblem::Published { run } => status::coded_refusal("WRONG_STATE", &ReasonCode::AlreadyPublished { run }.into()),
+RetryProblem::Open { .. } => {
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", problem.to_string())
             }
         })?;
@@ -411,7 +413,7 @@ impl ApiService {
             repository,
             origin,
             path: path.unwrap_or_else(|| own.to_owned()),
-            cause: format!("asked by {}", caller.principal.name),
+            cause: released::manual_run_cause(&caller.principal.name),
             inputs: inputs.map(|(k, v)| (k.clone(), v.clone())).collect(),
             priority,
             no_cache: request.no_cache,

@@ -93,7 +93,7 @@ async fn the_plan_for_a_barred_version_names_the_rollout_to_retry() {
     let rollout = *view.rollouts().keys().next().unwrap();
     let abort = Command::AbortRollout {
         rollout,
-        reason: String::new(),
+        reason: Default::default(),
         errored: false,
     };
     member.lead(abort).await;

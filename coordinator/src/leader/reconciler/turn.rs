@@ -13,7 +13,8 @@ use oast_ledger::state::{
 use oast_model::feature::{Feature, FeatureSet};
 use oast_model::fleet::{FleetWatch, GateProbe, ObservedFleet, VersionRef};
 use oast_model::ids::LeaseToken;
-use oast_model::names::FleetName;
+use oast_model::names::{FleetName, WorkerName};
+use oast_model::reason::ReasonCode;
 use oast_model::time::Timestamp;
 use tracing::info;
 
@@ -80,7 +81,8 @@ impl LeaderReconciler {
             let worker = &connected.session.worker;
             for (token, missing) in unsupported_leases(view, &connected.session) {
                 if !connected.told.contains(&token) {
-                    withdrawals.push((token, format!("worker `{worker}` lacks {missing}")));
+                    let (worker, missing) = (worker.clone(), missing.to_string());
+                    withdrawals.push((token, ReasonCode::WorkerLacksFeatures { worker, missing }));
                 }
             }
             for token in view
@@ -88,12 +90,13 @@ impl LeaderReconciler {
                 .leases_of(worker, connected.session.incarnation)
             {
                 if !connected.told.contains(&token) && view.is_misplaced(token) {
-                    let reason = format!("worker `{worker}` is outside the task's placement");
-                    withdrawals.push((token, reason));
+                    let worker = worker.clone();
+                    withdrawals.push((token, ReasonCode::WorkerMisplaced { worker }));
                 }
             }
         }
         for (token, reason) in withdrawals {
+            let reason = view.proposable_reason(reason);
             let command = Command::ExpireLease { token, reason };
             self.propose(ProposalKey::Expire(token), command);
         }
@@ -162,10 +165,9 @@ impl LeaderReconciler {
                 continue;
             }
             for token in tokens {
-                let silent = silence.as_millis();
                 let command = Command::ExpireLease {
                     token: *token,
-                    reason: format!("worker `{worker}` was silent for {silent} ms"),
+                    reason: view.proposable_reason(silence_of(worker, silence)),
                 };
                 self.propose(ProposalKey::Expire(*token), command);
             }
@@ -185,17 +187,14 @@ impl LeaderReconciler {
                 .term_state
                 .has_released(worker, incarnation, holdover.token)
             {
-                format!("worker `{worker}` released its lease")
+                ReasonCode::AttemptReleased
             } else if silence >= self.lease_ttl {
-                format!(
-                    "worker `{worker}` was silent for {} ms",
-                    silence.as_millis()
-                )
+                silence_of(worker, silence)
             } else {
                 next = next.min(self.lease_ttl - silence);
                 continue;
             };
-            let token = holdover.token;
+            let (token, reason) = (holdover.token, view.proposable_reason(reason));
             self.propose(
                 ProposalKey::Expire(token),
                 Command::ExpireLease { token, reason },
@@ -259,7 +258,7 @@ impl LeaderReconciler {
                     readings,
                     undecided,
                 } => {
-                    let note = reason.clone();
+                    let (note, reason) = (reason.to_string(), view.proposable_reason(reason));
                     let command = Command::JudgeBatch {
                         rollout,
                         batch,
@@ -283,7 +282,7 @@ impl LeaderReconciler {
                     reason,
                     errored,
                 } => {
-                    let note = reason.clone();
+                    let (note, reason) = (reason.to_string(), view.proposable_reason(reason));
                     let command = Command::AbortRollout {
                         rollout,
                         reason,
@@ -446,6 +445,13 @@ impl LeaderReconciler {
     }
 }
 
+fn silence_of(worker: &WorkerName, silence: Duration) -> ReasonCode {
+    ReasonCode::WorkerSilent {
+        worker: worker.clone(),
+        millis: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
+    }
+}
+
 fn decide_next_step(
     view: &Ledger,
     fleet: &FleetRecord,
@@ -466,7 +472,9 @@ fn decide_next_step(
     {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason: objection.to_string(),
+            reason: ReasonCode::ExcludedByPolicy {
+                objection: Box::new(objection),
+            },
             // The version never ran on this fleet, so it is not blocked here.
             errored: true,
         };

@@ -1,7 +1,8 @@
 //! `/activity`: who did what, newest first: runs, rollouts, versions, revocations.
 
 use maud::{Markup, html};
-use oast_model::wording::{describe_audited_action, reword_stored_text};
+
+use oast_model::reason::released;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
@@ -69,9 +70,9 @@ pub(crate) async fn load_page(
 
 fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
     let records = records.iter().filter(|record| {
-        let action = describe_audited_action(&record.what, &record.object);
-        let reason = reword_stored_text(&record.reason);
-        list.matches(&format!("{} {action} {reason}", record.who))
+        let action = released::describe_audited_action(&record.what, &record.object);
+
+        list.matches(&format!("{} {action} {}", record.who, record.reason))
     });
     html! {
         h2 { "Audit log" }
@@ -84,9 +85,9 @@ fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
                 (words::past_time(record.at_ms))
                 b { (record.who) }
                 div.what {
-                    (describe_audited_action(&record.what, &record.object))
-                    @if denied { p.reason { "Denied: " (reword_stored_text(&record.refused)) } }
-                    @if !record.reason.is_empty() { p.reason { (reword_stored_text(&record.reason)) } }
+                    (released::describe_audited_action(&record.what, &record.object))
+                    @if denied { p.reason { "Denied: " (record.refused) } }
+                    @if !record.reason.is_empty() { p.reason { (record.reason) } }
                 }
             }
         } }
@@ -276,15 +277,14 @@ mod tests {
     }
 
     #[test]
-    fn the_audit_log_rewords_stored_sentences() {
+    fn the_audit_log_shows_reasons_as_they_were_typed() {
         let record = v1::AuditRecord {
-            // Stored text.
             reason: "gate shut: 3 errors".into(),
             refused: "this token is in use already".into(),
             ..v1::AuditRecord::default()
         };
         let text = audit_log(&[record], &ListQuery::default()).into_string();
-        for part in ["gate failed: 3 errors", "this token is already in use"] {
+        for part in ["gate shut: 3 errors", "this token is in use already"] {
             assert!(text.contains(part), "{part} in {text}");
         }
     }

@@ -7,7 +7,6 @@ use maud::{Markup, html};
 use oast_ledger::state::FleetRecord;
 use oast_model::fleet::VersionRef;
 use oast_model::principal::AccessVerb;
-use oast_model::release::rollback_details;
 use oast_proto::v1;
 
 use crate::api::sources::commits::visible_version;
@@ -145,10 +144,10 @@ fn rough_span(time: Duration) -> String {
 /// Who rolled a fleet back and why, if its newest rollout is such a rollback.
 pub(crate) fn rollback_banner(newest: Option<&v1::Rollout>) -> Markup {
     let rollback = newest.filter(|rollout| rollout.phase != "failed");
-    let rollback = rollback.and_then(|one| Some((one, rollback_details(&one.reason)?)));
-    html! { @if let Some((rollout, details)) = rollback {
+    let rollback = rollback.filter(|rollout| !rollout.rollback_details.is_empty());
+    html! { @if let Some(rollout) = rollback {
         p.banner role="status" {
-            "↩ " @if rollout.ended { "Rolled" } @else { "Rolling" } " back to " (details) " "
+            "↩ " @if rollout.ended { "Rolled" } @else { "Rolling" } " back to " (rollout.rollback_details) " "
             a href={ "/rollouts/" (rollout.id) } { (rollout.id) }
         }
     } }

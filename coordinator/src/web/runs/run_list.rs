@@ -1,6 +1,7 @@
 //! `/runs`: every run, newest first, by team, pipeline, branch and phase.
 
 use maud::{Markup, html};
+use oast_model::reason::released;
 use oast_proto::v1;
 use oast_proto::v1::runs_server::Runs;
 use serde::Deserialize;
@@ -169,7 +170,7 @@ pub(crate) fn run_status_label(run: &v1::Run) -> Markup {
 
 /// Whether the stored cause only repeats who started the run.
 pub(super) fn is_manual(run: &v1::Run) -> bool {
-    run.cause.strip_prefix("asked by ") == Some(run.started_by.as_str())
+    run.cause == released::manual_run_cause(&run.started_by)
 }
 
 /// Why a run started.

@@ -312,7 +312,9 @@ async fn every_host_runs_its_pull_requests_and_tags_and_a_refused_listing_stops_
         let record = farm.view().await.repositories().get("web").cloned();
         let problem = record.unwrap().poll_error.unwrap();
         assert!(
-            problem.starts_with("cannot list the pull requests"),
+            problem
+                .to_string()
+                .starts_with("cannot list the pull requests"),
             "{problem}"
         );
 

@@ -2,8 +2,8 @@
 
 use oast_model::excerpt;
 use oast_model::names::TeamName;
+use oast_model::reason::EndReason;
 use oast_model::resource::NotificationEvent;
-use oast_model::wording::reword_stored_text;
 
 use super::one_line;
 use crate::state::TeamNotice;
@@ -28,10 +28,11 @@ impl NoticeText {
     /// The words for a notice that stands for `replaced` earlier ones.
     pub fn of(notice: &TeamNotice, replaced: u32) -> NoticeText {
         let mut lines = Vec::from_iter(commit_line(notice));
-        let reason = notice
-            .reason
-            .as_ref()
-            .map(|it| reword_stored_text(&it.to_string()));
+        let is_users = notice.by.is_some() && notice.event != NotificationEvent::Rollback;
+        let reason = notice.reason.as_ref().map(|reason| match reason {
+            EndReason::Text(note) if is_users => note.clone(),
+            reason => reason.to_string(),
+        });
         lines.extend(notice.by.as_ref().map(|user| format!("By: {user}")));
         lines.extend(reason.map(|reason| format!("Reason: {reason}")));
         let error = excerpt::error_line(&notice.details);

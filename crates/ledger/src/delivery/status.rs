@@ -2,7 +2,6 @@
 
 use oast_model::excerpt;
 use oast_model::task::EndStatus;
-use oast_model::wording::reword_stored_text;
 
 use super::one_line;
 use crate::state::{ReportedRollout, ReportedRun, ReportedState, RolloutStanding, StageKind};
@@ -34,10 +33,7 @@ fn stage_name(stage: &StageKind) -> String {
 /// One line for a status. Hosts cut it short, so the cause comes early.
 pub fn describe_run(run: &ReportedRun) -> String {
     let stage = stage_name(&run.stage);
-    let reason = run
-        .reason
-        .as_ref()
-        .map(|it| reword_stored_text(&it.to_string()));
+    let reason = run.reason.as_ref().map(ToString::to_string);
     let with = |start: String, cause: Option<&str>| match cause {
         Some(cause) => format!("{start}: {cause}"),
         None => start,
@@ -76,10 +72,7 @@ pub fn describe_run(run: &ReportedRun) -> String {
 
 /// The summary of a check.
 pub fn summarize_run(run: &ReportedRun) -> String {
-    let reason = run
-        .reason
-        .as_ref()
-        .map(|it| reword_stored_text(&it.to_string()));
+    let reason = run.reason.as_ref().map(ToString::to_string);
     let text = reason.map_or_else(|| describe_run(run), |reason| one_line(&reason));
     format!("Run {}: {text}", run.run)
 }

@@ -59,7 +59,7 @@ fn chart_of(place: u16, gate: &RolloutGate, readings: &[&GateReading]) -> GateCh
                 ..GateFigure::default()
             }]
         }
-        _ => gate_figures(gate, measured),
+        _ => worst.map_or_else(Vec::new, |reading| gate_figures(gate, reading)),
     };
     GateChart {
         gate: place,

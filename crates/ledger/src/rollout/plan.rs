@@ -10,6 +10,7 @@ use oast_model::fleet::{
 use oast_model::ids::RolloutId;
 use oast_model::names::{FleetName, InstanceName};
 use oast_model::pipeline::RolloutGate;
+use oast_model::reason::ReasonCode;
 use oast_model::resource::DriftPolicy;
 use oast_model::task::BatchAction;
 use oast_model::time::Timestamp;
@@ -77,8 +78,8 @@ pub enum PlannerDecision {
         batch: u32,
         /// Whether the batch passed and the rollout may continue.
         open: bool,
-        /// The reason, in one sentence.
-        reason: String,
+        /// Why.
+        reason: ReasonCode,
         /// The gate readings.
         readings: Vec<GateReading>,
         /// The batch did not pass only because a gate has no result.
@@ -95,8 +96,8 @@ pub enum PlannerDecision {
     GiveUp {
         /// The rollout.
         rollout: RolloutId,
-        /// The reason, in one sentence.
-        reason: String,
+        /// Why.
+        reason: ReasonCode,
         /// The infrastructure is at fault, not the version.
         errored: bool,
     },
@@ -169,7 +170,9 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if situation.withdrawn && goes_on {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason: format!("{} was revoked", rollout.to),
+            reason: ReasonCode::VersionWithdrawn {
+                version: rollout.to.clone(),
+            },
             errored: false,
         };
     }
@@ -177,7 +180,9 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if goes_on && replica.is_some_and(|replica| replica.is_lost) {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason: format!("the full replica of {} was not created", rollout.to),
+            reason: ReasonCode::ReplicaNotCreated {
+                version: rollout.to.clone(),
+            },
             errored: true,
         };
     }
@@ -208,11 +213,11 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
         && !rollout.skips_waits()
         // It was checked before the first hook, whose instance may still count against the quota.
         && !rollout.hooks.has_begun()
-        && let Some(reason) = describe_shortage(&situation.fleet.spec, &rollout.strategy, situation.seen)
+        && let Some(message) = describe_shortage(&situation.fleet.spec, &rollout.strategy, situation.seen)
     {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason,
+            reason: ReasonCode::FleetNotReady { message },
             errored: true,
         };
     }
@@ -381,7 +386,10 @@ fn wait_for_batch(
     if rollout.phase != RolloutPhase::RollingBack && took > limit.duration() {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason: format!("no progress for {limit}: its batch is still being replaced"),
+            reason: ReasonCode::NoProgress {
+                limit,
+                message: "its batch is still being replaced".to_owned(),
+            },
             // A worker reports an unhealthy instance itself, at the health deadline.
             errored: true,
         };
@@ -411,7 +419,7 @@ fn evaluate_batch(
         return wait_decision("the batch's instances have not been observed yet");
     }
     let readings = situation.seen.readings.clone();
-    let judge = |open: bool, reason: String, undecided: bool| PlannerDecision::Judge {
+    let judge = |open: bool, reason: ReasonCode, undecided: bool| PlannerDecision::Judge {
         rollout: rollout.id,
         batch: place,
         open,
@@ -419,22 +427,18 @@ fn evaluate_batch(
         readings: readings.clone(),
         undecided,
     };
-    let verdict = |open: bool, reason: String| judge(open, reason, false);
+    let verdict = |open: bool, reason: ReasonCode| judge(open, reason, false);
     let promoted = rollout.is_promoted(place);
     let end = since + batch.soak.unwrap_or(rollout.strategy.soak).duration();
     let limit = rollout
         .strategy
         .progress_deadline
         .unwrap_or(PROGRESS_DEADLINE);
-    let stands_still = |reason: String, undecided: bool| {
+    let stands_still = |message: String, undecided: bool| {
         let since = end.max(situation.since);
         match situation.now.since(since) > limit.duration() {
-            true => judge(
-                false,
-                format!("no progress for {limit}: {reason}"),
-                undecided,
-            ),
-            false => wait_decision(reason),
+            true => judge(false, ReasonCode::NoProgress { limit, message }, undecided),
+            false => wait_decision(message),
         }
     };
     let starting = |reading: &GateReading| {
@@ -450,7 +454,9 @@ fn evaluate_batch(
             .filter_map(|name| situation.seen.instance(name));
         for found in views.filter_map(|view| judge_services(view, since)) {
             match found {
-                ServiceVerdict::Failed(reason) => return verdict(false, reason),
+                ServiceVerdict::Failed(message) => {
+                    return verdict(false, ReasonCode::ServiceFailed { message });
+                }
                 ServiceVerdict::Unknown(reason) => unknown_services = Some(reason),
             }
         }
@@ -459,19 +465,20 @@ fn evaluate_batch(
         .iter()
         .find(|reading| reading.outcome == GateOutcome::Shut && !promoted && !starting(reading))
     {
-        return verdict(false, format!("gate shut: {}", shut.measured));
+        let measured = shut.measured.clone();
+        return verdict(false, ReasonCode::GateFailed { measured });
     }
     for name in evaluated_names {
+        let instance = name.clone();
         match situation.seen.instance(name) {
-            None => return verdict(false, format!("instance {name} is gone")),
+            None => return verdict(false, ReasonCode::InstanceGone { instance }),
             Some(seen) if seen.version.as_ref() != Some(&batch.version) => {
-                return verdict(
-                    false,
-                    format!("instance {name} no longer runs {}", batch.version),
-                );
+                let version = batch.version.clone();
+                return verdict(false, ReasonCode::InstanceChanged { instance, version });
             }
             Some(seen) if matches!(seen.state, InstanceState::Stopped | InstanceState::Failed) => {
-                return verdict(false, format!("instance {name} stopped: {}", seen.note));
+                let message = seen.note.clone();
+                return verdict(false, ReasonCode::InstanceStopped { instance, message });
             }
             // The machine, cloud or farm was restarted; the instance's health will be known soon.
             Some(seen) if seen.state == InstanceState::Creating => {
@@ -481,19 +488,21 @@ fn evaluate_batch(
                 if let Some(ServiceVerdict::Unknown(reason)) = judge_services(seen, since) {
                     return stands_still(reason, false);
                 }
-                let fault = seen.guest.as_ref().and_then(GuestReport::fault);
-                let why = fault.map(|why| format!(": {why}")).unwrap_or_default();
-                return verdict(false, format!("instance {name} became unhealthy{why}"));
+                let reason = match seen.guest.as_ref().and_then(GuestReport::fault) {
+                    Some(message) => ReasonCode::ServiceUnhealthy { instance, message },
+                    None => ReasonCode::InstanceUnhealthy { instance },
+                };
+                return verdict(false, reason);
             }
             Some(_) => {}
         }
     }
     if batch.kind == BatchKind::Rollback {
         // The previous version was good, so it needs neither a soak nor gates.
-        return verdict(true, "rolled back and healthy".into());
+        return verdict(true, ReasonCode::BatchRestored);
     }
     if promoted {
-        return verdict(true, "healthy and promoted".into());
+        return verdict(true, ReasonCode::BatchPromoted);
     }
     if situation.now < end {
         return PlannerDecision::Wait {
@@ -504,7 +513,7 @@ fn evaluate_batch(
     let pending =
         unknown_services.or_else(|| pending_gate(rollout, evaluated_names.len(), &readings));
     let Some(reason) = pending else {
-        return verdict(true, "healthy through the soak, all gates passed".into());
+        return verdict(true, ReasonCode::BatchPassed);
     };
     stands_still(reason, true)
 }

@@ -4,6 +4,7 @@
 //! of date, and a rollout waits for the next examination before it gives up.
 
 use oast_model::fleet::ObservedFleet;
+use oast_model::reason::ReasonCode;
 use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
 
@@ -49,7 +50,9 @@ pub(super) fn hold_back(
         Some(reason) if now < until => Some(wait(format!("checking again: {reason}"))),
         Some(reason) => Some(PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason: format!("no instance was changed, because {reason}"),
+            reason: ReasonCode::FleetNotReady {
+                message: format!("no instance was changed, because {reason}"),
+            },
             errored: true,
         }),
         None if observation.examining && now < until => Some(wait(

@@ -131,8 +131,8 @@ impl RolloutWait {
         windows: &[GateReading],
     ) -> Option<RolloutWait> {
         if rollout.phase == RolloutPhase::Paused {
-            let why = rollout.reason.as_deref().unwrap_or("it failed");
-            return Some(RolloutWait::Failure(why.to_owned()));
+            let why = rollout.reason.clone().unwrap_or_else(|| "it failed".into());
+            return Some(RolloutWait::Failure(why.to_string()));
         }
         if rollout.phase == RolloutPhase::RollingBack || rollout.back {
             return None;

@@ -26,6 +26,7 @@ pub(crate) fn is_window_open(window: &WindowGate, now: Timestamp) -> Option<bool
 fn window_reading(gate: u16, window: &WindowGate, now: Timestamp) -> GateReading {
     let (outcome, measured) = evaluate_window(window, now);
     GateReading {
+        values: None,
         gate,
         instance: None,
         outcome,

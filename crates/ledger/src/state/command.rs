@@ -18,6 +18,7 @@ use oast_model::names::{
 };
 use oast_model::principal::{AccessDenied, Principal, TeamRole};
 use oast_model::priority::Priority;
+use oast_model::reason::{EndReason, ReasonCode, released};
 use oast_model::release::SettingsProblem;
 use oast_model::resource::{Resource, ResourceKind};
 use oast_model::task::{BatchAction, RunOrigin, TaskReport};
@@ -158,7 +159,7 @@ pub enum Command {
         /// The lease.
         token: LeaseToken,
         /// The observation that led to the expiry.
-        reason: String,
+        reason: EndReason,
     },
     /// A worker restarted, which ends the leases of its other incarnations.
     BeginIncarnation {
@@ -185,7 +186,7 @@ pub enum Command {
         /// Whether the batch passed and the rollout may continue.
         open: bool,
         /// The reason, in one sentence.
-        reason: String,
+        reason: EndReason,
         /// The gate readings.
         readings: Vec<GateReading>,
         /// The batch did not pass only because a gate has no result. Since cluster version 4.
@@ -217,8 +218,8 @@ pub enum Command {
     AbortRollout {
         /// The rollout.
         rollout: RolloutId,
-        /// The reason.
-        reason: String,
+        /// A user's words as text, or the leader's code.
+        reason: EndReason,
         /// The infrastructure is at fault, so the version is not barred. Since cluster version 3.
         #[serde(default, skip_serializing_if = "is_default")]
         errored: bool,
@@ -733,6 +734,23 @@ impl Command {
             Command::ApplyResource { resource, .. } | Command::ApplyHeld { resource, .. } => {
                 return resource.features();
             }
+            Command::ExpireLease {
+                reason: EndReason::Code(_),
+                ..
+            }
+            | Command::JudgeBatch {
+                reason: EndReason::Code(_),
+                ..
+            }
+            | Command::AbortRollout {
+                reason: EndReason::Code(_),
+                ..
+            } => Feature::ReasonCodes,
+            Command::ObserveRefs { looked, .. }
+                if matches!(looked.poll_error, Some(EndReason::Code(_))) =>
+            {
+                Feature::ReasonCodes
+            }
             Command::AbortRollout { errored: true, .. } => Feature::ErroredRollouts,
             Command::BeginRollout { by_hand, .. } if by_hand.override_reason.is_some() => {
                 Feature::FleetPolicies
@@ -886,7 +904,7 @@ pub enum CommandRejection {
     WrongState(String),
     /// The resource changed after the diff was shown.
     #[error(
-        "{name} has revision {actual} now, the change was made against {expected}: look at it again"
+        "{name} has revision {actual} now, but the change was made against {expected}: review it and try again"
     )]
     Moved {
         /// The resource's name.
@@ -904,7 +922,7 @@ pub enum CommandRejection {
     Exhausted(String),
     /// The request id was already used for a different request. Since cluster version 3,
     /// because members exchange this value.
-    #[error("request id `{0}` was used for a different request: send a new id")]
+    #[error("request id `{0}` was used for a different request: send a new ID")]
     Reused(String),
     /// A name without a team does not select one object. Since cluster version 4.
     #[error("{}", describe_choices(kind, name, choices))]
@@ -922,6 +940,39 @@ pub enum CommandRejection {
     /// A fleet's settings do not fit the version. Since cluster version 4.
     #[error("{0}")]
     Settings(Box<SettingsProblem>),
+    /// A rule forbids it, and a run can store that or a client act on it. Since cluster version 5.
+    #[error("{0}")]
+    Refused(Box<ReasonCode>),
+}
+
+impl CommandRejection {
+    /// The text that `apply` stores for the refusal of a version or rollout.
+    pub(super) fn stable_text(&self) -> String {
+        match self {
+            CommandRejection::Refused(code) => EndReason::from((**code).clone()).stable_text(),
+            CommandRejection::Settings(problem) => released::settings_sentence(problem),
+            other => other.to_string(),
+        }
+    }
+}
+
+impl From<ReasonCode> for CommandRejection {
+    fn from(code: ReasonCode) -> CommandRejection {
+        CommandRejection::Refused(Box::new(code))
+    }
+}
+
+impl From<CommandRejection> for EndReason {
+    fn from(rejection: CommandRejection) -> EndReason {
+        EndReason::Code(match rejection {
+            CommandRejection::Policy(objection) => ReasonCode::ExcludedByPolicy { objection },
+            CommandRejection::Settings(problem) => ReasonCode::UnfitSettings { problem },
+            CommandRejection::Refused(code) => *code,
+            other => ReasonCode::Rejected {
+                message: other.stable_text(),
+            },
+        })
+    }
 }
 
 /// An immutable record of finished work.

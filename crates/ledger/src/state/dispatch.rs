@@ -40,7 +40,7 @@ impl Ledger {
     ) -> Result<CommandReply, CommandRejection> {
         if self.farm().name.is_empty() && !matches!(command, Command::InitFarm { .. }) {
             return Err(CommandRejection::WrongState(
-                "the farm is not initialised yet".into(),
+                "the farm has not been initialized yet".into(),
             ));
         }
         match command {
@@ -189,7 +189,7 @@ impl Ledger {
             }
             Command::ExpireLease { token, reason } => {
                 self.require_leader(who)?;
-                lease::expire(self, cx, token, &reason)
+                lease::expire(self, cx, token, reason)
             }
             Command::BeginIncarnation {
                 worker,

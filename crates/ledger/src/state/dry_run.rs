@@ -51,6 +51,6 @@ impl Ledger {
             request_id: None,
             command,
         };
-        self.apply_new(&ApplyContext { now, seq }, request)
+        self.apply_new(&ApplyContext::new(self, now, seq), request)
     }
 }

@@ -301,7 +301,7 @@ impl Ledger {
         };
         let wait = REQUEST_MEMORY.saturating_sub(now.since(*oldest));
         Some(CommandRejection::Exhausted(format!(
-            "{REQUESTS_MAX} requests of {whose} are remembered, which is the most: the oldest is forgotten in {} s; wait, or send no request id",
+            "{REQUESTS_MAX} requests of {whose} are stored, which is the limit: the oldest expires in {} s; wait, or send no request id",
             wait.as_secs() + 1
         )))
     }

@@ -8,6 +8,7 @@ use oast_model::ids::{RolloutId, RunId, Seq, TaskId};
 use oast_model::names::TeamName;
 use oast_model::pipeline::{OnFailure, RolloutGate, RolloutStrategy};
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::EndReason;
 use oast_model::resource::{
     FleetSpec, HealthSpec, RepositorySpec, Resource, ResourceKind, TeamSpec,
 };
@@ -67,7 +68,7 @@ pub struct RepositoryRecord {
     pub deleted_branches: Vec<DeletedBranch>,
     /// The problem of the latest poll of this revision. Since cluster version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub poll_error: Option<String>,
+    pub poll_error: Option<EndReason>,
     /// The branch that the remote's `HEAD` names. Since cluster version 4, as are the next fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote_default: Option<String>,
@@ -440,7 +441,7 @@ fn apply_fleet(
             false => format!("fleet `{name}`"),
         };
         return Err(CommandRejection::Forbidden(format!(
-            "{holder} listens on {listen} already: choose another address"
+            "{holder} listens on {listen}: choose another address"
         )));
     }
     ledger.check_policy(&spec)?;
@@ -449,7 +450,7 @@ fn apply_fleet(
     let fleet_record = fleet_record.filter(|fleet_record| fleet_record.spec.team == spec.team);
     let good = fleet_record.and_then(|fleet_record| fleet_record.good.as_ref());
     if let Some(problem) = good.and_then(|good| ledger.missing_port(&spec, good)) {
-        return Err(CommandRejection::Forbidden(problem));
+        return Err(problem.into());
     }
     if let Some(good) = good
         && spec.probe() == oast_model::resource::HealthProbe::Daemon
@@ -538,7 +539,7 @@ fn team_leftovers(ledger: &Ledger, team: &TeamName) -> Option<String> {
     let mut secrets = ledger.secrets.keys().filter(|(of, _)| of == team);
     if let Some((_, name)) = secrets.next() {
         return Some(format!(
-            "secret `{name}`: `oast secret delete {name} --team {team}`"
+            "secret `{name}`: run `oast secret delete {name} --team {team}`"
         ));
     }
     if let Some((worker, _)) = ledger
@@ -552,19 +553,19 @@ fn team_leftovers(ledger: &Ledger, team: &TeamName) -> Option<String> {
     }
     if let Some((name, _)) = ledger.hosted.iter().find(|(_, owner)| *owner == team) {
         return Some(format!(
-            "the hosted repository `{name}`: `oast resource release repository {name}`"
+            "the hosted repository `{name}`: run `oast resource release repository {name}`"
         ));
     }
     if let Some((name, _)) = ledger.images.iter().find(|(_, image)| image.team == *team) {
         return Some(format!(
-            "image `{name}`: `oast resource release image {name}`"
+            "image `{name}`: run `oast resource release image {name}`"
         ));
     }
     let mut tokens = ledger.tokens.iter().map(|(_, token)| &token.principal);
     let token = tokens.find(|who| who.team.as_ref() == Some(team))?;
     let name = &token.name;
     Some(format!(
-        "the token of {name}: `oast operator token revoke {name}`"
+        "the token {name}: run `oast operator token revoke {name}`"
     ))
 }
 
@@ -648,7 +649,7 @@ pub(super) fn delete(
             let queued = fleet.requested.as_ref().and_then(|queued| queued.run);
             if let Some(run) = queued.filter(|_| ledger.has(Feature::FleetPolicies)) {
                 return Err(CommandRejection::WrongState(format!(
-                    "run {run} waits to roll out to fleet `{name}`: cancel it first"
+                    "run {run} is waiting to roll out to fleet `{name}`: cancel it first"
                 )));
             }
             let busy = fleet.active.is_some() || changes;

@@ -33,6 +33,7 @@ mod farm;
 mod fleets;
 mod images;
 mod lifecycle;
+mod reasons;
 mod recorded;
 mod requests;
 mod rollouts;
@@ -646,7 +647,7 @@ impl World {
                 rollout,
                 batch,
                 open,
-                reason,
+                reason: self.ledger.proposable_reason(reason),
                 readings,
             },
             PlannerDecision::Conclude { rollout, skipped } => Command::ConcludeRollout {
@@ -660,7 +661,7 @@ impl World {
                 errored,
             } => Command::AbortRollout {
                 rollout,
-                reason,
+                reason: self.ledger.proposable_reason(reason),
                 errored: errored && self.ledger.has(Feature::ErroredRollouts),
             },
             PlannerDecision::Start(fleet, version) => Command::BeginRollout {

@@ -16,6 +16,7 @@
 use oast_model::feature::Feature;
 use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::{EndReason, ReasonCode, UserRemark, released};
 use serde::{Deserialize, Serialize};
 
 use super::teams::users;
@@ -42,7 +43,7 @@ pub struct RestoreEra {
 pub enum ForeignPosition {
     /// The position was issued after the state that the farm was restored to.
     #[error(
-        "position {position} is from another epoch: the farm was restored to what it was at {kept} and goes on from {begun}; watch again from the beginning"
+        "position {position} is from another epoch: the farm was restored to its state at {kept} and continues from {begun}; watch again from the beginning"
     )]
     AnotherEpoch {
         /// The requested position.
@@ -137,6 +138,22 @@ impl Ledger {
     /// Whether every member supports `feature`, so that it is in force.
     pub fn has(&self, feature: Feature) -> bool {
         self.farm().version >= feature.cluster_version()
+    }
+
+    /// A reason in a form that every member can read in a command.
+    pub fn proposable_reason(&self, code: ReasonCode) -> EndReason {
+        match self.has(Feature::ReasonCodes) {
+            true => code.into(),
+            false => released::sentence_of(&code)
+                .unwrap_or_else(|| code.to_string())
+                .into(),
+        }
+    }
+
+    /// What a run or rollout records of the user who ended it.
+    pub(super) fn remark_of(&self, who: &Principal, note: &str) -> UserRemark {
+        let is_omitted = note.trim().is_empty() && self.has(Feature::OptionalReasons);
+        UserRemark::new(&who.name, (!is_omitted).then_some(note))
     }
 
     /// Checks that this farm issued `position` and still contains that history. Only meaningful on

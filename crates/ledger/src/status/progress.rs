@@ -68,7 +68,7 @@ pub(super) fn of_rollout_phase(phase: RolloutPhase, reason: String) -> StatusSum
 pub fn of_rollout(rollout: &Rollout, wait: Option<&RolloutWait>) -> StatusSummary {
     // A soaking batch is making progress.
     let Some(wait) = wait.filter(|wait| !matches!(wait, RolloutWait::Soak(_))) else {
-        let reason = rollout.reason.clone().unwrap_or_default();
+        let reason = rollout.reason.clone().unwrap_or_default().to_string();
         return of_rollout_phase(shown_phase(rollout), reason);
     };
     if let RolloutWait::Hook(_) = wait {

@@ -135,7 +135,10 @@ impl Life {
             Step::Expire(which) => {
                 if let Some(token) = self.lease(&which) {
                     let reason = "silent".to_owned();
-                    self.farm.decide(Command::ExpireLease { token, reason });
+                    self.farm.decide(Command::ExpireLease {
+                        token,
+                        reason: reason.into(),
+                    });
                     self.over.push(token);
                 }
             }

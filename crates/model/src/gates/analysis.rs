@@ -16,7 +16,7 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::fleet::GateOutcome;
+use crate::fleet::{GateMeasurement, GateOutcome, GateValues, ReleaseValues};
 use crate::pipeline::{CompareGate, ComparedSignal, Decimal};
 pub use evidence::CanaryEvidence;
 use evidence::SideCounts;
@@ -59,7 +59,7 @@ pub(super) fn failure_limit(gate: &CompareGate, old_percent: f64) -> Option<f64>
 }
 
 /// Judges a batch against the old release, and describes what was measured. A failure is final.
-pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutcome, String) {
+pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> GateMeasurement {
     let period = period_of(gate);
     let limits = Thresholds {
         period,
@@ -114,21 +114,19 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
             "no crashes, and no old release to compare with".to_owned(),
         ),
     };
-    (
-        outcome,
-        format!("{summary}{}{note}", describe_evidence(evidence, period)),
-    )
+    let (figures, values) = describe_evidence(evidence, period);
+    values.judged(outcome, format!("{summary}{figures}{note}"))
 }
 
 /// The figures of both sides: crashes over the whole time, the rest after the warm-up.
-fn describe_evidence(evidence: &CanaryEvidence, period: Duration) -> String {
+fn describe_evidence(evidence: &CanaryEvidence, period: Duration) -> (String, GateValues) {
     let [all_new, all_old] = evidence.since(Duration::ZERO);
     let is_warm = evidence.elapsed > period / 2;
     let [new, old] = match is_warm {
         true => evidence.after_warmup(period),
         false => [all_new, all_old],
     };
-    let side = |name: &str, counts: &SideCounts, all: &SideCounts, memory: u64| {
+    let side = |name: &str, size: usize, counts: &SideCounts, all: &SideCounts, memory: u64| {
         let cores = counts.millicores()? / 1000.0;
         let requests = match counts.has_requests {
             true => format!(
@@ -137,24 +135,32 @@ fn describe_evidence(evidence: &CanaryEvidence, period: Duration) -> String {
             ),
             false => String::new(),
         };
-        Some(format!(
+        let words = format!(
             "; {name}: {} restarts, {} OOM kills, {cores:.2} cores, {} MiB, {} error lines{requests}",
             all.restarts,
             all.oom_kills,
             memory >> 20,
-            counts.lines.sum,
-        ))
+            counts.lines.sum
+        );
+        let values = ReleaseValues {
+            instances: size as f64,
+            crashes: all.restarts as f64 + all.oom_kills as f64,
+            error_lines: counts.lines.sum as f64,
+            cores,
+            memory_mib: (memory >> 20) as f64,
+            requests: counts
+                .has_requests
+                .then_some((counts.failures.sum as f64, counts.requests as f64)),
+        };
+        Some((words, values))
     };
     let (size, seconds) = (evidence.sizes, evidence.elapsed.as_secs());
     let [new_noun, old_noun] = size.map(|count| if count == 1 { "instance" } else { "instances" });
     let warm_up = if is_warm { ", without warm-up" } else { "" };
     let new_name = format!("{} new {new_noun} in {seconds}s{warm_up}", size[0]);
-    let new = side(&new_name, &new, &all_new, evidence.memory_now);
-    let old = side(
-        &format!("{} old {old_noun}", size[1]),
-        &old,
-        &all_old,
-        old.memory_highest,
-    );
-    new.into_iter().chain(old).collect()
+    let (new_words, new) = side(&new_name, size[0], &new, &all_new, evidence.memory_now).unzip();
+    let old_name = format!("{} old {old_noun}", size[1]);
+    let (old_words, old) = side(&old_name, size[1], &old, &all_old, old.memory_highest).unzip();
+    let values = new.map_or(GateValues::Nothing, |new| GateValues::Releases { new, old });
+    (new_words.into_iter().chain(old_words).collect(), values)
 }

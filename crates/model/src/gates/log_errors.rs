@@ -4,7 +4,7 @@
 //! without heartbeats has not logged zero errors: nothing is known about it. See
 //! docs/decisions/0070-instance-logs.md.
 
-use crate::fleet::GateOutcome;
+use crate::fleet::{GateMeasurement, GateOutcome, GateValues};
 use crate::pipeline::{Decimal, LogErrorsGate};
 
 /// The default of `maxRatio`.
@@ -69,18 +69,15 @@ pub fn compare_log_errors(
     gate: &LogErrorsGate,
     new: &LogSide<'_>,
     old: &LogSide<'_>,
-) -> (GateOutcome, String) {
+) -> GateMeasurement {
     let minutes_needed = (gate.period.duration().as_secs() / 60).max(1);
     let batch = SideTotals::of(new, minutes_needed);
     if new.is_empty() {
-        return (
-            GateOutcome::Unknown,
-            "the batch has no instances".to_owned(),
-        );
+        return GateMeasurement::new(GateOutcome::Unknown, "the batch has no instances");
     }
     if batch.silent.len() > new.len() / SILENT_ONE_IN {
         let silence = batch.describe_silence(new.len(), "new");
-        return (
+        return GateMeasurement::new(
             GateOutcome::Unknown,
             format!("{silence}; each must send heartbeats for {}", gate.period),
         );
@@ -89,15 +86,19 @@ pub fn compare_log_errors(
         "{} errors in {} instance minutes",
         batch.errors, batch.minutes
     );
+    let values = |old: Option<(f64, f64)>, limit: Option<f64>| {
+        let new = (batch.errors as f64, batch.minutes as f64);
+        GateValues::LogErrors { new, old, limit }
+    };
     if old.is_empty() {
-        return (
+        return values(None, None).judged(
             GateOutcome::Open,
             format!("{counted}; no earlier version is recorded"),
         );
     }
     let before = SideTotals::of(old, 1);
     if before.silent.len() > old.len() / 2 {
-        return (
+        return GateMeasurement::new(
             GateOutcome::Unknown,
             before.describe_silence(old.len(), "old"),
         );
@@ -115,7 +116,7 @@ pub fn compare_log_errors(
     let (errors, minutes) = (before.errors, before.minutes);
     let measured =
         format!("{counted} (at most {limit} pass); the old version had {errors} in {minutes}");
-    (outcome, measured)
+    values(Some((errors as f64, minutes as f64)), Some(limit)).judged(outcome, measured)
 }
 
 #[cfg(test)]
@@ -149,7 +150,7 @@ mod tests {
     }
 
     fn outcome(keys: &str, new: &LogSide<'_>, old: &LogSide<'_>) -> GateOutcome {
-        compare_log_errors(&parse(keys).expect("a gate"), new, old).0
+        compare_log_errors(&parse(keys).expect("a gate"), new, old).outcome
     }
 
     #[test]
@@ -166,10 +167,10 @@ mod tests {
     #[test]
     fn a_reading_has_the_rates_of_both_versions_for_a_chart() {
         let gate = parse("").expect("a gate");
-        let (_, measured) = compare_log_errors(&gate, &side(1, 5, 25), &side(3, 5, 20));
-        let figures = crate::gates::gate_figures(&RolloutGate::LogErrors(gate), &measured);
+        let reading = compare_log_errors(&gate, &side(1, 5, 25), &side(3, 5, 20)).into_reading(0);
+        let figures = crate::gates::gate_figures(&RolloutGate::LogErrors(gate), &reading);
         assert_eq!((figures[0].old, figures[0].new), (Some(4.0), 5.0));
-        assert!(figures[0].max > Some(8.0), "{measured}");
+        assert!(figures[0].max > Some(8.0), "{reading:?}");
     }
 
     #[test]

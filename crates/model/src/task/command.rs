@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::DeployImage;
 use crate::ids::{ExecutionId, TaskId};
+use crate::reason::EndReason;
 use crate::release::ReleaseSettings;
 use crate::resource::FleetSpec;
 use crate::units::TimeSpan;
@@ -125,13 +126,13 @@ pub enum CommandEnd {
         line: String,
     },
     /// The command certainly did not start, for this reason.
-    NotStarted(String),
+    NotStarted(EndReason),
     /// The command may have run, wholly or in part. Holds the reason why that is not known.
-    Unknown(String),
+    Unknown(EndReason),
     /// A user, or the end of its rollout or fleet, stopped it.
     Cancelled {
         /// Who or what stopped it, such as `cancelled by ann`.
-        reason: String,
+        reason: EndReason,
         /// The command may have started.
         has_started: bool,
     },

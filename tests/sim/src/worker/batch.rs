@@ -527,6 +527,7 @@ impl Replacement {
         }
         self.readings = (0..gates)
             .map(|gate| GateReading {
+                values: None,
                 gate,
                 instance: Some(self.name.clone()),
                 outcome,

@@ -709,7 +709,7 @@ fn manual_decision(ledger: &Ledger) -> Option<Command> {
             return Some(Command::AbortRollout {
                 errored: false,
                 rollout: *id,
-                reason: "a person decided".to_owned(),
+                reason: "a person decided".into(),
             });
         }
         let what = match (open.paused_by().is_some(), open.awaits_approval()) {

@@ -150,7 +150,7 @@ impl World {
         let now = self.now;
         let Some(instance) = self.temporary.get(&id) else {
             self.coverage.fault("command's outcome unknown");
-            return Some(CommandEnd::Unknown("its instance is gone".to_owned()));
+            return Some(CommandEnd::Unknown("its instance is gone".into()));
         };
         match &instance.operation {
             Some((at, end)) if *at <= now => return Some(end.clone()),

@@ -81,6 +81,7 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
             _ => GateOutcome::Unknown,
         };
         GateReading {
+            values: None,
             gate,
             instance: Some(name),
             outcome,

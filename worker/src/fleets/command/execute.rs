@@ -49,8 +49,7 @@ impl CommandContext<'_> {
         let limit = self.order.timeout.duration() + self.order.patience.duration() * 2;
         let end = with_timeout(&**self.clock, limit, self.follow(&mut progress)).await;
         progress.output.flush();
-        let overdue =
-            || CommandEnd::Unknown("its instance did not report its completion".to_owned());
+        let overdue = || CommandEnd::Unknown("its instance did not report its completion".into());
         let end = end.unwrap_or_else(|_| Ok(overdue()))?;
         self.log(format!("`{}` {end}", self.order.task.command));
         Ok(end)
@@ -62,8 +61,10 @@ impl CommandContext<'_> {
         loop {
             let before = progress.start;
             let lost = |why: String| match before {
-                StartKnowledge::NotRequested => CommandEnd::NotStarted(why),
-                StartKnowledge::Requested | StartKnowledge::Started => CommandEnd::Unknown(why),
+                StartKnowledge::NotRequested => CommandEnd::NotStarted(why.into()),
+                StartKnowledge::Requested | StartKnowledge::Started => {
+                    CommandEnd::Unknown(why.into())
+                }
             };
             let observation = self.observe().await?;
             let Some(instance) = observation.instance(&self.set, INSTANCE) else {
@@ -154,15 +155,13 @@ impl CommandContext<'_> {
             GuestRunOutcome::Ended(ProcessEnd::Signal(signal)) => FailedExit::Signal(signal),
             GuestRunOutcome::TimedOut => FailedExit::Timeout(self.order.timeout),
             GuestRunOutcome::NotStarted(why) => {
-                return CommandEnd::NotStarted(super::output::sanitize_for_ledger(&why));
+                return CommandEnd::NotStarted(super::output::sanitize_for_ledger(&why).into());
             }
             GuestRunOutcome::Cancelled => {
-                return CommandEnd::Unknown("it was stopped on its instance".to_owned());
+                return CommandEnd::Unknown("it was stopped on its instance".into());
             }
             GuestRunOutcome::Unknown => {
-                return CommandEnd::Unknown(
-                    "its instance restarted while it was running".to_owned(),
-                );
+                return CommandEnd::Unknown("its instance restarted while it was running".into());
             }
         };
         output.flush();

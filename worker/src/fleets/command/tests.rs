@@ -157,7 +157,10 @@ async fn a_lost_disk_or_instance_leaves_the_outcome_unknown_unless_nothing_was_s
     assert!(matches!(end, Some(CommandEnd::Unknown(_))), "{end:?}");
     site.attempt(CommandStage::Remove, 1).await;
     let gone = || "its instance no longer exists".to_owned();
-    let ends = [CommandEnd::NotStarted(gone()), CommandEnd::Unknown(gone())];
+    let ends = [
+        CommandEnd::NotStarted(gone().into()),
+        CommandEnd::Unknown(gone().into()),
+    ];
     for (attempt, end) in [1, 3].into_iter().zip(ends) {
         assert_eq!(
             site.attempt(CommandStage::Execute, attempt).await,

@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use oast_daemon::clock::SharedClock;
 use oast_model::fleet::{
-    CpuLoad, FigureHistory, FigureIncreases, FleetLoad, FleetWatch, GateOutcome, GateProbe,
-    GateReading, InstanceView, ObservedFleet, QueriedLoad, ReleaseFigures,
+    CpuLoad, FigureHistory, FigureIncreases, FleetLoad, FleetWatch, GateMeasurement, GateOutcome,
+    GateProbe, GateReading, InstanceView, ObservedFleet, QueriedLoad, ReleaseFigures,
 };
 use oast_model::gates::{CanaryEvidence, judge_canary};
 use oast_model::ids::RolloutId;
@@ -49,7 +49,7 @@ struct SamplerState {
 #[derive(Debug, Default)]
 struct CanaryTrial {
     evidence: CanaryEvidence,
-    result: Option<(GateOutcome, String)>,
+    result: Option<GateMeasurement>,
 }
 
 /// Whether a watch has anything to sample.
@@ -113,15 +113,8 @@ impl FleetSampler {
         if state.batch != Some((probe.rollout, probe.batch)) || probe.gates.is_empty() {
             return Vec::new();
         }
-        let reading = |(gate, trial): (&u16, &CanaryTrial)| {
-            let (outcome, measured) = trial.result.clone()?;
-            Some(GateReading {
-                gate: *gate,
-                instance: None,
-                outcome,
-                measured,
-            })
-        };
+        let reading =
+            |(gate, trial): (&u16, &CanaryTrial)| Some(trial.result.clone()?.into_reading(*gate));
         state.trials.iter().filter_map(reading).collect()
     }
 
@@ -190,14 +183,14 @@ impl SamplerState {
                 _ => continue,
             };
             let trial = self.trials.entry(place).or_default();
-            let before = trial.result.as_ref().map(|(outcome, _)| *outcome);
+            let before = trial.result.as_ref().map(|result| result.outcome);
             if before == Some(GateOutcome::Shut) {
                 continue;
             }
             let is_old = |view: &InstanceView| !probe.is_new(view);
             (trial.evidence).add(gate, now, sample, &probe.instances, is_old);
             let result = judge_canary(gate, &trial.evidence);
-            if is_due || before != Some(result.0) {
+            if is_due || before != Some(result.outcome) {
                 trial.result = Some(result);
             }
         }

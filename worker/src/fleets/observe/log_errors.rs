@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use oast_model::azure::queries::LogQuery;
 use oast_model::fleet::{
-    GateOutcome, GateProbe, GateReading, InstanceState, InstanceView, ObservedFleet,
+    GateMeasurement, GateOutcome, GateProbe, GateReading, InstanceState, InstanceView,
+    ObservedFleet,
 };
 use oast_model::gates::{LogCounts, compare_log_errors};
 use oast_model::pipeline::{LogErrorsGate, RolloutGate};
@@ -74,23 +75,16 @@ impl LogErrorGates {
             let RolloutGate::LogErrors(gate) = gate else {
                 continue;
             };
-            let (outcome, measured) = match batch.measure(gate).await {
-                Ok(result) => result,
-                Err(why) => (GateOutcome::Unknown, why),
-            };
-            self.readings.push(GateReading {
-                gate: place,
-                instance: None,
-                outcome,
-                measured,
-            });
+            let unknown = |why: String| GateMeasurement::new(GateOutcome::Unknown, why);
+            let result = batch.measure(gate).await.unwrap_or_else(unknown);
+            self.readings.push(result.into_reading(place));
         }
         self.readings.clone()
     }
 }
 
 impl BatchLogs<'_> {
-    async fn measure(&self, gate: &LogErrorsGate) -> Result<(GateOutcome, String), String> {
+    async fn measure(&self, gate: &LogErrorsGate) -> Result<GateMeasurement, String> {
         let service = self
             .service
             .ok_or("this worker has no access to Log Analytics; configure [azure]")?;
@@ -125,13 +119,13 @@ impl BatchLogs<'_> {
                 .map(|(id, counts)| (id.as_str(), Some(*counts)))
                 .collect();
         }
-        let (outcome, measured) = compare_log_errors(gate, &new, &old);
+        let mut result = compare_log_errors(gate, &new, &old);
         let mut instances = self.seen.instances.iter();
         let problem = instances.find_map(|one| Some((&one.name, one.logs.problem()?)));
-        Ok(match problem.filter(|_| outcome == GateOutcome::Unknown) {
-            Some((name, problem)) => (outcome, format!("{measured} ({name}: {problem})")),
-            None => (outcome, measured),
-        })
+        if let Some((name, problem)) = problem.filter(|_| result.outcome == GateOutcome::Unknown) {
+            result.measured = format!("{} ({name}: {problem})", result.measured);
+        }
+        Ok(result)
     }
 
     /// The batch's instances, and the running ones of other releases.

@@ -15,7 +15,9 @@ use std::time::Duration;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::secret::redact_urls;
 use oast_http::{HttpClient, HttpOptions, HttpRequest};
-use oast_model::fleet::{GateOutcome, GateProbe, GateReading, ObservedFleet};
+use oast_model::fleet::{
+    GateMeasurement, GateOutcome, GateProbe, GateReading, GateValues, ObservedFleet,
+};
 use oast_model::gates::{CanaryComparison, FLOOR, SampleCounts, compare};
 use oast_model::pipeline::{CompareGate, Decimal, MetricGate, RolloutGate, WebhookGate};
 use oast_model::resource::FleetSpec;
@@ -205,7 +207,7 @@ pub(super) struct GateHistory {
     /// The first counts of the old and new side, by gate.
     first: BTreeMap<u16, [SampleCounts; 2]>,
     /// Comparisons with a final result.
-    decided: BTreeMap<u16, (GateOutcome, String)>,
+    decided: BTreeMap<u16, GateMeasurement>,
 }
 
 impl GateHistory {
@@ -226,7 +228,7 @@ impl GateHistory {
         answer: GateResult,
         now: Duration,
     ) -> GateReading {
-        let (outcome, measured) = match (gate, answer) {
+        let result = match (gate, answer) {
             (
                 RolloutGate::Prometheus(gate) | RolloutGate::LogAnalytics(gate),
                 GateResult::Metric(metric),
@@ -234,21 +236,16 @@ impl GateHistory {
             (RolloutGate::Compare(gate), GateResult::Sides(sides)) => {
                 self.compare(place, gate, sides)
             }
-            (_, GateResult::Alone) => (
+            (_, GateResult::Alone) => GateMeasurement::new(
                 GateOutcome::Open,
-                "no instances are still running the previous version".to_owned(),
+                "no instances are still running the previous version",
             ),
-            (_, GateResult::Said(outcome, measured)) => (outcome, measured),
+            (_, GateResult::Said(outcome, measured)) => GateMeasurement::new(outcome, measured),
             (_, GateResult::Metric(_) | GateResult::Sides(_)) => {
-                (GateOutcome::Unknown, "it was not checked".to_owned())
+                GateMeasurement::new(GateOutcome::Unknown, "it was not checked")
             }
         };
-        GateReading {
-            gate: place,
-            instance: None,
-            outcome,
-            measured,
-        }
+        result.into_reading(place)
     }
 
     /// A metric gate passes only after the metric has been healthy for the configured time. It is
@@ -259,17 +256,18 @@ impl GateHistory {
         gate: &MetricGate,
         metric: MetricSample,
         now: Duration,
-    ) -> (GateOutcome, String) {
+    ) -> GateMeasurement {
         let nothing = match metric {
             MetricSample::Value(value) => {
                 let (good, words) = probe::compare_with_limits(gate, value);
-                return self.hold(place, gate, good, words, now);
+                let (outcome, words) = self.hold(place, gate, good, words, now);
+                return GateValues::Query { value }.judged(outcome, words);
             }
             MetricSample::Empty => "the query returned no value".to_owned(),
             MetricSample::Nothing(why) => why,
         };
         self.held.remove(&place);
-        (GateOutcome::Unknown, nothing)
+        GateMeasurement::new(GateOutcome::Unknown, nothing)
     }
 
     fn hold(
@@ -306,7 +304,7 @@ impl GateHistory {
         place: u16,
         gate: &CompareGate,
         [old_errors, old, new_errors, new]: [MetricSample; 4],
-    ) -> (GateOutcome, String) {
+    ) -> GateMeasurement {
         if let Some(decided) = self.decided.get(&place) {
             return decided.clone();
         }
@@ -314,7 +312,7 @@ impl GateHistory {
             .and_then(|old| Ok([old, sample_counts(new_errors, new)?]));
         let now = match sides {
             Ok(now) => now,
-            Err(why) => return (GateOutcome::Unknown, why),
+            Err(why) => return GateMeasurement::new(GateOutcome::Unknown, why),
         };
         let first = self.first.entry(place).or_insert(now);
         for (first, now) in first.iter_mut().zip(now) {
@@ -333,17 +331,22 @@ impl GateHistory {
             "{} of {} requests failed, compared with {} of {} on the previous version",
             new.errors, new.requests, old.errors, old.requests
         );
+        let values = GateValues::Requests {
+            new: (new.errors, new.requests),
+            old: (old.errors, old.requests),
+        };
         let outcome = match compare(old, new, floor) {
             CanaryComparison::Unknown(known) => {
                 let part = (known * 100.0).floor();
                 let words = format!("{words}: collected {part}% of the data needed for a result");
-                return (GateOutcome::Unknown, words);
+                return values.judged(GateOutcome::Unknown, words);
             }
             CanaryComparison::Same => GateOutcome::Open,
             CanaryComparison::Worse => GateOutcome::Shut,
         };
-        self.decided.insert(place, (outcome, words.clone()));
-        (outcome, words)
+        let result = values.judged(outcome, words);
+        self.decided.insert(place, result.clone());
+        result
     }
 }
 
@@ -404,7 +407,7 @@ mod tests {
     #[test]
     fn readings_of_queries_have_their_figures_for_a_chart() {
         let figure_of = |gate: &RolloutGate, reading: GateReading| {
-            let figures = oast_model::gates::gate_figures(gate, &reading.measured);
+            let figures = oast_model::gates::gate_figures(gate, &reading);
             (figures[0].old, figures[0].new, figures[0].max)
         };
         let mut history = GateHistory::new(second(0));

@@ -10,7 +10,7 @@ use oast_attest::dsse::{self, DsseEnvelope};
 use oast_attest::key::VerifyingKey;
 use oast_daemon::exit::ProcessExit;
 use oast_model::audit::{AuditRecord, ChainVerifier, SealPayload};
-use oast_model::wording::{describe_audited_action, reword_stored_text};
+use oast_model::reason::released::describe_audited_action;
 use oast_proto::v1;
 
 use crate::client::FarmClient;
@@ -309,7 +309,7 @@ fn list_audit_records(args: &Args) -> anyhow::Result<ProcessExit> {
                         strip_control_sequences(&describe_actor(change)),
                         strip_control_sequences(describe_change(change).trim_end()),
                         team,
-                        strip_control_sequences(&describe_reason(&change.reason, &change.refused)),
+                        strip_control_sequences(describe_reason(&change.reason, &change.refused)),
                     ]
                 });
                 if is_narrower_than(TABLE_WIDTH_MIN) {
@@ -333,9 +333,8 @@ fn format_stacked_records(rows: &[[String; 5]]) -> String {
     format_facts(&lines)
 }
 
-/// Only the table is reworded. Other formats keep the stored text, which the hash chain covers.
-fn describe_reason(reason: &str, refused: &str) -> String {
-    reword_stored_text(if refused.is_empty() { reason } else { refused })
+fn describe_reason<'a>(reason: &'a str, refused: &'a str) -> &'a str {
+    if refused.is_empty() { reason } else { refused }
 }
 
 fn describe_actor(change: &json::AuditRecord) -> String {
@@ -370,11 +369,10 @@ mod tests {
     }
 
     #[test]
-    fn the_table_rewords_a_refusal_or_else_the_reason() {
-        // Stored text.
+    fn the_table_shows_a_refusal_or_else_the_reason_unchanged() {
         let (reason, refused) = ("gate shut: 3 errors", "this token is in use already");
-        assert_eq!(describe_reason(reason, ""), "gate failed: 3 errors");
+        assert_eq!(describe_reason(reason, ""), reason);
         let described = describe_reason(reason, refused);
-        assert_eq!(described, "this token is already in use");
+        assert_eq!(described, refused);
     }
 }

@@ -14,6 +14,7 @@ use oast_daemon::random;
 use oast_model::excerpt;
 use oast_model::pipeline::{self, PIPELINE_PATH, Pipeline};
 use oast_model::priority::Priority;
+use oast_model::reason::released::manual_run_cause;
 use oast_model::trace::TraceSpan;
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
@@ -585,9 +586,9 @@ fn format_run_details(run: &v1::Run) -> String {
         (repository, branch) => format!("{repository} ({branch})"),
     };
     // The cause of a manual run only repeats who started it.
-    let cause = match run.cause.strip_prefix("asked by ") {
-        Some(user) if user == run.started_by => "started manually",
-        _ => run.cause.as_str(),
+    let cause = match run.cause == manual_run_cause(&run.started_by) {
+        true => "started manually",
+        false => run.cause.as_str(),
     };
     let mut text = format_facts(&[
         ("Run", run.id.clone()),

@@ -309,7 +309,7 @@ async fn delete_secret(
             ..v1::PlanRolloutRequest::default()
         };
         let plan = request_plan(&client, request).await.unwrap_or_default();
-        if let Some(warning) = rollback_warning(&plan.problem) {
+        if let Some(warning) = rollback_warning(&plan) {
             print_note(warning);
         }
     }
@@ -317,12 +317,11 @@ async fn delete_secret(
 }
 
 /// Warns if the problem of a rollback's plan is a deleted secret.
-fn rollback_warning(problem: &str) -> Option<String> {
-    let is_missing = problem.contains("has no secret");
-    is_missing.then(|| {
+fn rollback_warning(plan: &v1::RolloutPlan) -> Option<String> {
+    plan.lacks_secret.then(|| {
         format!(
             "warning: a rollback would fail now: {}",
-            strip_control_sequences(problem)
+            strip_control_sequences(&plan.problem)
         )
     })
 }
@@ -583,8 +582,14 @@ mod tests {
             version: "shop:1".parse().unwrap(),
             cause: SettingsMismatch::UnknownSecrets(vec!["db".parse().unwrap()]),
         };
-        let warning = rollback_warning(&problem.to_string()).unwrap();
+        let mut plan = v1::RolloutPlan {
+            problem: problem.to_string(),
+            lacks_secret: true,
+            ..v1::RolloutPlan::default()
+        };
+        let warning = rollback_warning(&plan).unwrap();
         assert!(warning.contains("oast secret set db --fleet prd"));
-        assert_eq!(rollback_warning("rollout ro-7 is open"), None);
+        plan.lacks_secret = false;
+        assert_eq!(rollback_warning(&plan), None);
     }
 }

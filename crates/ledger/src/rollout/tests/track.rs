@@ -217,6 +217,7 @@ fn a_chart_has_the_live_reading_during_a_soak_and_the_stored_one_afterwards() {
         timeout: TimeSpan::from_secs(1),
     }));
     let reading = |outcome: GateOutcome| GateReading {
+        values: None,
         gate: 1,
         instance: None,
         outcome,

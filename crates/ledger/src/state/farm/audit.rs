@@ -15,6 +15,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, Seq};
 use oast_model::names::{FleetName, SecretName, TeamName};
 use oast_model::principal::{PrincipalKind, TeamRole};
+use oast_model::reason::EndReason;
 use oast_model::resource::{Resource, ResourceKind};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -349,7 +350,10 @@ impl Ledger {
                 rollout: id,
                 reason,
                 ..
-            } => ("aborted", rollout(id), Some(reason)),
+            } => match reason {
+                EndReason::Text(note) => ("aborted", rollout(id), Some(note)),
+                EndReason::Code(_) => ("aborted", rollout(id), None),
+            },
             Command::SteerRollout {
                 rollout: id,
                 what,
@@ -540,7 +544,7 @@ pub(crate) fn record_events(
 ) -> Result<CommandReply, CommandRejection> {
     if records.len() > NOTES_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command adds at most {NOTES_MAX} records"
+            "one command can add at most {NOTES_MAX} records"
         )));
     }
     if records.is_empty() {
@@ -566,7 +570,7 @@ pub(crate) fn trim_records(
 ) -> Result<CommandReply, CommandRejection> {
     if records.len() > PRUNE_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command removes at most {PRUNE_MAX} records"
+            "one command can remove at most {PRUNE_MAX} records"
         )));
     }
     let head = ledger.farm().audit;
@@ -593,7 +597,11 @@ pub(crate) fn trim_records(
         who: "farm".to_owned(),
         what: "removed".to_owned(),
         object: format!("records up to {last}"),
-        reason: "they are older than this farm keeps them".to_owned(),
+        reason: match cx.has_codes {
+            // Stored text: replicas of all versions must produce the same bytes.
+            true => "they are older than the farm's retention period".to_owned(),
+            false => "they are older than this farm keeps them".to_owned(),
+        },
         removed: last,
         ..AuditRecord::default()
     };

@@ -119,7 +119,7 @@ impl Ledger {
                 return Some("it is open".into());
             }
             if self.index.published(run) {
-                return Some("an image version came of it".into());
+                return Some("it produced an image version".into());
             }
             let rollout = self.rollouts.iter().find(|(_, r)| r.run == Some(run));
             if let Some((rollout, _)) = rollout {
@@ -130,7 +130,7 @@ impl Ledger {
                 let requested = fleet.requested.as_ref().and_then(|asked| asked.run);
                 [target, requested].contains(&Some(run))
             });
-            return fleet.map(|(name, _)| format!("fleet `{name}` shall run its version"));
+            return fleet.map(|(name, _)| format!("fleet `{name}` is due to run its version"));
         }
         let rollout = RolloutId(id);
         if self.rollouts.contains(&rollout) {
@@ -152,7 +152,7 @@ pub(crate) fn prune_records(
 ) -> Result<CommandReply, CommandRejection> {
     if records.len() > PRUNE_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command prunes at most {PRUNE_MAX} records"
+            "one command can prune at most {PRUNE_MAX} records"
         )));
     }
     if !records.is_sorted_by(|a, b| a.number < b.number) {

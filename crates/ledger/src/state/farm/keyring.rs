@@ -144,12 +144,12 @@ pub(crate) fn set_signing_key(
         }
         KeyChangeCause::Rotation { force, .. } => {
             if keyring.public_keys.iter().any(|key| key.id == change.id) {
-                return refuse("the farm has used this signing key before: give it a new one");
+                return refuse("the farm has used this signing key before: use a new key");
             }
             if !force {
                 if current.is_none() {
                     return refuse(
-                        "the farm's signing key is not imported yet: see `oast doctor`, or pass --force if it is lost",
+                        "the farm's signing key has not been imported yet: see `oast doctor`, or pass --force if it is lost",
                     );
                 }
                 ledger.check_encryption_key(&change.private_key)?;

@@ -216,7 +216,7 @@ fn audit_object(url: &str) -> String {
 /// The answer to a change that an open migration forbids.
 pub(super) fn migration_open_error() -> CommandRejection {
     CommandRejection::WrongState(
-        "the store is migrating: wait for that, or run `oast operator store migrate --cancel`"
+        "the store is migrating: wait for it to finish, or run `oast operator store migrate --cancel`"
             .to_owned(),
     )
 }
@@ -292,7 +292,7 @@ fn record_account(
     }
     if is_moved && who.kind == PrincipalKind::Farm && ledger.farm().store.is_some() {
         return Err(CommandRejection::WrongState(format!(
-            "the farm's store is not in {url}, and only an administrator moves it"
+            "the farm's store is not in {url}, and only an administrator can move it"
         )));
     }
     let recorded = store::record_identity(ledger, cx, who, identity)?;
@@ -313,7 +313,7 @@ fn begin_migration(
         StorePlacement::Account(known) if known == url => return Ok(CommandReply::Unchanged),
         StorePlacement::Migrating(open) if open.url == url => return Ok(CommandReply::Unchanged),
         StorePlacement::Account(known) => {
-            format!("the store is already in {known}, and only a folder can be migrated")
+            format!("the store is already in {known}, and only a store in a folder can be migrated")
         }
         StorePlacement::Migrating(open) => format!(
             "the store is migrating to {}: run `oast operator store migrate --cancel` first",

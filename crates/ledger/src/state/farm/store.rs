@@ -36,7 +36,7 @@ pub(crate) fn record_identity(
         _ if ledger.is_store_migrating() => return Err(super::placement::migration_open_error()),
         Some(recorded) if is_leader => {
             return Err(CommandRejection::WrongState(format!(
-                "the farm's store is {}, and only an administrator accepts another",
+                "the farm's store is {}, and only an administrator can accept another",
                 recorded.artifacts
             )));
         }

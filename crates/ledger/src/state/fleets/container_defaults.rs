@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use oast_model::bake::BakedContainer;
 use oast_model::fleet::VersionRef;
 use oast_model::pipeline::MAIN_SERVICE;
+use oast_model::reason::ReasonCode;
 use oast_model::resource::{FleetSpec, ServeSpec};
 
 use crate::state::{FleetRecord, Ledger};
@@ -50,7 +51,11 @@ impl Ledger {
     }
 
     /// Why the fleet's load balancer has no port to forward to in this version.
-    pub(crate) fn missing_port(&self, fleet: &FleetSpec, version: &VersionRef) -> Option<String> {
+    pub(crate) fn missing_port(
+        &self,
+        fleet: &FleetSpec,
+        version: &VersionRef,
+    ) -> Option<ReasonCode> {
         if fleet.listen.is_none() || fleet.serve.is_some() {
             return None;
         }
@@ -63,10 +68,12 @@ impl Ledger {
                 (format!("the ports {}", ports.join(", ")), first)
             }
         };
-        Some(format!(
-            "fleet `{}` has `listen` and no `serve`, and {version} exposes {exposed}: write the instances' port as `serve: {{ port: {example} }}`",
-            fleet.name
-        ))
+        Some(ReasonCode::MissingPort {
+            fleet: fleet.name.clone(),
+            version: version.clone(),
+            exposed,
+            example,
+        })
     }
 
     /// The versions that a fleet runs or moves between, the newest intention first.

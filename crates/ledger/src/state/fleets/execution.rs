@@ -20,6 +20,7 @@ use oast_model::names::FleetName;
 use oast_model::pipeline::{APP_COMMAND_TIMEOUT, AppCommand, COMMAND_TIMEOUT_MAX};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::priority::{BATCH_PRIORITY, Priority};
+use oast_model::reason::{EndReason, ReasonCode, UserRemark};
 use oast_model::release::ReleaseRef;
 use oast_model::resource::FleetSpec;
 use oast_model::task::{
@@ -398,16 +399,16 @@ fn check_manual(
     }
     let Some(release) = fleet.good_release() else {
         return refuse(format!(
-            "fleet `{name}` has no good release yet: roll one out first"
+            "fleet `{name}` has no stable release yet: roll one out first"
         ));
     };
     let version = &release.version;
     if let Some(problem) = revocation_reason(ledger, version) {
-        return Err(CommandRejection::Forbidden(problem));
+        return Err(problem.into());
     }
     if timeout.is_some_and(|limit| limit.as_millis() < 1000 || limit > COMMAND_TIMEOUT_MAX) {
         return Err(CommandRejection::Forbidden(format!(
-            "a command's timeout is between 1s and {COMMAND_TIMEOUT_MAX}"
+            "a command's timeout must be between 1s and {COMMAND_TIMEOUT_MAX}"
         )));
     }
     let default = match &command {
@@ -433,7 +434,7 @@ fn check_manual(
     };
     if fleet.commands.open().count() >= TEMPORARY_INSTANCES_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "fleet `{name}` has {TEMPORARY_INSTANCES_MAX} temporary instances: wait for one of `oast fleet commands {name}`"
+            "fleet `{name}` has {TEMPORARY_INSTANCES_MAX} temporary instances, which is the limit: wait for a command to finish; see `oast fleet commands {name}`"
         )));
     }
     let cause = ExecutionCause::Manual(who.name.clone());
@@ -449,12 +450,12 @@ fn check_manual(
 fn check_argv(argv: &[String]) -> Result<(), CommandRejection> {
     let bytes: usize = argv.iter().map(|word| word.len() + 1).sum();
     let problem = if argv.first().is_none_or(String::is_empty) {
-        "name the program to run".to_owned()
+        "specify the program to run".to_owned()
     } else if argv.iter().any(|word| word.contains('\0')) {
         "an argument cannot contain a NUL character".to_owned()
     } else if bytes > ARGV_BYTES_MAX {
         format!(
-            "a command line has at most {ARGV_BYTES_MAX} bytes: put a longer one into the image"
+            "a command line can have at most {ARGV_BYTES_MAX} bytes: put longer commands in a script in the image"
         )
     } else {
         return Ok(());
@@ -489,7 +490,7 @@ pub(crate) fn begin_execution(
     cx: &ApplyContext,
     name: &FleetName,
     execution: CommandExecution,
-    obstacle: Option<String>,
+    obstacle: Option<ReasonCode>,
 ) {
     let id = execution.id;
     let fleet = ledger.fleets.get_mut(name);
@@ -498,7 +499,13 @@ pub(crate) fn begin_execution(
     match obstacle {
         None => advance_to_stage(ledger, cx, name, id, Some(CommandStage::Prepare)),
         Some(reason) => {
-            conclude_execution(ledger, cx, name, id, CommandEnd::NotStarted(reason));
+            conclude_execution(
+                ledger,
+                cx,
+                name,
+                id,
+                CommandEnd::NotStarted(cx.stored(reason)),
+            );
             advance_to_stage(ledger, cx, name, id, None);
         }
     }
@@ -612,17 +619,18 @@ pub(crate) fn task_ended(
     cx: &ApplyContext,
     name: &FleetName,
     task: TaskId,
-    result: Result<WorkOutput, String>,
+    result: Result<WorkOutput, EndReason>,
 ) {
     let id = ExecutionId(task.seq);
     let Some(execution) = execution_mut(ledger, cx, name, id) else {
         return;
     };
     let (stage, is_wanted) = (execution.stage, execution.ended.is_none());
+    let result = result.map_err(|reason| cx.stored(reason));
     let result = result.and_then(|output| match output {
         WorkOutput::Command(end) => Ok(end),
         // Stored text: replicas of all versions must produce the same bytes.
-        _ => Err("the worker reported the result of another kind of task".to_owned()),
+        _ => Err("the worker reported the result of another kind of task".into()),
     });
     let (next, end) = match (stage, result) {
         (Some(CommandStage::Prepare), Ok(_)) if is_wanted => (Some(CommandStage::Execute), None),
@@ -631,7 +639,7 @@ pub(crate) fn task_ended(
             (Some(CommandStage::Remove), end)
         }
         (Some(CommandStage::Execute), result) => {
-            let end = result.and_then(|end| end.ok_or_else(|| "no exit was reported".to_owned()));
+            let end = result.and_then(|end| end.ok_or_else(|| "no exit was reported".into()));
             let end = end.unwrap_or_else(CommandEnd::Unknown);
             (Some(CommandStage::Remove), Some(end))
         }
@@ -668,10 +676,10 @@ pub(crate) fn stop_execution(
     cx: &ApplyContext,
     name: &FleetName,
     id: ExecutionId,
-    reason: &str,
+    reason: EndReason,
 ) -> (CommandEnd, Option<RolloutId>) {
     let end = CommandEnd::Cancelled {
-        reason: reason.to_owned(),
+        reason: cx.stored(reason.clone()),
         has_started: has_started(ledger, id),
     };
     let rollout = record_end(ledger, cx, name, id, end.clone());
@@ -711,12 +719,12 @@ pub(crate) fn cancel_command(
     if execution.ended.is_some() {
         return Ok(CommandReply::Unchanged);
     }
-    // Stored text: replicas of all versions must produce the same bytes.
-    let reason = match reason.trim() {
-        "" => format!("cancelled by {}", who.name),
-        reason => format!("cancelled by {}: {reason}", who.name),
-    };
-    if let (end, Some(rollout)) = stop_execution(ledger, cx, name, id, &reason) {
+    let by = UserRemark::new(
+        &who.name,
+        Some(reason.trim()).filter(|note| !note.is_empty()),
+    );
+    let reason = ReasonCode::Cancelled { by }.into();
+    if let (end, Some(rollout)) = stop_execution(ledger, cx, name, id, reason) {
         hook::apply_hook_end(ledger, cx, rollout, id, end);
     }
     Ok(CommandReply::Done)
@@ -727,7 +735,6 @@ pub(super) fn stop_all(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName)
     let fleet = ledger.fleets.get(name).expect("the caller found the fleet");
     let open = fleet.commands.open().filter(|one| one.ended.is_none());
     for id in open.map(|one| one.id).collect::<Vec<_>>() {
-        // Stored text: replicas of all versions must produce the same bytes.
-        stop_execution(ledger, cx, name, id, "the fleet was deleted");
+        stop_execution(ledger, cx, name, id, ReasonCode::OwnerDeleted.into());
     }
 }

@@ -139,7 +139,7 @@ pub(crate) fn store_secret(
     let current = fleet.secret(&secret.name);
     if current.is_none() && fleet.secrets().count() >= SECRETS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a fleet has at most {SECRETS_MAX} secrets: delete some"
+            "a fleet can have at most {SECRETS_MAX} secrets: delete some"
         )));
     }
     let last = fleet.releases.secrets.get(&secret.name);

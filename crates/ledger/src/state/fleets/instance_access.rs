@@ -7,6 +7,7 @@ use oast_model::fleet::{DaemonVersion, ObservedFleet, VersionRef};
 use oast_model::ids::LeaseToken;
 use oast_model::names::FleetName;
 use oast_model::pipeline::AppSpec;
+use oast_model::reason::ReasonCode;
 use oast_model::resource::{FleetSpec, HealthProbe};
 use oast_model::task::{CommandStage, TaskKind};
 use serde::{Deserialize, Serialize};
@@ -93,15 +94,16 @@ impl Ledger {
         &self,
         fleet: &FleetSpec,
         version: &VersionRef,
-    ) -> Option<String> {
+    ) -> Option<ReasonCode> {
         if let Some(problem) = self.missing_port(fleet, version) {
             return Some(problem);
         }
         (fleet.probe() == HealthProbe::Daemon && !self.has_daemon(version)).then(|| {
-            format!(
+            let message = format!(
                 "{version} has no `app`, so the health of fleet `{}` cannot be checked: add `app.services` to the pipeline, or give the fleet `health.http` or `health.tcp`",
                 fleet.name
-            )
+            );
+            ReasonCode::Rejected { message }
         })
     }
 }

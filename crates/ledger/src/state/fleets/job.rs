@@ -5,6 +5,7 @@
 
 use oast_model::names::FleetName;
 use oast_model::pipeline::{APP_COMMAND_TIMEOUT, cron};
+use oast_model::reason::ReasonCode;
 use oast_model::task::InstanceCommand;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -60,7 +61,7 @@ impl FleetRecord {
             return Some("the fleet is being deleted".to_owned());
         }
         if self.good.is_none() {
-            return Some("the fleet has no good release yet".to_owned());
+            return Some("the fleet has no stable release yet".to_owned());
         }
         if let Some(other) = self.commands.overlapping(command) {
             return Some(format!("{} has not ended", other.id));
@@ -100,6 +101,7 @@ pub(super) fn start_job(
         .map_or(APP_COMMAND_TIMEOUT, |one| one.timeout);
     let problem = command_spec
         .err()
+        .map(ReasonCode::rejected)
         .or_else(|| revocation_reason(ledger, &release.version));
     let named_command = InstanceCommand::Named(command.to_owned());
     let requested =

@@ -100,7 +100,7 @@ impl Ledger {
         let name = &fleet.spec.name;
         let refuse = |why: String| Err(CommandRejection::WrongState(why));
         if !self.has(Feature::InstanceReplacement) {
-            return refuse("a restart needs cluster version 4: upgrade every member".into());
+            return refuse("a restart requires cluster version 4: upgrade every member".into());
         }
         // With `after`, a request can stay queued for days.
         let may_wait = fleet.policy().is_some_and(|policy| policy.after.is_some());
@@ -118,7 +118,7 @@ impl Ledger {
             return refuse(format!("fleet `{name}` is frozen {frozen}"));
         }
         match self.rollout_blocker(fleet, good) {
-            Some(problem) => Err(CommandRejection::Forbidden(problem)),
+            Some(problem) => Err(problem.into()),
             None => Ok(good.clone()),
         }
     }

@@ -10,6 +10,7 @@
 
 use oast_model::ids::TaskId;
 use oast_model::names::FleetName;
+use oast_model::reason::ReasonCode;
 use oast_model::task::BatchOrder;
 
 use super::{execution, revisions};
@@ -62,7 +63,10 @@ pub(crate) fn begin(
     }
     let has_no_sets = fleet.last.is_none() && fleet.repairs.is_empty();
     // Stored text: replicas of all versions must produce the same bytes.
-    revoke_version::drop_request(ledger, cx, name, &format!("fleet `{name}` was deleted"));
+    let reason = ReasonCode::FleetDeleted {
+        fleet: name.clone(),
+    };
+    revoke_version::drop_request(ledger, cx, name, &reason.into());
     if has_no_sets {
         revisions::remove_fleet(ledger, name);
         return Ok(CommandReply::Done);
@@ -108,7 +112,7 @@ pub(crate) fn abandon(
     let commands = fleet.commands.open().filter_map(|one| one.task());
     let tasks: Vec<TaskId> = fleet.repairs.iter().copied().chain(commands).collect();
     for task in tasks {
-        lease::abandon_task(ledger, cx, task, "the fleet was released");
+        lease::abandon_task(ledger, cx, task, ReasonCode::FleetReleased.into());
         ledger.tasks.remove(&task);
     }
     revisions::remove_fleet(ledger, &name);

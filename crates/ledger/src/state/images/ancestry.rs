@@ -16,6 +16,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RunId, TaskId};
 use oast_model::names::{ChannelName, ImageName, TeamName};
 use oast_model::pipeline::{BakeSpec, BaseImage};
+use oast_model::reason::ReasonCode;
 use oast_model::task::{NamedImage, StepPhase, Task, TaskKind, TaskOwner};
 
 use crate::state::{ImageVersion, Ledger, Run};
@@ -90,7 +91,7 @@ pub(crate) fn revoked_parent(
     ledger: &Ledger,
     team: &TeamName,
     image: &BakedImage,
-) -> Option<String> {
+) -> Option<ReasonCode> {
     let mut parents = image
         .ancestry
         .iter()
@@ -99,7 +100,8 @@ pub(crate) fn revoked_parent(
         let record = ledger.versions.get(parent)?;
         let why = record.revoked.as_ref()?.passed_on(&record.team, team);
         let name = record.name_for(team);
-        Some(format!("{name} was revoked by {}: {}", why.by, why.reason))
+        let message = format!("{name} was revoked by {}: {}", why.by, why.reason);
+        Some(ReasonCode::Rejected { message })
     })
 }
 

@@ -47,9 +47,7 @@ pub(crate) fn move_channel(
     let before = record.channels.get(&channel).copied();
     let earlier = record.before.get(&channel).copied();
     let number = number.or(earlier).ok_or_else(|| {
-        CommandRejection::WrongState(format!(
-            "channel {image}@{channel} never pointed to anything else"
-        ))
+        CommandRejection::WrongState(format!("channel {image}@{channel} has no previous version"))
     })?;
     let version = VersionRef {
         image: image.clone(),
@@ -59,11 +57,11 @@ pub(crate) fn move_channel(
         return Err(not_found("image version", version.to_string()));
     }
     if let Some(problem) = revocation_reason(ledger, &version) {
-        return Err(CommandRejection::Forbidden(problem));
+        return Err(problem.into());
     }
     let record_of_version = ledger.versions.get(&version);
     if let Some(problem) = record_of_version.and_then(|found| found.missing_replica()) {
-        return Err(CommandRejection::WrongState(problem));
+        return Err(CommandRejection::WrongState(problem.to_string()));
     }
     let moved = before != Some(number);
     if !moved && record.pinned.contains(&channel) == pinned {
@@ -125,7 +123,7 @@ fn request_rollouts(
             }
             Err(rejected) => {
                 policy::audit_refusal(ledger, cx, &rollout_request, &rejected);
-                format!("{name} stays as it is: {rejected}")
+                format!("{name} stays as it is: {}", rejected.stable_text())
             }
         });
     }

@@ -180,7 +180,7 @@ pub(crate) fn expire_versions(
 ) -> Result<CommandReply, CommandRejection> {
     if numbers.len() > EXPIRE_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command expires at most {EXPIRE_MAX} versions"
+            "one command can expire at most {EXPIRE_MAX} versions"
         )));
     }
     let record = ledger.images.get(image);

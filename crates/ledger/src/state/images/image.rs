@@ -220,7 +220,7 @@ pub(crate) fn publish_version(
         )));
     }
     if let Some(problem) = revoke::image_problem(ledger, &run.team, &image) {
-        return Err(CommandRejection::Forbidden(problem));
+        return Err(problem.into());
     }
     if ledger.has(Feature::FleetPolicies) {
         record.home = home_after(ledger, &record, run);

@@ -15,6 +15,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, TaskId};
 use oast_model::names::RegionName;
 use oast_model::pipeline::{Arch, Pipeline, RolloutSpec};
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::{FleetSpec, OrchestrationMode, ProviderKind};
 use oast_model::task::{BatchAction, Task};
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,7 @@ pub struct ReplicaWait {
     pub obstacles: RouteObstacles,
     /// Why a batch from a fast copy failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure: Option<String>,
+    pub failure: Option<EndReason>,
     /// The full replica will never exist.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub is_lost: bool,
@@ -74,16 +75,12 @@ impl ImageVersion {
     }
 
     /// Why it has no full replica.
-    pub fn missing_replica(&self) -> Option<String> {
-        let (version, run) = (&self.version, self.run);
+    pub fn missing_replica(&self) -> Option<ReasonCode> {
+        let (version, run) = (self.version.clone(), self.run);
         match self.replica.as_ref()? {
             ReplicaState::Complete => None,
-            ReplicaState::Pending(_) => Some(format!(
-                "the full replica of {version} is still being made: wait for run {run}"
-            )),
-            ReplicaState::Lost => Some(format!(
-                "run {run} ended before the full replica of {version} existed: `oast retry {run}` publishes the image again"
-            )),
+            ReplicaState::Pending(_) => Some(ReasonCode::ReplicaPending { version, run }),
+            ReplicaState::Lost => Some(ReasonCode::ReplicaLost { run, version }),
         }
     }
 }
@@ -275,7 +272,7 @@ pub(crate) fn fall_back(
     cx: &ApplyContext,
     id: RolloutId,
     task: TaskId,
-    reason: &str,
+    reason: &EndReason,
 ) -> bool {
     let applies = |rollout: &Rollout| {
         let batch = rollout.open_batch().filter(|batch| batch.task == task);
@@ -289,7 +286,7 @@ pub(crate) fn fall_back(
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     let batch = rollout.batches.last_mut().expect("it has an open batch");
     batch.phase = BatchPhase::Failed {
-        reason: reason.to_owned(),
+        reason: cx.stored(reason.clone()),
     };
     rollout.fault = None;
     rollout.phase = rollout.phase_between();
@@ -297,7 +294,7 @@ pub(crate) fn fall_back(
     if let Some(wait) = &mut rollout.replica {
         let obstacles = std::mem::take(&mut wait.obstacles);
         wait.obstacles = obstacles.with(RouteObstacle::BatchFailed, true);
-        wait.failure = Some(reason.to_owned());
+        wait.failure = Some(cx.stored(reason.clone()));
     }
     true
 }

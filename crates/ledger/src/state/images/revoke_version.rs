@@ -16,6 +16,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
 use oast_model::names::FleetName;
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::{EndReason, ReasonCode, UserRemark};
 
 use super::{retire, unpublish};
 use crate::state::rollouts::rollout;
@@ -70,7 +71,7 @@ impl Ledger {
             }
             let mut well = fleet.well.iter().map(|well| &well.version);
             if fleet.previous_good.as_ref() == Some(version) || well.any(|well| well == version) {
-                return Some(format!("fleet `{name}` could go back to it"));
+                return Some(format!("fleet `{name}` could roll back to it"));
             }
         }
         for (id, open) in self.rollouts.iter() {
@@ -137,11 +138,18 @@ pub(crate) fn revoke_with_descendants(
     };
     let (inside, outside): (Vec<VersionRef>, Vec<VersionRef>) =
         versions.iter().cloned().partition(is_told_all);
-    let message = format!("{version} was revoked by {}: {reason}", who.name);
-    stop_rollouts(ledger, cx, &inside, &message);
+    let revoked = ReasonCode::VersionRevoked {
+        version: version.clone(),
+        by: UserRemark::new(&who.name, Some(reason)),
+    };
+    stop_rollouts(ledger, cx, &inside, &revoked.into());
     for hit in outside {
-        let message = format!("{hit} builds on a version that team {owner} revoked: {reason}");
-        stop_rollouts(ledger, cx, &[hit], &message);
+        let revoked = ReasonCode::BaseRevoked {
+            version: hit.clone(),
+            team: owner.clone(),
+            note: reason.to_owned(),
+        };
+        stop_rollouts(ledger, cx, &[hit], &revoked.into());
     }
     Ok(CommandReply::Revoked {
         layers: 0,
@@ -151,7 +159,12 @@ pub(crate) fn revoke_with_descendants(
 }
 
 /// Drops queued requests for these versions and rolls back their active rollouts.
-fn stop_rollouts(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef], reason: &str) {
+fn stop_rollouts(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    versions: &[VersionRef],
+    reason: &EndReason,
+) {
     drop_requests(ledger, cx, versions, reason);
     let spread = ledger
         .rollouts
@@ -159,12 +172,17 @@ fn stop_rollouts(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef]
         .filter(|(_, open)| open.phase != RolloutPhase::RollingBack && versions.contains(&open.to));
     let spread: Vec<RolloutId> = spread.map(|(id, _)| *id).collect();
     for id in spread {
-        rollout::roll_back_or_pause(ledger, cx, id, reason.to_owned());
+        rollout::roll_back_or_pause(ledger, cx, id, reason.clone());
     }
 }
 
 /// Drops queued rollout requests for these versions.
-fn drop_requests(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef], reason: &str) {
+fn drop_requests(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    versions: &[VersionRef],
+    reason: &EndReason,
+) {
     let requesting_fleets = ledger.fleets.iter().filter(|(_, fleet)| {
         let requested = fleet.requested.as_ref();
         requested.is_some_and(|requested| versions.contains(&requested.version))
@@ -177,12 +195,17 @@ fn drop_requests(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef]
 }
 
 /// Drops a fleet's queued rollout request, if it has one.
-pub(crate) fn drop_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName, reason: &str) {
+pub(crate) fn drop_request(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    name: &FleetName,
+    reason: &EndReason,
+) {
     let fleet = ledger.fleets.get_mut(name).expect("the caller found it");
     let run = fleet.requested.take().and_then(|requested| requested.run);
     fleet.changed = cx.seq;
     if let Some(run) = run {
-        run::rollout_ended(ledger, cx, run, name, &Err(reason.to_owned()));
+        run::end_rollout_stage(ledger, cx, run, name, Err(reason.clone()));
     }
 }
 
@@ -333,11 +356,8 @@ pub(crate) fn restore_version(
         return Ok(CommandReply::Unchanged);
     };
     if let Some((layer, _)) = ledger.revoked_layer_of(&version_record.image) {
-        return Err(CommandRejection::Forbidden(format!(
-            // Stored text: replicas of all versions must produce the same bytes.
-            "layer {} of {version} is revoked, and that is for ever: bake it again",
-            layer.short()
-        )));
+        let (layer, version) = (layer.short(), version.clone());
+        return Err(ReasonCode::PermanentlyRevoked { layer, version }.into());
     }
     if ledger.has(Feature::TeamRevocations) {
         return restore_own(ledger, version, &revocation);

@@ -307,7 +307,7 @@ pub(crate) fn change_audience(
         }
         if named_teams.teams.contains(&record.team) {
             return Err(CommandRejection::Forbidden(format!(
-                "team `{}` owns image `{image}`: name only other teams",
+                "team `{}` owns image `{image}`: specify only other teams",
                 record.team
             )));
         }

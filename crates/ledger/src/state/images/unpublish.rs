@@ -14,6 +14,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::TaskId;
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::priority::Priority;
+use oast_model::reason::ReasonCode;
 use oast_model::task::{CopyRemoval, Task, TaskKind, TaskOwner, TaskPhase, WorkOrder};
 
 use crate::state::workers::lease;
@@ -161,7 +162,7 @@ pub(super) fn abandon_copy_deletion(
     if let Err(denied) = ledger.check_access(who, AccessVerb::Manage, Some(&team)) {
         return Some(Err(denied));
     }
-    lease::abandon_task(ledger, cx, id, "its copies are kept");
+    lease::abandon_task(ledger, cx, id, ReasonCode::CopiesKept.into());
     ledger.tasks.remove(&id);
     Some(Ok(CommandReply::Done))
 }

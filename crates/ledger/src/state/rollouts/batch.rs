@@ -20,6 +20,7 @@ use oast_model::ids::{RolloutId, TaskId};
 use oast_model::names::{FleetName, InstanceName};
 use oast_model::pipeline::{OnFailure, RolloutGate};
 use oast_model::priority::{BATCH_PRIORITY, ROLLBACK_PRIORITY};
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::release::SettingsRevision;
 use oast_model::task::{BatchAction, BatchOrder, Task, TaskKind, TaskOwner, TaskPhase, WorkOutput};
 
@@ -38,7 +39,7 @@ use crate::state::{
 /// The leader's verdict on a soaked batch.
 pub(crate) struct BatchVerdict {
     pub(crate) open: bool,
-    pub(crate) reason: String,
+    pub(crate) reason: EndReason,
     pub(crate) readings: Vec<GateReading>,
     pub(crate) undecided: bool,
 }
@@ -248,7 +249,7 @@ pub(super) fn check_terms(
         return Ok(());
     };
     if let Some(problem) = revocation_reason(ledger, &rollout.to) {
-        return Err(CommandRejection::Forbidden(problem));
+        return Err(problem.into());
     }
     if rollout.back {
         return Ok(());
@@ -309,7 +310,7 @@ fn check_repair(
         }
         BatchAction::Deploy(_) | BatchAction::Hold | BatchAction::Remove => {
             Err(CommandRejection::WrongState(format!(
-                "fleet `{}` has an open rollout, which repairs it",
+                "fleet `{}` has an open rollout, which will repair it",
                 begin.fleet
             )))
         }
@@ -391,13 +392,8 @@ pub(crate) fn batch_done(
     output: WorkOutput,
 ) {
     let WorkOutput::Batch(output) = output else {
-        batch_failed(
-            ledger,
-            cx,
-            id,
-            task,
-            "the batch brought a foreign result".into(),
-        );
+        let reason = ReasonCode::UnexpectedBatchResult.into();
+        batch_failed(ledger, cx, id, task, reason);
         return;
     };
     revisions::end_delivery(ledger, task, &output);
@@ -417,23 +413,38 @@ pub(crate) fn batch_done(
         .find(|reading| reading.outcome == GateOutcome::Shut);
     let bad = output.instances.iter().find(|instance| !instance.good);
     let failure = match (shut, bad) {
-        (Some(shut), _) => Some(format!("gate shut: {}", shut.measured)),
-        (None, Some(bad)) => Some(format!("instance {}: {}", bad.name, bad.note)),
+        (Some(shut), _) => Some(ReasonCode::GateFailed {
+            measured: shut.measured.clone(),
+        }),
+        (None, Some(bad)) => Some(ReasonCode::InstanceFailed {
+            instance: bad.name.clone(),
+            message: bad.note.clone(),
+        }),
         (None, None) => None,
     };
     let Some(batch) = rollout.batches.iter_mut().find(|batch| batch.task == task) else {
         return;
     };
-    batch.readings = output.readings;
+    batch.readings = stored_readings(cx, output.readings);
     if let Some(reason) = failure {
         let fault = BatchFault::of_report(&output.instances, &batch.readings);
         fault::record_fault(ledger, id, fault);
-        batch_failed(ledger, cx, id, task, reason);
+        batch_failed(ledger, cx, id, task, reason.into());
         return;
     }
     // Running to Soaking. A rollback does not soak, but its result must still be observed.
     batch.phase = BatchPhase::Soaking { since: cx.now };
     rollout.changed = cx.seq;
+}
+
+/// Members of earlier cluster versions drop the numbers, so all members must.
+fn stored_readings(cx: &ApplyContext, mut readings: Vec<GateReading>) -> Vec<GateReading> {
+    if !cx.has_codes {
+        readings
+            .iter_mut()
+            .for_each(|reading| reading.values = None);
+    }
+    readings
 }
 
 /// Handles a failed batch by rolling back or pausing.
@@ -442,8 +453,9 @@ pub(crate) fn batch_failed(
     cx: &ApplyContext,
     id: RolloutId,
     task: TaskId,
-    reason: String,
+    reason: EndReason,
 ) {
+    let reason = cx.stored(reason);
     if replica::fall_back(ledger, cx, id, task, &reason) {
         return;
     }
@@ -465,7 +477,7 @@ pub(crate) fn batch_failed(
             let debt = batch
                 .instances
                 .iter()
-                .map(|name| format!("{name}: {reason}"))
+                .map(|name| format!("{name}: {}", reason.stable_text()))
                 .collect();
             finish(ledger, cx, id, RolloutPhase::Failed, debt);
         }
@@ -484,7 +496,7 @@ pub(crate) fn batch_errored(
     cx: &ApplyContext,
     id: RolloutId,
     task: TaskId,
-    reason: String,
+    reason: EndReason,
 ) {
     fault::record_fault(ledger, id, BatchFault::Infrastructure);
     without_barring(ledger, id, |ledger| {
@@ -542,7 +554,7 @@ pub(crate) fn apply_verdict(
             "a gate of rollout {id} has not passed"
         )));
     }
-    batch.readings = verdict.readings;
+    batch.readings = stored_readings(cx, verdict.readings);
     rollout.changed = cx.seq;
     if verdict.open {
         // Soaking => Passed; Canary => Rolling

@@ -12,6 +12,7 @@ use oast_model::fleet::GateReading;
 use oast_model::ids::{ExecutionId, RolloutId};
 use oast_model::names::FleetName;
 use oast_model::pipeline::APP_COMMAND_TIMEOUT;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::{FleetHook, HookCondition};
 use oast_model::task::{
     CommandEnd, CommandStage, EndStatus, InstanceCommand, Task, TaskOwner, TaskPhase,
@@ -272,6 +273,7 @@ pub(crate) fn start_hook(
     hook.state = HookState::Active;
     hook.execution = Some(requested.id);
     lease::touch_owner(ledger, cx, &TaskOwner::Rollout(id));
+    let problem = problem.map(ReasonCode::rejected);
     execution::begin_execution(ledger, cx, name, requested, problem);
     Ok(())
 }
@@ -293,7 +295,7 @@ pub(super) fn check_done(
         && due.any(|time| rollout.hooks.next(time).is_some());
     match is_running || is_pending {
         true => Err(CommandRejection::WrongState(format!(
-            "rollout {id} waits for a hook"
+            "rollout {id} is waiting for a hook"
         ))),
         false => Ok(()),
     }
@@ -358,13 +360,10 @@ pub(crate) fn apply_hook_end(
         _ => {}
     }
     let is_failure = matches!(end, CommandEnd::Failed { .. });
-    // Stored text: replicas of all versions must produce the same bytes.
-    let mut reason = format!("hook `{}` {end}", hook.command);
+    let mut reason = EndReason::from(hook_reason(hook.command.clone(), end.clone()));
     if end.may_still_run() {
-        reason = format!(
-            "{reason}; check whether it took effect, then continue without it (`oast rollout skip-hook {0}`), run it again (`oast rollout resume {0}`) or abort",
-            rollout.fleet
-        );
+        let (cause, fleet) = (Box::new(reason), rollout.fleet.clone());
+        reason = ReasonCode::HookUnsettled { cause, fleet }.into();
     }
     let cause = match is_failure {
         true => BatchFault::GateFailed,
@@ -378,7 +377,29 @@ pub(crate) fn apply_hook_end(
             complete_rollback(ledger, cx, id);
         }
         HookTime::After if is_failure => fail(ledger, cx, id, reason),
-        HookTime::Before | HookTime::After => pause(ledger, id, reason),
+        HookTime::Before | HookTime::After => pause(ledger, cx, id, reason),
+    }
+}
+
+fn hook_reason(hook: String, end: CommandEnd) -> ReasonCode {
+    match end {
+        CommandEnd::NotStarted(cause) => ReasonCode::HookNotStarted {
+            hook,
+            cause: cause.into(),
+        },
+        CommandEnd::Unknown(cause) => ReasonCode::HookOutcomeUnknown {
+            hook,
+            cause: cause.into(),
+        },
+        CommandEnd::Cancelled { reason, .. } => ReasonCode::HookStopped {
+            hook,
+            cause: reason.into(),
+        },
+        // Stored text: replicas of all versions must produce the same bytes.
+        CommandEnd::Succeeded | CommandEnd::Failed { .. } => ReasonCode::HookFailed {
+            hook,
+            message: end.to_string(),
+        },
     }
 }
 
@@ -398,14 +419,19 @@ fn complete_rollback(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId) {
 }
 
 /// Stops the active hook of a rollout that is interrupted, unless its command may have started.
-pub(super) fn interrupt_hook(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
+pub(super) fn interrupt_hook(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    id: RolloutId,
+    reason: &EndReason,
+) {
     let rollout = ledger.rollouts.get(&id).expect("an open rollout");
     let active = rollout.hooks.active().and_then(|hook| hook.execution);
     let Some(active) = active.filter(|active| !execution::has_started(ledger, *active)) else {
         return;
     };
     let name = rollout.fleet.clone();
-    let (end, _) = execution::stop_execution(ledger, cx, &name, active, reason);
+    let (end, _) = execution::stop_execution(ledger, cx, &name, active, reason.clone());
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     record_end(rollout, active, end);
 }
@@ -416,7 +442,7 @@ pub(super) fn pause_if_irreversible(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RolloutId,
-    reason: &str,
+    reason: &EndReason,
 ) -> bool {
     let hooks = &ledger.rollouts.get(&id).expect("an open rollout").hooks;
     let is_running = |hook: &&RolloutHook| {
@@ -427,10 +453,9 @@ pub(super) fn pause_if_irreversible(
     let Some(command) = hooks.irreversible.as_ref().or(running) else {
         return false;
     };
-    // Stored text: replicas of all versions must produce the same bytes.
-    let reason =
-        format!("{reason}; no automatic rollback, because hook `{command}` is irreversible");
+    let (cause, hook) = (Box::new(reason.clone()), command.clone());
+    let reason = ReasonCode::HookIrreversible { cause, hook }.into();
     super::rollout::interrupt(ledger, cx, id, &reason);
-    pause(ledger, id, reason);
+    pause(ledger, cx, id, reason);
     true
 }

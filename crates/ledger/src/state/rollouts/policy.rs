@@ -310,7 +310,7 @@ impl Ledger {
             return Ok(());
         };
         if let Some(problem) = unmatched_wave(spec, &policy.strategy) {
-            return Err(CommandRejection::Forbidden(problem));
+            return Err(problem.into());
         }
         let before = self.fleets_before(spec);
         let mut chain = std::iter::once(spec).chain(before.iter().map(|fleet| &fleet.spec));

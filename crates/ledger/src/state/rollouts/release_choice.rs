@@ -367,14 +367,28 @@ impl Ledger {
         })
     }
 
+    fn settings_mismatches(
+        &self,
+        fleet: &FleetRecord,
+        request: &RolloutRequest,
+    ) -> Vec<SettingsMismatch> {
+        let chooser = Chooser::new(self, fleet, &request.version);
+        match chooser.candidate(request) {
+            Ok(choice) => chooser.mismatches(&choice.content),
+            Err(cause) => vec![cause],
+        }
+    }
+
+    /// Whether a request's release needs a secret that the fleet does not have.
+    pub fn lacks_secret(&self, fleet: &FleetRecord, request: &RolloutRequest) -> bool {
+        let mut causes = self.settings_mismatches(fleet, request).into_iter();
+        causes.any(|cause| matches!(cause, SettingsMismatch::UnknownSecrets(_)))
+    }
+
     /// Every setting, secret, service and command that keeps a request from starting, each with its
     /// fix. A rejection names only the first.
     pub fn release_obstacles(&self, fleet: &FleetRecord, request: &RolloutRequest) -> Vec<String> {
-        let chooser = Chooser::new(self, fleet, &request.version);
-        let causes = match chooser.candidate(request) {
-            Ok(choice) => chooser.mismatches(&choice.content),
-            Err(cause) => vec![cause],
-        };
+        let causes = self.settings_mismatches(fleet, request);
         let problems = causes.into_iter().map(|cause| SettingsProblem {
             fleet: fleet.spec.name.clone(),
             version: request.version.clone(),

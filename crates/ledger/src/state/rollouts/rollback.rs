@@ -10,7 +10,7 @@
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
 use oast_model::principal::Principal;
-use oast_model::release::REASON_PREFIX;
+use oast_model::reason::{EndReason, ReasonCode, UserRemark};
 
 use super::rollout;
 use super::rollout_control::revocation_reason;
@@ -72,11 +72,10 @@ impl Ledger {
 }
 
 /// The reason that a rollback leaves on a rollout.
-pub(super) fn rollback_reason(who: &Principal, to: &VersionRef, reason: &str) -> String {
-    // Stored text: replicas of all versions must produce the same bytes.
-    match reason.trim() {
-        "" => format!("{REASON_PREFIX}{to} by {}", who.name),
-        reason => format!("{REASON_PREFIX}{to} by {}: {reason}", who.name),
+pub(super) fn rollback_reason(who: &Principal, to: &VersionRef, note: &str) -> ReasonCode {
+    ReasonCode::RollbackRequested {
+        version: to.clone(),
+        by: UserRemark::new(&who.name, Some(note.trim()).filter(|note| !note.is_empty())),
     }
 }
 
@@ -87,7 +86,7 @@ pub(super) fn redirect_rollout(
     cx: &ApplyContext,
     id: RolloutId,
     to: &VersionRef,
-    reason: &str,
+    reason: &EndReason,
 ) -> bool {
     let active = ledger.rollouts.get(&id).expect("a fleet's active rollout");
     let name = active.fleet.clone();
@@ -103,7 +102,7 @@ pub(super) fn redirect_rollout(
     // A queued version would undo the rollback as soon as it ends.
     revoke_version::drop_request(ledger, cx, &name, reason);
     if !is_under_way {
-        rollout::roll_back(ledger, cx, id, reason.to_owned());
+        rollout::roll_back(ledger, cx, id, reason.clone());
     }
     true
 }
@@ -114,7 +113,7 @@ pub(super) fn check_target(active: &Rollout, to: &VersionRef) -> Result<(), Comm
     match is_forward && active.to == *to {
         false => Ok(()),
         true => Err(CommandRejection::WrongState(format!(
-            "rollout {} is bringing {to} already: let it finish, or name another version",
+            "rollout {} is bringing {to} already: wait for it to finish, or name another version",
             active.id
         ))),
     }
@@ -125,7 +124,7 @@ pub(super) fn supersede_rollout(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RolloutId,
-    reason: &str,
+    reason: &EndReason,
 ) {
     let active = ledger.rollouts.get(&id).expect("a fleet's active rollout");
     // A rollout away from a revoked version is probably the fix, and not what the user rejects.
@@ -145,7 +144,7 @@ pub(super) fn supersede_rollout(
 }
 
 /// Marks a rollout that has just started as a user's rollback.
-pub(super) fn mark_as_rollback(ledger: &mut Ledger, id: RolloutId, reason: String) {
+pub(super) fn mark_as_rollback(ledger: &mut Ledger, id: RolloutId, reason: EndReason) {
     let rollout = ledger.rollouts.get(&id).expect("it has just started");
     let fleet = ledger
         .fleets

@@ -21,6 +21,7 @@ use oast_model::ids::{RolloutId, RunId, Seq, TaskId};
 use oast_model::names::{FleetName, InstanceName, TeamName};
 use oast_model::pipeline::{OnFailure, RolloutGate, RolloutStrategy};
 use oast_model::principal::{AccessVerb, Principal, PrincipalKind};
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::task::Task;
 use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
@@ -120,7 +121,7 @@ pub struct Rollout {
     /// When it ended.
     pub ended_at: Option<Timestamp>,
     /// The reason for its current phase.
-    pub reason: Option<String>,
+    pub reason: Option<EndReason>,
     /// Pending cleanup: what could not be brought to its desired state.
     pub debt: Vec<String>,
     /// Number of the last command that changed it.
@@ -271,7 +272,7 @@ pub enum BatchPhase {
     /// The batch failed.
     Failed {
         /// The reason.
-        reason: String,
+        reason: EndReason,
     },
 }
 
@@ -285,13 +286,13 @@ pub struct RolloutRecord {
 }
 
 /// Applies the rollout's failure policy.
-pub(crate) fn fail(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: String) {
+pub(crate) fn fail(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: EndReason) {
     let rollout = ledger
         .rollouts
         .get_mut(&id)
         .expect("the caller holds an open rollout");
     if rollout.on_failure == OnFailure::Pause || rollout.fault.is_some_and(BatchFault::pauses) {
-        pause(ledger, id, reason);
+        pause(ledger, cx, id, reason);
         return;
     }
     roll_back_or_pause(ledger, cx, id, reason);
@@ -303,51 +304,54 @@ pub(crate) fn roll_back_or_pause(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RolloutId,
-    reason: String,
+    reason: EndReason,
 ) {
     if hook::pause_if_irreversible(ledger, cx, id, &reason) {
         return;
     }
     let from = ledger.rollouts.get(&id).and_then(|open| open.from.clone());
     match from.and_then(|from| revocation_reason(ledger, &from)) {
-        Some(problem) => pause(ledger, id, format!("{reason}; {problem}")),
+        Some(problem) => {
+            let (cause, obstacle) = (Box::new(reason), Box::new(problem.into()));
+            let reason = ReasonCode::RollbackImpossible { cause, obstacle };
+            pause(ledger, cx, id, reason.into());
+        }
         None => roll_back(ledger, cx, id, reason),
     }
 }
 
 /// Canary | Rolling => Paused
-pub(crate) fn pause(ledger: &mut Ledger, id: RolloutId, reason: String) {
+pub(crate) fn pause(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: EndReason) {
     let rollout = ledger
         .rollouts
         .get_mut(&id)
         .expect("the caller holds an open rollout");
     rollout.phase = RolloutPhase::Paused;
-    rollout.reason = Some(reason);
+    rollout.reason = Some(cx.stored(reason));
 }
 
 /// Records why a rollout stops, and takes its open batch from the worker.
-pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
+pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &EndReason) {
     hook::interrupt_hook(ledger, cx, id, reason);
     let rollout = ledger
         .rollouts
         .get_mut(&id)
         .expect("the caller holds an open rollout");
-    rollout.reason = Some(reason.to_owned());
+    rollout.reason = Some(cx.stored(reason.clone()));
     rollout.changed = cx.seq;
     let Some(task) = rollout.open_batch().map(|batch| batch.task) else {
         return;
     };
     if let Some(batch) = rollout.batches.last_mut() {
-        let reason = reason.to_owned();
+        let reason = cx.stored(reason.clone());
         batch.phase = BatchPhase::Failed { reason };
     }
-    // Stored text: replicas of all versions must produce the same bytes.
-    lease::abandon_task(ledger, cx, task, "the rollout goes back");
+    lease::abandon_task(ledger, cx, task, ReasonCode::RollingBack.into());
 }
 
 /// Moves from Canary, Rolling or Paused to RollingBack, or to Failed if there is no rollback
 /// target.
-pub(crate) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: String) {
+pub(crate) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: EndReason) {
     interrupt(ledger, cx, id, &reason);
     let rollout = ledger
         .rollouts
@@ -424,7 +428,7 @@ pub(crate) fn conclude(
         _ if !debt.is_empty() => RolloutPhase::Failed,
         _ if rollout.missing_replica().is_some() => {
             return Err(CommandRejection::WrongState(format!(
-                "rollout {id} waits for the full replica of {}",
+                "rollout {id} is waiting for the full replica of {}",
                 rollout.to
             )));
         }
@@ -458,7 +462,7 @@ pub(crate) fn abort(
     cx: &ApplyContext,
     who: &Principal,
     id: RolloutId,
-    reason: String,
+    reason: EndReason,
     errored: bool,
 ) -> Result<CommandReply, CommandRejection> {
     let not_found = || CommandRejection::NotFound {
@@ -470,10 +474,15 @@ pub(crate) fn abort(
     if rollout.phase == RolloutPhase::RollingBack {
         return Ok(CommandReply::Unchanged);
     }
-    let reason = match reason.trim() {
-        "" if ledger.has(Feature::OptionalReasons) => format!("aborted by {}", who.name),
-        _ => format!("aborted by {}: {reason}", who.name),
-    };
+    let reason = EndReason::from(match reason {
+        EndReason::Text(note) => ReasonCode::Aborted {
+            by: ledger.remark_of(who, &note),
+        },
+        cause @ EndReason::Code(_) => ReasonCode::AbortedByFarm {
+            by: who.name.clone(),
+            cause: Box::new(cause),
+        },
+    });
     if who.kind == PrincipalKind::Farm && hook::pause_if_irreversible(ledger, cx, id, &reason) {
         return Ok(CommandReply::Done);
     }
@@ -535,7 +544,7 @@ pub(crate) fn finish(
     fleet.adopt_policy_strategy();
     fleet.last = Some((id, phase));
     fleet.changed = cx.seq;
-    let why = rollout.reason.clone().unwrap_or_default();
+    let cause = Box::new(rollout.reason.clone().unwrap_or_default());
     let result = match phase {
         RolloutPhase::Succeeded => {
             if fleet.good.as_ref() != Some(&rollout.to) && version >= 3 {
@@ -558,31 +567,27 @@ pub(crate) fn finish(
             }
             Ok(())
         }
-        // Stored text: replicas of all versions must produce the same bytes.
-        RolloutPhase::RolledBack if rollout.hooks.has_begun() && rollout.batches.is_empty() => Err(
-            format!("no instance of fleet `{}` changed: {why}", rollout.fleet),
-        ),
-        RolloutPhase::RolledBack => {
-            let back = rollout
+        RolloutPhase::RolledBack if rollout.hooks.has_begun() && rollout.batches.is_empty() => {
+            let fleet = rollout.fleet.clone();
+            Err(ReasonCode::FleetUnchanged { fleet, cause })
+        }
+        RolloutPhase::RolledBack => Err(ReasonCode::RolledBack {
+            fleet: rollout.fleet.clone(),
+            release: rollout
                 .old_release()
                 .map(|release| release.to_string())
-                .unwrap_or_default();
-            Err(format!(
-                // Stored text: replicas of all versions must produce the same bytes.
-                "fleet `{}` went back to {back}: {why}",
-                rollout.fleet
-            ))
-        }
-        _ => Err(format!(
-            "rollout of {} on fleet `{}` failed: {why}; left: {}",
-            rollout.to,
-            rollout.fleet,
-            if rollout.debt.is_empty() {
-                "nothing".into()
-            } else {
-                rollout.debt.join(", ")
-            }
-        )),
+                .unwrap_or_default(),
+            cause,
+        }),
+        _ => Err(ReasonCode::RolloutFailed {
+            version: rollout.to.clone(),
+            fleet: rollout.fleet.clone(),
+            cause,
+            left: match rollout.debt.is_empty() {
+                true => "nothing".into(),
+                false => rollout.debt.join(", "),
+            },
+        }),
     };
     let (run, name) = (rollout.run, rollout.fleet.clone());
     let mut record = ledger.rollout_record(id).expect("found above");
@@ -597,7 +602,7 @@ pub(crate) fn finish(
     ledger.push_history(cx, ROLLOUT, id.0, &team, codec::encode(&record));
     ledger.report_finished_rollout(cx, &record.rollout);
     if let Some(run) = run {
-        run::rollout_ended(ledger, cx, run, &name, &result);
+        run::end_rollout_stage(ledger, cx, run, &name, result.map_err(EndReason::from));
     }
     start_queued(ledger, cx, &name);
 }

@@ -11,6 +11,7 @@ use oast_model::ids::RolloutId;
 use oast_model::names::FleetName;
 use oast_model::pipeline::{ApprovalTime, RolloutGate};
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::{ReasonCode, UserRemark};
 use oast_model::task::CommandEnd;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -210,7 +211,7 @@ pub(crate) fn apply_control(
     if open.phase == RolloutPhase::RollingBack {
         return Err(CommandRejection::WrongState(format!(
             // Stored text: replicas of all versions must produce the same bytes.
-            "rollout {id} goes back already, and nothing holds that up"
+            "rollout {id} is already rolling back, which cannot be paused"
         )));
     }
     let soaks = open
@@ -223,7 +224,7 @@ pub(crate) fn apply_control(
         RolloutControl::Promote if open.is_promoted(place.saturating_sub(1)) => true,
         RolloutControl::Promote if !soaks => {
             return Err(CommandRejection::WrongState(format!(
-                "no batch of rollout {id} soaks now: there is nothing to promote"
+                "no batch of rollout {id} is soaking: there is nothing to promote"
             )));
         }
         RolloutControl::Promote => false,
@@ -236,7 +237,7 @@ pub(crate) fn apply_control(
         RolloutControl::SkipHook => false,
         RolloutControl::Approve if open.required_approvals() == 0 => {
             return Err(CommandRejection::WrongState(format!(
-                "the policy of rollout {id} asks for no approval"
+                "the policy of rollout {id} requires no approval"
             )));
         }
         RolloutControl::Approve => {
@@ -252,12 +253,12 @@ pub(crate) fn apply_control(
     }
     if open.said.len() >= SAID_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "more than {SAID_MAX} things were said about rollout {id}: abort it, or let it go on"
+            "more than {SAID_MAX} actions were recorded for rollout {id}: abort it, or let it continue"
         )));
     }
     let continues = matches!(what, RolloutControl::Resume | RolloutControl::SkipHook);
     if continues && let Some(problem) = revocation_reason(ledger, &open.to) {
-        return Err(CommandRejection::WrongState(problem));
+        return Err(CommandRejection::WrongState(problem.to_string()));
     }
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     if continues && rollout.phase == RolloutPhase::Paused {
@@ -292,7 +293,7 @@ fn own_change(ledger: &Ledger, open: &Rollout, who: &Principal) -> Option<String
     }
     let version = ledger.versions.get(&open.to);
     let did = match ledger.is_same_user(&open.requested_by, &who.name) {
-        true => "asked for this rollout",
+        true => "requested this rollout",
         false if version.is_some_and(|version| version.is_by(ledger, &who.name)) => {
             "made this change"
         }
@@ -304,18 +305,18 @@ fn own_change(ledger: &Ledger, open: &Rollout, who: &Principal) -> Option<String
         PolicyUse::Unbound | PolicyUse::Overridden(_) => "the pipeline",
     };
     Some(format!(
-        "`{}` {did}, and its policy wants the approval of somebody else (or `approval: {{ allowRequester: true }}` in {place})",
+        "`{}` {did}, and its policy requires another user's approval (or `approval: {{ allowRequester: true }}` in {place})",
         who.name
     ))
 }
 
 /// Why a version must not be rolled out; none when it may.
-pub(crate) fn revocation_reason(ledger: &Ledger, version: &VersionRef) -> Option<String> {
+pub(crate) fn revocation_reason(ledger: &Ledger, version: &VersionRef) -> Option<ReasonCode> {
     let why = ledger.versions.get(version)?.revoked.as_ref()?;
-    Some(format!(
-        "{version} was revoked by {}: {}",
-        why.by, why.reason
-    ))
+    Some(ReasonCode::VersionRevoked {
+        version: version.clone(),
+        by: UserRemark::new(&why.by, Some(&why.reason)),
+    })
 }
 
 /// Freezes one or all fleets, or unfreezes them if no reason is given. Rollbacks to a good version

@@ -13,7 +13,7 @@ use oast_model::ids::RolloutId;
 use oast_model::names::FleetName;
 use oast_model::pipeline::{OnFailure, RolloutStrategy};
 use oast_model::principal::{AccessVerb, Principal, PrincipalKind};
-use oast_model::reason::{EndReason, ReasonCode};
+use oast_model::reason::{EndReason, ReasonCode, released};
 use oast_model::resource::{FleetSpec, ProviderKind};
 use oast_model::task::EndStatus;
 use serde::{Deserialize, Serialize};
@@ -68,10 +68,10 @@ impl PlanId {
     fn describe_change(&self, now: &PlanId, fleet: &FleetRecord) -> Option<&'static str> {
         if self.revision != now.revision {
             // Stored text: replicas of all versions must produce the same bytes.
-            return Some("the fleet was declared anew");
+            return Some("the fleet was applied again");
         }
         if self.generation != now.generation {
-            return Some("the fleet was rolled out or back");
+            return Some("the fleet was rolled out or rolled back");
         }
         (self.content != now.content).then_some(match fleet.secrets().next() {
             None => "it was made for another version or policy",
@@ -88,7 +88,7 @@ impl fmt::Display for PlanId {
 
 /// An invalid plan id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no plan: `oast rollout plan` prints its id")]
+#[error("`{0}` is not a plan: `oast rollout plan` prints its id")]
 pub struct ParsePlanError(String);
 
 impl FromStr for PlanId {
@@ -106,19 +106,18 @@ impl FromStr for PlanId {
     }
 }
 
-// Stored text: replicas of all versions must produce the same bytes.
-const REPLACED: &str = "superseded by a newer version before its rollout began";
-const OVERTAKEN: &str = " is superseded: fleet ";
-
 /// Why a run failed, if the only cause is that newer versions took its place on its fleets.
-pub(crate) fn superseded_reason(run: &Run) -> Option<&EndReason> {
+pub(crate) fn superseded_reason<'r>(ledger: &Ledger, run: &'r Run) -> Option<&'r EndReason> {
     let stages = run.stages.iter();
     let mut failed = stages.filter(|stage| stage.state == StageState::Failed);
+    let names_newer = |reason: &EndReason| match reason.code().as_deref() {
+        Some(ReasonCode::RequestReplaced | ReasonCode::RequestOvertaken { .. }) => true,
+        _ => !ledger.has(Feature::ReasonCodes) && released::reads_as_overtaken(reason),
+    };
     let is_superseded = |stage: &RunStage| {
-        let text = stage.reason.as_ref().map_or("", EndReason::stable_text);
         stage.rollout.is_none()
             && matches!(stage.kind, StageKind::Rollout(_))
-            && (text == REPLACED || text.contains(OVERTAKEN))
+            && stage.reason.as_ref().is_some_and(names_newer)
     };
     let first = failed.next().filter(|stage| is_superseded(stage))?;
     let is_only_cause = run.ending == Some(EndStatus::Failed) && failed.all(is_superseded);
@@ -149,16 +148,14 @@ pub(crate) fn request_rollout(
         .and_then(|requested| requested.run)
         .max(fleet.target.as_ref().and_then(|target| target.run));
     if rollout_request.run.is_some() && rollout_request.run < newest {
-        return Err(CommandRejection::Forbidden(format!(
-            "{}{OVERTAKEN}`{name}` has a newer request",
-            rollout_request.version
-        )));
+        let (version, fleet) = (rollout_request.version, name.clone());
+        return Err(ReasonCode::RequestOvertaken { version, fleet }.into());
     }
     if let Some(problem) = request_mismatches(ledger, fleet, &rollout_request)
         .into_iter()
         .next()
     {
-        return Err(CommandRejection::Forbidden(problem));
+        return Err(problem.into());
     }
     let may_start = can_start_now(ledger, cx, fleet, &rollout_request)?;
     // The leader's repair is no newer wish than a request that waits for the policy.
@@ -183,15 +180,16 @@ pub(crate) fn request_mismatches(
     ledger: &Ledger,
     fleet: &FleetRecord,
     request: &RolloutRequest,
-) -> Vec<String> {
+) -> Vec<ReasonCode> {
     let mut problems = Vec::new();
     if ledger.has(Feature::RolloutPreconditions) {
         problems.extend(ledger.rollout_blocker(fleet, &request.version));
     }
     if ledger.has(Feature::InstanceLogs) && request.run.is_some() {
-        problems.extend(fleet.spec.unmeasurable_gate(&request.gates));
+        let problem = fleet.spec.unmeasurable_gate(&request.gates);
+        problems.extend(problem.map(ReasonCode::rejected));
     }
-    problems.extend(unmeasured_version(ledger, fleet, request));
+    problems.extend(unmeasured_version(ledger, fleet, request).map(ReasonCode::rejected));
     // Manual rollouts use the last run's policy, which may be older than the fleet's declaration.
     if ledger.has(Feature::WaveChecks) && request.run.is_some() && fleet.policy().is_none() {
         problems.extend(unmatched_wave(&fleet.spec, &request.strategy));
@@ -220,10 +218,10 @@ fn unmeasured_version(
 fn check_not_barred(fleet: &FleetRecord, version: &VersionRef) -> Result<(), CommandRejection> {
     match fleet.barred.contains(version) {
         false => Ok(()),
-        true => Err(CommandRejection::Forbidden(format!(
-            "{version} was rolled back on fleet `{}` and is barred there",
-            fleet.spec.name
-        ))),
+        true => Err(CommandRejection::from(ReasonCode::VersionBlocked {
+            version: version.clone(),
+            fleet: fleet.spec.name.clone(),
+        })),
     }
 }
 
@@ -260,7 +258,8 @@ pub(super) fn replace_queued(
     fleet.track.dropped = None;
     fleet.changed = cx.seq;
     if let Some(run) = replaced.and_then(|request| request.run) {
-        run::rollout_ended(ledger, cx, run, name, &Err(REPLACED.to_owned()));
+        let reason = ReasonCode::RequestReplaced.into();
+        run::end_rollout_stage(ledger, cx, run, name, Err(reason));
     }
 }
 
@@ -299,7 +298,7 @@ fn start_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) -> Op
         let id = begin_rollout(ledger, cx, name, rollout_request);
         return Some(CommandReply::Rollout(Some(id)));
     };
-    let reason = EndReason::from(rejection.clone());
+    let reason = cx.stored(rejection.clone());
     fleet.track.dropped = Some(reason.clone());
     fleet.changed = cx.seq;
     policy::audit_refusal(ledger, cx, &rollout_request, &rejection);
@@ -309,20 +308,8 @@ fn start_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) -> Op
     Some(CommandReply::Done)
 }
 
-impl From<CommandRejection> for EndReason {
-    fn from(rejection: CommandRejection) -> EndReason {
-        match rejection {
-            CommandRejection::Policy(objection) => {
-                ReasonCode::ExcludedByPolicy { objection }.into()
-            }
-            CommandRejection::Settings(problem) => ReasonCode::UnfitSettings { problem }.into(),
-            other => other.to_string().into(),
-        }
-    }
-}
-
 /// Reports a wave that can never run because it refers to something the fleet does not have.
-pub(super) fn unmatched_wave(fleet: &FleetSpec, strategy: &RolloutStrategy) -> Option<String> {
+pub(super) fn unmatched_wave(fleet: &FleetSpec, strategy: &RolloutStrategy) -> Option<ReasonCode> {
     let list = |names: BTreeSet<String>| match names.is_empty() {
         true => "none".to_owned(),
         false => names.into_iter().collect::<Vec<_>>().join(", "),
@@ -331,12 +318,11 @@ pub(super) fn unmatched_wave(fleet: &FleetSpec, strategy: &RolloutStrategy) -> O
     let regions = fleet.sets.iter().filter_map(|set| set.region.as_ref());
     let regions: BTreeSet<String> = regions.map(ToString::to_string).collect();
     let lost = |kind: &str, name: String, known_names: &BTreeSet<String>| {
-        (!known_names.contains(&name)).then(|| {
-            format!(
-                "a wave of the rollout names the {kind} `{name}`, which fleet `{}` does not have; it has {}",
-                fleet.name,
-                list(known_names.clone())
-            )
+        (!known_names.contains(&name)).then(|| ReasonCode::UnmatchedWave {
+            kind: kind.to_owned(),
+            name,
+            fleet: fleet.name.clone(),
+            known: list(known_names.clone()),
         })
     };
     strategy.waves.iter().find_map(|wave| {
@@ -506,8 +492,9 @@ fn begin_requested(
     name: &FleetName,
 ) -> Result<CommandReply, CommandRejection> {
     ledger.require_leader(who)?;
-    start_queued(ledger, cx, name)
-        .ok_or_else(|| CommandRejection::WrongState(format!("fleet `{name}` has nothing to begin")))
+    start_queued(ledger, cx, name).ok_or_else(|| {
+        CommandRejection::WrongState(format!("fleet `{name}` has nothing to roll out"))
+    })
 }
 
 /// Starts a rollout on a user's request.
@@ -538,7 +525,7 @@ pub(crate) fn begin_manual(
         })
         .ok_or_else(|| {
             CommandRejection::WrongState(format!(
-                "fleet `{name}` has no earlier good version to go back to"
+                "fleet `{name}` has no earlier stable version to roll back to"
             ))
         })?;
     let version_record =
@@ -566,10 +553,10 @@ pub(crate) fn begin_manual(
         && let Some(moved) = plan.describe_change(&now, fleet)
     {
         return Err(CommandRejection::WrongState(format!(
-            "plan {plan} no longer holds: {moved}; plan again"
+            "plan {plan} is out of date: {moved}; plan again"
         )));
     }
-    let reason = rollback::rollback_reason(who, &version, &by_hand.reason);
+    let reason = cx.stored(rollback::rollback_reason(who, &version, &by_hand.reason));
     if let Some(id) = active
         && rollback::redirect_rollout(ledger, cx, id, &version, &reason)
     {
@@ -598,7 +585,7 @@ pub(crate) fn begin_manual(
     }
     if by_hand.again && fleet.barred.contains(&version) {
         if let Some(problem) = ledger.rollout_blocker(fleet, &version) {
-            return Err(CommandRejection::Forbidden(problem));
+            return Err(problem.into());
         }
         let fleet = ledger.fleets.get_mut(name).expect("found above");
         fleet.barred.remove(&version);
@@ -619,19 +606,20 @@ pub(crate) fn begin_manual(
 
 impl Ledger {
     /// Explains why a fleet cannot move to a version now; None if it can.
-    pub fn rollout_blocker(&self, fleet: &FleetRecord, version: &VersionRef) -> Option<String> {
+    pub fn rollout_blocker(&self, fleet: &FleetRecord, version: &VersionRef) -> Option<ReasonCode> {
         if let Some(problem) = fleet
             .deletion_notice()
+            .map(ReasonCode::rejected)
             .or_else(|| revocation_reason(self, version))
         {
             return Some(problem);
         }
         let record = self.versions.get(version)?;
         if record.image.azure.is_some() && fleet.spec.provider == ProviderKind::Local {
-            return Some(format!(
-                "{version} was baked on Azure and can start there only; fleet `{}` runs on `provider: local`",
-                fleet.spec.name
-            ));
+            return Some(ReasonCode::AzureOnly {
+                version: version.clone(),
+                fleet: fleet.spec.name.clone(),
+            });
         }
         if let Some(problem) = self.health_mismatch(&fleet.spec, version) {
             return Some(problem);
@@ -648,18 +636,16 @@ impl Ledger {
             .collect::<BTreeSet<_>>();
         if !missing.is_empty() {
             let regions: Vec<String> = missing.into_iter().collect();
-            return Some(format!(
-                "{version} is not in {}, where fleet `{}` has instances: name the region in `publish` and run again",
-                regions.join(", "),
-                fleet.spec.name
-            ));
+            return Some(ReasonCode::MissingRegions {
+                version: version.clone(),
+                regions: regions.join(", "),
+                fleet: fleet.spec.name.clone(),
+            });
         }
         let good = fleet.good.as_ref()?;
-        (!self.versions.contains(good)).then(|| {
-            format!(
-                "{good}, which fleet `{}` runs, is gone: nothing could go back to it",
-                fleet.spec.name
-            )
+        (!self.versions.contains(good)).then(|| ReasonCode::StableVersionGone {
+            version: good.clone(),
+            fleet: fleet.spec.name.clone(),
         })
     }
 }

@@ -215,7 +215,7 @@ pub(crate) fn evict_layers(
 ) -> Result<CommandReply, CommandRejection> {
     if keys.len() > FORGET_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command evicts at most {FORGET_MAX} layers"
+            "one command can evict at most {FORGET_MAX} layers"
         )));
     }
     let layer_count = ledger.layers.len();

@@ -52,7 +52,7 @@ pub struct FailedPush {
     /// Its input images, if it was skipped because one of them was missing.
     pub inputs: Vec<ImageName>,
     /// How it ended, such as `failed: exit code 1`.
-    pub outcome: String,
+    pub outcome: EndReason,
 }
 
 /// A lookup key for active runs.
@@ -286,7 +286,7 @@ fn is_replaced(
 }
 
 /// Explains why `run` must be skipped if a producer of its own commit has already failed.
-fn failed_input(ledger: &Ledger, run: &Run) -> Option<String> {
+fn failed_input(ledger: &Ledger, run: &Run) -> Option<ReasonCode> {
     let RunOrigin::Git { commit, .. } = &run.origin else {
         return None;
     };
@@ -328,8 +328,12 @@ fn unbuilt_input(ledger: &Ledger, run: &Run) -> Option<ReasonCode> {
     })
 }
 
-fn skip_reason(producer: RunId, image: &ImageName, outcome: &str) -> String {
-    format!("run {producer}, which was to make image `{image}` for it, {outcome}")
+fn skip_reason(producer: RunId, image: &ImageName, outcome: &EndReason) -> ReasonCode {
+    ReasonCode::InputFailed {
+        producer,
+        image: image.clone(),
+        cause: Box::new(outcome.clone()),
+    }
 }
 
 /// Whether a run transitively waits for another. Used to avoid dependency deadlocks.
@@ -434,6 +438,7 @@ fn set_awaited_run(
 pub(super) fn on_run_ended(ledger: &mut Ledger, cx: &ApplyContext, over: &Run) {
     input_version::record_result(ledger, over);
     if let Some(outcome) = describe_failure(over).filter(|_| ledger.has(Feature::FailedInputs)) {
+        let outcome = cx.stored(outcome);
         record_failed_push(ledger, over, &outcome);
         // A run with several producers waits for only one of them at a time.
         let marks = &ledger.known.marks;
@@ -453,7 +458,7 @@ pub(super) fn on_run_ended(ledger: &mut Ledger, cx: &ApplyContext, over: &Run) {
 }
 
 /// Describes the end of a run that should have published a version and did not.
-fn describe_failure(over: &Run) -> Option<String> {
+fn describe_failure(over: &Run) -> Option<ReasonCode> {
     let how = match over.phase() {
         _ if over.complete_version().is_some() => return None,
         RunPhase::Ended(EndStatus::Failed) => "failed",
@@ -463,10 +468,14 @@ fn describe_failure(over: &Run) -> Option<String> {
         RunPhase::Ended(EndStatus::Skipped) if over.pipeline.is_some() => "was skipped",
         _ => return None,
     };
-    let why = over.reason.as_ref();
-    let why = why.map_or("no reason was given", EndReason::stable_text);
-    let why: String = why.chars().take(REASON_MAX).collect();
-    Some(format!("{how}: {why}"))
+    let cause = over
+        .reason
+        .clone()
+        .unwrap_or_else(|| "no reason was given".into());
+    Some(ReasonCode::ProducerEnded {
+        ending: how.to_owned(),
+        cause: Box::new(cause.truncated(REASON_MAX)),
+    })
 }
 
 /// An input image of `run` that is out of date because `over` failed.
@@ -482,7 +491,7 @@ fn lost_input<'r>(ledger: &'r Ledger, run: &'r Run, over: &Run) -> Option<&'r Im
 }
 
 /// Records a failed push for dependent runs of the same commit that are read later.
-fn record_failed_push(ledger: &mut Ledger, over: &Run, outcome: &str) {
+fn record_failed_push(ledger: &mut Ledger, over: &Run, outcome: &EndReason) {
     let (Some(name), RunOrigin::Git { branch, commit, .. }) = (&over.repository, &over.origin)
     else {
         return;

@@ -9,6 +9,7 @@ use oast_model::digest::Digest;
 use oast_model::ids::RunId;
 use oast_model::pipeline::{ImagePins, Pipeline};
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::ReasonCode;
 use oast_model::shared::SharedValue;
 use oast_model::task::{EndStatus, StepRecord, TaskKind};
 use serde::{Deserialize, Serialize};
@@ -62,21 +63,21 @@ pub enum RetryProblem {
         run: RunId,
     },
     /// The failure occurred after the run published its image.
-    #[error(
-        "run {run} has published its image: begin a rollout instead, or name the step to begin with"
-    )]
+    #[error("{}", ReasonCode::AlreadyPublished { run: *run })]
     Published {
         /// The run.
         run: RunId,
     },
     /// The run never reached its steps.
-    #[error("run {run} ended before its pipeline was read: it has no steps to begin with")]
+    #[error("run {run} ended before its pipeline was read, so it has no step to start from")]
     NoSteps {
         /// The run.
         run: RunId,
     },
     /// It has no such step.
-    #[error("run {run} has no step `{step}`: its steps are 1 to {last}, or named by their titles")]
+    #[error(
+        "run {run} has no step `{step}`: its steps are 1 to {last}, and can also be selected by title"
+    )]
     NoSuchStep {
         /// The run.
         run: RunId,
@@ -192,7 +193,7 @@ pub(crate) fn retry_run(
     if let Some(source) = &retry.source {
         let mut problems = run::source_problems(ledger, &retry.submit.team, &source.pipeline);
         if !problems.is_empty() {
-            return Err(CommandRejection::WrongState(problems.remove(0)));
+            return Err(CommandRejection::WrongState(problems.remove(0).to_string()));
         }
     }
     let pins = retry.source.as_ref().map(|source| source.pins.clone());

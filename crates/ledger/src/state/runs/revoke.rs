@@ -23,6 +23,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RunId, TaskId};
 use oast_model::names::TeamName;
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::{ReasonCode, UserRemark};
 use oast_model::task::{EndStatus, StepRecord, TaskKind, TaskOwner};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -87,24 +88,22 @@ pub(crate) fn image_problem(
     ledger: &Ledger,
     team: &TeamName,
     image: &BakedImage,
-) -> Option<String> {
+) -> Option<ReasonCode> {
     match ledger.revoked_layer_of(image) {
         Some((layer, revocation)) => Some(revocation_message(layer, revocation)),
         None => ancestry::revoked_parent(ledger, team, image),
     }
 }
 
-fn revocation_message(layer: Digest, revocation: &Revocation) -> String {
-    format!(
-        "layer {} was revoked by {}: {}",
-        layer.short(),
-        revocation.by,
-        revocation.reason
-    )
+fn revocation_message(layer: Digest, revocation: &Revocation) -> ReasonCode {
+    ReasonCode::LayerRevoked {
+        layer: layer.short(),
+        by: UserRemark::new(&revocation.by, Some(&revocation.reason)),
+    }
 }
 
 /// Why a reported layer is rejected; None if it is accepted.
-pub(crate) fn layer_rejection(ledger: &Ledger, layer: &CachedLayer) -> Option<String> {
+pub(crate) fn layer_rejection(ledger: &Ledger, layer: &CachedLayer) -> Option<ReasonCode> {
     let revocation = ledger.revoked.get(&layer.manifest)?;
     Some(revocation_message(layer.manifest, revocation))
 }
@@ -248,7 +247,7 @@ fn restart_bakes(
             runs.insert(run);
         }
         if let Some(token) = task.token() {
-            let reason = "a layer that it builds on was revoked";
+            let reason = ReasonCode::LowerLayerRevoked.into();
             // A leased task always has a live lease.
             let _ = lease::expire(ledger, cx, token, reason);
         }
@@ -263,7 +262,7 @@ fn restart_bakes(
 
 /// Ends the affected runs whose image is baked but not yet published.
 fn end_runs(ledger: &mut Ledger, cx: &ApplyContext) -> Vec<RunId> {
-    let hit: Vec<(RunId, String)> = ledger
+    let hit: Vec<(RunId, ReasonCode)> = ledger
         .runs
         .iter()
         .map(|(_, record)| record)
@@ -271,7 +270,8 @@ fn end_runs(ledger: &mut Ledger, cx: &ApplyContext) -> Vec<RunId> {
         .filter_map(|run| Some((run.id, image_problem(ledger, &run.team, run.image()?)?)))
         .collect();
     for (id, problem) in &hit {
-        let reason = format!("{problem}; `oast retry {id}` makes the image again");
+        let cause = Box::new(problem.clone().into());
+        let reason = ReasonCode::ImageRevoked { cause, run: *id };
         run::conclude(ledger, cx, *id, EndStatus::Failed, reason, Vec::new());
     }
     hit.into_iter().map(|(id, _)| id).collect()

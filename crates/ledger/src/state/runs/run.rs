@@ -21,7 +21,7 @@ use oast_model::names::{FleetName, RepositoryName, TeamName, WorkerName};
 use oast_model::pipeline::Pipeline;
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::priority::Priority;
-use oast_model::reason::EndReason;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::shared::SharedValue;
 use oast_model::task::{EndStatus, RunOrigin, StepPhase, Task};
 use oast_model::time::Timestamp;
@@ -35,7 +35,7 @@ use crate::state::{
     ApplyContext, CommandRejection, CommandReply, Ledger, RUN, ReplicaState, RetryRun, SubmitRun,
 };
 pub use fleets::FleetProgress;
-pub(crate) use progress::{end_rollout_stage, rollout_ended, task_succeeded};
+pub(crate) use progress::{end_rollout_stage, task_succeeded};
 use progress::{open_run, start_ready_stages};
 use source::{bake_steps, set_source, supersede_older_runs};
 pub(crate) use source::{is_new_pipeline, resume_after_dependency, source_problems};
@@ -303,7 +303,7 @@ pub(super) fn check_open_run_limit(
     }
     if ledger.known.runs_of(team) >= OPEN_RUNS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "team `{team}` has {OPEN_RUNS_MAX} open runs: wait until some have ended"
+            "team `{team}` has {OPEN_RUNS_MAX} open runs, which is the limit: wait for some to finish"
         )));
     }
     Ok(())
@@ -464,13 +464,13 @@ pub(crate) fn conclude(
         return;
     };
     for task in run.tasks.clone() {
-        lease::abandon_task(ledger, cx, task, "the run ended");
+        lease::abandon_task(ledger, cx, task, ReasonCode::RunEnded.into());
     }
     let run = ledger.runs.get_mut(&id).expect("found above");
     run.after = None;
     run.ending = Some(ending);
     run.ended_at = Some(cx.now);
-    run.reason = Some(reason.into());
+    run.reason = Some(cx.stored(reason));
     run.details.extend(details);
     run.changed = cx.seq;
     let record = ledger.run_record(id).expect("found above");
@@ -506,7 +506,7 @@ pub(crate) fn cancel(
     let only_waits = ledger.has(Feature::FleetPolicies) && !run.rollouts.iter().any(is_active);
     if run.phase() == RunPhase::RollingOut && !only_waits {
         return Err(CommandRejection::WrongState(format!(
-            "run {id} is published and rolls out: abort its rollout instead"
+            "run {id} is published and is rolling out: abort its rollout instead"
         )));
     }
     let rollouts = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
@@ -525,9 +525,8 @@ pub(crate) fn cancel(
         fleet.requested = None;
         fleet.changed = cx.seq;
     }
-    let reason = match reason.trim() {
-        "" if ledger.has(Feature::OptionalReasons) => format!("cancelled by {}", who.name),
-        _ => format!("cancelled by {}: {reason}", who.name),
+    let reason = ReasonCode::Cancelled {
+        by: ledger.remark_of(who, &reason),
     };
     conclude(ledger, cx, id, EndStatus::Cancelled, reason, Vec::new());
     Ok(CommandReply::Done)

@@ -40,7 +40,7 @@ pub(crate) fn check_worker(
     match rule.is_anywhere() || site.is_some_and(|site| rule.admits(worker.as_str(), site)) {
         true => Ok(()),
         false => Err(CommandRejection::Forbidden(format!(
-            "worker `{worker}` is outside the placement of the shell, which requires {rule}"
+            "worker `{worker}` does not meet the placement rule of the shell, which requires {rule}"
         ))),
     }
 }

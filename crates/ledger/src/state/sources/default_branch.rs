@@ -36,7 +36,7 @@ impl Ledger {
             Some(default) => format!("the default branch is `{default}`"),
             None => "the default branch is unknown".to_owned(),
         };
-        let fix = "name the intended branch in the Repository's `defaultBranch`";
+        let fix = "set the intended branch in the Repository's `defaultBranch`";
         let mut warnings = Vec::new();
         let mut has_schedule = false;
         for ((_, pipeline), schedule) in self.crons.iter().filter(|(_, cron)| cron.is_of(name)) {

@@ -208,7 +208,7 @@ pub fn check_hosted_limits(
 fn check_lfs_count(count: usize) -> Result<(), CommandRejection> {
     if count > LFS_OBJECTS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a repository has at most {LFS_OBJECTS_MAX} LFS objects, not {count}: use another repository or LFS server"
+            "a repository can have at most {LFS_OBJECTS_MAX} LFS objects, not {count}: use another repository or LFS server"
         )));
     }
     Ok(())
@@ -249,7 +249,9 @@ pub(crate) fn change_hosted(
         (_, false) => ledger.hosts_repositories(),
     };
     if !is_open {
-        return Err(wrong_state("the place of hosted repositories has changed"));
+        return Err(wrong_state(
+            "the location of hosted repositories has changed",
+        ));
     }
     let key = change.repository;
     let before = ledger.hosted_records.get(&key).cloned();
@@ -350,7 +352,7 @@ fn add_pack(record: &mut HostedRecord, pack: Option<HostedBlob>) -> Result<(), C
 fn check_pack_count(count: usize) -> Result<(), CommandRejection> {
     if count > HOSTED_PACKS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "the repository has {HOSTED_PACKS_MAX} packs that the leader has not merged: try again later, or see its log"
+            "the repository has {HOSTED_PACKS_MAX} packs that the leader has not merged: try again later, or check the leader's log"
         )));
     }
     Ok(())
@@ -365,7 +367,7 @@ fn add_lfs_objects(
 ) -> Result<usize, CommandRejection> {
     if objects.len() > LFS_BATCH_MAX || !objects.keys().all(|oid| is_hex(oid, 64)) {
         return Err(CommandRejection::Forbidden(format!(
-            "a command adds at most {LFS_BATCH_MAX} LFS objects, each named by its SHA-256"
+            "one command can add at most {LFS_BATCH_MAX} LFS objects, each named by its SHA-256"
         )));
     }
     let is_new = |oid: &&String| ledger.lfs_object(repository, oid).is_none();

@@ -12,6 +12,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RunId, Seq};
 use oast_model::names::{ChannelName, ImageName, PipelineName, RepositoryName, TeamName};
 use oast_model::pipeline::{PipelineTrigger, StartConditions};
+use oast_model::reason::EndReason;
 use oast_model::resource::USUAL_BRANCHES;
 use oast_model::task::{RunOrigin, RunRef};
 use oast_model::time::Timestamp;
@@ -72,7 +73,7 @@ pub struct RefLookup {
     pub gone: BTreeSet<String>,
     /// The problem of the latest poll; empty if it had none, absent to leave the record unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub poll_error: Option<String>,
+    pub poll_error: Option<EndReason>,
     /// The user who pushed each moved branch of a hosted repository.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pushers: BTreeMap<String, String>,
@@ -219,7 +220,7 @@ pub(crate) fn observe_branches(
         changed = drop_branches(ledger, cx, name, lookup);
         if let Some(error) = &lookup.poll_error {
             let record = ledger.repositories.get_mut(name).expect("found above");
-            record.poll_error = Some(error.clone()).filter(|error| !error.is_empty());
+            record.poll_error = Some(error.clone()).filter(|error| *error != EndReason::default());
             changed = true;
         }
     }

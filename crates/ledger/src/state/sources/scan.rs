@@ -88,11 +88,6 @@ pub fn overlong_branch(branch: &str) -> Option<String> {
     })
 }
 
-/// Whether a poll's problem is one of [`Ledger::scan_problem`], so that the remote did answer.
-pub(crate) fn is_branch_limit(problem: &str) -> bool {
-    problem.starts_with("a Repository watches at most") || problem.starts_with("branch `")
-}
-
 /// A branch of the remote that the Repository watches.
 struct WatchedBranch<'a> {
     name: &'a String,

@@ -124,7 +124,9 @@ pub(crate) fn init_farm(
         )));
     }
     if name.is_empty() {
-        return Err(CommandRejection::Forbidden("a farm needs a name".into()));
+        return Err(CommandRejection::Forbidden(
+            "a farm must have a name".into(),
+        ));
     }
     ledger
         .farm
@@ -155,7 +157,7 @@ pub(crate) fn create_token(
     ledger.check_access(who, AccessVerb::Manage, token.principal.team.as_ref())?;
     if ttl.is_some_and(|ttl| ttl.is_zero() || ttl > TOKEN_TTL_MAX) {
         return Err(CommandRejection::Forbidden(format!(
-            "a token that has an end lives for at most {} days",
+            "an expiring token can last at most {} days",
             TOKEN_TTL_MAX.as_secs() / 86_400
         )));
     }
@@ -168,7 +170,7 @@ pub(crate) fn create_token(
     }
     if ledger.tokens.contains(&hash) {
         return Err(CommandRejection::WrongState(
-            "this token is in use already".into(),
+            "this token is already in use".into(),
         ));
     }
     let name = &token.principal.name;
@@ -177,13 +179,13 @@ pub(crate) fn create_token(
     let same = same.map(|(hash, other)| (hash.clone(), other.is_expired(cx.now)));
     if let Some((_, false)) = same {
         return Err(CommandRejection::WrongState(format!(
-            "there is a token called `{name}` already: revoke it first or choose another name"
+            "a token named `{name}` already exists: revoke it first or choose another name"
         )));
     }
     let over = ledger.expired_sessions(cx.now);
     if ledger.tokens.len() - over.len() >= TOKENS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a farm keeps at most {TOKENS_MAX} tokens"
+            "a farm can have at most {TOKENS_MAX} tokens"
         )));
     }
     if let Some(person) = &mut token.person {
@@ -216,7 +218,7 @@ pub(crate) fn record_use(
 ) -> Result<CommandReply, CommandRejection> {
     if hashes.len() > TOKEN_USES_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command records the use of at most {TOKEN_USES_MAX} tokens"
+            "one command can record the use of at most {TOKEN_USES_MAX} tokens"
         )));
     }
     let mut reply = CommandReply::Unchanged;
@@ -283,7 +285,7 @@ pub(crate) fn revoke_token(
                 .is_some_and(AccessToken::is_permanent_admin)
         {
             return Err(CommandRejection::Forbidden(format!(
-                "`{name}` has the last token of an administrator of the whole farm, without which nobody could make another: `oast operator token create NAME --role admin` first, or add --force"
+                "`{name}` has the last token of an administrator of the whole farm, which is needed to create others: run `oast operator token create NAME --role admin` first, or add --force"
             )));
         }
     }

@@ -14,7 +14,7 @@ use crate::state::{CommandRejection, Ledger, SubmitRun};
 
 fn foreign_repository_error(url: &str) -> CommandRejection {
     CommandRejection::Forbidden(format!(
-        "`{url}` is the repository of another team: give yours another name"
+        "`{url}` belongs to another team: choose another name"
     ))
 }
 
@@ -109,9 +109,7 @@ impl Ledger {
                 principal: who.name.clone(),
                 verb: format!("apply fleet `{}`", desired_spec.name),
                 place: String::new(),
-                rule: format!(
-                    "its machines {gets}, which an administrator of the whole farm decides"
-                ),
+                rule: format!("its machines {gets}, which requires a farm administrator"),
             }));
         }
         let image = &desired_spec.channel.image;
@@ -120,7 +118,7 @@ impl Ledger {
         let foreign = owner.is_some_and(|owner| *owner != desired_spec.team);
         (foreign && followed != Some(image)).then(|| {
             CommandRejection::Forbidden(format!(
-                "image `{image}` is none of team `{}`: a fleet follows images of its own team",
+                "image `{image}` does not belong to team `{}`: a fleet can only follow its own team's images",
                 desired_spec.team
             ))
         })

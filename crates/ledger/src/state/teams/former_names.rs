@@ -65,7 +65,7 @@ impl Ledger {
         match self.renamed_to(name) {
             None => Ok(()),
             Some(current) => Err(CommandRejection::Forbidden(format!(
-                "team `{name}` was renamed to `{current}` and keeps its former name: write `{current}`, or choose another name for another team"
+                "team `{name}` was renamed to `{current}` and keeps its former name: use `{current}`, or choose a different name for a new team"
             ))),
         }
     }

@@ -155,13 +155,13 @@ impl Ledger {
                 verb: format!("change team `{team}` like this"),
                 place: String::new(),
                 rule: format!(
-                    "only `members` and `notifications` can differ from `oast resource show team {team}`; the other keys need the role admin of the whole farm"
+                    "only `members` and `notifications` can differ from `oast resource show team {team}`; changing other keys requires a farm administrator"
                 ),
             }));
         }
         if has_administrator(before) && !has_administrator(desired_spec) {
             return Err(CommandRejection::Forbidden(format!(
-                "team `{team}` would have no administrator: give another member the role admin first"
+                "team `{team}` would have no administrator: give another member the admin role first"
             )));
         }
         Ok(())
@@ -243,7 +243,7 @@ pub(crate) fn change_member(
     }
     if spec.members.len() > MEMBERS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a team has at most {MEMBERS_MAX} members"
+            "a team can have at most {MEMBERS_MAX} members"
         )));
     }
     ledger.check_team_change(who, &spec)?;

@@ -82,7 +82,7 @@ fn release_repository(ledger: &mut Ledger, name: &str) -> Result<CommandReply, C
         .find(|(_, record)| record.spec.hosted() == Some(name));
     if let Some((user, _)) = user {
         return Err(CommandRejection::WrongState(format!(
-            "repository `{user}` still names `farm:{name}`: `oast resource delete repository {user}`"
+            "repository `{user}` still refers to `farm:{name}`: run `oast resource delete repository {user}`"
         )));
     }
     ledger.hosted.remove(&name.to_owned());

@@ -219,7 +219,7 @@ pub(crate) fn store_secret(
     let used: usize = others.map(|(_, value)| value.data.len()).sum();
     if used + secret.value.data.len() > TEAM_BYTES_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a team's encrypted secrets take at most {} MiB: delete some",
+            "a team's encrypted secrets can use at most {} MiB: delete some",
             TEAM_BYTES_MAX >> 20
         )));
     }

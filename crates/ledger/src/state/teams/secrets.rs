@@ -131,7 +131,7 @@ pub(crate) fn record_next_version(
         .is_some_and(|all| all.len() > BRANCHES_MAX)
     {
         return Err(CommandRejection::Exhausted(format!(
-            "a secret is for at most {BRANCHES_MAX} patterns of branches"
+            "a secret can be limited to at most {BRANCHES_MAX} branch patterns"
         )));
     }
     if pipelines

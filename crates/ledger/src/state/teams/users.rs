@@ -124,15 +124,14 @@ impl Ledger {
         match (self.account_of(name), self.name_of(account)) {
             (Some(holder), _) if holder == account => Ok(None),
             (Some(_), _) => Err(CommandRejection::Forbidden(format!(
-                "the name `{name}` belongs to another account, not to {account}. If it is the same person, a farm administrator runs `oast operator user release {name}`"
+                "the name `{name}` belongs to another account, not to {account}. If it is the same person, a farm administrator can run `oast operator user release {name}`"
             ))),
             (None, Some(bound)) => Err(CommandRejection::Forbidden(format!(
                 "this account has the name `{bound}`: sign in again"
             ))),
             (None, None) if self.user_bindings().count() >= USERS_MAX => {
                 Err(CommandRejection::Exhausted(format!(
-                    "a farm binds at most {USERS_MAX} user names: release those of former users \
-                     with `oast operator user release`"
+                    "a farm can bind at most {USERS_MAX} user names: release those of former users with `oast operator user release`"
                 )))
             }
             (None, None) => Ok(Some(account)),

@@ -280,7 +280,7 @@ fn everything() -> World {
             "a1",
             Command::AbortRollout {
                 rollout,
-                reason,
+                reason: reason.into(),
                 errored: false,
             },
         );
@@ -346,7 +346,10 @@ fn everything() -> World {
         panic!("no lease")
     };
     let reason = "silent for 3 s".to_owned();
-    world.farm(Command::ExpireLease { token, reason });
+    world.farm(Command::ExpireLease {
+        token,
+        reason: reason.into(),
+    });
     world.now += Duration::from_secs(600);
     world.farm(grant(1));
     world.farm(Command::BeginIncarnation {

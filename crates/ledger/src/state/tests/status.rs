@@ -166,7 +166,7 @@ fn a_dry_run_gives_the_real_answer_and_changes_nothing() {
         },
         Command::AbortRollout {
             rollout: id,
-            reason: String::new(),
+            reason: Default::default(),
             errored: false,
         },
         Command::SubmitRun(submission(b"three")),

@@ -55,7 +55,7 @@ pub(crate) fn write_cleanup(
         false => ledger.store_account().is_some(),
     };
     if !is_open {
-        let why = "the place of cleanup records has changed";
+        let why = "the location of cleanup records has changed";
         return Err(CommandRejection::WrongState(why.to_owned()));
     }
     let CleanupWrite { name, text, .. } = write;
@@ -73,12 +73,12 @@ pub(crate) fn write_cleanup(
         && !name.starts_with('.');
     if !is_name || text.len() > TEXT_BYTES_MAX {
         return Err(CommandRejection::Forbidden(format!(
-            "a cleanup record has a plain name of at most {NAME_BYTES_MAX} bytes, and at most {TEXT_BYTES_MAX} bytes of text"
+            "a cleanup record must have a plain name of at most {NAME_BYTES_MAX} bytes, and at most {TEXT_BYTES_MAX} bytes of text"
         )));
     }
     if ledger.cleanup_records.len() >= RECORDS_MAX && !ledger.cleanup_records.contains(&name) {
         return Err(CommandRejection::Exhausted(format!(
-            "the farm has {RECORDS_MAX} cleanup records: see the Azure workers' logs for why they delete nothing"
+            "the farm has {RECORDS_MAX} cleanup records: see the Azure workers' logs to find out why nothing is deleted"
         )));
     }
     ledger.cleanup_records.insert(name, text);

@@ -29,7 +29,7 @@ pub(crate) fn drain_worker(
     };
     if ledger.drained.len() >= DRAINED_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a farm has at most {DRAINED_MAX} drained workers: let some work again that no longer exist"
+            "a farm can have at most {DRAINED_MAX} drained workers: undrain those that no longer exist"
         )));
     }
     let signed = OperatorStamp {

@@ -102,19 +102,19 @@ pub(crate) fn create_token(
     ledger.check_access(who, AccessVerb::Manage, None)?;
     if ttl.is_zero() || ttl > JOIN_TTL_MAX {
         return Err(CommandRejection::Forbidden(format!(
-            "a join token lives for at most {} hours",
+            "a join token can last at most {} hours",
             JOIN_TTL_MAX.as_secs() / 3_600
         )));
     }
     prune_expired(ledger, cx.now);
     if ledger.joins.contains(&hash) {
         return Err(CommandRejection::WrongState(
-            "this token is in use already".into(),
+            "this token is already in use".into(),
         ));
     }
     if ledger.joins.len() >= JOIN_TOKENS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a farm keeps at most {JOIN_TOKENS_MAX} join tokens: revoke some, or wait until they are over"
+            "a farm can have at most {JOIN_TOKENS_MAX} join tokens: revoke some, or wait until they expire"
         )));
     }
     let token = JoinToken {
@@ -147,7 +147,7 @@ pub(crate) fn revoke_token(
             name: id.into(),
         }),
         Some((_, true)) => Err(CommandRejection::WrongState(
-            "this join token was used already: it opens nothing any more".into(),
+            "this join token has already been used and is no longer valid".into(),
         )),
         Some((hash, false)) => {
             ledger.joins.remove(&hash);
@@ -162,10 +162,10 @@ pub(crate) fn admit_worker(
     cx: &ApplyContext,
     join: JoinWorker,
 ) -> Result<CommandReply, CommandRejection> {
-    let way_out = "an administrator makes another: `oast operator worker-token create`";
+    let way_out = "an administrator can create another with `oast operator worker-token create`";
     let Some(token) = ledger.joins.get(&join.token) else {
         return Err(CommandRejection::Forbidden(format!(
-            "this join token is not known here: it was revoked, is long over, or is another farm's; {way_out}"
+            "this join token is unknown: it was revoked, has expired, or belongs to another farm; {way_out}"
         )));
     };
     if let Some(used) = &token.used {
@@ -176,7 +176,7 @@ pub(crate) fn admit_worker(
             return Ok(CommandReply::Unchanged);
         }
         return Err(CommandRejection::Forbidden(format!(
-            "this join token was used by worker `{}` at {}: each lets one worker in; {way_out}",
+            "this join token was used by worker `{}` at {}: each token admits only one worker; {way_out}",
             used.worker, used.at
         )));
     }
@@ -185,7 +185,7 @@ pub(crate) fn admit_worker(
     }
     if cx.now >= token.expires_at {
         return Err(CommandRejection::Forbidden(format!(
-            "this join token was good until {}, and it is {} by the farm's clock; {way_out}",
+            "this join token was valid until {}, and it is {} by the farm's clock; {way_out}",
             token.expires_at, cx.now
         )));
     }
@@ -203,7 +203,7 @@ pub(crate) fn admit_worker(
     let bytes: usize = join.chain.iter().map(Vec::len).sum();
     if join.chain.is_empty() || bytes > JOIN_CHAIN_MAX {
         return Err(CommandRejection::Forbidden(format!(
-            "a chain of certificates has 1 to {JOIN_CHAIN_MAX} bytes"
+            "a certificate chain must have 1 to {JOIN_CHAIN_MAX} bytes"
         )));
     }
     let token = ledger
@@ -241,7 +241,7 @@ fn check_fleet_name(
     match is_allowed && !ledger.lists_as_other_worker(&fleet, worker.as_str()) {
         true => Ok(()),
         false => Err(CommandRejection::Forbidden(format!(
-            "this join token is for a machine of fleet `{fleet}`, which may not call itself `{worker}`: use the machine's name, which starts with `{fleet}--`"
+            "this join token is for a machine of fleet `{fleet}`, which cannot use the name `{worker}`: use the machine's name, which starts with `{fleet}--`"
         ))),
     }
 }
@@ -383,13 +383,13 @@ mod tests {
         assert_eq!(world.join("t1", "w1", "r1", b"k"), Ok(CommandReply::Done));
         world.now += Duration::from_millis(1);
         let text = refusal(world.join("t2", "w2", "r2", b"k"));
-        assert!(text.contains("was good until"), "{text}");
+        assert!(text.contains("was valid until"), "{text}");
         assert!(text.contains("oast operator worker-token create"), "{text}");
         // Forgotten a day later, when the next one is made.
         world.now += JOIN_MEMORY;
         world.create("t3", None).expect("made");
         assert!(world.ledger.join_token("t1").is_none());
-        assert!(refusal(world.join("t1", "w1", "r1", b"k")).contains("not known here"));
+        assert!(refusal(world.join("t1", "w1", "r1", b"k")).contains("is unknown"));
     }
 
     #[test]
@@ -444,7 +444,7 @@ mod tests {
             world.say(user(TeamRole::Admin), revoke.clone()),
             Ok(CommandReply::Done)
         );
-        assert!(refusal(world.say(Principal::farm(), join)).contains("not known here"));
+        assert!(refusal(world.say(Principal::farm(), join)).contains("is unknown"));
         let gone = world.say(user(TeamRole::Admin), revoke);
         assert!(matches!(gone, Err(CommandRejection::NotFound { .. })));
     }

@@ -57,7 +57,7 @@ pub(crate) fn grant(
         .is_none_or(|newest| *newest != incarnation)
     {
         return Err(CommandRejection::WrongState(format!(
-            "incarnation {incarnation} of worker `{worker}` is not its newest"
+            "incarnation {incarnation} of worker `{worker}` is not the latest one"
         )));
     }
     if let Some(refusal) = removed::worker_rejection(ledger, &worker) {
@@ -143,7 +143,7 @@ fn check_group(ledger: &Ledger, task: &Task) -> Result<(), CommandRejection> {
     };
     if let Some(after) = ledger.runs.get(&run).and_then(|run| run.after) {
         return Err(CommandRejection::WrongState(format!(
-            "run {run} waits for run {after}, which makes an image for it"
+            "run {run} waits for run {after}, which builds an image that it needs"
         )));
     }
     if ledger.index.admitted(run) {
@@ -151,7 +151,7 @@ fn check_group(ledger: &Ledger, task: &Task) -> Result<(), CommandRejection> {
     }
     let group = ledger.index.group_of(run).map(|key| key.group.as_str());
     Err(CommandRejection::WrongState(format!(
-        "run {run} waits for the concurrency group `{}`",
+        "run {run} is waiting for the concurrency group `{}`",
         group.unwrap_or_default()
     )))
 }
@@ -183,12 +183,12 @@ pub(crate) fn expire(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     token: LeaseToken,
-    reason: &str,
+    reason: EndReason,
 ) -> Result<CommandReply, CommandRejection> {
     let Some(lease) = ledger.leases.get(&token).cloned() else {
         return unreleased::release_lease(ledger, cx, token);
     };
-    end_lease(ledger, cx, token, reason);
+    end_lease(ledger, cx, token, reason.clone());
     requeue_or_give_up(ledger, cx, lease.task, reason);
     Ok(CommandReply::Done)
 }
@@ -210,8 +210,7 @@ pub(crate) fn begin_incarnation(
     ledger.sites.remove(&worker);
     ledger.workers.insert(worker, incarnation);
     for token in old {
-        // Stored text: replicas of all versions must produce the same bytes.
-        expire(ledger, cx, token, "the worker started anew")?;
+        expire(ledger, cx, token, ReasonCode::WorkerRestarted.into())?;
     }
     Ok(CommandReply::Done)
 }
@@ -253,7 +252,13 @@ pub(crate) fn apply_report(
                 layer = cache::verified_layer(ledger, &lease, usize::from(step), (layer, cached));
             }
             if let Some(refusal) = revoke::layer_rejection(ledger, &layer) {
-                return Ok(reject_revoked_layer(ledger, cx, token, &lease, &refusal));
+                return Ok(reject_revoked_layer(
+                    ledger,
+                    cx,
+                    token,
+                    &lease,
+                    refusal.into(),
+                ));
             }
             let phase = StepPhase::Done {
                 token,
@@ -339,9 +344,9 @@ fn reject_revoked_layer(
     cx: &ApplyContext,
     token: LeaseToken,
     lease: &Lease,
-    reason: &str,
+    reason: EndReason,
 ) -> CommandReply {
-    end_lease(ledger, cx, token, reason);
+    end_lease(ledger, cx, token, reason.clone());
     let task = ledger.tasks.get_mut(&lease.task);
     let task = task.expect("a live lease has a task");
     if let Some(attempt) = task.attempts.last_mut() {
@@ -400,32 +405,33 @@ fn finish_attempt(
 ) {
     match outcome {
         AttemptOutcome::Released => {
-            end_lease(ledger, cx, token, "given back by the worker");
-            requeue_or_give_up(ledger, cx, id, "the worker gave it back");
+            end_lease(ledger, cx, token, ReasonCode::AttemptReleased);
+            requeue_or_give_up(ledger, cx, id, ReasonCode::TaskReleased.into());
         }
         AttemptOutcome::Outdated { missing } => {
             let reason = EndReason::from(ReasonCode::OutdatedWorker { missing });
             end_lease(ledger, cx, token, reason.clone());
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             task.needs = task.needs.union(missing);
-            requeue_or_give_up(ledger, cx, id, reason.stable_text());
+            requeue_or_give_up(ledger, cx, id, reason);
         }
         AttemptOutcome::Errored {
             reason,
             is_permanent,
         } => {
-            end_lease(ledger, cx, token, reason.as_str());
+            let reason = EndReason::from(ReasonCode::WorkErrored { message: reason });
+            end_lease(ledger, cx, token, reason.clone());
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             if let Some(attempt) = task.attempts.last_mut() {
                 attempt.errored = true;
             }
             match is_permanent && ledger.has(Feature::PermanentErrors) {
                 true => give_up(ledger, cx, id, EndStatus::Errored, reason, Vec::new()),
-                false => requeue_or_give_up(ledger, cx, id, &reason),
+                false => requeue_or_give_up(ledger, cx, id, reason),
             }
         }
         AttemptOutcome::Succeeded(output) => {
-            end_lease(ledger, cx, token, "succeeded");
+            end_lease(ledger, cx, token, ReasonCode::Succeeded);
             let owner = close_task(ledger, cx, id, EndStatus::Succeeded, None);
             match owner {
                 TaskOwner::Run(run) => run::task_succeeded(ledger, cx, run, id, *output),
@@ -451,7 +457,8 @@ fn finish_attempt(
             no_file,
             commit,
         } => {
-            end_lease(ledger, cx, token, reason.as_str());
+            let reason = EndReason::from(ReasonCode::WorkFailed { message: reason });
+            end_lease(ledger, cx, token, reason.clone());
             if let Some(commit) = commit.filter(|_| ledger.has(Feature::FailedCommits))
                 && let Some(run) = source_run(ledger, id)
                 && let Some(run) = ledger.runs.get_mut(&run)
@@ -465,7 +472,8 @@ fn finish_attempt(
             give_up(ledger, cx, id, EndStatus::Failed, reason, details);
         }
         AttemptOutcome::Skipped { reason, starts } => {
-            end_lease(ledger, cx, token, reason.as_str());
+            let reason = EndReason::from(ReasonCode::WorkSkipped { message: reason });
+            end_lease(ledger, cx, token, reason.clone());
             if let Some(starts) = starts
                 && let Some(run) = source_run(ledger, id)
             {
@@ -474,7 +482,8 @@ fn finish_attempt(
                     && !problems.is_empty()
                     && run::is_new_pipeline(ledger, run, &image)
                 {
-                    let reason = problems.remove(0);
+                    let message = problems.remove(0);
+                    let reason = ReasonCode::Rejected { message }.into();
                     return give_up(ledger, cx, id, EndStatus::Failed, reason, problems);
                 }
             }
@@ -512,7 +521,7 @@ fn end_lease(ledger: &mut Ledger, cx: &ApplyContext, token: LeaseToken, how: imp
         .iter_mut()
         .find(|attempt| attempt.token == token)
     {
-        attempt.ended = Some((cx.now, how.into()));
+        attempt.ended = Some((cx.now, cx.stored(how)));
     }
     for step in &mut task.steps {
         if let StepPhase::Running {
@@ -535,7 +544,7 @@ fn end_lease(ledger: &mut Ledger, cx: &ApplyContext, token: LeaseToken, how: imp
 }
 
 /// Leased => Ready, or Ended after too many attempts.
-fn requeue_or_give_up(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: &str) {
+fn requeue_or_give_up(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: EndReason) {
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
     let errored = task
         .attempts
@@ -543,7 +552,8 @@ fn requeue_or_give_up(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason
         .filter(|attempt| attempt.errored)
         .count();
     if errored >= ERRORED_ATTEMPTS_MAX || task.attempts.len() >= ATTEMPTS_MAX {
-        let reason = format!("gave up after {} attempts: {reason}", task.attempts.len());
+        let (attempts, cause) = (task.attempts.len(), Box::new(reason));
+        let reason = ReasonCode::TooManyAttempts { attempts, cause }.into();
         give_up(ledger, cx, id, EndStatus::Errored, reason, Vec::new());
         return;
     }
@@ -565,7 +575,7 @@ fn give_up(
     cx: &ApplyContext,
     id: TaskId,
     ending: EndStatus,
-    reason: String,
+    reason: EndReason,
     details: Vec<String>,
 ) {
     match close_task(ledger, cx, id, ending, Some(reason.clone())) {
@@ -577,7 +587,9 @@ fn give_up(
             batch::batch_failed(ledger, cx, rollout, id, reason);
         }
         TaskOwner::Fleet(fleet) => batch::repair_done(ledger, cx, &fleet, id, None),
-        TaskOwner::Rescan(version) => rescan::finish(ledger, cx, &version, Err(reason)),
+        TaskOwner::Rescan(version) => {
+            rescan::finish(ledger, cx, &version, Err(reason.stable_text()))
+        }
         TaskOwner::DeletedVersion(_) => unpublish::retry_later(ledger, cx, id),
         TaskOwner::Command(fleet) => execution::task_ended(ledger, cx, &fleet, id, Err(reason)),
     }
@@ -588,18 +600,18 @@ fn close_task(
     cx: &ApplyContext,
     id: TaskId,
     ending: EndStatus,
-    reason: Option<String>,
+    reason: Option<EndReason>,
 ) -> TaskOwner {
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
     // Leased | Ready => Ended
     task.phase = TaskPhase::Ended { ending };
     task.ended_at = Some(cx.now);
-    task.reason = reason.map(EndReason::Text);
+    task.reason = reason.map(|reason| cx.stored(reason));
     task.owner.clone()
 }
 
 /// Ends a task that its owner no longer needs, together with its lease.
-pub(crate) fn abandon_task(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: &str) {
+pub(crate) fn abandon_task(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: EndReason) {
     let Some(task) = ledger.tasks.get(&id) else {
         return;
     };
@@ -610,19 +622,13 @@ pub(crate) fn abandon_task(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, r
     if let Some(token) = task.token()
         && let Some(lease) = ledger.leases.get(&token).cloned()
     {
-        end_lease(ledger, cx, token, reason);
+        end_lease(ledger, cx, token, reason.clone());
         if let Some(order) = kind.batch() {
             let holder = (token, lease.worker.clone(), lease.incarnation);
             unreleased::block_instances(ledger, cx, order, holder);
         }
     }
-    close_task(
-        ledger,
-        cx,
-        id,
-        EndStatus::Cancelled,
-        Some(reason.to_owned()),
-    );
+    close_task(ledger, cx, id, EndStatus::Cancelled, Some(reason));
 }
 
 /// Marks the task's owner as changed, so that watches notice.

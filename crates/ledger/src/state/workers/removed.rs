@@ -7,6 +7,7 @@
 
 use oast_model::names::WorkerName;
 use oast_model::principal::{AccessVerb, Principal};
+use oast_model::reason::ReasonCode;
 
 use super::lease;
 use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger, OperatorStamp};
@@ -45,11 +46,11 @@ pub(crate) fn remove_worker(
     }
     if ledger.removed.len() >= REMOVED_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a farm remembers at most {REMOVED_MAX} removed workers: let some in again that no longer exist"
+            "a farm records at most {REMOVED_MAX} removed workers: readmit those that no longer exist"
         )));
     }
     for token in ledger.index.leases_of_all(&worker) {
-        lease::expire(ledger, cx, token, "the worker was removed")?;
+        lease::expire(ledger, cx, token, ReasonCode::WorkerRemoved.into())?;
     }
     let signed = OperatorStamp {
         by: who.name.clone(),
@@ -64,7 +65,7 @@ pub(crate) fn remove_worker(
 pub(super) fn worker_rejection(ledger: &Ledger, worker: &WorkerName) -> Option<CommandRejection> {
     ledger.removed.get(worker).map(|signed| {
         CommandRejection::Forbidden(format!(
-            "worker `{worker}` was removed {signed}; `oast operator worker readmit {worker}` lets it in again"
+            "worker `{worker}` was removed {signed}; `oast operator worker readmit {worker}` allows it to rejoin"
         ))
     })
 }

@@ -29,7 +29,7 @@ pub(crate) fn reserve_worker(
     ledger.check_access(who, AccessVerb::Manage, None)?;
     if teams.len() > TEAMS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a worker is reserved for at most {TEAMS_MAX} teams"
+            "a worker can be reserved for at most {TEAMS_MAX} teams"
         )));
     }
     if let Some(unknown) = teams.iter().find(|team| !ledger.teams.contains(*team)) {
@@ -48,7 +48,7 @@ pub(crate) fn reserve_worker(
     }
     if before.is_none() && ledger.reserved.len() >= RESERVED_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a farm has at most {RESERVED_MAX} reserved workers"
+            "a farm can have at most {RESERVED_MAX} reserved workers"
         )));
     }
     ledger.reserved.insert(worker, teams);
@@ -64,7 +64,7 @@ pub(crate) fn check_reservation(
     match ledger.is_open_to(worker.as_str(), team) {
         true => Ok(()),
         false => Err(CommandRejection::Forbidden(format!(
-            "worker `{worker}` does not work for team `{team}`"
+            "worker `{worker}` does not accept tasks from team `{team}`"
         ))),
     }
 }

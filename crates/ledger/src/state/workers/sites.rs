@@ -74,7 +74,7 @@ pub(crate) fn record_worker_site(
 ) -> Result<CommandReply, CommandRejection> {
     if ledger.workers.get(&worker) != Some(&incarnation) {
         return Err(CommandRejection::WrongState(format!(
-            "incarnation {incarnation} of worker `{worker}` is not its newest"
+            "incarnation {incarnation} of worker `{worker}` is not the latest one"
         )));
     }
     if ledger.sites.get(&worker) == Some(&site) {
@@ -95,7 +95,7 @@ pub(super) fn check_placement(
     match rule.is_anywhere() || site.is_some_and(|site| rule.admits(worker.as_str(), site)) {
         true => Ok(()),
         false => Err(CommandRejection::Forbidden(format!(
-            "worker `{worker}` is outside the placement of task {}, which requires {rule}",
+            "worker `{worker}` does not meet the placement rule of task {}, which requires {rule}",
             task.id
         ))),
     }

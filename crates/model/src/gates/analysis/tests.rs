@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::feature::{Feature, UsesFeatures};
+use crate::fleet::GateReading;
 use crate::fleet::{
     FigureHistory, GuestReport, InstanceFigures, InstanceView, ObservedFleet, RequestCounts,
 };
@@ -103,7 +104,7 @@ fn soak(
     keys: &str,
     mut seen: ObservedFleet,
     mut behave: impl FnMut(bool, u64) -> Second,
-) -> (GateOutcome, u64, String) {
+) -> (GateOutcome, u64, GateReading) {
     let gate = parse(keys).expect("a gate");
     let batch = [seen.instances[0].name.clone()];
     let (mut history, mut evidence) = (FigureHistory::default(), CanaryEvidence::default());
@@ -118,9 +119,10 @@ fn soak(
         let increases = history.record(now, &seen, None);
         let is_old = |view: &InstanceView| view.name != batch[0];
         evidence.add(&gate, now, (&seen, &increases), &batch, is_old);
-        let (outcome, measured) = judge_canary(&gate, &evidence);
+        let reading = judge_canary(&gate, &evidence).into_reading(0);
+        let outcome = reading.outcome;
         if outcome != GateOutcome::Unknown || time == 400 {
-            return (outcome, time, measured);
+            return (outcome, time, reading);
         }
         time += 1;
     }
@@ -128,7 +130,7 @@ fn soak(
 
 type Change = fn(&mut Second, u64);
 
-fn canary(keys: &str, old: u64, change: Change) -> (GateOutcome, u64, String) {
+fn canary(keys: &str, old: u64, change: Change) -> (GateOutcome, u64, GateReading) {
     soak(keys, fleet(old), |is_new, time| {
         let mut second = CALM;
         if is_new {
@@ -140,16 +142,16 @@ fn canary(keys: &str, old: u64, change: Change) -> (GateOutcome, u64, String) {
 
 #[test]
 fn a_reading_has_the_figures_of_both_releases_for_a_chart() {
-    let (_, _, measured) = canary("{}", 3, |_, _| {});
+    let (_, _, reading) = canary("{}", 3, |_, _| {});
     let gate = RolloutGate::Compare(parse("{}").unwrap());
-    let figures = crate::gates::gate_figures(&gate, &measured);
+    let figures = crate::gates::gate_figures(&gate, &reading);
     let memory = figures.iter().find(|figure| figure.name == "Memory");
-    let memory = memory.expect(&measured);
+    let memory = memory.unwrap();
     assert_eq!(
         (memory.old, memory.new, memory.max),
         (Some(100.0), 100.0, Some(328.0))
     );
-    assert_eq!(figures.len(), 5, "{measured}");
+    assert_eq!(figures.len(), 5, "{reading:?}");
 }
 
 #[test]
@@ -177,11 +179,11 @@ fn faults_fail_the_canary_in_time() {
         (|s, _| s.cpu_ms = 900, 180, "more CPU"),
     ];
     for (fault, deadline, expected) in faults {
-        let (outcome, time, measured) = canary("{}", 2, fault);
-        assert_eq!(outcome, GateOutcome::Shut, "{expected}: {measured}");
+        let (outcome, time, reading) = canary("{}", 2, fault);
+        assert_eq!(outcome, GateOutcome::Shut, "{expected}: {reading:?}");
         assert!(
-            time <= deadline && measured.contains(expected),
-            "{time}: {measured}"
+            time <= deadline && reading.measured.contains(expected),
+            "{time}: {reading:?}"
         );
     }
 }
@@ -190,10 +192,10 @@ fn faults_fail_the_canary_in_time() {
 fn a_short_period_still_finds_a_leak_and_intermittent_errors() {
     let faults: [Change; 2] = [|s, t| s.memory += 4 * MIB * t, |s, _| s.failures = 2];
     for fault in faults {
-        let (outcome, time, measured) = canary("{ for: 5s }", 2, fault);
+        let (outcome, time, reading) = canary("{ for: 5s }", 2, fault);
         assert!(
             outcome == GateOutcome::Shut && time <= 15,
-            "{time}: {measured}"
+            "{time}: {reading:?}"
         );
     }
 }
@@ -211,13 +213,13 @@ fn a_start_a_cold_cache_one_burst_and_little_traffic_pass() {
         |s, t| (s.requests, s.failures) = (u64::from(t % 30 == 0), u64::from(t == 30)),
     ];
     for (case, change) in harmless.into_iter().enumerate() {
-        let (outcome, time, measured) = canary("{}", 2, change);
-        assert_eq!(outcome, GateOutcome::Open, "case {case}: {measured}");
+        let (outcome, time, reading) = canary("{}", 2, change);
+        assert_eq!(outcome, GateOutcome::Open, "case {case}: {reading:?}");
         assert!((60..=180).contains(&time), "case {case} took {time} s");
     }
-    let (_, time, measured) = canary("{}", 2, |_, _| {});
+    let (_, time, reading) = canary("{}", 2, |_, _| {});
     assert_eq!(
-        (time, measured.as_str()),
+        (time, reading.measured.as_str()),
         (
             60,
             "no worse than the old release; \
@@ -255,9 +257,9 @@ fn equally_noisy_releases_fail_in_at_most_one_of_a_hundred_soaks() {
 
 #[test]
 fn without_a_baseline_only_crashes_and_a_leak_towards_the_limit_fail() {
-    let (outcome, time, measured) = canary("{}", 0, |s, _| (s.lines, s.cpu_ms) = (9, 2_000));
+    let (outcome, time, reading) = canary("{}", 0, |s, _| (s.lines, s.cpu_ms) = (9, 2_000));
     assert_eq!((outcome, time), (GateOutcome::Open, 60));
-    assert!(measured.contains("no old release"), "{measured}");
+    assert!(reading.measured.contains("no old release"), "{reading:?}");
     let faults: [Change; 2] = [
         |s, t| s.restarts = u64::from(t == 50),
         |s, t| s.memory += 2 * MIB * t,
@@ -274,10 +276,10 @@ fn a_canary_that_is_not_measured_never_passes() {
     let mut unread = fleet(2);
     figures(&mut unread.instances[0]).scrape_error = Some("status 404".into());
     for (seen, expected) in [(silent, "a-0 cannot be measured"), (unread, "status 404")] {
-        let (outcome, _, measured) = soak("{}", seen, |_, _| CALM);
+        let (outcome, _, reading) = soak("{}", seen, |_, _| CALM);
         assert!(
-            outcome == GateOutcome::Unknown && measured.contains(expected),
-            "{measured}"
+            outcome == GateOutcome::Unknown && reading.measured.contains(expected),
+            "{reading:?}"
         );
     }
 }
@@ -377,11 +379,11 @@ fn a_counter_that_does_not_exist_yet_passes_only_while_the_old_release_is_quiet_
     for (old_requests, expected) in [(0, GateOutcome::Open), (5, GateOutcome::Unknown)] {
         let mut seen = fleet(2);
         figures(&mut seen.instances[0]).scrape_error = Some("no counter".into());
-        let (outcome, _, measured) = soak("{}", seen, |is_new, _| Second {
+        let (outcome, _, reading) = soak("{}", seen, |is_new, _| Second {
             requests: if is_new { 0 } else { old_requests },
             ..CALM
         });
-        assert_eq!(outcome, expected, "{measured}");
-        assert!(measured.contains("no counter"), "{measured}");
+        assert_eq!(outcome, expected, "{reading:?}");
+        assert!(reading.measured.contains("no counter"), "{reading:?}");
     }
 }

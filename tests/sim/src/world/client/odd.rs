@@ -395,7 +395,7 @@ impl World {
                     (0, _) | (_, true) => RolloutId(unused_id()),
                     _ => *rng.pick(&rollouts),
                 },
-                reason: "a person looked".to_owned(),
+                reason: "a person looked".into(),
                 errored: false,
             },
             13 => Command::ApplyResource {

@@ -1,6 +1,6 @@
 //! Finds who rolled a fleet back, and why. Only the fleet's last rollout records that.
 
-use oast_model::release::rollback_details;
+use oast_model::reason::EndReason;
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -16,8 +16,14 @@ pub async fn fetch_last_rollback(client: &FarmClient, fleet: &v1::Fleet) -> Resu
     }
     match fetch_rollout(client, &fleet.last_rollout).await {
         Ok(rollout) => {
+            let details = match rollout.reason_code.as_str() {
+                // A farm before 0.3 sends only the sentence.
+                "" => EndReason::from(rollout.reason)
+                    .rollback_details()
+                    .unwrap_or_default(),
+                _ => rollout.rollback_details,
+            };
             // A second line of the reason could pass for a row of the table above it.
-            let details = rollback_details(&rollout.reason).unwrap_or_default();
             Ok(details.split_whitespace().collect::<Vec<_>>().join(" "))
         }
         // The rollout was pruned, or belongs to the fleet's earlier team.

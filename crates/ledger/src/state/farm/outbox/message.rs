@@ -3,7 +3,7 @@
 use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::names::{FleetName, RepositoryName, TeamName};
-use oast_model::reason::EndReason;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::NotificationEvent;
 use oast_model::task::EndStatus;
 use serde::{Deserialize, Serialize};
@@ -216,7 +216,8 @@ pub(super) fn text_reason(text: &str) -> Option<EndReason> {
 pub(super) fn bounded_reason(reason: Option<&EndReason>) -> Option<EndReason> {
     match reason? {
         EndReason::Text(text) => text_reason(text),
-        code @ EndReason::Code(_) => Some(code.clone()),
+        code @ EndReason::Code(ReasonCode::FleetsIncomplete { .. }) => Some(code.clone()),
+        code @ EndReason::Code(_) => Some(code.truncated(LINE_MAX)),
     }
 }
 

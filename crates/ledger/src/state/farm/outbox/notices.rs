@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use oast_model::fleet::VersionRef;
 use oast_model::names::{FleetName, RepositoryName, TeamName};
+use oast_model::reason::{EndReason, ReasonCode, released};
 use oast_model::resource::NotificationEvent;
 use oast_model::task::EndStatus;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use super::{
     TeamNotice,
 };
 use crate::state::rollouts::rollout_start::superseded_reason;
-use crate::state::sources::scan::is_branch_limit;
+
 use crate::state::{ApplyContext, Ledger, Rollout, Run};
 
 /// How long a repository must stay unreachable before the team is told. The leader repeats a
@@ -55,7 +56,7 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
             ..of_version(ledger, event, &rollout.team, &rollout.fleet, version)
         }
     };
-    let reason = rollout.reason.as_deref().and_then(text_reason);
+    let reason = bounded_reason(rollout.reason.as_ref());
     let approval = (standing == RolloutStanding::AwaitingApproval)
         .then(|| about(ledger, NotificationEvent::Approval, &rollout.to));
     set_condition(
@@ -130,8 +131,11 @@ pub(super) fn repository_changed(ledger: &mut Ledger, cx: &ApplyContext, name: &
     if ledger.rules_of(team).is_empty() {
         return;
     }
-    let error = record.poll_error.as_deref();
-    let notice = error.filter(|error| !is_branch_limit(error)).map(|error| {
+    let error = record.poll_error.as_ref().filter(|problem| match problem {
+        EndReason::Code(code) => !matches!(code, ReasonCode::RefsIgnored { .. }),
+        EndReason::Text(text) => !released::reads_as_ignored_refs(text),
+    });
+    let notice = error.map(|error| {
         let branch = ledger.default_branch(name).map(str::to_owned);
         let key = branch.clone().map(|branch| (name.clone(), branch));
         let head = key.and_then(|key| ledger.refs.get(&key));
@@ -139,7 +143,7 @@ pub(super) fn repository_changed(ledger: &mut Ledger, cx: &ApplyContext, name: &
             repository: Some(name.clone()),
             branch,
             commit: head.map(|head| head.commit.clone()),
-            reason: text_reason(error),
+            reason: bounded_reason(Some(error)),
             ..TeamNotice::new(NotificationEvent::Unreachable, team.clone())
         }
     });
@@ -149,7 +153,7 @@ pub(super) fn repository_changed(ledger: &mut Ledger, cx: &ApplyContext, name: &
 /// Announces that a default branch is broken or fixed.
 pub(super) fn run_finished(ledger: &mut Ledger, cx: &ApplyContext, run: &Run) {
     let is_broken = match run.ending {
-        _ if superseded_reason(run).is_some() => return,
+        _ if superseded_reason(ledger, run).is_some() => return,
         Some(EndStatus::Failed | EndStatus::Errored) => true,
         Some(EndStatus::Succeeded) => false,
         Some(EndStatus::Cancelled | EndStatus::Skipped) | None => return,

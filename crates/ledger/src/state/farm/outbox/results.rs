@@ -93,7 +93,7 @@ pub(crate) fn record_deliveries(
 ) -> Result<CommandReply, CommandRejection> {
     if results.len() > DELIVERIES_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "one command records at most {DELIVERIES_MAX} deliveries"
+            "one command can record at most {DELIVERIES_MAX} deliveries"
         )));
     }
     for result in results {

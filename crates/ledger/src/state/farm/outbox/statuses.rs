@@ -4,7 +4,7 @@
 //! status shows the newest of them that was not skipped, whatever the order in which they end.
 
 use oast_model::ids::RunId;
-use oast_model::reason::EndReason;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::{RepositorySpec, StatusSettings};
 use oast_model::task::{EndStatus, RunOrigin, StepPhase, Task};
 
@@ -146,7 +146,7 @@ fn report_of(ledger: &Ledger, run: &Run, tasks: &[Task], log_lines: bool) -> Rep
         }
         return report;
     };
-    if let Some(reason) = superseded_reason(run) {
+    if let Some(reason) = superseded_reason(ledger, run) {
         report.state = ReportedState::Ended(EndStatus::Cancelled);
         report.reason = bounded_reason(Some(reason));
         return report;
@@ -170,9 +170,14 @@ fn report_of(ledger: &Ledger, run: &Run, tasks: &[Task], log_lines: bool) -> Rep
         report.stage = StageKind::Source;
     }
     // A rejected pipeline file is described by its own content. Other reasons can quote a log or a
-    // user, unless the ledger has cancelled the run.
+    // user, unless its pull request has cancelled the run.
     let is_public = match ending {
-        EndStatus::Cancelled => matches!(run.reason, Some(EndReason::Code(_))),
+        EndStatus::Cancelled => matches!(
+            run.reason,
+            Some(EndReason::Code(
+                ReasonCode::PullRequestChanged { .. } | ReasonCode::PullRequestClosed
+            ))
+        ),
         EndStatus::Errored => false,
         _ => report.stage == StageKind::Source,
     };

@@ -72,7 +72,10 @@ impl fmt::Display for KeepReason {
             }
             KeepReason::NoRule => f.write_str("`publish.keep` is not set"),
             KeepReason::Unobserved(fleet) => {
-                write!(f, "fleet {fleet} may run it, and is not observed")
+                write!(
+                    f,
+                    "fleet {fleet} may be running it, but the state of its instances is unknown"
+                )
             }
             KeepReason::Base(child) => write!(f, "{child} builds on it"),
             KeepReason::OtherTeam(team) => write!(f, "team {team} builds on it"),

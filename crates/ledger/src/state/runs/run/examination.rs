@@ -33,10 +33,7 @@ impl Ledger {
             return Vec::new();
         };
         let mut trial = self.clone();
-        let cx = ApplyContext {
-            now,
-            seq: self.seq().next(),
-        };
+        let cx = ApplyContext::new(self, now, self.seq().next());
         let published = run.version().cloned().map(Ok).unwrap_or_else(|| {
             image::publish_version(
                 &mut trial,
@@ -62,7 +59,8 @@ impl Ledger {
                 continue;
             };
             let request = pipeline_request(run.id, spec, &version);
-            obstacles.extend(request_mismatches(&trial, fleet, &request));
+            let mismatches = request_mismatches(&trial, fleet, &request);
+            obstacles.extend(mismatches.iter().map(ToString::to_string));
             obstacles.extend(trial.release_obstacles(fleet, &request));
             obstacles.extend(trial.foreseen_refusal(run, fleet, &request, now));
             if let Some(observation) = observe(&spec.fleet) {

@@ -61,8 +61,7 @@ pub(super) fn start_ready_stages(
             return;
         };
         if let Err(rejection) = check_storage(ledger, run, &run.stages[position].kind) {
-            let reason = rejection.to_string();
-            return conclude(ledger, cx, id, EndStatus::Failed, reason, Vec::new());
+            return conclude(ledger, cx, id, EndStatus::Failed, rejection, Vec::new());
         }
         let tasks = match run.stages[position].kind.clone() {
             StageKind::Source => vec![(TaskKind::Source, Vec::new())],
@@ -211,8 +210,8 @@ pub(crate) fn task_succeeded(
     let Some(position) = position.filter(|_| is_expected) else {
         // Debug output changes with the code, so it must stay out of replicated state.
         let reason = match ledger.has(Feature::StableResultErrors) {
-            true => format!("task {task} returned an unexpected result type"),
-            false => format!("task {task} ({kind:?}) brought a foreign result: {output:?}"),
+            true => EndReason::from(ReasonCode::UnexpectedResult { task }),
+            false => format!("task {task} ({kind:?}) brought a foreign result: {output:?}").into(),
         };
         return conclude(ledger, cx, id, EndStatus::Errored, reason, Vec::new());
     };
@@ -263,8 +262,7 @@ fn copy_published(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, position: u
     let version = match image::publish_version(ledger, cx, &run, image.clone(), pending) {
         Ok(version) => StageOutput::Version(version),
         Err(rejection) => {
-            let reason = rejection.to_string();
-            return conclude(ledger, cx, id, EndStatus::Failed, reason, Vec::new());
+            return conclude(ledger, cx, id, EndStatus::Failed, rejection, Vec::new());
         }
     };
     let stages = &mut open_run(ledger, id).stages;
@@ -296,18 +294,6 @@ fn replicas_completed(ledger: &mut Ledger, cx: &ApplyContext, run: &Run, positio
     }
 }
 
-/// Applies the end of the run's rollout to a fleet: `Ok` on success, otherwise the reason.
-pub(crate) fn rollout_ended(
-    ledger: &mut Ledger,
-    cx: &ApplyContext,
-    id: RunId,
-    fleet: &FleetName,
-    result: &Result<(), String>,
-) {
-    let result = result.clone().map_err(EndReason::Text);
-    end_rollout_stage(ledger, cx, id, fleet, result);
-}
-
 /// Ends the stage of a fleet, and starts or skips the stages after it.
 pub(crate) fn end_rollout_stage(
     ledger: &mut Ledger,
@@ -324,11 +310,11 @@ pub(crate) fn end_rollout_stage(
         (Some(stage), Ok(())) => stage.state = StageState::Succeeded(StageOutput::Nothing),
         (Some(stage), Err(reason)) => {
             stage.state = StageState::Failed;
-            stage.reason = Some(reason);
+            stage.reason = Some(cx.stored(reason));
             stage::skip_after(&mut run.stages, fleet);
         }
         (None, result) => {
-            let failure = result.err().map(|reason| reason.stable_text().to_owned());
+            let failure = result.err().map(|reason| reason.stable_text());
             run.details.extend(failure);
             stored::count_ended_rollout(run);
         }
@@ -346,18 +332,20 @@ fn finish_run(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
     if let Some(reason) = failure_on_fleets(run) {
         return conclude(ledger, cx, id, EndStatus::Failed, reason, Vec::new());
     }
-    let version = run.version().map(ToString::to_string).unwrap_or_default();
+    let version = run.version().cloned();
     let mut failures = std::mem::take(&mut run.details).into_iter();
-    // Stored text: replicas of all versions must produce the same bytes.
-    let (ending, reason) = match failures.next() {
-        Some(failure) => (EndStatus::Failed, failure),
-        None if pipeline_of(run).rollout.is_empty() => {
-            (EndStatus::Succeeded, format!("published {version}"))
-        }
-        None => (
+    let failure = failures.next().map(EndReason::Text);
+    let (ending, reason) = match (failure, version) {
+        (Some(failure), _) => (EndStatus::Failed, failure),
+        (None, Some(version)) if pipeline_of(run).rollout.is_empty() => (
             EndStatus::Succeeded,
-            format!("{version} runs everywhere it should"),
+            ReasonCode::Published { version }.into(),
         ),
+        (None, Some(version)) => (
+            EndStatus::Succeeded,
+            ReasonCode::Deployed { version }.into(),
+        ),
+        (None, None) => (EndStatus::Succeeded, ReasonCode::Succeeded.into()),
     };
     conclude(ledger, cx, id, ending, reason, failures.collect());
 }

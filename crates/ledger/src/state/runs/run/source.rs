@@ -5,7 +5,7 @@ use oast_model::feature::Feature;
 use oast_model::ids::RunId;
 use oast_model::names::{ImageName, TeamName};
 use oast_model::pipeline::{BaseImage, Pipeline, PipelineTrigger, StartConditions};
-use oast_model::reason::ReasonCode;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::shared::SharedValue;
 use oast_model::task::{EndStatus, RolloutConcern, RunOrigin, SourceOutput, StepPhase, StepRecord};
 
@@ -22,15 +22,19 @@ pub(crate) fn source_problems(
     ledger: &Ledger,
     team: &TeamName,
     pipeline: &Pipeline,
-) -> Vec<String> {
+) -> Vec<ReasonCode> {
     let mut problems = Vec::new();
     if pipeline.team != *team {
-        problems.push(format!(
-            "the pipeline names team `{}`, this run belongs to team `{team}`",
-            pipeline.team
-        ));
+        problems.push(ReasonCode::WrongTeam {
+            named: pipeline.team.clone(),
+            team: team.clone(),
+        });
     }
-    let moved = |kind: ScopedKind, key: &str| ledger.move_notice(kind, key, team);
+    let moved = |kind: ScopedKind, key: &str| {
+        ledger
+            .move_notice(kind, key, team)
+            .map(ReasonCode::rejected)
+    };
     problems.extend(moved(ScopedKind::Image, pipeline.publish.image.as_str()));
     for wanted in &pipeline.rollout {
         if let Some(notice) = moved(ScopedKind::Fleet, wanted.fleet.as_str()) {
@@ -38,19 +42,20 @@ pub(crate) fn source_problems(
             continue;
         }
         match ledger.fleet_named_by(team, &wanted.fleet) {
-            None => problems.push(format!(
-                "there is no fleet `{}`: make it with `oast apply -f`, then push or run again",
-                wanted.fleet
-            )),
-            Some(fleet) if fleet.spec.team != *team => problems.push(format!(
-                "fleet `{}` belongs to {}",
-                wanted.fleet,
-                ledger.other_team(&fleet.spec.team)
-            )),
+            None => problems.push(ReasonCode::UnknownFleet {
+                fleet: wanted.fleet.clone(),
+            }),
+            Some(fleet) if fleet.spec.team != *team => {
+                problems.push(ReasonCode::rejected(format!(
+                    "fleet `{}` belongs to {}",
+                    wanted.fleet,
+                    ledger.other_team(&fleet.spec.team)
+                )))
+            }
             Some(_) => {}
         }
     }
-    problems.extend(sites::placement_conflict(ledger, team, pipeline));
+    problems.extend(sites::placement_conflict(ledger, team, pipeline).map(ReasonCode::rejected));
     problems
 }
 
@@ -79,11 +84,9 @@ pub(super) fn supersede_older_runs(ledger: &mut Ledger, cx: &ApplyContext, id: R
     };
     let others = ledger.index.group(&key).map(|group| group.runs());
     let others = others.unwrap_or_default();
-    let superseded = |by: RunId| {
-        format!(
-            "superseded by run {by} in the concurrency group `{}`",
-            key.group
-        )
+    let superseded = |run: RunId| ReasonCode::RunSuperseded {
+        run,
+        group: key.group.to_string(),
     };
     if let Some(newer) = others.last().filter(|other| **other > id) {
         let reason = superseded(*newer);
@@ -125,11 +128,11 @@ pub(super) fn source_done(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, sou
             fleet.is_some_and(|fleet| fleet.good.is_some())
         };
         let doubts = source.doubts.into_iter().filter(serves);
-        problems.extend(doubts.map(|doubt| doubt.said));
+        problems.extend(doubts.map(|doubt| ReasonCode::rejected(doubt.said)));
     }
     let strict = ledger.has(Feature::IneffectiveValues) && !source.ineffective.is_empty();
     if strict && is_new_pipeline(ledger, id, &pipeline.publish.image) {
-        problems.extend(source.ineffective);
+        problems.extend(source.ineffective.into_iter().map(ReasonCode::rejected));
     }
     if run.origin.pull_request().is_some() {
         pipeline.rollout.clear();
@@ -144,7 +147,10 @@ pub(super) fn source_done(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, sou
     }
     if !problems.is_empty() {
         let reason = problems.remove(0);
-        conclude(ledger, cx, id, EndStatus::Failed, reason, problems);
+        let details = problems
+            .into_iter()
+            .map(|code| EndReason::from(code).stable_text());
+        conclude(ledger, cx, id, EndStatus::Failed, reason, details.collect());
         return;
     }
     if !ledger.has(Feature::DeclaredSchedules) {

@@ -62,7 +62,7 @@ pub(super) fn check_name(name: &str) -> Result<(), CommandRejection> {
     }
     let short_name: String = name.chars().take(80).collect();
     Err(CommandRejection::Forbidden(format!(
-        "the ref {short_name:?} cannot be kept: a name starts with refs/ and has at most {NAME_BYTES_MAX} bytes"
+        "the ref {short_name:?} is not valid: a name must start with refs/ and have at most {NAME_BYTES_MAX} bytes"
     )))
 }
 
@@ -70,7 +70,7 @@ pub(super) fn check_name(name: &str) -> Result<(), CommandRejection> {
 pub(super) fn check_count(count: usize) -> Result<(), CommandRejection> {
     if count > HOSTED_REFS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a repository has at most {HOSTED_REFS_MAX} refs, not {count}: delete some branches or tags"
+            "a repository can have at most {HOSTED_REFS_MAX} refs, not {count}: delete some branches or tags"
         )));
     }
     Ok(())
@@ -85,14 +85,14 @@ pub(super) fn check_updates(
 ) -> Result<usize, CommandRejection> {
     if updates.len() > PUSH_REFS_MAX {
         return Err(CommandRejection::Exhausted(format!(
-            "a push changes at most {PUSH_REFS_MAX} refs: push them in several parts"
+            "a push can change at most {PUSH_REFS_MAX} refs: split them across several pushes"
         )));
     }
     for (name, update) in updates {
         check_name(name)?;
         let mut ids = (update.new.iter()).flat_map(|new| new.peeled.iter().chain([&new.object]));
         if !ids.all(|id| is_hex(id, ID_DIGITS)) {
-            let why = format!("cannot update ref '{name}': its object id is no SHA-1");
+            let why = format!("cannot update ref '{name}': its object id is not a SHA-1 hash");
             return Err(CommandRejection::Forbidden(why));
         }
         if let Some(why) = update_conflict(ledger, repository, name, update, updates) {

@@ -33,7 +33,7 @@ pub(super) fn check(
         check_new_name(ledger, to, &mut obstacles);
         if ledger.former_names_of(team).len() >= FORMER_NAMES_MAX {
             obstacles.add(format!(
-                "a team has at most {FORMER_NAMES_MAX} former names: choose one of them"
+                "a team can have at most {FORMER_NAMES_MAX} former names: choose one of them"
             ));
         }
     }
@@ -55,7 +55,7 @@ fn check_new_name(ledger: &Ledger, name: &TeamName, obstacles: &mut Obstacles) {
         obstacles.add(format!("`{name}` is a former name of team `{holder}`"));
     } else if ledger.deleted_teams.contains(name) || ledger.finished.contains(name) {
         obstacles.add(format!(
-            "`{name}` was the name of a deleted team, whose history is filed under it"
+            "`{name}` was the name of a deleted team, whose history is still stored under that name"
         ));
     } else {
         let tokens = ledger.tokens.iter().map(|(_, token)| &token.principal);
@@ -72,7 +72,7 @@ pub(super) fn plan(team: &TeamName, to: &TeamName) -> ReorganizationPlan {
         changes: vec![format!("team {team} becomes team {to}")],
         notes: vec![
             format!(
-                "Pipelines, Fleets, Repositories, URLs and settings that name {team} keep working. Write `name: {to}` in the Team's own file."
+                "Pipelines, Fleets, Repositories, URLs and settings that name {team} keep working. Write `name: {to}` in the Team's resource file."
             ),
             format!("Metrics and exported records will name {to}: check your alerts and queries."),
         ],

@@ -358,7 +358,7 @@ impl MoveSelection {
                 if changes && owner != user && !base.audience.includes(user) {
                     let (child, base) = (&child.image, base.name.qualified(owner));
                     notes.insert(format!(
-                        "Image {child} builds on {base}. To keep that possible: oast image share {base} --with {user}"
+                        "Image {child} builds on {base}. To keep allowing this, run: oast image share {base} --with {user}"
                     ));
                 }
             }

@@ -155,7 +155,7 @@ fn steer(world: &mut World, what: RolloutControl) -> Result<CommandReply, Comman
 fn abort(world: &mut World) {
     let command = Command::AbortRollout {
         rollout: active(world).id,
-        reason: String::new(),
+        reason: Default::default(),
         errored: false,
     };
     let reply = world.ask(user(TeamRole::Operator), None, command);
@@ -328,8 +328,11 @@ fn a_failed_after_hook_is_a_failed_gate() {
     world.commands.ends.insert("warm".into(), exit("cold"));
     world.push("c3");
     world.settle();
-    let reason = active(&world).reason.as_deref();
-    assert_eq!(reason, Some("hook `warm` exited with code 3: cold"));
+    let reason = active(&world).reason.as_ref().map(ToString::to_string);
+    assert_eq!(
+        reason.as_deref(),
+        Some("hook `warm` exited with code 3: cold")
+    );
     steer(&mut world, RolloutControl::Resume).expect("it is paused");
     world.settle();
     assert_eq!(last_phase(&world), RolloutPhase::Succeeded);
@@ -358,7 +361,7 @@ fn an_unknown_outcome_waits_for_a_user_who_skips_or_repeats_the_hook() {
         world.settle();
         let reason = active(&world).reason.clone().expect("it is paused");
         for part in ["outcome unknown", "oast rollout skip-hook web-prod"] {
-            assert!(reason.contains(part), "{reason}");
+            assert!(reason.to_string().contains(part), "{reason}");
         }
         assert!(world.commands.instances.is_empty() && active(&world).batches.is_empty());
         steer(&mut world, decision).expect("an operator decides");
@@ -408,7 +411,7 @@ fn a_hook_waits_for_a_freeze_and_an_early_approval_and_a_batch_waits_for_the_hoo
     let refused = world
         .ask(Principal::farm(), None, batch)
         .expect_err("early");
-    assert!(refused.to_string().contains("waits for a hook"));
+    assert!(refused.to_string().contains("is waiting for a hook"));
     assert!(
         world
             .ask(user(TeamRole::Admin), None, early.clone())
@@ -472,13 +475,16 @@ fn an_irreversible_hook_turns_automatic_rollbacks_into_pauses() {
     world.settle();
     let by_planner = Command::AbortRollout {
         rollout: active(&world).id,
-        reason: "no progress".to_owned(),
+        reason: "no progress".into(),
         errored: true,
     };
     world.farm(by_planner);
     assert_eq!(active(&world).phase, RolloutPhase::Paused);
     let reason = active(&world).reason.clone().unwrap_or_default();
-    assert!(reason.contains("hook `drop` is irreversible"), "{reason}");
+    assert!(
+        reason.to_string().contains("hook `drop` is irreversible"),
+        "{reason}"
+    );
     abort(&mut world);
     world.settle();
     assert_eq!(last_phase(&world), RolloutPhase::RolledBack);

@@ -318,7 +318,7 @@ fn an_aborted_restart_leaves_the_remaining_instances_alone() {
     assert!(world.reconcile() && world.work());
     world.farm(Command::AbortRollout {
         rollout,
-        reason: String::new(),
+        reason: Default::default(),
         errored: false,
     });
     world.settle();

@@ -151,7 +151,12 @@ fn a_fleet_without_a_port_check_needs_a_version_with_an_app() {
     }
     let queue = world.ledger.fleets().get("queue-a").expect("there");
     let blocker = world.ledger.rollout_blocker(queue, &world.version(1));
-    assert!(blocker.expect("refused").contains("add `app.services`"));
+    assert!(
+        blocker
+            .expect("refused")
+            .to_string()
+            .contains("add `app.services`")
+    );
 }
 
 #[test]
@@ -282,7 +287,12 @@ fn a_fleet_takes_its_port_and_check_from_the_container_of_each_version() {
     assert_eq!(record.good, Some(name("web:2")), "web:3 has two ports");
     assert_eq!(record.spec.serve, None, "the declaration is unchanged");
     let refusal = world.ledger.health_mismatch(&record.spec, &name("web:3"));
-    assert!(refusal.expect("refused").contains("the ports 80, 443"));
+    assert!(
+        refusal
+            .expect("refused")
+            .to_string()
+            .contains("the ports 80, 443")
+    );
     assert_eq!(world.ledger.watched_fleet(record).served_port(), Some(4000));
 
     let batch = |keys: &str, version: &str| {

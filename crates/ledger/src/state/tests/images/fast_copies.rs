@@ -253,7 +253,7 @@ fn without_its_full_replica_a_version_is_rolled_back_and_its_run_can_be_retried(
     assert!(!the_fleet(&world).barred.contains(&lost));
     assert_eq!(channel(&world), Some(1));
     let blocker = world.ledger.rollout_blocker(the_fleet(&world), &lost);
-    assert!(blocker.is_some_and(|why| why.contains(&format!("oast retry {id}"))));
+    assert!(blocker.is_some_and(|why| why.to_string().contains(&format!("oast retry {id}"))));
     record.run.ending = Some(EndStatus::Errored);
     let retry = RetryRun::of(&record, None).expect("a retry");
     assert!(retry.baked.is_some());

@@ -2,7 +2,6 @@
 
 use oast_model::fleet::{GateOutcome, GateReading};
 use oast_model::pipeline::{ApprovalGate, RolloutGate, WebhookGate};
-use oast_model::release::rollback_details;
 
 use crate::state::tests::runs::revoked::admin;
 use crate::state::tests::*;
@@ -103,11 +102,15 @@ fn a_rollback_returns_to_the_stable_version_from_every_state_of_a_rollout() {
                 let reply = roll_back(&mut world, to);
                 assert_eq!(reply, Ok(CommandReply::Rollout(Some(id))), "state {state}");
             }
-            let reason = active(&world).reason.as_deref();
-            assert_eq!(reason, Some("rollback to web:2 by ann: checkout errors"));
-            let displayed = oast_model::wording::reword_stored_text(reason.unwrap_or_default());
-            let details = rollback_details(&displayed);
-            assert_eq!(details, Some("web:2 by ann: checkout errors"));
+            let reason = active(&world).reason.clone().unwrap();
+            assert_eq!(
+                reason.to_string(),
+                "rollback to web:2 by ann: checkout errors"
+            );
+            assert_eq!(
+                reason.rollback_details().as_deref(),
+                Some("web:2 by ann: checkout errors")
+            );
             world.settle();
             assert!(world.runs_everywhere(&stable) && is_blocked(&world, 3));
             assert_eq!(record(&world).last, Some((id, RolloutPhase::RolledBack)));
@@ -199,6 +202,7 @@ fn neither_a_freeze_nor_a_gate_holds_up_a_rollback_to_a_version_that_ran_long_ag
 
 fn reading(outcome: GateOutcome, instance: Option<InstanceName>) -> GateReading {
     GateReading {
+        values: None,
         gate: 0,
         instance,
         outcome,

@@ -485,7 +485,7 @@ fn blue_green_switches_sets_as_a_whole_and_rolls_back_without_replacements() {
     let reason = "slow".to_owned();
     let abort = Command::AbortRollout {
         rollout,
-        reason,
+        reason: reason.into(),
         errored: false,
     };
     assert_eq!(
@@ -586,7 +586,7 @@ fn a_plan_id_is_invalid_after_the_fleet_changes() {
     let refused = world.ask(person("ann"), None, start);
     assert!(
         // Stored text: replicas of all versions must produce the same bytes.
-        matches!(refused, Err(CommandRejection::WrongState(why)) if why.contains("declared anew"))
+        matches!(refused, Err(CommandRejection::WrongState(why)) if why.contains("applied again"))
     );
 }
 
@@ -666,7 +666,7 @@ fn instances_of_a_withdrawn_batch_wait_until_its_worker_releases_the_lease() {
     let reason = "slow".to_owned();
     let abort = Command::AbortRollout {
         rollout,
-        reason,
+        reason: reason.into(),
         errored: false,
     };
     assert_eq!(
@@ -697,7 +697,10 @@ fn instances_of_a_withdrawn_batch_wait_until_its_worker_releases_the_lease() {
     let refused = refused.expect_err("another worker would change it as well");
     assert!(refused.to_string().contains("is already in a batch"));
     let reason = "it has let go".to_owned();
-    let gone = Command::ExpireLease { token, reason };
+    let gone = Command::ExpireLease {
+        token,
+        reason: reason.into(),
+    };
     assert_eq!(world.farm(gone.clone()), CommandReply::Done);
     let again = world.ask(Principal::farm(), None, gone);
     assert_eq!(again, Err(CommandRejection::StaleToken { token }));

@@ -27,6 +27,7 @@ fn an_azure_bake_needs_a_worker_with_azure_access_and_its_image_runs_only_there(
         .rollout_blocker(record.expect("a fleet"), &version);
     assert!(
         why.expect("it cannot start there")
+            .to_string()
             .contains("was baked on Azure")
     );
 }

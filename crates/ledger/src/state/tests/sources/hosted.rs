@@ -205,7 +205,7 @@ fn names_ids_and_numbers_are_bounded() {
     let names: Vec<String> = (0..=HOSTED_REFS_MAX).map(|n| format!("refs/{n}")).collect();
     let updates: Vec<_> = names.iter().map(|it| (it.as_str(), '-', 'a')).collect();
     let said = refusal(push(&mut world, None, &updates[..=PUSH_REFS_MAX]));
-    assert!(said.contains("in several parts"), "{said}");
+    assert!(said.contains("several pushes"), "{said}");
     for part in updates[1..].chunks(PUSH_REFS_MAX) {
         push(&mut world, None, part).expect("pushed");
     }

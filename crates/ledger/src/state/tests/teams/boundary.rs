@@ -590,5 +590,6 @@ fn a_pipeline_that_names_another_teams_fleet_does_not_learn_the_team() {
     let world = two_teams();
     let text = STEPS.replace("payments", "ads") + "rollout:\n  - fleet: web-prod\n";
     let problems = run::source_problems(&world.ledger, &name("ads"), &text_pipeline(&text));
+    let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
     assert_eq!(problems, ["fleet `web-prod` belongs to another team"]);
 }

@@ -40,7 +40,7 @@ fn a_hosted_repository_stays_with_its_team_until_a_farm_administrator_releases_i
         let own = named("site", "ads", "farm:site");
         apply(&mut world, of("ads"), own.clone()).expect("a free name");
         let free = || release(RetainedKind::Repository, "site");
-        assert!(refusal(as_farm_admin(&mut world, free())).contains("still names"));
+        assert!(refusal(as_farm_admin(&mut world, free())).contains("still refers to"));
         if is_deleted {
             let gone = world.ask(of("ads"), None, delete(ResourceKind::Repository, "site"));
             gone.expect("deleted");

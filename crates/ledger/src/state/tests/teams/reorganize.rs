@@ -382,7 +382,7 @@ fn the_old_team_is_told_where_its_objects_are_and_creates_no_second_ones() {
     let hidden = resolve(&of("ops"), "payments/web-prod");
     assert!(matches!(hidden, Err(CommandRejection::NotFound { .. })));
     let problems = run::source_problems(&world.ledger, &name("payments"), &pipeline());
-    assert!(problems.len() == 2 && problems.iter().all(|one| one.contains(moved)));
+    assert!(problems.len() == 2 && problems.iter().all(|one| one.to_string().contains(moved)));
     world.push("c3");
     world.settle();
     assert_eq!(world.ledger.versions().len(), 2);

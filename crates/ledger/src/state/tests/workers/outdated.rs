@@ -244,7 +244,10 @@ fn a_batch_follows_the_keys_that_its_fleet_gets_after_the_grant() {
         [(token, missing)]
     );
     let reason = "withdrawn".to_owned();
-    world.farm(Command::ExpireLease { token, reason });
+    world.farm(Command::ExpireLease {
+        token,
+        reason: reason.into(),
+    });
     assert_eq!(pick(&world, &workers), None);
 }
 

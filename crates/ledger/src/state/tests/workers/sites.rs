@@ -101,7 +101,7 @@ fn grant(world: &mut World, worker: &str) -> Result<LeaseToken, CommandRejection
 }
 
 fn is_outside(result: Result<LeaseToken, CommandRejection>) -> bool {
-    result.is_err_and(|why| why.to_string().contains("outside the placement"))
+    result.is_err_and(|why| why.to_string().contains("does not meet the placement rule"))
 }
 
 /// Starts a run, and lets `w1` read a pipeline with these keys.

@@ -23,7 +23,7 @@ fn poll(world: &mut World, problem: &str) {
         repository: name("web"),
         refs: BTreeMap::new(),
         looked: RefLookup {
-            poll_error: Some(problem.to_owned()),
+            poll_error: Some(problem.into()),
             ..RefLookup::default()
         },
         trace: None,
@@ -75,7 +75,7 @@ fn a_pause_and_the_rollback_after_it_arrive_in_order() {
     let rollout = *world.ledger.rollouts().keys().next().expect("paused");
     world.farm(Command::AbortRollout {
         rollout,
-        reason: String::new(),
+        reason: Default::default(),
         errored: false,
     });
     world.settle();

@@ -164,7 +164,7 @@ fn a_version_that_a_newer_one_has_overtaken_is_cancelled() {
     courier.settle(&mut world);
     world.farm(Command::ExpireLease {
         token,
-        reason: String::new(),
+        reason: Default::default(),
     });
     courier.wait(&mut world, MINUTE);
     courier.settle(&mut world);
