@@ -45,6 +45,7 @@ use axum::Router;
 use futures_util::FutureExt as _;
 use oast_artifacts::ArtifactStore;
 use oast_daemon::metrics::MetricsRegistry;
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_identity::SignIn;
@@ -58,7 +59,7 @@ use oast_proto::v1::resources_server::ResourcesServer;
 use oast_proto::v1::runs_server::RunsServer;
 use oast_proto::v1::sign_in_server::SignInServer;
 use oast_proto::v1::worker_tokens_server::WorkerTokensServer;
-use oast_server::FastRoute;
+use oast_server::{FastRoute, panic_status};
 use oast_tls::TlsIdentity;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -206,8 +207,10 @@ impl ApiService {
             let last = sender.clone();
             let ended = tokio::select! {
                 () = sender.closed() => return,
-                ended = work => ended,
+                ended = contain_future(PanicScope::Request, &name, Box::pin(work)) => ended,
             };
+            // A stream that just ended would pass for a complete one.
+            let ended = ended.unwrap_or_else(|_| Err(panic_status()));
             if let Err(status) = ended {
                 // Ignore errors: the client may have disconnected.
                 let _ = last.send(Err(status)).await;

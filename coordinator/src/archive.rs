@@ -16,8 +16,9 @@ mod results;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use oast_daemon::panic::lock_or_abort;
 use oast_daemon::task::JobLost;
 use oast_ledger::state::{AUDIT, Ledger, RolloutRecord, RunRecord};
 use oast_model::audit::AuditRecord;
@@ -152,7 +153,7 @@ impl HistoryArchive {
         match records.first() {
             Some(record) if index::record_hash(record) != hash => self.rebuild(),
             _ => {
-                *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = indexed_state;
+                *lock_or_abort(&self.seen) = indexed_state;
                 Ok(())
             }
         }
@@ -185,7 +186,7 @@ impl HistoryArchive {
     }
 
     fn catch_up(&self) -> Result<(), ArchiveError> {
-        let mut indexed_state = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut indexed_state = lock_or_abort(&self.seen);
         let epoch = self.handle.view().view.seq().epoch();
         if epoch > indexed_state.epoch {
             if indexed_state.number > 0 {

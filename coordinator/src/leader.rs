@@ -29,13 +29,14 @@ pub mod term_state;
 mod tickets;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::MetricsRegistry;
+use oast_daemon::panic::lock_or_abort;
 use oast_daemon::random;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_ledger::autoscale::ScalingOutlook;
@@ -240,25 +241,23 @@ impl LeaderService {
     }
 
     fn reconciler(&self) -> MutexGuard<'_, LeaderReconciler> {
-        self.reconciler
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock_or_abort(&self.reconciler)
     }
 
     fn beats(&self) -> MutexGuard<'_, PendingHeartbeats> {
-        self.beats.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_or_abort(&self.beats)
     }
 
     fn calls(&self) -> MutexGuard<'_, TermBudget> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_or_abort(&self.calls)
     }
 
     fn claims(&self) -> MutexGuard<'_, StepClaims> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_or_abort(&self.claims)
     }
 
     fn outboxes(&self) -> MutexGuard<'_, BTreeMap<SessionId, SessionOutbox>> {
-        self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_or_abort(&self.outboxes)
     }
 
     /// Runs one turn and returns the time until the next is due if nothing changes.
@@ -401,7 +400,7 @@ impl LeaderService {
                     warn!(%instance, %error, "Failed to create a join token for a new worker.");
                 }
             };
-            self.tasks.spawn("invite", TaskPolicy::REQUEST, inviting);
+            self.tasks.spawn("invite", TaskPolicy::STATEFUL, inviting);
         }
     }
 

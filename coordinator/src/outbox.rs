@@ -20,6 +20,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric, MetricsRegistry};
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_ledger::delivery::{DeliveryPlanner, NoticeText, PlannedDelivery};
 use oast_ledger::state::{
     Command, DELIVERIES_MAX, DeliveryFailure, DeliveryResult, DestinationSpec, Ledger,
@@ -165,7 +166,12 @@ impl OutboxSender {
         delivery: PlannedDelivery,
     ) -> (PlannedDelivery, Result<u32, AttemptFailure>) {
         self.confirm_leadership(term).await;
-        let attempt = with_timeout(&**self.farm.clock(), ATTEMPT_LIMIT, self.send(&delivery)).await;
+        let subject = format!("{:?}", delivery.key.destination);
+        let sending = contain_future(PanicScope::Remote, &subject, Box::pin(self.send(&delivery)));
+        let attempt = with_timeout(&**self.farm.clock(), ATTEMPT_LIMIT, sending).await;
+        let attempt = attempt.map(|sent| {
+            sent.unwrap_or_else(|panic| Err((DeliveryFailure::Rejected, panic.to_string())))
+        });
         let attempt = attempt.unwrap_or_else(|_| {
             let message = format!("no response within {} s", ATTEMPT_LIMIT.as_secs());
             Err((DeliveryFailure::Unavailable, message))

@@ -76,6 +76,7 @@ pub struct Farm {
     init: FarmNamespace,
     life: Lives,
     listener: tokio::task::JoinHandle<()>,
+    panics: process::PanicCheck,
     // Last, so that it is removed when everything else is gone.
     folder: TempDir,
 }
@@ -406,6 +407,7 @@ impl Farm {
         self.init.shutdown(Duration::from_secs(5))?;
         let Farm {
             listener,
+            panics,
             folder,
             plan,
             ..
@@ -414,6 +416,7 @@ impl Farm {
             Ok(_) => {}
             Err(_) => bail!("the farm did not end within {START:?}"),
         }
+        drop(panics);
         remove(&plan.oast, folder)
     }
 }

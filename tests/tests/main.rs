@@ -32,6 +32,7 @@ mod opentofu;
 mod operations;
 mod overlapping;
 mod packages;
+mod panics;
 mod placement;
 mod platforms;
 mod power;

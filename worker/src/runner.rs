@@ -24,6 +24,7 @@ use std::time::Duration;
 use oast_artifacts::{ArtifactStore, SegmentKey};
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::metrics::{CounterFamily, GaugeFamily, HistogramFamily, Metric, MetricsRegistry};
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::task::{TaskPolicy, TaskRegistry, run_holding};
 use oast_daemon::telemetry::error_chain;
 use oast_daemon::trace;
@@ -329,13 +330,13 @@ impl TaskRunner {
             }
             running.insert(token, end_token.clone());
         }
-        let span =
-            info_span!("task", task = "attempt", task_id = %assignment.task, lease_token = %token);
+        let subject = attempt_subject(&assignment);
+        let span = info_span!("task", task = "attempt", task_id = %assignment.task, lease_token = %token, subject);
         let runner = self.clone();
         self.inner
             .options
             .tasks
-            .spawn_in(span, "attempt", TaskPolicy::REQUEST, async move {
+            .spawn_in(span, "attempt", TaskPolicy::STATEFUL, async move {
                 runner.attempt(assignment, end_token).await
             });
     }
@@ -422,6 +423,7 @@ impl TaskRunner {
             false => None,
         };
         self.count_slots();
+        let subject = attempt_subject(&assignment);
         let key = SegmentKey {
             run: match (assignment.run, &assignment.work) {
                 (Some(run), _) => run.to_string(),
@@ -482,7 +484,10 @@ impl TaskRunner {
                     let verified = tasks.blocking("verify-store", move || verify_id(&store, &id));
                     verified.await?.map_err(AttemptError::errored)?;
                 }
-                trace::in_span(span, worker.work(&attempt, work)).await
+                let working = contain_future(PanicScope::Attempt, &subject, worker.work(&attempt, work));
+let result = trace::in_span(span, working).await;
+// A panic's message could quote a secret.
+result.unwrap_or_else(|_| Err(AttemptError::errored("internal error in the worker: a bug ended the attempt; see the worker's log")))
             });
             let mut outcome = match job.value().await {
                 Ok(Ok(output)) => AttemptOutcome::Succeeded(Box::new(output)),
@@ -554,6 +559,20 @@ impl TaskRunner {
         self.inner.busy.with(&["busy"]).set(u64::from(busy));
         self.inner.busy.with(&["free"]).set(u64::from(free));
     }
+}
+
+/// Names an attempt in the worker's log.
+fn attempt_subject(assignment: &TaskAssignment) -> String {
+    let owner = match (&assignment.work, assignment.run) {
+        (WorkOrder::Batch { fleet, .. }, _) => format!(" of fleet {}", fleet.name),
+        (WorkOrder::Command(order), _) => format!(" of fleet {}", order.fleet.name),
+        (_, Some(run)) => format!(" of run {run}"),
+        (_, None) => String::new(),
+    };
+    format!(
+        "task {}{owner} in team {}",
+        assignment.task, assignment.team
+    )
 }
 
 fn log_attempt_error(log: &TaskLog, halt: AttemptError) -> AttemptOutcome {

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use oast_daemon::panic::contain_panic;
+use oast_daemon::panic::{PanicScope, contain_panic};
 use oast_ledger::state::{Ledger, Rollout, RolloutPhase, Run, RunPhase};
 use oast_ledger::status::RolloutOutcome;
 use oast_model::audit::AuditRecord;
@@ -391,7 +391,7 @@ impl ArchiveIndex {
             db.map_err(ArchiveError::Index)
         };
         // sled panics on some damage, such as a missing page.
-        let opened = match contain_panic(open) {
+        let opened = match contain_panic(PanicScope::Database, &"the index", open) {
             Ok(opened) => opened.map_err(|error| format_error_chain(&error)),
             Err(panic) => Err(panic.to_string()),
         };

@@ -13,6 +13,7 @@ use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use oast_daemon::clock::with_timeout;
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::secret::redact_urls;
 use oast_daemon::telemetry::error_chain;
 use oast_ledger::state::{
@@ -166,6 +167,27 @@ pub(crate) enum PollFailure {
 
 /// Scans all of a repository's refs and records any problem. Returns the runs that started.
 pub(crate) async fn poll_repository(
+    ref_reader: RefReader<'_>,
+    repository: &RepositorySpec,
+    trace: Option<TraceSpan>,
+) -> Result<Vec<(RepositoryName, RunId)>, PollFailure> {
+    let (farm, subject) = (ref_reader.farm, format!("repository {}", repository.name));
+    let scanning = Box::pin(scan_all_refs(ref_reader, repository, trace));
+    let panic = match contain_future(PanicScope::Remote, &subject, scanning).await {
+        Ok(result) => return result,
+        Err(panic) => panic,
+    };
+    let message = panic.to_string();
+    record_poll_problem(
+        farm,
+        repository,
+        Some(ReasonCode::RefsUnreadable { message }),
+    )
+    .await;
+    Err(PollFailure::Remote(panic.to_string()))
+}
+
+async fn scan_all_refs(
     ref_reader: RefReader<'_>,
     repository: &RepositorySpec,
     trace: Option<TraceSpan>,

@@ -165,6 +165,8 @@ pub struct LeaderReconciler {
     began: Option<(u64, Timestamp)>,
     /// The last time at which each fleet could not be observed.
     outages: BTreeMap<FleetName, Timestamp>,
+    /// Fleets whose planning panicked, and when they are planned again.
+    unplannable: BTreeMap<FleetName, Timestamp>,
     /// Since when each fleet's instances have been unhealthy.
     unhealthy: BTreeMap<FleetName, UnhealthyInstances>,
     calendars: CronTriggers,
@@ -198,6 +200,7 @@ impl LeaderReconciler {
             clock: LedgerTime::default(),
             began: None,
             outages: BTreeMap::new(),
+            unplannable: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
             calendars: CronTriggers::default(),
             jobs: jobs::JobTimes::new(),

@@ -473,7 +473,7 @@ impl Store for ArtifactService {
         let repositories = self.repositories.clone();
         // The task ends when the caller disconnects.
         self.tasks
-            .spawn("pack-commit", TaskPolicy::REQUEST, async move {
+            .spawn("pack-commit", TaskPolicy::STATEFUL, async move {
                 let say = |pack: Bytes| {
                     let (to, piece) = (sender.clone(), wire::FetchCommitResponse { pack });
                     async move { to.send(Ok(piece)).await.is_ok() }

@@ -117,7 +117,7 @@ impl LiveViews {
         let api = api.clone();
         let tasks = api.tasks.clone();
         // The handle is not needed: rendering ends with the last subscriber or with the process.
-        let _handle = tasks.spawn("live-view", TaskPolicy::BACKGROUND, async move {
+        let _handle = tasks.spawn("live-view", TaskPolicy::CONNECTION, async move {
             // Subscribers reconnect and then receive the error.
             if let Err(status) = making.render_loop(&api, &reader).await {
                 tracing::debug!(%status, "A live page ended.");

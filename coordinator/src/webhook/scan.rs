@@ -197,7 +197,7 @@ impl WebhookState {
             let _ = sender.send(hook.full_scans.run(&repository.name, scan).await);
         };
         let tasks = &self.api.tasks;
-        tasks.spawn("webhook-scan", TaskPolicy::REQUEST, scanning);
+        tasks.spawn("webhook-scan", TaskPolicy::STATEFUL, scanning);
         let clock = self.api.farm.clock();
         let left = timing.decided_by.saturating_sub(clock.monotonic());
         with_timeout(&**clock, left, result).await.ok()?.ok()

@@ -1,23 +1,68 @@
-//! A panic in a daemon means a broken invariant, so the process aborts instead of continuing.
+//! What a panic in a daemon means: it aborts the process, unless its work is contained.
 //!
 //! Consensus code panics when continuing could lose or corrupt data. Unwinding only one thread
-//! would leave a member that still responds but no longer applies entries. The hook reports the
-//! location on stderr and in the log, then aborts. Tests do not install it. Only a panic inside
-//! [`contain_panic`] becomes an error instead.
+//! would leave a member that still responds but no longer applies entries. Work on one team's input
+//! runs in [`contain_panic`], [`contain_future`] or a task whose policy says so, and fails alone.
 
 use std::backtrace::Backtrace;
 use std::cell::Cell;
+use std::fmt::Display;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use tracing::error;
 
+use crate::config::process_env;
+
 use crate::exit::ProcessExit;
-use crate::task::message_of;
 
 /// Timeout for logging the message, in case the log writer is what panicked.
 const LOG_GRACE: Duration = Duration::from_secs(2);
+
+/// The kinds of work that [`contain_panic`] and [`contain_future`] are given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PanicScope {
+    /// A worker's attempt at a task.
+    Attempt,
+    /// The evaluation of a batch's gates.
+    Gate,
+    /// A worker's observation of a fleet.
+    Watch,
+    /// The leader's decision on a fleet's next batch or size.
+    Plan,
+    /// The scan of a repository, or the delivery of a status or notification.
+    Remote,
+    /// A gRPC call or its stream.
+    Request,
+    /// Any other HTTP request.
+    Page,
+    /// A task or job of the [`crate::task::TaskRegistry`].
+    Task,
+    /// The opening of a database that can be rebuilt.
+    Database,
+}
+
+impl PanicScope {
+    /// The labels of the metric, in the order of the variants.
+    pub(crate) const NAMES: [&str; 9] = [
+        "attempt", "gate", "watch", "plan", "remote", "request", "page", "task", "database",
+    ];
+
+    const fn as_str(self) -> &'static str {
+        PanicScope::NAMES[self as usize]
+    }
+}
+
+/// Counts a panic of a scope. The metrics depend on this module, so they register it.
+type PanicCounter = Box<dyn Fn(&str) + Send + Sync>;
+
+pub(crate) static COUNTER: OnceLock<PanicCounter> = OnceLock::new();
+/// For tests: `SCOPE=TEXT,...` makes the work panic whose subject contains the text.
+static PLANTED: LazyLock<Option<String>> = LazyLock::new(|| process_env("OAST_TEST_PANIC"));
 
 thread_local! {
     static DOING: Cell<Option<&'static str>> = const { Cell::new(None) };
@@ -26,23 +71,88 @@ thread_local! {
 
 /// A panic that ended one piece of work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("panicked: {message}")]
+#[error("a bug in Oast: {message}")]
 pub struct ContainedPanic {
     /// The panic's message.
     pub message: String,
 }
 
-/// Runs `work`, whose panic does not end the process. The caller must discard what it may have left
-/// half changed.
+/// Runs `work`, whose panic is logged with `subject` and counted, and does not end the process. The
+/// caller must discard what it may have left half changed.
 ///
 /// # Errors
 /// It panicked.
-pub fn contain_panic<T>(work: impl FnOnce() -> T) -> Result<T, ContainedPanic> {
+pub fn contain_panic<T>(
+    scope: PanicScope,
+    subject: &dyn Display,
+    work: impl FnOnce() -> T,
+) -> Result<T, ContainedPanic> {
     let was_contained = IS_CONTAINED.replace(true);
-    let result = catch_unwind(AssertUnwindSafe(work));
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        panic_if_planted(scope, subject);
+        work()
+    }));
     IS_CONTAINED.set(was_contained);
-    result.map_err(|payload| ContainedPanic {
-        message: message_of(payload.as_ref()),
+    result.map_err(|payload| record_panic(scope, subject, message_of(&*payload)))
+}
+
+/// Like [`contain_panic`], for a future. The jobs and blocking work that it starts are contained too.
+///
+/// # Errors
+/// It panicked.
+pub async fn contain_future<F: Future + Unpin>(
+    scope: PanicScope,
+    subject: &(dyn Display + Sync),
+    mut future: F,
+) -> Result<F::Output, ContainedPanic> {
+    std::future::poll_fn(|cx| {
+        match contain_panic(scope, subject, || Pin::new(&mut future).poll(cx)) {
+            Ok(poll) => poll.map(Ok),
+            Err(panic) => Poll::Ready(Err(panic)),
+        }
+    })
+    .await
+}
+
+fn panic_if_planted(scope: PanicScope, subject: &dyn Display) {
+    let entries = PLANTED.iter().flat_map(|list| list.split(','));
+    for (name, text) in entries.filter_map(|entry| entry.split_once('=')) {
+        assert!(
+            name != scope.as_str() || !subject.to_string().contains(text),
+            "planted by a test"
+        );
+    }
+}
+
+fn record_panic(scope: PanicScope, subject: &dyn Display, message: String) -> ContainedPanic {
+    let scope = scope.as_str();
+    error!(scope, %subject, panic = message, "A bug ended one piece of work; the process continues.");
+    if let Some(count) = COUNTER.get() {
+        count(scope);
+    }
+    ContainedPanic { message }
+}
+
+/// The text of a panic payload.
+pub(crate) fn message_of(payload: &(dyn std::any::Any + Send)) -> String {
+    let text = payload.downcast_ref::<&str>().map(|s| (*s).to_owned());
+    let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
+    text.unwrap_or_else(|| "a panic without a message".to_owned())
+}
+
+/// Whether a panic of the running code would be contained.
+pub(crate) fn is_contained() -> bool {
+    IS_CONTAINED.get()
+}
+
+/// Locks state that nothing may use after a panic has left it half changed.
+///
+/// # Panics
+/// If that has happened. This panic is never contained.
+pub fn lock_or_abort<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(|_| {
+        IS_CONTAINED.set(false);
+        panic!("an earlier panic left shared state half changed")
     })
 }
 
@@ -74,6 +184,8 @@ pub fn abort_on_panic() {
         let message = message_of(info.payload());
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current();
+        // Only scoped threads have no name. The thread that joins one takes over its panic.
+        let is_scoped = thread.name().is_none();
         let thread = thread.name().unwrap_or("unnamed");
         let trace = Backtrace::capture();
         // Stderr first: it takes no lock that the panicking code could be holding.
@@ -81,7 +193,7 @@ pub fn abort_on_panic() {
             std::io::stderr(),
             "oast: bug: thread {thread} panicked at {place}: {message}\n{trace}"
         );
-        if IS_CONTAINED.get() {
+        if IS_CONTAINED.get() || is_scoped {
             return;
         }
         if let Some(advice) = panic_advice() {
@@ -131,7 +243,12 @@ mod tests {
     fn a_panic_that_is_not_contained_prints_its_location_and_aborts_the_process() {
         if std::env::var_os(CHILD).is_some() {
             super::abort_on_panic();
-            let contained = super::contain_panic(|| panic!("page {} is missing", 3));
+            let scope = super::PanicScope::Database;
+            let in_thread =
+                || std::thread::scope(|threads| drop(threads.spawn(|| panic!("inner"))));
+            assert!(super::contain_panic(scope, &"state", in_thread).is_err());
+            let contained =
+                super::contain_panic(scope, &"state", || panic!("page {} is missing", 3));
             assert_eq!(contained.unwrap_err().message, "page 3 is missing");
             // The join would turn the panic into an ordinary error, if the hook let it.
             let thread = std::thread::Builder::new().name("applier".to_owned());

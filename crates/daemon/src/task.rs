@@ -5,12 +5,16 @@
 //! component that spawns any. A [`TaskPolicy`] defines how a task's ending is handled:
 //!
 //! ```text
-//!              on shutdown                    on error or panic
-//! SERVICE      awaited while it drains        the process ends (with the reason)
-//! WATCHER      dropped immediately            the process ends
-//! REQUEST      awaited while it drains        logged
-//! BACKGROUND   dropped immediately            logged
+//!              on shutdown                on error           on panic
+//! SERVICE      awaited while it drains    the process ends   it aborts
+//! WATCHER      dropped immediately        the process ends   it aborts
+//! STATEFUL     awaited while it drains    logged             it aborts
+//! BACKGROUND   dropped immediately        logged             it aborts
+//! REQUEST      awaited while it drains    logged             logged and counted
+//! CONNECTION   dropped immediately        logged             logged and counted
 //! ```
+//!
+//! A panic in a job or in blocking work means what it would mean in the caller.
 //!
 //! "The process ends" means that the root token is cancelled and [`TaskRegistry::finish`] returns a
 //! [`TaskFailure`] to `main`. If the graceful shutdown does not complete within [`FAILURE_GRACE`],
@@ -33,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, error, info_span, warn};
 
 use crate::clock::{SharedClock, SystemClock, with_timeout};
+use crate::panic::{PanicScope, contain_panic, is_contained, message_of};
 use crate::telemetry::error_chain;
 
 mod held;
@@ -51,13 +56,35 @@ pub enum OnCancel {
     Drain,
 }
 
-/// How a task's error or panic is handled.
+/// How a task's error is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnError {
     /// It is logged; the process continues.
     Log,
     /// The task is critical: the process ends, with the error as the reason.
     EndProcess,
+}
+
+/// What a task's panic means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnPanic {
+    /// Others rely on the task or its state, so the process aborts.
+    Abort,
+    /// Only the task fails.
+    Contain,
+}
+
+impl OnPanic {
+    /// Runs a part of the task `name`, and returns the message of a panic that did not abort.
+    fn catch<T>(self, name: &str, work: impl FnOnce() -> T) -> Result<T, String> {
+        match self {
+            OnPanic::Contain => {
+                contain_panic(PanicScope::Task, &name, work).map_err(|panic| panic.message)
+            }
+            OnPanic::Abort => std::panic::catch_unwind(AssertUnwindSafe(work))
+                .map_err(|payload| message_of(&*payload)),
+        }
+    }
 }
 
 /// How shutdown and failure are handled for a task.
@@ -67,6 +94,8 @@ pub struct TaskPolicy {
     pub on_cancel: OnCancel,
     /// How its error is handled.
     pub on_error: OnError,
+    /// What its panic means.
+    pub on_panic: OnPanic,
 }
 
 impl TaskPolicy {
@@ -74,22 +103,44 @@ impl TaskPolicy {
     pub const SERVICE: TaskPolicy = TaskPolicy {
         on_cancel: OnCancel::Drain,
         on_error: OnError::EndProcess,
+        on_panic: OnPanic::Abort,
     };
     /// A critical component that has nothing to drain.
     pub const WATCHER: TaskPolicy = TaskPolicy {
         on_cancel: OnCancel::Drop,
         on_error: OnError::EndProcess,
+        on_panic: OnPanic::Abort,
     };
     /// One caller's work: drained on shutdown, and its failure affects only that caller.
     pub const REQUEST: TaskPolicy = TaskPolicy {
         on_cancel: OnCancel::Drain,
         on_error: OnError::Log,
+        on_panic: OnPanic::Contain,
     };
     /// Work that is safe to lose because it will be redone.
     pub const BACKGROUND: TaskPolicy = TaskPolicy {
         on_cancel: OnCancel::Drop,
         on_error: OnError::Log,
+        on_panic: OnPanic::Abort,
     };
+    /// A request that others would wait for without end if it stopped halfway.
+    pub const STATEFUL: TaskPolicy = TaskPolicy {
+        on_panic: OnPanic::Abort,
+        ..TaskPolicy::REQUEST
+    };
+    /// Work for one peer or page, which shutdown does not wait for.
+    pub const CONNECTION: TaskPolicy = TaskPolicy {
+        on_panic: OnPanic::Contain,
+        ..TaskPolicy::BACKGROUND
+    };
+
+    /// The policy of work that is a part of the running code.
+    fn of_caller() -> TaskPolicy {
+        match is_contained() {
+            true => TaskPolicy::REQUEST,
+            false => TaskPolicy::STATEFUL,
+        }
+    }
 }
 
 /// How a task ended.
@@ -293,7 +344,7 @@ impl TaskRegistry {
             let task_result = tokio::select! {
                 // Biased: a task that has just finished is done, not cancelled.
                 biased;
-                task_result = catch_panic(future) => task_result,
+                task_result = catch_panic(name, kind.on_panic, future) => task_result,
                 () = stop_token.cancelled() => return entry.end(TaskExit::Cancelled, tell),
                 () = shutdown.cancelled(), if kind.on_cancel == OnCancel::Drop => {
                     return entry.end(TaskExit::Cancelled, tell);
@@ -321,7 +372,7 @@ impl TaskRegistry {
         F::Output: Send + 'static,
     {
         let (give, value) = oneshot::channel();
-        let task = self.spawn(name, TaskPolicy::REQUEST, async move {
+        let task = self.spawn(name, TaskPolicy::of_caller(), async move {
             // The job may have just been dropped, in which case the value is not needed.
             let _ = give.send(future.await);
         });
@@ -376,7 +427,7 @@ impl TaskRegistry {
         name: &'static str,
         work: Box<dyn FnOnce() + Send>,
     ) -> oneshot::Receiver<TaskExit> {
-        let entry = self.enter(name, TaskPolicy::REQUEST);
+        let entry = self.enter(name, TaskPolicy::of_caller());
         let span = info_span!("task", task = name);
         let (tell, outcome) = oneshot::channel();
         let gate = self.inner.gate.clone();
@@ -388,10 +439,11 @@ impl TaskRegistry {
         });
         on_blocking_pool(move || {
             let _in = span.entered();
-            let task_result = std::panic::catch_unwind(AssertUnwindSafe(work));
-            let panicked =
-                |payload: Box<dyn std::any::Any + Send>| TaskExit::Panicked(message_of(&*payload));
-            entry.end(task_result.map_or_else(panicked, |()| TaskExit::Done), tell);
+            let task_result = entry.kind.on_panic.catch(name, work);
+            entry.end(
+                task_result.map_or_else(TaskExit::Panicked, |()| TaskExit::Done),
+                tell,
+            );
         });
         outcome
     }
@@ -416,9 +468,9 @@ impl TaskRegistry {
             .name(name.to_owned())
             .spawn(move || {
                 let _in = span.entered();
-                let outcome = match std::panic::catch_unwind(AssertUnwindSafe(work)) {
+                let outcome = match kind.on_panic.catch(name, work) {
                     Ok(output) => output.failure().map_or(TaskExit::Done, TaskExit::Failed),
-                    Err(payload) => TaskExit::Panicked(message_of(&*payload)),
+                    Err(message) => TaskExit::Panicked(message),
                 };
                 entry.end(outcome, tell);
             })?;
@@ -523,7 +575,11 @@ impl RegistryEntry {
                 how,
                 reason: reason.clone(),
             };
+            // A panic that is passed on from another thread bypasses the hook.
+            let must_abort =
+                self.kind.on_panic == OnPanic::Abort && matches!(outcome, TaskExit::Panicked(_));
             match self.kind.on_error {
+                _ if must_abort && self.tasks.inner.owns_process => self.tasks.fail(failure),
                 OnError::EndProcess => self.tasks.fail(failure),
                 OnError::Log => warn!(task = self.name, how, reason, "A task failed."),
             }
@@ -641,12 +697,16 @@ where
 }
 
 /// Polls `future` to completion, converting a panic into its message.
-async fn catch_panic(mut future: ErasedTask) -> Result<Option<String>, String> {
+async fn catch_panic(
+    name: &str,
+    on_panic: OnPanic,
+    mut future: ErasedTask,
+) -> Result<Option<String>, String> {
     std::future::poll_fn(move |cx| {
         // Only the message is read after a panic, so broken invariants cannot leak.
-        match std::panic::catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
+        match on_panic.catch(name, || future.as_mut().poll(cx)) {
             Ok(poll) => poll.map(Ok),
-            Err(payload) => std::task::Poll::Ready(Err(message_of(&*payload))),
+            Err(message) => std::task::Poll::Ready(Err(message)),
         }
     })
     .await
@@ -660,13 +720,6 @@ pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
         Ok(tokio::runtime::RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
     }
-}
-
-/// The text of a panic payload.
-pub(crate) fn message_of(payload: &(dyn std::any::Any + Send)) -> String {
-    let text = payload.downcast_ref::<&str>().map(|s| (*s).to_owned());
-    let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
-    text.unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 #[expect(

@@ -294,7 +294,7 @@ pub async fn accept_connections(
             continue;
         }
         let (pool, stop) = (Arc::clone(&pool), stop.clone());
-        tasks.spawn("balanced connection", TaskPolicy::BACKGROUND, async move {
+        tasks.spawn("balanced connection", TaskPolicy::CONNECTION, async move {
             // The guard also decrements the count if the task is dropped.
             let _open = OpenConnection::new(&pool);
             tokio::select! {
@@ -341,7 +341,7 @@ pub async fn run_direct(
             continue;
         };
         let (backend, clock, stop) = (Arc::clone(&backend), clock.clone(), stop.clone());
-        tasks.spawn("direct connection", TaskPolicy::BACKGROUND, async move {
+        tasks.spawn("direct connection", TaskPolicy::CONNECTION, async move {
             // Ignore health and draining, because this address exists to inspect an instance.
             let Ok(Ok(server)) =
                 with_timeout(&*clock, DIAL_TIMEOUT, backend.connect_to(port)).await

@@ -229,7 +229,7 @@ impl EgressProxy {
                 // An error here comes from the listening socket, so retrying would not help.
                 let (stream, _) = listener.accept().await?;
                 let serving = serve(stream);
-                tasks.spawn("egress connection", TaskPolicy::BACKGROUND, async move {
+                tasks.spawn("egress connection", TaskPolicy::CONNECTION, async move {
                     let _permit = permit;
                     serving.await;
                 });
@@ -337,7 +337,7 @@ impl ProxyState {
         self.tunnels.fetch_add(1, Ordering::Relaxed);
         let tasks = self.tasks.clone();
         // Ends with the sandbox: its side of the connection closes when its namespace goes.
-        tasks.spawn("egress tunnel", TaskPolicy::BACKGROUND, async move {
+        tasks.spawn("egress tunnel", TaskPolicy::CONNECTION, async move {
             let upgraded = match hyper::upgrade::on(request).await {
                 Ok(upgraded) => upgraded,
                 Err(error) => return debug!(%error, "a tunnel was not established"),

@@ -34,8 +34,9 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either};
 use hyper::body::Incoming;
@@ -48,6 +49,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
 use tracing::{debug, info, warn};
 
 use oast_daemon::clock::{SharedClock, with_timeout};
@@ -55,6 +58,7 @@ use oast_daemon::config::{ConfigProblems, TimeSpan, Validate};
 use oast_daemon::metrics::{
     Counter, CounterFamily, Gauge, HistogramFamily, Metric, MetricsRegistry,
 };
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_tls::{CertificateName, CertificateRole, PortAcceptor, PortPurpose, TlsIdentity};
 
@@ -318,6 +322,9 @@ impl FastRoute {
     }
 }
 
+/// What the caller of a handler that panicked is told.
+const PANIC_MESSAGE: &str = "a bug in Oast ended this request; the server's log has the details";
+
 /// What a port needs from its process.
 #[derive(Clone, Debug)]
 pub struct ServeContext {
@@ -538,17 +545,23 @@ impl Service<Request<Incoming>> for CountedRouter {
         let grpc = request.headers().get(CONTENT_TYPE);
         let grpc = grpc.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
         let kind = if grpc { "grpc" } else { "page" };
-        let call = grpc.then(|| request.uri().path().to_owned());
+
         let (clock, counts) = (self.clock.clone(), self.counts.clone());
         let started_at = clock.monotonic();
-        let path = request.uri().path();
+        let path = request.uri().path().to_owned();
         let short = self.shortcut.as_ref();
         let answer = match short.filter(|short| path.starts_with(short.prefix)) {
             Some(short) => Either::Left((short.answer)(request).map(Ok)),
             None => Either::Right(self.router.call(request)),
         };
         Box::pin(async move {
-            let answer = answer.await?;
+            let scope = if grpc {
+                PanicScope::Request
+            } else {
+                PanicScope::Page
+            };
+            let answer = contain_future(scope, &path, pin!(answer)).await;
+            let answer = answer.unwrap_or_else(|_| Ok(panic_response(grpc)))?;
             let class = match answer.status().as_u16() {
                 100..200 => "1xx",
                 200..300 => "2xx",
@@ -561,11 +574,25 @@ impl Service<Request<Incoming>> for CountedRouter {
                 .seconds
                 .with(&[kind])
                 .observe(clock.monotonic().saturating_sub(started_at));
-            Ok(match call {
-                Some(path) => grpc::with_call_counter(answer, path, counts.calls.clone()),
-                None => answer,
+            Ok(match grpc {
+                true => grpc::with_call_counter(answer, path, counts.calls.clone()),
+                false => answer,
             })
         })
+    }
+}
+
+/// The status of a call that panicked. Without a reason, clients would take it for a broken connection.
+pub fn panic_status() -> Status {
+    let details = ErrorDetails::with_error_info("INTERNAL", "oast.dev", []);
+    Status::with_error_details(Code::Internal, PANIC_MESSAGE, details)
+}
+
+/// The answer of a handler that panicked. The panic's message could quote another team's data.
+fn panic_response(is_grpc: bool) -> Response {
+    match is_grpc {
+        true => panic_status().into_http(),
+        false => (StatusCode::INTERNAL_SERVER_ERROR, PANIC_MESSAGE).into_response(),
     }
 }
 

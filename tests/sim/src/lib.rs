@@ -37,4 +37,4 @@ pub mod trace;
 pub mod worker;
 pub mod world;
 
-pub use seed::{Report, run};
+pub use seed::{Report, record_panics, run};

@@ -186,12 +186,6 @@ fn run_in_parallel<T: Copy + Sync>(
     });
 }
 
-/// Silences the panic hook. A panic is reported as a violation with its seed, and the usual output
-/// would bury that.
-fn silence_panics() {
-    std::panic::set_hook(Box::new(|_| {}));
-}
-
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -207,7 +201,7 @@ struct Total {
 }
 
 fn run_many_seeds(options: &Options) -> Result<bool, String> {
-    silence_panics();
+    oast_sim::record_panics();
     let began = SystemClock.monotonic();
     let count = options.seeds.unwrap_or(FULL);
     let files = SeedFiles::committed();
@@ -329,7 +323,7 @@ impl BugSearch {
 
 /// Plants each bug; all must be found.
 fn plant_all(options: &Options) -> Result<bool, String> {
-    silence_panics();
+    oast_sim::record_panics();
     let files = SeedFiles::committed();
     let mut recorded = files.bug_seeds()?;
     let mut open: Vec<Bug> = options

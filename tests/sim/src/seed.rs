@@ -1,5 +1,6 @@
 //! Runs one seed and reports the result.
 
+use std::cell::RefCell;
 use std::panic::AssertUnwindSafe;
 
 use crate::bugs::{self, Bug};
@@ -34,6 +35,16 @@ pub struct Report {
     pub lines: Vec<String>,
 }
 
+thread_local! {
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Makes every panic a violation of its seed, also one that the leader contains. The usual output
+/// would bury that report.
+pub fn record_panics() {
+    std::panic::set_hook(Box::new(|panic| PANIC.set(Some(panic.to_string()))));
+}
+
 /// Simulates a seed, optionally with a planted bug. A panic counts as a violation.
 pub fn run(seed: u64, bug: Option<Bug>, text: bool) -> Report {
     bugs::plant(bug);
@@ -45,6 +56,7 @@ pub fn run(seed: u64, bug: Option<Bug>, text: bool) -> Report {
     let ended = std::panic::catch_unwind(AssertUnwindSafe(|| world.run()));
     bugs::enter_member(0);
     bugs::plant(None);
+    let recorded = PANIC.take();
     if let Err(panic) = ended {
         let message = panic
             .downcast_ref::<String>()
@@ -52,6 +64,8 @@ pub fn run(seed: u64, bug: Option<Bug>, text: bool) -> Report {
             .or_else(|| panic.downcast_ref::<&str>().copied())
             .unwrap_or("no message");
         world.violate(format!("panic: {message}"));
+    } else if let Some(message) = recorded {
+        world.violate(format!("contained panic: {message}"));
     }
     report.violations = std::mem::take(&mut world.violations);
     report.hash = world.trace.hash();

@@ -347,6 +347,7 @@ impl Plan {
             init,
             life,
             listener,
+            panics: super::process::PanicCheck(folder.path().join("logs")),
             folder,
         };
         if farm.plan.networks {

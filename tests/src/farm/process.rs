@@ -273,3 +273,33 @@ impl Farm {
         lives.values().any(|life| life.pid.is_none())
     }
 }
+
+/// Fails the test if a log in this folder has a panic, which its process may have survived.
+#[derive(Debug)]
+pub(super) struct PanicCheck(pub(super) PathBuf);
+
+impl Drop for PanicCheck {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            return;
+        }
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let (name, log) = (
+                entry.file_name(),
+                fs::read(entry.path()).unwrap_or_default(),
+            );
+            let log = String::from_utf8_lossy(&log);
+            let mut contained = log
+                .lines()
+                .filter(|line| line.contains("A bug ended one piece"));
+            // Tests damage databases, which members then rebuild.
+            let is_expected =
+                |line: &str| line.contains("planted by a test") || line.contains("database");
+            assert_eq!(
+                contained.find(|line| !is_expected(line)),
+                None,
+                "{name:?} panicked"
+            );
+        }
+    }
+}

@@ -21,10 +21,14 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::MetricsRegistry;
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
 use oast_model::codec::Packed as _;
-use oast_model::fleet::{FleetWatch, GateOutcome, GateProbe, GateReading, ObservedFleet};
+use oast_model::fleet::{
+    FleetWatch, GateMeasurement, GateOutcome, GateProbe, GateReading, ObservedFleet,
+};
+use oast_model::pipeline::RolloutGate;
 use oast_proto::worker::v1 as wire;
 use tokio::sync::Notify;
 use tracing::{debug, error};
@@ -51,6 +55,9 @@ const STATUS_PAUSE: Duration = Duration::from_micros(500);
 const FIGURES_INTERVAL: Duration = Duration::from_secs(2);
 /// The same per instance, for large fleets.
 const FIGURES_PAUSE: Duration = Duration::from_millis(5);
+
+/// The pause before a watch or a round of gates is repeated after a panic.
+const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
 /// An observer's dependencies.
 #[derive(Clone, Debug)]
@@ -189,24 +196,41 @@ impl FleetObserver {
         name: String,
         spec: FleetWatch,
         examiner: Examiner,
-        sampler: FleetSampler,
+        mut sampler: FleetSampler,
     ) -> TaskHandle {
         let observer = self.clone();
         let tasks = self.inner.options.tasks.clone();
         tasks.spawn("observe-fleet", TaskPolicy::BACKGROUND, async move {
-            let began = observer.inner.options.clock.monotonic();
-            FleetWatcher {
-                observer,
-                name,
-                spec,
-                examiner,
-                sampler,
-                streams: None,
-                memory: GateHistory::new(began),
-                log_errors: LogErrorGates::new(began),
+            let (clock, subject) = (
+                observer.inner.options.clock.clone(),
+                format!("fleet {name}"),
+            );
+            loop {
+                let began = clock.monotonic();
+                let watcher = FleetWatcher {
+                    observer: observer.clone(),
+                    name: name.clone(),
+                    spec: spec.clone(),
+                    examiner: examiner.clone(),
+                    sampler,
+                    streams: None,
+                    memory: GateHistory::new(began),
+                    log_errors: LogErrorGates::new(began),
+                };
+                let watching = Box::pin(watcher.run());
+                let Err(panic) = contain_future(PanicScope::Watch, &subject, watching).await else {
+                    return;
+                };
+                let failure = ObservedFleet {
+                    error: Some(panic.to_string()),
+                    ..ObservedFleet::default()
+                };
+                observer.publish(&name, &spec, failure);
+                // Its measurements may be half changed.
+                sampler = FleetSampler::default();
+                observer.state().samplers.remove(&name);
+                clock.sleep(PANIC_PAUSE).await;
             }
-            .run()
-            .await;
         })
     }
 
@@ -399,12 +423,13 @@ impl FleetWatcher {
                     next_figures = clock.monotonic() + figures_interval(&streams);
                 }
                 () = clock.sleep_until(next_round), if probing => {
+                    let mut pause = PROBE_INTERVAL;
                     if let (Some(now), Some(probe)) = (observation.clone(), self.spec.probe.clone()) {
                         // The watch is paused meanwhile; a round takes at most one timeout.
-                        readings = self.round(&probe, &now).await;
+                        (readings, pause) = self.contained_round(&probe, &now).await;
                         self.publish_readings(&now, &readings);
                     }
-                    next_round = clock.monotonic() + PROBE_INTERVAL;
+                    next_round = clock.monotonic() + pause;
                 }
             }
         }
@@ -440,6 +465,28 @@ impl FleetWatcher {
 
     fn publish(&self, observation: ObservedFleet) {
         self.observer.publish(&self.name, &self.spec, observation);
+    }
+
+    /// A round's readings, and the pause until the next. After a panic, no gate has a result.
+    async fn contained_round(
+        &mut self,
+        probe: &GateProbe,
+        observation: &FleetObservation,
+    ) -> (Vec<GateReading>, Duration) {
+        let subject = format!("rollout {} of fleet {}", probe.rollout, self.name);
+        let round = Box::pin(self.round(probe, observation));
+        let panic = match contain_future(PanicScope::Gate, &subject, round).await {
+            Ok(readings) => return (readings, PROBE_INTERVAL),
+            Err(panic) => panic,
+        };
+        let now = self.observer.inner.options.clock.monotonic();
+        (self.memory, self.log_errors) = (GateHistory::new(now), LogErrorGates::new(now));
+        let unknown = GateMeasurement::new(GateOutcome::Unknown, panic.to_string());
+        let gates = probe.gates.iter().zip(0_u16..);
+        let measured = gates
+            .filter(|(gate, _)| !matches!(gate, RolloutGate::Approval(_) | RolloutGate::Window(_)));
+        let readings = measured.map(|(_, place)| unknown.clone().into_reading(place));
+        (readings.collect(), PANIC_PAUSE)
     }
 
     /// Evaluates all gates once, concurrently.

@@ -259,7 +259,7 @@ impl ApiService {
         // The handle is not needed: the result arrives through the channel.
         let _handle = self
             .tasks
-            .spawn("list-commits", TaskPolicy::BACKGROUND, loading);
+            .spawn("list-commits", TaskPolicy::CONNECTION, loading);
         result
     }
 

@@ -191,7 +191,7 @@ pub(super) async fn serve_git_service(
         false => Ok(()),
     };
     host.tasks
-        .spawn("git-request", TaskPolicy::BACKGROUND, async move {
+        .spawn("git-request", TaskPolicy::CONNECTION, async move {
             if let Err(error) = pipe_body_to_git(body, stdin, compressed, require_room).await {
                 warn!(%error, "A git request ended early.");
             }
@@ -217,7 +217,7 @@ pub(super) async fn serve_git_service(
     }
     let (pieces, body) = tokio::sync::mpsc::channel::<Result<Bytes, std::io::Error>>(PIECES);
     let tasks = host.tasks.clone();
-    tasks.spawn("git-answer", TaskPolicy::BACKGROUND, async move {
+    tasks.spawn("git-answer", TaskPolicy::CONNECTION, async move {
         loop {
             let mut piece = bytes::BytesMut::with_capacity(PIECE);
             let read = stdout.read_buf(&mut piece).await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use oast_daemon::panic::{PanicScope, contain_panic};
 use oast_ledger::autoscale::{DemandMemory, ScalingInput};
 use oast_ledger::state::{Command, Ledger};
 use oast_model::names::FleetName;
@@ -43,14 +44,18 @@ impl LeaderReconciler {
             let good = fleet.good.as_ref();
             let good = good.and_then(|good| view.versions().get(good));
             let mut memory = before.remove(name).unwrap_or_default();
-            let decision = memory.decide(&ScalingInput {
+            let input = ScalingInput {
                 fleet,
                 seen: self.term_state.observation(name),
                 now: time,
                 wall,
                 revoked: good.is_some_and(|good| good.revoked.is_some()),
                 team_room: view.instance_room(&fleet.spec.team),
+            };
+            let decision = contain_panic(PanicScope::Plan, &format_args!("fleet {name}"), || {
+                memory.decide(&input)
             });
+            let Ok(decision) = decision else { continue };
             self.scaling.demands.insert(name.clone(), memory);
             let Some(decision) = decision else { continue };
             outlooks.insert(name.clone(), decision.outlook);

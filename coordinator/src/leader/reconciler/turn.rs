@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use oast_daemon::panic::{PanicScope, contain_panic};
 use oast_ledger::rollout::{
     PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, plan,
 };
@@ -24,6 +25,8 @@ use crate::leader::term_state::{ConnectedWorker, SessionId};
 /// Watchers whose numbers of fleets are within the same multiple of this count as equally loaded. A
 /// handover reconnects to every instance, so small differences are left alone.
 pub(super) const WATCHES_PER_STEP: usize = 16;
+/// The pause before a fleet is planned again after a panic.
+const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
 impl LeaderReconciler {
     /// Runs one turn and returns the time until the next is due if nothing changes.
@@ -213,6 +216,7 @@ impl LeaderReconciler {
     ) -> Duration {
         let mut next = TURN_MAX;
         let began = self.began.map_or(time, |(_, began)| began);
+        self.unplannable.retain(|_, until| time < *until);
         self.outages.retain(|name, _| view.fleets().contains(name));
         self.unhealthy
             .retain(|name, _| view.fleets().contains(name));
@@ -228,7 +232,7 @@ impl LeaderReconciler {
             let since = self.outages.get(name).map_or(began, |end| began.max(*end));
             let young = self.looks.required_observation(view, fleet);
             let key = ProposalKey::Fleet(name.clone());
-            if self.pending.contains_key(&key) {
+            if self.pending.contains_key(&key) || self.unplannable.contains_key(name) {
                 continue;
             }
             let Some(observation) = self.term_state.observation(name) else {
@@ -240,8 +244,16 @@ impl LeaderReconciler {
                 continue;
             }
             let replacement = self.replacement_input(view, fleet);
-            let decision =
-                decide_next_step(view, fleet, observation, replacement, (time, since), wall);
+            let decision = contain_panic(PanicScope::Plan, &format_args!("fleet {name}"), || {
+                decide_next_step(view, fleet, observation, replacement, (time, since), wall)
+            });
+            let decision = decision.unwrap_or_else(|panic| {
+                self.unplannable.insert(name.clone(), time + PANIC_PAUSE);
+                PlannerDecision::Wait {
+                    reason: format!("its next step cannot be planned, because of {panic}"),
+                    until: None,
+                }
+            });
             let (note, until, command) = match decision {
                 PlannerDecision::Begin(begin) => {
                     let note = match fleet.deleting {

@@ -108,6 +108,8 @@ catalogue! {
         "Maximum number of open file descriptors.";
     TasksLive = Gauge, "oast_process_tasks", [],
         "Number of running named tasks.";
+    Panics = Counter, "oast_process_panics_total", ["scope"],
+        "Bugs that failed one piece of work, such as an attempt, gate, request or page, and not the process.";
     SeriesDropped = Counter, "oast_metrics_overflow_total", ["metric"],
         "Updates counted under the label value \"other\" because a metric had too many label values.";
 

@@ -9,6 +9,7 @@ use oast_types::time::Timestamp;
 
 use super::{Metric, MetricsRegistry};
 use crate::clock::SharedClock;
+use crate::panic::{self, PanicScope};
 use crate::task::TaskRegistry;
 
 /// A process's role in the farm. The values are bounded, so it can be a label.
@@ -58,6 +59,13 @@ impl MetricsRegistry {
         metrics
             .gauge(Metric::ProcessStart)
             .set_f64(Duration::from_millis(born.wall.0).as_secs_f64());
+
+        let panics = metrics.counters(Metric::Panics);
+        // A series that starts at 1 shows no increase.
+        for scope in PanicScope::NAMES {
+            panics.with(&[scope]).add(0);
+        }
+        panic::COUNTER.get_or_init(|| Box::new(move |scope| panics.with(&[scope]).inc()));
 
         let uptime = metrics.gauge(Metric::ProcessUptime);
         let live = metrics.gauge(Metric::TasksLive);

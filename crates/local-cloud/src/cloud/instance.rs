@@ -109,7 +109,7 @@ impl CloudInstance {
         // mounts.
         shared
             .tasks
-            .spawn("instance", TaskPolicy::REQUEST, driver.run());
+            .spawn("instance", TaskPolicy::STATEFUL, driver.run());
         spawn_check(shared, &record.set, &backend, set, &stop);
         let daemon = bind_direct(None).await;
         let expose = |listener: Option<TcpListener>, port: Option<u16>| {

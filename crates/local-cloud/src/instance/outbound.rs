@@ -52,7 +52,7 @@ pub(super) async fn forward_ports(
         for listener in [v4].into_iter().chain(v6.await.ok()) {
             let (route, stop) = (Arc::clone(&route), stop.clone());
             // Services may use their database while they stop, so this outlasts a shutdown.
-            tasks.spawn("outbound port", TaskPolicy::REQUEST, async move {
+            tasks.spawn("outbound port", TaskPolicy::STATEFUL, async move {
                 stop.run_until_cancelled(route.accept(listener)).await;
             });
         }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use oast_daemon::panic::contain_panic;
+use oast_daemon::panic::{PanicScope, contain_panic};
 use raft::eraftpb::{ConfState, HardState};
 
 use super::core::{CoreError, RaftCore};
@@ -496,7 +496,9 @@ pub fn open_or_rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
             place: log.place().to_owned(),
         })?;
     // sled panics on some damage, such as a missing page.
-    let loaded = contain_panic(|| load_current::<M, _, _>(log, &meta, root));
+    let loaded = contain_panic(PanicScope::Database, &"the state", || {
+        load_current::<M, _, _>(log, &meta, root)
+    });
     match loaded.unwrap_or_else(|panic| Ok(Err(panic.to_string())))? {
         Ok(loaded) => Ok(loaded),
         Err(problem) => {
@@ -611,7 +613,9 @@ fn rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
             .map(|record| record.map_err(|e| format_error_chain(&e))),
     )
     .map_err(MemberOpenError::Load)?;
-    let salvaged = match contain_panic(|| root.salvage(&mut state, &meta.state_dir)) {
+    let salvaged = match contain_panic(PanicScope::Database, &"the state", || {
+        root.salvage(&mut state, &meta.state_dir)
+    }) {
         Ok(salvaged) => salvaged.map_err(|error| format_error_chain(&error)),
         Err(panic) => Err(panic.to_string()),
     };

@@ -121,7 +121,7 @@ impl ProxyState {
                     self.clone()
                         .relay(connection, ConnectionGate { listener, peer }, permit);
                 self.tasks
-                    .spawn("egress tunnel", TaskPolicy::BACKGROUND, async move {
+                    .spawn("egress tunnel", TaskPolicy::CONNECTION, async move {
                         if let Err(error) = relay.await {
                             debug!(%error, "a step's connection failed");
                         }

@@ -80,7 +80,7 @@ impl EgressProxy {
                     continue;
                 };
                 let (socket, lookup) = (socket.clone(), name.map(&look_up));
-                tasks.spawn("egress lookup", TaskPolicy::BACKGROUND, async move {
+                tasks.spawn("egress lookup", TaskPolicy::CONNECTION, async move {
                     let answer = match lookup {
                         Some(lookup) => address_response(question, lookup.await),
                         None => empty_response(question),

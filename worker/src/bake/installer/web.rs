@@ -46,7 +46,7 @@ pub(super) async fn serve_directory(
             Err(err) => return err,
         };
         let (attempt, folder) = (attempt.clone(), folder.clone());
-        tasks.spawn("installer answers", TaskPolicy::BACKGROUND, async move {
+        tasks.spawn("installer answers", TaskPolicy::CONNECTION, async move {
             let service = service_fn(|request| handle_request(&attempt, &folder, request));
             let served = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
