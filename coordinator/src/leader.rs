@@ -20,6 +20,7 @@ pub(super) mod live_status;
 mod metrics;
 mod permits;
 mod possession;
+mod quarantine;
 pub mod reconciler;
 mod reports;
 pub mod reservations;

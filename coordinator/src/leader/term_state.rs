@@ -15,6 +15,8 @@ use oast_model::names::{FleetName, TeamName, WorkerName};
 use oast_model::site::PlacementRule;
 use oast_model::time::Timestamp;
 
+use super::quarantine::WatchQuarantine;
+
 /// Identifies a session, so that late messages from an old one can be recognized.
 pub type SessionId = u64;
 
@@ -58,6 +60,7 @@ pub struct TermState {
     seen: BTreeMap<FleetName, SessionObservation>,
     notes: BTreeMap<FleetName, String>,
     outlooks: BTreeMap<FleetName, ScalingOutlook>,
+    pub(super) quarantine: WatchQuarantine,
 }
 
 impl TermState {
@@ -99,6 +102,8 @@ impl TermState {
         for id in &older {
             self.disconnect(*id);
         }
+        self.quarantine
+            .record_connect(&worker, connected.session.incarnation);
         self.next += 1;
         self.heard
             .insert((worker, connected.session.incarnation), now);
@@ -108,7 +113,14 @@ impl TermState {
 
     /// Removes a session and its observations. Its leases remain until they expire.
     pub(super) fn disconnect(&mut self, id: SessionId) {
-        self.sessions.remove(&id);
+        if let Some(lost) = self.sessions.remove(&id).filter(|lost| !lost.leaving) {
+            let fleets = lost.watching.into_iter().map(|watch| watch.fleet.name);
+            self.quarantine.record_disconnect(
+                lost.session.worker,
+                lost.session.incarnation,
+                fleets.collect(),
+            );
+        }
         self.seen.retain(|_, seen| seen.by != id);
     }
 
@@ -184,7 +196,7 @@ impl TermState {
         }
     }
 
-    /// Drops the observations of workers that no longer work for the fleet's team, or
+    /// Drops the observations of withheld fleets, and of workers that no longer work for the fleet's team, or
     /// that do not understand its keys. The second check costs more, and covers only the `due` fleets.
     pub(super) fn drop_foreign_observations(&mut self, view: &Ledger, due: &BTreeSet<&FleetName>) {
         let sessions = &self.sessions;
@@ -192,6 +204,7 @@ impl TermState {
             let fleet_session = view.fleets().get(fleet).zip(sessions.get(&seen.by));
             fleet_session.is_none_or(|(fleet, by)| {
                 view.works_for(by.session.worker.as_str(), &fleet.spec.team)
+                    && !self.quarantine.is_withheld(&fleet.spec.name)
                     && (!due.contains(&fleet.spec.name)
                         || by.session.features.supports(view.fleet_features(fleet)))
             })
@@ -201,6 +214,9 @@ impl TermState {
     /// Why a fleet has no observation, if that holds up a rollout, is cured by an upgrade or is due to
     /// its team's placement.
     pub(super) fn why_unobserved(&self, view: &Ledger, fleet: &FleetRecord) -> Option<String> {
+        if let Some(note) = self.quarantine.describe(&fleet.spec.name) {
+            return Some(note);
+        }
         let (provider, required) = (fleet.spec.provider.as_str(), view.fleet_features(fleet));
         let workers = self.sessions.values().map(|connected| &connected.session);
         let candidates = workers.filter(|worker| {

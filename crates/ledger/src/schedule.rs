@@ -230,7 +230,12 @@ pub fn assign_tasks<'a>(
                 // The team's other lanes get the same result.
                 continue;
             }
-            let past = TaskAffinity::of(ledger, task);
+            let mut past = TaskAffinity::of(ledger, task);
+            if next.lane.class.is_suspect {
+                let granted = overlay.grants().chain(&grants);
+                past.excluded =
+                    ledger.workers_of_suspects(granted.map(|grant| (grant.task, &grant.worker)));
+            }
             let Some(seat) = floor.pick(&next.lane.class, Some(&next.lane.team), &past, band)
             else {
                 // Free slots only decrease within a round, so this lane is finished.

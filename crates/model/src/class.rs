@@ -102,6 +102,8 @@ pub struct TaskClass {
     pub features: FeatureSet,
     /// What its team and pipeline require of the worker.
     pub placement: PlacementRule,
+    /// Its attempts keep losing their workers, so it needs one that holds no other such task.
+    pub is_suspect: bool,
 }
 
 impl TaskClass {
@@ -116,6 +118,7 @@ impl TaskClass {
             boots: false,
             features: FeatureSet::EMPTY,
             placement: PlacementRule::ANYWHERE,
+            is_suspect: false,
         }
     }
 }

@@ -17,6 +17,7 @@ use oast_model::task::RunOrigin;
 
 use super::*;
 
+mod deaths;
 mod expiry;
 mod outdated;
 mod resting;
@@ -38,6 +39,9 @@ struct Farm {
     term: Option<u64>,
     now: Duration,
     wall: Timestamp,
+    /// What the next worker announces.
+    incarnation: u64,
+    slots: u32,
 }
 
 impl Farm {
@@ -51,6 +55,8 @@ impl Farm {
             term: Some(1),
             now: Duration::from_secs(100),
             wall: at,
+            incarnation: 7,
+            slots: 1,
         };
         farm.apply(Command::InitFarm {
             name: "test".into(),
@@ -132,13 +138,13 @@ impl Farm {
     fn admit(&mut self, worker: &str, held: &[LeaseToken]) -> Option<SessionId> {
         let session = SchedulableWorker {
             worker: name(worker),
-            incarnation: 7,
+            incarnation: self.incarnation,
             region: "here".into(),
             arch: "amd64".into(),
             capabilities: ["source".to_owned()].into(),
             features: WorkerFeatures::CURRENT,
             providers: ["local".to_owned()].into(),
-            slots: 1,
+            slots: self.slots,
             cached: BTreeSet::new(),
             cordoned: false,
         };

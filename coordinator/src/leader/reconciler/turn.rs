@@ -44,6 +44,7 @@ impl LeaderReconciler {
             self.began = Some((term, time));
         }
         self.close_silent(look.now);
+        self.term_state.quarantine.review(look.view, look.now);
         let (due, rotation) = self.resting.due(look.view, &self.term_state, look.now);
         self.term_state.drop_foreign_observations(look.view, &due);
         self.locate_workers(look.view);
@@ -380,6 +381,9 @@ impl LeaderReconciler {
             let current = watchers.get(name).copied();
             if let Some(load) = current.and_then(|id| loads.get_mut(&id)) {
                 *load -= 1;
+            }
+            if self.term_state.quarantine.is_withheld(name) {
+                continue;
             }
             let watcher = self
                 .term_state

@@ -315,7 +315,10 @@ impl<'a> SlotPool<'a> {
             true => FeatureSet::ALL,
             false => class.features,
         };
-        past_workers.chain(free).max_by_key(|place| {
+        let is_allowed =
+            |place: &usize| !past.excluded.contains(&self.seats[*place].session.worker);
+        let candidates = past_workers.chain(free).filter(is_allowed);
+        candidates.max_by_key(|place| {
             let seat = &self.seats[*place];
             (
                 seat.session.features.certainly_supports(preferred),
@@ -401,6 +404,8 @@ pub(super) struct TaskAffinity<'a> {
     regions: Vec<&'a RegionName>,
     /// All workers named above, plus those that built one of the layers.
     workers: BTreeSet<&'a WorkerName>,
+    /// The workers that must not get the task.
+    pub(super) excluded: BTreeSet<WorkerName>,
 }
 
 impl<'a> TaskAffinity<'a> {
@@ -441,6 +446,7 @@ impl<'a> TaskAffinity<'a> {
             siblings,
             regions,
             workers,
+            excluded: BTreeSet::new(),
         }
     }
 

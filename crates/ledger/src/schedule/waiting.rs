@@ -73,6 +73,8 @@ pub enum WaitReason {
     },
     /// Its machine steps wait for a worker that boots images, although others could do the rest.
     Boot(QueueAhead),
+    /// It waits for a worker without another task that keeps losing its workers.
+    Suspect,
     /// It will be granted at once.
     Next,
 }
@@ -198,7 +200,8 @@ impl fmt::Display for WaitReason {
                  busy (run `oast doctor` on the other workers to see why they cannot boot \
                  images); {queue}"
             ),
-            WaitReason::Next => f.write_str("is about to start"),
+            WaitReason::Suspect => f.write_str("its last attempts lost their workers, so it waits for one without another such task"),
+WaitReason::Next => f.write_str("is about to start"),
         }
     }
 }
@@ -273,7 +276,10 @@ pub fn wait_reason(
         };
     }
     if floor.has_room(class, team, band) {
-        return WaitReason::Next;
+        return match class.is_suspect {
+            true => WaitReason::Suspect,
+            false => WaitReason::Next,
+        };
     }
     if free > 0 {
         return WaitReason::Reserve(free);

@@ -15,3 +15,4 @@ pub(super) mod removed;
 mod requirements;
 pub(super) mod reserved;
 pub(super) mod sites;
+pub(super) mod suspects;

@@ -74,6 +74,7 @@ reason_codes! {
     "work_errored" WorkErrored { message: String } => "{message}";
     "work_skipped" WorkSkipped { message: String } => "{message}";
     "worker_restarted" WorkerRestarted => "the worker restarted";
+    "worker_removed" WorkerRemoved => "the worker was removed";
     "worker_silent" WorkerSilent { worker: WorkerName, millis: u64 } => "worker `{worker}` was silent for {millis} ms";
     "worker_lacks_features" WorkerLacksFeatures { worker: WorkerName, missing: String }
         => "worker `{worker}` lacks {missing}";
@@ -82,6 +83,8 @@ reason_codes! {
     "task_released" TaskReleased => "the worker released it";
     "too_many_attempts" TooManyAttempts { attempts: usize, cause: Box<EndReason> }
         => "gave up after {attempts} attempts: {cause}";
+    "workers_lost" WorkersLost { task: TaskId, attempts: usize, worker: WorkerName }
+        => "task {task} may be crashing its workers, so it is not tried again: {attempts} attempts in a row lost theirs; see the log and memory of worker `{worker}`";
     "run_ended" RunEnded => "the run ended";
     "rolling_back" RollingBack => "the rollout is rolling back";
     "fleet_released" FleetReleased => "the fleet was released";

@@ -18,7 +18,7 @@ use oast_model::task::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{removed, reserved, sites};
+use super::{removed, reserved, sites, suspects};
 use crate::state::fleets::{execution, teardown};
 use crate::state::images::{ancestry, rescan, unpublish};
 use crate::state::rollouts::{batch, unreleased};
@@ -546,6 +546,9 @@ fn end_lease(ledger: &mut Ledger, cx: &ApplyContext, token: LeaseToken, how: imp
 /// Leased => Ready, or Ended after too many attempts.
 fn requeue_or_give_up(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: EndReason) {
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
+    if let Some(cause) = suspects::fatal_losses(task) {
+        return give_up(ledger, cx, id, EndStatus::Errored, cause.into(), Vec::new());
+    }
     let errored = task
         .attempts
         .iter()

@@ -20,6 +20,7 @@ impl Ledger {
         let mut class = TaskClass::plain(task.kind.work());
         class.features = self.required_features(task);
         class.placement = self.placement_of(task);
+        class.is_suspect = super::suspects::is_suspect(task);
         let pipeline = self.pipeline_of(task);
         let bake = pipeline.map(|pipeline| &pipeline.bake);
         // The worker only monitors a VM on Azure, so its architecture does not matter there.

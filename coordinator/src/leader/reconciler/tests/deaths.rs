@@ -1,0 +1,123 @@
+//! Work that keeps killing its workers.
+
+use oast_ledger::state::{RunRecord, VERSION};
+
+use super::*;
+
+impl Farm {
+    fn current() -> Farm {
+        let mut farm = Farm::new();
+        farm.apply(Command::RaiseVersion { to: VERSION });
+        farm.slots = 4;
+        farm
+    }
+
+    /// The worker returns as a new process, and gets its work.
+    fn restart_worker(&mut self) -> SessionId {
+        self.incarnation += 1;
+        self.apply(Command::BeginIncarnation {
+            worker: name("w1"),
+            incarnation: self.incarnation,
+        });
+        let session = self.connect();
+        self.wait(session, 0);
+        session
+    }
+
+    fn wait(&mut self, session: SessionId, seconds: u64) {
+        self.pass(Duration::from_secs(seconds));
+        self.reconciler.record_alive(session, self.now);
+        let acts = self.turn();
+        self.settle(acts);
+    }
+
+    fn watched(&self) -> Vec<&str> {
+        let sessions = self.reconciler.term_state().sessions();
+        let watches = sessions.flat_map(|(_, connected)| &connected.watching);
+        watches.map(|watch| watch.fleet.name.as_str()).collect()
+    }
+
+    /// Declares `api`, and then `web`.
+    fn with_two_fleets() -> Farm {
+        let mut farm = Farm::current();
+        let web = farm.declare_web();
+        let mut api = farm.ledger.fleets().get(&web).unwrap().clone();
+        (api.spec.name, api.changed) = (name("api"), Default::default());
+        farm.load(&api);
+        farm
+    }
+}
+
+#[test]
+fn a_task_that_kills_every_worker_is_ended_and_its_neighbour_is_not() {
+    let mut farm = Farm::current();
+    farm.submit();
+    let tasks: Vec<TaskId> = farm.ledger.tasks().keys().copied().collect();
+    let mut deaths = 0;
+    farm.restart_worker();
+    while farm.ledger.tasks().contains(&tasks[0]) {
+        let leases = farm.ledger.leases().iter();
+        let held: Vec<TaskId> = leases.map(|(_, lease)| lease.task).collect();
+        assert_eq!(held, tasks[..if deaths < 3 { 2 } else { 1 }], "{deaths}");
+        farm.restart_worker();
+        deaths += 1;
+    }
+    assert_eq!(deaths, 8);
+    assert!(
+        farm.ledger
+            .tasks()
+            .get(&tasks[1])
+            .unwrap()
+            .token()
+            .is_some()
+    );
+    let ended = farm.ledger.drain().history.pop().unwrap();
+    let ended: RunRecord = codec::decode(&ended.bytes).unwrap();
+    let reason = ended.run.reason.unwrap();
+    assert_eq!(reason.code_name(), "workers_lost");
+    assert!(
+        reason.to_string().contains(&tasks[0].to_string()),
+        "{reason}"
+    );
+}
+
+#[test]
+fn a_fleet_whose_watchers_die_is_withheld_for_longer_each_time() {
+    let mut farm = Farm::with_two_fleets();
+    for _ in 0..3 {
+        farm.restart_worker();
+    }
+    for pause in [15, 60, 240, 960, 3_600, 3_600] {
+        assert_eq!(farm.watched(), ["api", "web"]);
+        let session = farm.restart_worker();
+        farm.wait(session, pause - 1);
+        assert_eq!(farm.watched(), ["api"]);
+        let note = farm.reconciler.term_state().note(&name("web")).unwrap();
+        assert!(note.contains("died while they watched"), "{note}");
+        farm.wait(session, 1);
+    }
+
+    let session = farm.restart_worker();
+    let mut rolled_back = farm.ledger.fleets().get("web").unwrap().clone();
+    rolled_back.generation += 1;
+    farm.load(&rolled_back);
+    farm.wait(session, 0);
+    assert_eq!(farm.watched(), ["api", "web"]);
+}
+
+#[test]
+fn orderly_restarts_and_broken_connections_withhold_no_fleet() {
+    let mut farm = Farm::with_two_fleets();
+    for _ in 0..6 {
+        let session = farm.restart_worker();
+        assert_eq!(farm.watched(), ["api", "web"]);
+        farm.reconciler.disconnect(session);
+        let session = farm.connect();
+        farm.wait(session, 1);
+        let goodbye = WorkerHeartbeat {
+            leaving: true,
+            ..WorkerHeartbeat::default()
+        };
+        farm.reconciler.apply_heartbeat(session, goodbye);
+    }
+}
