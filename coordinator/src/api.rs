@@ -18,6 +18,7 @@ mod farm;
 mod filter;
 mod fleets;
 mod forward;
+mod handles;
 mod images;
 mod insights;
 mod leftovers;
@@ -37,18 +38,12 @@ mod teams;
 pub(crate) mod tests;
 mod workers;
 
-use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::Arc;
 
 use axum::Router;
 use futures_util::FutureExt as _;
-use oast_artifacts::ArtifactStore;
-use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::panic::{PanicScope, contain_future};
-use oast_daemon::secret::Secret;
-use oast_daemon::task::{TaskPolicy, TaskRegistry};
-use oast_identity::SignIn;
+use oast_daemon::task::TaskPolicy;
 use oast_proto::v1::changes_server::ChangesServer;
 use oast_proto::v1::diagnosis_server::DiagnosisServer;
 use oast_proto::v1::fleets_server::FleetsServer;
@@ -60,113 +55,25 @@ use oast_proto::v1::runs_server::RunsServer;
 use oast_proto::v1::sign_in_server::SignInServer;
 use oast_proto::v1::worker_tokens_server::WorkerTokensServer;
 use oast_server::{FastRoute, panic_status};
-use oast_tls::TlsIdentity;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::codegen::Service as _;
 
-use crate::archive::ArchiveHandle;
-use crate::audit::AuditQueue;
-use crate::backup::BackupService;
-use crate::leader::live_state::LeaderSight;
-use crate::ledger_client::{LedgerClient, LedgerRead};
-use crate::outbox::Notifier;
-use crate::secrets::SecretStore;
+use crate::ledger_client::LedgerRead;
 use crate::status;
-use crate::store::migration::MigrationProgress;
 use crate::tokens::KNOWN_FOR;
 use auth::ApiCaller;
 pub(crate) use farm::exports::{FinishedActivity, OpenActivity, open_activity};
 use farm::health;
-use fleets::diagnosis;
-use runs::submit;
-use sources::commits;
-use teams::reorganize;
-use teams::sign_in;
+pub use handles::{
+    ApiContext, ApiCore, ApiService, ChangesApi, CommitsApi, DiagnosisApi, FleetsApi, ImagesApi,
+    InsightsApi, LogsApi, OperatorApi, ResourcesApi, RunsApi, SignInApi, WebhookApi,
+    WorkerTokensApi,
+};
 
 /// Messages that may wait in a stream for a slow client.
 const STREAM_QUEUE: usize = 8;
-
-/// The dependencies of the API.
-pub struct ApiContext {
-    /// The client for the replicated ledger.
-    pub farm: LedgerClient,
-    /// Finished runs and rollouts.
-    pub archive: ArchiveHandle,
-    /// Logs, trees and disks; writable.
-    pub artifacts: ArtifactStore,
-    /// Secrets' values and the farm's signing key.
-    pub secrets: SecretStore,
-    /// Plans and serves complete backups.
-    pub backups: BackupService,
-    /// Access to the leader's in-memory state.
-    pub live_state: Arc<dyn LeaderSight>,
-    /// How far the leader is with the store's migration.
-    pub migration: MigrationProgress,
-    /// The metrics registry.
-    pub metrics: MetricsRegistry,
-    /// Runs streams and blocking reads.
-    pub tasks: TaskRegistry,
-    /// The secret with which members authenticate each other. It also authorizes `InitFarm`.
-    pub peer_token: Secret<String>,
-    /// Bare repositories that the farm serves, shared by its members.
-    pub git_dir: std::path::PathBuf,
-    /// The stores that this member's configuration names.
-    pub configured_store: crate::store_place::ConfiguredStore,
-    /// The hosted repositories, wherever they are.
-    pub repositories: crate::git::HostedRepositories,
-    /// This member's API address, such as `http://127.0.0.1:7443`.
-    pub address: String,
-    /// The configured address at which users and Git hosts reach the farm.
-    pub public_url: Option<String>,
-    /// Whether pages are served without a token to clients on this machine.
-    pub open_pages: bool,
-    /// The member's certificates, if it has any.
-    pub identity: Option<TlsIdentity>,
-    /// External identity providers.
-    pub sign_in: Arc<SignIn>,
-    /// The audit queue for denied requests.
-    pub notes: AuditQueue,
-    /// Sends samples of notifications, and knows the address at which users reach the farm.
-    pub notifier: Notifier,
-}
-
-impl std::fmt::Debug for ApiContext {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ApiContext").finish_non_exhaustive()
-    }
-}
-
-/// The gRPC services. Clones share the same context.
-#[derive(Clone)]
-pub struct ApiService {
-    parts: Arc<ApiContext>,
-    /// Limits the number of concurrent farm-wide watches.
-    watches: Arc<Semaphore>,
-    trees: Arc<submit::RecentTrees>,
-    /// Limits the number of concurrent requests to sign-in providers.
-    asking: Arc<Semaphore>,
-    sign_ins: sign_in::SignInCounts,
-    reorganizations: reorganize::ReorganizationCounts,
-    recent_evidence: Arc<diagnosis::RecentEvidence>,
-    insights: Arc<insights::InsightCache>,
-    commits: Arc<commits::CommitCache>,
-}
-
-impl std::fmt::Debug for ApiService {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ApiService").finish_non_exhaustive()
-    }
-}
-
-impl Deref for ApiService {
-    type Target = ApiContext;
-
-    fn deref(&self) -> &ApiContext {
-        &self.parts
-    }
-}
 
 /// The response of a streaming call.
 pub(crate) type ResponseStream<T> =
@@ -174,22 +81,7 @@ pub(crate) type ResponseStream<T> =
 /// The sending end of a response stream.
 pub(crate) type ResponseSender<T> = mpsc::Sender<Result<T, Status>>;
 
-impl ApiService {
-    /// Creates the API from its dependencies.
-    pub fn new(parts: ApiContext) -> ApiService {
-        ApiService {
-            sign_ins: sign_in::SignInCounts::new(&parts.metrics),
-            reorganizations: reorganize::ReorganizationCounts::new(&parts.metrics),
-            parts: Arc::new(parts),
-            watches: Arc::new(Semaphore::new(changes::WATCHES_MAX)),
-            trees: Arc::default(),
-            asking: Arc::new(Semaphore::new(sign_in::ASKING_MAX)),
-            recent_evidence: Arc::default(),
-            insights: Arc::default(),
-            commits: Arc::default(),
-        }
-    }
-
+impl ApiCore {
     /// Runs `work` to feed a stream. If it returns an error, that is the stream's last message.
     fn stream<T, W>(
         &self,
@@ -219,7 +111,7 @@ impl ApiService {
         Box::pin(ReceiverStream::new(receiver))
     }
 
-    /// As [`ApiService::stream`], for as long as the caller's token keeps its roles.
+    /// As [`ApiCore::stream`], for as long as the caller's token keeps its roles.
     pub(crate) fn stream_to<T, W>(
         &self,
         caller: &ApiCaller,
@@ -292,7 +184,7 @@ pub fn grpc_router(api: &ApiService) -> (Router, FastRoute) {
 /// A fast path for run submissions, which are most of a busy farm's requests. The router's layers
 /// would account for a tenth of their cost.
 fn submit_run_fast_route(api: &ApiService) -> FastRoute {
-    let (api, server) = (api.clone(), RunsServer::new(api.clone()));
+    let (api, server) = (api.clone(), RunsServer::new(api.runs.clone()));
     FastRoute::new("/oast.v1.Runs/", move |request| {
         let (api, mut server) = (api.clone(), server.clone());
         Box::pin(async move {
@@ -307,21 +199,21 @@ fn submit_run_fast_route(api: &ApiService) -> FastRoute {
 
 /// The gRPC services behind authentication, and reflection in both versions.
 fn grpc_services(api: &ApiService) -> Router {
-    let services = tonic::service::Routes::new(RunsServer::new(api.clone()))
-        .add_service(ImagesServer::new(api.clone()))
-        .add_service(FleetsServer::new(api.clone()))
-        .add_service(DiagnosisServer::new(api.clone()))
-        .add_service(InsightsServer::new(api.clone()))
-        .add_service(ResourcesServer::new(api.clone()))
-        .add_service(OperatorServer::new(api.clone()))
-        .add_service(ChangesServer::new(api.clone()))
-        .add_service(WorkerTokensServer::new(api.clone()))
-        .add_service(SignInServer::new(api.clone()))
+    let services = tonic::service::Routes::new(RunsServer::new(api.runs.clone()))
+        .add_service(ImagesServer::new(api.images.clone()))
+        .add_service(FleetsServer::new(api.fleets.clone()))
+        .add_service(DiagnosisServer::new(api.diagnosis.clone()))
+        .add_service(InsightsServer::new(api.insights.clone()))
+        .add_service(ResourcesServer::new(api.resources.clone()))
+        .add_service(OperatorServer::new(api.operator.clone()))
+        .add_service(ChangesServer::new(api.changes.clone()))
+        .add_service(WorkerTokensServer::new(api.worker_tokens.clone()))
+        .add_service(SignInServer::new(api.sign_in.clone()))
         .into_axum_router()
         // Other routers are merged in, and an unknown path must return a 404, not a gRPC response.
         .reset_fallback()
         .layer(axum::middleware::from_fn_with_state(
-            api.clone(),
+            ApiCore::clone(api),
             auth::authenticate_request,
         ));
     let mut router = services;

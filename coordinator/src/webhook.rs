@@ -37,7 +37,7 @@ use oast_model::trace::TraceSpan;
 use scan::FullScans;
 use tokio::sync::Semaphore;
 
-use crate::api::ApiService;
+use crate::api::WebhookApi;
 use crate::git::path::{APP_WEBHOOK, RepositoryPath, webhook_prefix};
 use crate::ledger_client::WriteError;
 
@@ -53,7 +53,7 @@ const DECIDE_WITHIN: Duration = Duration::from_secs(7);
 
 #[derive(Clone)]
 struct WebhookState {
-    api: ApiService,
+    api: WebhookApi,
     deliveries: CounterFamily,
     /// The slots of [`AT_ONCE`].
     receiving: Arc<Semaphore>,
@@ -82,7 +82,7 @@ struct DeliveryTiming {
 type WebhookReply = (StatusCode, String);
 
 /// The endpoints.
-pub fn routes(api: ApiService) -> Router {
+pub fn routes(api: WebhookApi) -> Router {
     let deliveries = api.metrics.counters(Metric::WebhooksTotal);
     // Export the counters at zero, so that the first delivery shows as an increase.
     for result in ["accepted", "refused", "busy"] {

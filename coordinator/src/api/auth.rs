@@ -24,7 +24,7 @@ use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
 use tonic::{Code, Status};
 
 use super::team_header::TeamHeader;
-use super::{ApiService, forward, status};
+use super::{ApiCore, forward, status};
 use crate::ledger_client::{LedgerRead, ReadConsistency};
 pub(crate) use crate::tokens::hash_token;
 
@@ -216,7 +216,7 @@ pub(super) fn request_caller<T>(request: &tonic::Request<T>) -> Result<ApiCaller
     })
 }
 
-impl ApiService {
+impl ApiCore {
     /// Authenticates a token.
     ///
     /// # Errors
@@ -311,7 +311,7 @@ impl ApiService {
     /// Authenticates a request by its headers.
     ///
     /// # Errors
-    /// As [`ApiService::identify`].
+    /// As [`ApiCore::identify`].
     pub async fn caller(&self, headers: &HeaderMap) -> Result<ApiCaller, Status> {
         let authorization = headers.get(AUTHORIZATION).and_then(|v| v.to_str().ok());
         let bearer = authorization.and_then(|authorization| {
@@ -387,7 +387,7 @@ pub(super) fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Stat
 
 /// Adds the [`ApiCaller`] to the request or rejects it, and enforces the call's deadline.
 pub(super) async fn authenticate_request(
-    State(api): State<ApiService>,
+    State(api): State<ApiCore>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -396,7 +396,7 @@ pub(super) async fn authenticate_request(
 
 /// Like [`authenticate_request`], but for an arbitrary handler.
 pub(super) async fn authenticate_and_serve<B, F: Future<Output = Response>>(
-    api: &ApiService,
+    api: &ApiCore,
     mut request: http::Request<B>,
     serve: impl FnOnce(http::Request<B>) -> F,
 ) -> Response {

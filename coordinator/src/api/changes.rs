@@ -25,7 +25,7 @@ use tonic::{Code, Response, Status};
 
 use super::auth::{self, ApiCaller, request_caller};
 use super::runs::service::optional_name;
-use super::{ApiService, ResponseSender, ResponseStream, convert, filter, status};
+use super::{ChangesApi, ResponseSender, ResponseStream, convert, filter, status};
 use crate::archive::RunSummary;
 use crate::ledger_client::FarmView;
 use crate::state_machine::change_feed::{ChangedObject, ObjectChange, ObjectState};
@@ -53,7 +53,7 @@ struct ChangeFilter {
     run: Option<RunId>,
 }
 
-impl Changes for ApiService {
+impl Changes for ChangesApi {
     type WatchStream = ResponseStream<v1::WatchResponse>;
 
     async fn watch(
@@ -141,7 +141,7 @@ fn check_resumable(view: &FarmView, from: Seq) -> Result<(), Status> {
     ))
 }
 
-impl ApiService {
+impl ChangesApi {
     async fn follow(
         &self,
         from: Seq,

@@ -13,7 +13,7 @@ use oast_model::reason::FleetOutcome;
 use oast_proto::v1;
 use oast_proto::v1::runs_client::RunsClient;
 
-use super::ApiService;
+use super::ApiCore;
 use super::auth::ApiCaller;
 use crate::git::host::PushExaminer;
 
@@ -23,7 +23,7 @@ const PUSH_QUEUE_WAIT: Duration = Duration::from_secs(1);
 const PUSH_WAIT: Duration = Duration::from_secs(5);
 
 #[tonic::async_trait]
-impl PushExaminer for ApiService {
+impl PushExaminer for ApiCore {
     async fn push_warnings(
         &self,
         runs: &[RunId],
@@ -48,7 +48,7 @@ impl PushExaminer for ApiService {
     }
 }
 
-impl ApiService {
+impl ApiCore {
     /// Waits until a run's pipeline has been read, unless no worker has begun by `queue_end`.
     async fn wait_for_pipeline(&self, id: RunId, queue_end: Duration) {
         let (mut changes, clock) = (self.farm.changes(), self.farm.clock());

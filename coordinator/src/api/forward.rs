@@ -9,14 +9,14 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use super::auth::ApiCaller;
-use super::{ApiService, status};
+use super::{ApiCore, status};
 
 /// The header that counts how often a call was forwarded.
 pub(super) const HOPS: &str = "oast-hops";
 /// Maximum number of times a call may be forwarded.
 const HOPS_MAX: u32 = 1;
 
-impl ApiService {
+impl ApiCore {
     /// The channel for forwarding a call; none if this member is the leader.
     pub(super) fn leader_channel(&self, caller: &ApiCaller) -> Result<Option<Channel>, Status> {
         if self.farm.leading().is_some() {
@@ -29,7 +29,7 @@ impl ApiService {
         channel.map(Some).ok_or_else(status::no_leader)
     }
 
-    /// As [`ApiService::leader_channel`], on a connection of its own. Unread data fills a
+    /// As [`ApiCore::leader_channel`], on a connection of its own. Unread data fills a
     /// connection's window, so a user who pauses a busy stream would block every forwarded call.
     pub(super) fn leader_connection(&self, caller: &ApiCaller) -> Result<Option<Channel>, Status> {
         if self.leader_channel(caller)?.is_none() {
@@ -60,7 +60,7 @@ pub(super) fn forwarded_request<T>(
     Ok(request)
 }
 
-impl ApiService {
+impl ApiCore {
     /// Like [`forwarded_request`], for a unary call: also passes on the remaining deadline.
     pub(super) fn forwarded_request<T>(
         &self,

@@ -16,7 +16,7 @@ use oast_proto::v1::insights_server::Insights;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::ApiService;
+use super::InsightsApi;
 use super::auth::request_caller;
 
 /// Maximum number of layers whose key parts are cached.
@@ -26,7 +26,7 @@ const COMPARISONS_MAX: usize = 32;
 /// Maximum number of comparisons of files that run at the same time. Each holds two images' indexes.
 const COMPARING_MAX: usize = 2;
 
-impl Insights for ApiService {
+impl Insights for InsightsApi {
     async fn get_pipeline_history(
         &self,
         request: Request<v1::GetPipelineHistoryRequest>,

@@ -6,11 +6,11 @@ use oast_ledger::state::{
 
 use oast_proto::v1;
 
-use super::ApiService;
+use super::ApiCore;
 use super::auth::ApiCaller;
 use super::rollouts::rollout_control::begin_command;
 
-impl ApiService {
+impl ApiCore {
     /// Whether the caller's command would be accepted now, and would change something.
     pub(crate) fn would_accept(&self, view: &Ledger, caller: &ApiCaller, command: Command) -> bool {
         let now = self.farm.clock().wall();

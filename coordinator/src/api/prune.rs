@@ -9,9 +9,9 @@ use super::auth::ApiCaller;
 use super::resources::{follower_warnings, read_kind};
 use super::runs::service::{parse_required_field, request_id};
 use super::teams::team_members::check_version;
-use super::{ApiService, leftovers, status};
+use super::{ResourcesApi, leftovers, status};
 
-impl ApiService {
+impl ResourcesApi {
     /// Deletes a resource as it was listed. It does not wait for a fleet's scale sets.
     pub(super) async fn prune(
         &self,

@@ -12,9 +12,9 @@ use tonic::Status;
 
 use super::auth::ApiCaller;
 use super::teams::reorganize;
-use super::{ApiService, prune, resources};
+use super::{ResourcesApi, prune, resources};
 
-impl ApiService {
+impl ResourcesApi {
     /// One text for each change or deletion that would be refused.
     pub(super) async fn resource_refusals(
         &self,

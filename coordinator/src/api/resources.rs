@@ -26,7 +26,7 @@ use super::rollouts::releases;
 use super::runs::service::{parse_required_field, request_id, request_id_reused};
 use super::teams::{notifications, reorganize, team_members};
 use super::workers::placement_waits::placement_note;
-use super::{ApiService, leftovers, status};
+use super::{ResourcesApi, leftovers, status};
 use crate::git;
 use crate::ledger_client::WriteError;
 use crate::secrets::{SecretStore, SecretUpdate};
@@ -36,7 +36,7 @@ const DOCUMENT: &str = "resource";
 /// How long the deletion of a fleet waits for its scale sets before it responds.
 const TEARDOWN_WAIT: Duration = Duration::from_secs(3);
 
-impl Resources for ApiService {
+impl Resources for ResourcesApi {
     async fn apply_resource(
         &self,
         request: tonic::Request<v1::ApplyResourceRequest>,
@@ -420,7 +420,7 @@ fn resource_status(view: &Ledger, resource: &Resource, now: Timestamp) -> v1::Re
     }
 }
 
-impl ApiService {
+impl ResourcesApi {
     /// Gives a deleted fleet's scale sets a moment to go, so that the caller can usually reuse its name
     /// and address at once.
     async fn await_teardown(&self, caller: &ApiCaller, name: &str) -> Result<(), Status> {
@@ -477,7 +477,7 @@ impl ApiService {
     }
 
     /// Frees a name for other teams. Until a repository's data is moved aside,
-    /// [`ApiService::check_leftover`] protects it.
+    /// [`ResourcesApi::check_leftover`] protects it.
     async fn release(
         &self,
         caller: &ApiCaller,

@@ -307,7 +307,7 @@ impl Member {
         });
         let (router, shortcut) = crate::member::routes::for_users(&service);
         let router = router.merge(host::routes(GitHost {
-            examiner: Arc::new(service.clone()),
+            examiner: Arc::new(crate::api::ApiCore::clone(&service)),
             farm: farm.clone(),
             repositories: repositories.clone(),
             tasks: tasks.clone(),

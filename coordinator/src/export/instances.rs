@@ -48,7 +48,10 @@ impl InstanceRecords {
             return;
         }
         let (view, now) = (api.farm.view(), api.farm.clock().wall());
-        let fleets = view.fleets().iter().map(|(_, fleet)| api.fleet(fleet));
+        let fleets = view
+            .fleets()
+            .iter()
+            .map(|(_, fleet)| api.fleets.fleet(fleet));
         let fleets: Vec<_> = fleets.collect();
         bodies.extend(encoder.add(FarmActivity::Fleets(&fleets), now));
     }

@@ -11,7 +11,7 @@ use crate::{web, webhook};
 pub fn for_users(service: &ApiService) -> (Router, FastRoute) {
     let (router, fast_path) = api::grpc_router(service);
     let router = router
-        .merge(webhook::routes(service.clone()))
+        .merge(webhook::routes(service.webhook.clone()))
         .merge(web::routes(service.clone()));
     (router, fast_path)
 }

@@ -35,7 +35,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::InterceptorLayer;
 use tracing::{info, warn};
 
-use crate::api::{ApiContext, ApiService};
+use crate::api::{ApiContext, ApiCore, ApiService};
 use crate::archive::{ArchiveError, ArchiveHandle, HistoryArchive};
 use crate::audit::{self, AuditQueue};
 use crate::backup::{self, BackupService};
@@ -456,7 +456,7 @@ async fn run_member(
     );
     tasks.spawn("git-poller", TaskPolicy::SERVICE, poller);
     let hosted = git::host::routes(git::host::GitHost {
-        examiner: Arc::new(service.clone()),
+        examiner: Arc::new(ApiCore::clone(&service)),
         farm: farm.clone(),
         repositories,
         tasks: tasks.clone(),

@@ -352,6 +352,7 @@ async fn perform_action(
                 reason,
             };
             let run = api
+                .runs
                 .cancel_run(visitor.api_request(request))
                 .await?
                 .into_inner();
@@ -362,7 +363,7 @@ async fn perform_action(
                 request_id,
                 run: sent.on,
             };
-            let run = api.permit_run(visitor.api_request(request)).await?;
+            let run = api.runs.permit_run(visitor.api_request(request)).await?;
             format!("/runs/{}", run.into_inner().id)
         }
         PageAction::RetryRun => {
@@ -372,6 +373,7 @@ async fn perform_action(
                 ..v1::RetryRunRequest::default()
             };
             let run = api
+                .runs
                 .retry_run(visitor.api_request(request))
                 .await?
                 .into_inner();
@@ -384,6 +386,7 @@ async fn perform_action(
                 reason,
             };
             let rollout = api
+                .fleets
                 .abort_rollout(visitor.api_request(request))
                 .await?
                 .into_inner();
@@ -401,6 +404,7 @@ async fn perform_action(
                 reason,
             };
             let rollout = api
+                .fleets
                 .steer_rollout(visitor.api_request(request))
                 .await?
                 .into_inner();
@@ -414,7 +418,7 @@ async fn perform_action(
                 frozen: act == PageAction::Freeze,
                 reason,
             };
-            api.freeze(visitor.api_request(request)).await?;
+            api.fleets.freeze(visitor.api_request(request)).await?;
             page
         }
         PageAction::Restart => {
@@ -424,7 +428,10 @@ async fn perform_action(
                 instances: Vec::new(),
                 reason,
             };
-            let rollout = api.restart_fleet(visitor.api_request(request)).await?;
+            let rollout = api
+                .fleets
+                .restart_fleet(visitor.api_request(request))
+                .await?;
             format!("/rollouts/{}", rollout.into_inner().id)
         }
         // A request without a version would be a rollback.
@@ -447,6 +454,7 @@ async fn perform_action(
                 ..v1::BeginRolloutRequest::default()
             };
             let fleet = api
+                .fleets
                 .begin_rollout(visitor.api_request(request))
                 .await?
                 .into_inner();

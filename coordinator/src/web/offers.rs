@@ -6,7 +6,7 @@ use oast_ledger::state::{ByHand, Command, RetryRun, RolloutControl};
 
 use super::actions::PageAction;
 use super::teams::visitor::PageVisitor;
-use crate::api::ApiService;
+use crate::api::ApiCore;
 use crate::ledger_client::FarmView;
 
 /// Whether the visitor's action on this object would succeed. `version` is the target of a
@@ -77,6 +77,6 @@ fn command_of(view: &FarmView, action: PageAction, on: &str, version: &str) -> O
             version: Some(version.parse().ok()?),
             by_hand: ByHand::default(),
         },
-        PageAction::RollBack => ApiService::rollback_command(view, on, version)?,
+        PageAction::RollBack => ApiCore::rollback_command(view, on, version)?,
     })
 }

@@ -42,10 +42,11 @@ pub(super) async fn load_page(
     // Each call waits for the leader, so they wait together.
     let ((open, has_more), rollouts, pipelines, fleets, board) = tokio::try_join!(
         building_runs(api, visitor),
-        api.list_rollouts(visitor.api_request(rollouts)),
-        api.list_pipelines(visitor.api_request(v1::ListPipelinesRequest::default())),
+        api.fleets.list_rollouts(visitor.api_request(rollouts)),
+        api.runs
+            .list_pipelines(visitor.api_request(v1::ListPipelinesRequest::default())),
         fleet::load_visible_fleets(api, visitor),
-        api.board(&visitor.caller, &board, DISTANCE_PATIENCE),
+        api.fleets.board(&visitor.caller, &board, DISTANCE_PATIENCE),
     )?;
     let rollouts = rollouts.into_inner().rollouts;
     let pipelines = pipelines.into_inner().pipelines;
@@ -75,10 +76,13 @@ async fn building_runs(
         page_size: OPEN,
         ..v1::ListRunsRequest::default()
     };
-    let (_, response) = api.list_runs_locally(&visitor.caller, request).await?;
+    let (_, response) = api.runs.list_runs_locally(&visitor.caller, request).await?;
     let mut calls = Vec::new();
     for run in response.runs {
-        calls.push(api.get_run(visitor.api_request(v1::GetRunRequest { run: run.id })));
+        calls.push(
+            api.runs
+                .get_run(visitor.api_request(v1::GetRunRequest { run: run.id })),
+        );
     }
     let open = try_join_all(calls).await?.into_iter();
     let open = open.map(tonic::Response::into_inner).collect();

@@ -38,7 +38,7 @@ pub(super) async fn load_page(
         return Ok(page);
     }
     let request = visitor.api_request(v1::SearchRequest { query });
-    let body = match api.search(request).await {
+    let body = match api.insights.search(request).await {
         Ok(results) => result_tables(results.get_ref()),
         Err(status) if status.code() == Code::InvalidArgument => {
             html! { p.problem role="alert" { "✖ " (words::render_message(status.message())) } }

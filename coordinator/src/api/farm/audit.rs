@@ -7,13 +7,13 @@ use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
 use oast_proto::v1;
 use tonic::{Code, Status};
 
-use crate::api::ApiService;
 use crate::api::auth::{ApiCaller, CallTarget};
 use crate::api::page::{self, PageRequest};
+use crate::api::{ApiCore, OperatorApi};
 use crate::archive::{ArchiveQuery, AuditSummary, IndexSelector};
 use crate::audit;
 
-impl ApiService {
+impl OperatorApi {
     /// Lists the audit records of a team, or of everything that the caller administers.
     pub(crate) async fn audit(
         &self,
@@ -98,6 +98,14 @@ impl ApiService {
         })
     }
 
+    /// Records a farm-wide action that has no ledger command of its own.
+    pub(super) fn note_action(&self, principal: &Principal, what: &str, object: String) {
+        self.notes
+            .add(audit::action_record(principal, what, object, None));
+    }
+}
+
+impl ApiCore {
     /// Records a failed request if it was denied, or if it named another team's object and was
     /// answered "not found".
     pub(crate) fn audit_denial(&self, caller: &ApiCaller, what: &str, status: &Status) {
@@ -117,12 +125,6 @@ impl ApiService {
             refused,
             ..audit::action_record(principal, what, object, team)
         });
-    }
-
-    /// Records a farm-wide action that has no ledger command of its own.
-    pub(super) fn note_action(&self, principal: &Principal, what: &str, object: String) {
-        self.notes
-            .add(audit::action_record(principal, what, object, None));
     }
 
     /// Records a denied attempt to get a token. `who` is None if the caller proved no identity.

@@ -9,13 +9,13 @@ use tonic::{Code, Status};
 
 use super::maintenance::StreamWriter;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{OperatorApi, ResponseStream, status};
 use crate::backup::{BackupArea, BackupRecord};
 
 /// Bytes of an index per message.
 const INDEX_PART_BYTES: usize = 256 << 10;
 
-impl ApiService {
+impl OperatorApi {
     pub(super) async fn stream_backup_plan(
         &self,
         caller: &ApiCaller,

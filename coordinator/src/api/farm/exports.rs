@@ -19,7 +19,7 @@ use super::audit::chained_record_to_proto;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::logs::LogSource;
 use crate::api::runs::service::request_id;
-use crate::api::{ApiService, ResponseStream, convert, status};
+use crate::api::{ApiCore, ApiService, OperatorApi, ResponseStream, convert, status};
 use crate::archive::ArchiveError;
 use crate::ledger_client::FarmView;
 use crate::state_machine::ArchivedRecord;
@@ -201,6 +201,33 @@ impl ApiService {
         Ok(self.blocking("read-export", read).await??)
     }
 
+    /// The log of a finished run, including the lines that its workers deliver last.
+    pub(crate) fn finished_log(
+        &self,
+        run: RunId,
+        after: &[v1::LogPosition],
+    ) -> Result<ResponseStream<v1::LogLines>, Status> {
+        let member = ApiCaller::of(Principal::farm(), self.peer_token.clone());
+        self.logs
+            .tail(&member, LogSource::Run(run, None), after, true)
+    }
+
+    /// The rollouts of a finished run that are still in the history.
+    pub(crate) async fn finished_rollouts(
+        &self,
+        run: &v1::Run,
+    ) -> Result<Vec<v1::Rollout>, Status> {
+        let view = self.farm.view();
+        let mut rollouts = Vec::new();
+        for id in run.rollouts.iter().filter_map(|id| id.parse().ok()) {
+            let record = self.archive.find_rollout(&view, id).await?;
+            rollouts.extend(record.as_ref().map(convert::rollout_to_proto));
+        }
+        Ok(rollouts)
+    }
+}
+
+impl ApiCore {
     /// How long the oldest history record has waited for an export.
     pub(crate) async fn export_delay(&self, mut export: ExportState) -> Result<Duration, Status> {
         let (history, now) = (self.farm.handle().history(), self.farm.clock().wall());
@@ -218,31 +245,9 @@ impl ApiService {
         };
         Ok(self.blocking("read-export", search).await??)
     }
+}
 
-    /// The log of a finished run, including the lines that its workers deliver last.
-    pub(crate) fn finished_log(
-        &self,
-        run: RunId,
-        after: &[v1::LogPosition],
-    ) -> Result<ResponseStream<v1::LogLines>, Status> {
-        let member = ApiCaller::of(Principal::farm(), self.peer_token.clone());
-        self.tail(&member, LogSource::Run(run, None), after, true)
-    }
-
-    /// The rollouts of a finished run that are still in the history.
-    pub(crate) async fn finished_rollouts(
-        &self,
-        run: &v1::Run,
-    ) -> Result<Vec<v1::Rollout>, Status> {
-        let view = self.farm.view();
-        let mut rollouts = Vec::new();
-        for id in run.rollouts.iter().filter_map(|id| id.parse().ok()) {
-            let record = self.archive.find_rollout(&view, id).await?;
-            rollouts.extend(record.as_ref().map(convert::rollout_to_proto));
-        }
-        Ok(rollouts)
-    }
-
+impl OperatorApi {
     pub(crate) async fn exports(&self, caller: &ApiCaller) -> Result<Vec<v1::Export>, Status> {
         if !caller.principal.has_farm_role(AccessVerb::View.needs()) {
             let message = "exports cover all teams: use a token with a farm-wide role";

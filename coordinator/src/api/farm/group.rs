@@ -11,7 +11,7 @@ use oast_replication::consensus::replica::{self, RaftRole};
 use tonic::{Code, Status};
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, status};
+use crate::api::{OperatorApi, status};
 use crate::ledger_client::LedgerClient;
 
 /// Maximum addresses per call.
@@ -36,7 +36,7 @@ pub(super) fn check_addresses(addresses: &[String]) -> Result<(), Status> {
     Ok(())
 }
 
-impl ApiService {
+impl OperatorApi {
     /// Refuses addresses with the API port, where a member would never be reached. Hosts may differ,
     /// so a port is accepted if some member already uses it as its internal port.
     pub(super) fn check_internal_ports(&self, addresses: &[String]) -> Result<(), Status> {

@@ -12,18 +12,18 @@ use tonic::server::NamedService;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::api::ApiService;
+use crate::api::{ChangesApi, FleetsApi, ImagesApi, OperatorApi, ResourcesApi, RunsApi};
 use crate::ledger_client::LedgerClient;
 
 /// The services that can be checked. The empty name means the member as a whole.
 const SERVICES: [&str; 7] = [
     "",
-    RunsServer::<ApiService>::NAME,
-    ImagesServer::<ApiService>::NAME,
-    FleetsServer::<ApiService>::NAME,
-    ResourcesServer::<ApiService>::NAME,
-    OperatorServer::<ApiService>::NAME,
-    ChangesServer::<ApiService>::NAME,
+    RunsServer::<RunsApi>::NAME,
+    ImagesServer::<ImagesApi>::NAME,
+    FleetsServer::<FleetsApi>::NAME,
+    ResourcesServer::<ResourcesApi>::NAME,
+    OperatorServer::<OperatorApi>::NAME,
+    ChangesServer::<ChangesApi>::NAME,
 ];
 
 /// The health service. It needs no token, because it reveals only whether the member is serving.

@@ -7,13 +7,13 @@ use tonic::Status;
 
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::request_id;
-use crate::api::{ApiService, status};
+use crate::api::{OperatorApi, status};
 use crate::ledger_client::WriteError;
 
 /// Maximum bytes of a rotation's reason.
 const REASON_MAX: usize = 1024;
 
-impl ApiService {
+impl OperatorApi {
     /// The public keys, and for a farm administrator this member's findings.
     pub(super) async fn farm_keys(&self, caller: &ApiCaller) -> Result<v1::FarmKeys, Status> {
         caller.may_somewhere(AccessVerb::View)?;

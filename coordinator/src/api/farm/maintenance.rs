@@ -12,7 +12,7 @@ use oast_proto::v1::operator_client::OperatorClient;
 use tonic::{Response, Status};
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseSender, ResponseStream};
+use crate::api::{OperatorApi, ResponseSender, ResponseStream};
 use crate::operations::save::{BackupOrigin, SaveError, save_backup};
 use crate::operations::version;
 
@@ -64,7 +64,7 @@ impl<T> Write for StreamWriter<T> {
     }
 }
 
-impl ApiService {
+impl OperatorApi {
     /// Streams a snapshot of everything acknowledged before the call, or of this member's local
     /// state if `stale`.
     pub(crate) async fn snapshot(

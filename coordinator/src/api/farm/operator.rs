@@ -17,7 +17,7 @@ use crate::api::auth::{self, ApiCaller, request_caller};
 use crate::api::fleets::service::find_fleet;
 use crate::api::page::{self, PageRequest};
 use crate::api::runs::service::{parse_required_field, request_id, validate_reason};
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{OperatorApi, ResponseStream, status};
 use crate::leader::live_state::WorkerSight;
 use crate::ledger_client::ReadConsistency;
 use crate::operations::shared::StoreMarkers;
@@ -31,7 +31,7 @@ const MARKED: std::time::Duration = std::time::Duration::from_secs(12);
 /// Longest name of a token in bytes.
 const NAME_MAX: usize = 128;
 
-impl Operator for ApiService {
+impl Operator for OperatorApi {
     async fn who_am_i(
         &self,
         request: tonic::Request<v1::WhoAmIRequest>,
@@ -723,7 +723,7 @@ fn check_hash(field: &str, hash: &str) -> Result<(), Status> {
     }
 }
 
-impl ApiService {
+impl OperatorApi {
     fn check_bootstrap_secret(&self, presented_secret: &str) -> Result<(), Status> {
         if self.peer_token.matches(presented_secret.as_bytes()) {
             return Ok(());

@@ -8,7 +8,7 @@ use oast_proto::v1;
 use tonic::{Code, Status};
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{OperatorApi, ResponseStream, status};
 use crate::ledger_client::WriteError;
 use crate::operations::store::{has_farm_store, identify_store, record_command, state_of};
 use crate::retention::artifacts::collect_now;
@@ -20,7 +20,7 @@ const KEEP: Duration = Duration::from_secs(10 * 60);
 /// How long a promotion waits for the new member to compare its folders with the ledger.
 const COMPARED_WITHIN: Duration = Duration::from_secs(5);
 
-impl ApiService {
+impl OperatorApi {
     pub(super) fn store_status(&self) -> v1::StoreStatus {
         let view = self.farm.view();
         let account = self.farm.store().account();

@@ -15,7 +15,7 @@ use oast_proto::v1::{CheckStoreRequest, CheckStoreResponse, StoreCheckFinding};
 use tonic::Status;
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseSender, ResponseStream, status};
+use crate::api::{OperatorApi, ResponseSender, ResponseStream, status};
 use crate::git::process::{self, GitError};
 use crate::shared_folder::repository_path;
 use crate::store::check::{
@@ -31,7 +31,7 @@ const LISTED_MAX: usize = 1000;
 /// The first remedy for any faulty object.
 const REPAIR: &str = "run `oast operator backup repair DIR`";
 
-impl ApiService {
+impl OperatorApi {
     pub(super) async fn start_store_check(
         &self,
         caller: &ApiCaller,

@@ -9,10 +9,10 @@ use tonic::{Response, Status};
 
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::request_id;
-use crate::api::{ApiService, status};
+use crate::api::{OperatorApi, status};
 use crate::store::migration::migration_blockers;
 
-impl ApiService {
+impl OperatorApi {
     pub(super) async fn begin_migration(
         &self,
         caller: &ApiCaller,

@@ -11,12 +11,12 @@ use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use tonic::Status;
 
-use crate::api::ApiService;
+use crate::api::FleetsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::sources::commits::visible_version;
 use crate::ledger_client::FarmView;
 
-impl ApiService {
+impl FleetsApi {
     /// Waits for at most `patience` for the distances between fleets, which load together.
     pub(crate) async fn board(
         &self,
@@ -59,7 +59,7 @@ impl ApiService {
 }
 
 struct BoardReader<'a> {
-    api: &'a ApiService,
+    api: &'a FleetsApi,
     view: &'a FarmView,
     caller: &'a ApiCaller,
     patience: Duration,
@@ -76,7 +76,7 @@ impl BoardReader<'_> {
         let record = view.images().get(image);
         let newest = record.and_then(|record| view.versions_of(record).next());
         let build = match newest {
-            Some(version) => self.api.build_facts(view, caller, version).await,
+            Some(version) => self.api.commits.build_facts(view, caller, version).await,
             None => None,
         };
         let turns = build.as_ref().map_or(&[][..], |build| &build.turns[..]);
@@ -127,7 +127,12 @@ impl BoardReader<'_> {
 
     async fn commit(&self, version: Option<&VersionRef>) -> Option<v1::Commit> {
         let version = visible_version(self.view, self.caller, version?)?;
-        Some(self.api.commit_of(self.view, self.caller, version).await)
+        Some(
+            self.api
+                .commits
+                .commit_of(self.view, self.caller, version)
+                .await,
+        )
     }
 
     async fn distance(
@@ -142,6 +147,7 @@ impl BoardReader<'_> {
         let from = visible_version(view, caller, from?)?;
         let to = visible_version(view, caller, to?)?;
         self.api
+            .commits
             .commits_between(view, caller, from, to, self.patience)
             .await
     }

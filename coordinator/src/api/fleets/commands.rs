@@ -18,9 +18,9 @@ use crate::api::runs::logs::LogSource;
 use crate::api::runs::service::{
     parse_required_field, request_id, request_id_reused, validate_reason,
 };
-use crate::api::{ApiService, ResponseStream, convert, status};
+use crate::api::{FleetsApi, ResponseStream, convert, status};
 
-impl ApiService {
+impl FleetsApi {
     /// Starts a user's command on a fleet's good release.
     pub(super) async fn start_command(
         &self,
@@ -136,7 +136,8 @@ impl ApiService {
                     .await?
             }
         };
-        self.tail(caller, source, &request.after, request.follow)
+        self.logs
+            .tail(caller, source, &request.after, request.follow)
     }
 
     async fn execution_log(

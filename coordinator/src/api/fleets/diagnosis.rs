@@ -20,10 +20,10 @@ use oast_proto::v1::diagnosis_server::Diagnosis;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::api::auth::request_caller;
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{DiagnosisApi, ResponseStream, status};
 pub(crate) use evidence::RecentEvidence;
 
-impl Diagnosis for ApiService {
+impl Diagnosis for DiagnosisApi {
     type TailFleetLogsStream = ResponseStream<v1::FleetLogLines>;
 
     async fn tail_fleet_logs(
@@ -65,7 +65,7 @@ impl Diagnosis for ApiService {
     }
 }
 
-impl ApiService {
+impl DiagnosisApi {
     /// The leader's observation of a fleet that has the guest daemon, or will have it soon.
     fn diagnosable(&self, view: &Ledger, fleet: &FleetRecord) -> Result<ObservedFleet, Status> {
         let name = &fleet.spec.name;

@@ -9,9 +9,9 @@ use tonic::Status;
 use super::service::find_fleet;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::{parse_required_field, request_id};
-use crate::api::{ApiService, status};
+use crate::api::{ResourcesApi, status};
 
-impl ApiService {
+impl ResourcesApi {
     /// Resolves a fleet for a caller who manages its secrets.
     async fn secret_owner(
         &self,

@@ -1,5 +1,5 @@
 //! Ends a fleet's streams when it moves to another team. The caller's token keeps its roles, so
-//! [`ApiService::stream_to`] alone would let a shell or a followed log continue.
+//! [`ApiCore::stream_to`] alone would let a shell or a followed log continue.
 
 use oast_ledger::state::Ledger;
 use oast_model::names::{FleetName, TeamName};
@@ -7,7 +7,7 @@ use oast_model::principal::{AccessVerb, Principal, authorize_access};
 use tonic::{Code, Status};
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseSender, ResponseStream, status};
+use crate::api::{ApiCore, ResponseSender, ResponseStream, status};
 
 /// What a stream's caller must remain allowed to do.
 pub(super) struct FleetPermission {
@@ -24,8 +24,8 @@ impl FleetPermission {
     }
 }
 
-impl ApiService {
-    /// As [`ApiService::stream_to`], for as long as the caller also has a permission for a fleet.
+impl ApiCore {
+    /// As [`ApiCore::stream_to`], for as long as the caller also has a permission for a fleet.
     pub(super) fn fleet_stream_to<T, W>(
         &self,
         caller: &ApiCaller,

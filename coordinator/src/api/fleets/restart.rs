@@ -6,13 +6,13 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::service::find_fleet;
-use crate::api::ApiService;
+use crate::api::FleetsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::{
     parse_required_field, request_id, request_id_reused, validate_reason,
 };
 
-impl ApiService {
+impl FleetsApi {
     /// Starts a restart and returns its rollout.
     pub(super) async fn begin_restart(
         &self,

@@ -25,7 +25,7 @@ use crate::api::rollouts::rollout_control;
 use crate::api::runs::service::{
     parse_required_field, request_id, request_id_reused, validate_reason,
 };
-use crate::api::{ApiService, ResponseSender, ResponseStream, convert, page, status};
+use crate::api::{ApiCore, FleetsApi, ResponseSender, ResponseStream, convert, page, status};
 use crate::archive::{ArchiveError, ArchivePage, ArchiveQuery, HistoryArchive, RolloutSummary};
 use crate::ledger_client::{FarmView, ReadConsistency};
 
@@ -39,7 +39,7 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(15);
 /// Delay before a watch looks up the leader again.
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 
-impl Fleets for ApiService {
+impl Fleets for FleetsApi {
     async fn list_fleets(
         &self,
         request: tonic::Request<v1::ListFleetsRequest>,
@@ -401,7 +401,7 @@ impl Fleets for ApiService {
     }
 }
 
-impl ApiService {
+impl FleetsApi {
     /// Converts a fleet from this member's state. Instances are included only on the leader.
     pub(crate) fn fleet(&self, fleet: &FleetRecord) -> v1::Fleet {
         let name = &fleet.spec.name;
@@ -433,27 +433,6 @@ impl ApiService {
     ) -> Result<RolloutRecord, Status> {
         let view = self.farm.read().await?;
         self.visible_rollout(&view, id, caller).await
-    }
-
-    /// Finds a rollout that the caller may see.
-    pub(crate) async fn visible_rollout(
-        &self,
-        view: &FarmView,
-        id: RolloutId,
-        caller: &ApiCaller,
-    ) -> Result<RolloutRecord, Status> {
-        let record = self.archive.find_rollout(view, id).await?;
-        let record = record.filter(|record| {
-            let team = &record.rollout.team;
-            // The last rollout explains a fleet's state, also to a team that has received the fleet.
-            let fleet = view.fleets().get(&record.rollout.fleet);
-            let is_last = fleet.is_some_and(|fleet| {
-                fleet.last.is_some_and(|(last, _)| last == id) && caller.can_view(&fleet.spec.team)
-            });
-            (caller.finds("rollout", id, team) && caller.can_view_record(view, team, id.0))
-                || is_last
-        });
-        record.ok_or_else(|| status::not_found("rollout", id))
     }
 
     /// One page of rollouts, and the position of the next one. Blocks.
@@ -603,6 +582,29 @@ impl ApiService {
                 Err(status) => return Err(status),
             }
         }
+    }
+}
+
+impl ApiCore {
+    /// Finds a rollout that the caller may see.
+    pub(crate) async fn visible_rollout(
+        &self,
+        view: &FarmView,
+        id: RolloutId,
+        caller: &ApiCaller,
+    ) -> Result<RolloutRecord, Status> {
+        let record = self.archive.find_rollout(view, id).await?;
+        let record = record.filter(|record| {
+            let team = &record.rollout.team;
+            // The last rollout explains a fleet's state, also to a team that has received the fleet.
+            let fleet = view.fleets().get(&record.rollout.fleet);
+            let is_last = fleet.is_some_and(|fleet| {
+                fleet.last.is_some_and(|(last, _)| last == id) && caller.can_view(&fleet.spec.team)
+            });
+            (caller.finds("rollout", id, team) && caller.can_view_record(view, team, id.0))
+                || is_last
+        });
+        record.ok_or_else(|| status::not_found("rollout", id))
     }
 }
 

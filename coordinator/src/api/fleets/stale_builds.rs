@@ -11,7 +11,7 @@ use oast_ledger::state::Ledger;
 use oast_proto::v1;
 
 use self::upgrade_steps::upgrade_steps;
-use crate::api::ApiService;
+use crate::api::ResourcesApi;
 
 mod upgrade_steps;
 
@@ -21,7 +21,7 @@ const RECORD_BYTES_MAX: u64 = 64 << 10;
 /// The named inputs of a layer's key.
 type KeyParts = BTreeMap<String, String>;
 
-impl ApiService {
+impl ResourcesApi {
     /// Adds a warning to each of these fleets whose version should be built again, and the steps
     /// that its next bake requires. Other checks report a store that cannot be read.
     pub(crate) async fn warn_of_stale_builds(&self, view: &Ledger, fleets: &mut [v1::Resource]) {

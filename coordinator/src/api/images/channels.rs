@@ -15,9 +15,9 @@ use crate::api::auth::ApiCaller;
 use crate::api::runs::service::{
     parse_required_field, request_id, request_id_reused, validate_reason,
 };
-use crate::api::{ApiService, status};
+use crate::api::{ImagesApi, status};
 
-impl ApiService {
+impl ImagesApi {
     /// Points a channel to a version.
     pub(super) async fn point_channel(
         &self,

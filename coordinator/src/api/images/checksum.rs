@@ -12,10 +12,10 @@ use tonic::{Code, Status};
 
 use super::sharing::find_readable;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{ImagesApi, ResponseStream, status};
 use crate::provenance::SigningKeySource;
 
-impl ApiService {
+impl ImagesApi {
     pub(super) async fn signed_checksum(
         &self,
         caller: &ApiCaller,

@@ -11,12 +11,12 @@ use tonic::Status;
 use super::sharing;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::optional_name;
-use crate::api::{ApiService, status};
+use crate::api::{ImagesApi, status};
 
 /// Maximum number of versions, and of removals, in one response.
 const LISTED_MAX: usize = 1_000;
 
-impl ApiService {
+impl ImagesApi {
     /// Only the leader knows which instances run a version.
     pub(super) async fn expiry_on_leader(
         &self,

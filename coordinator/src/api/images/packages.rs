@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::sharing;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, status};
+use crate::api::{ImagesApi, status};
 
 /// Maximum size of an image's package list.
 const PACKAGES_BYTES: u64 = 64 << 20;
@@ -23,7 +23,7 @@ const LOCATIONS_MAX: usize = 5;
 /// The names of the instances that run each version, by fleet.
 type InstancesByVersion = BTreeMap<VersionRef, BTreeMap<String, Vec<String>>>;
 
-impl ApiService {
+impl ImagesApi {
     /// Reads a version's package list from the store.
     pub(crate) async fn package_list(&self, blob: Digest) -> Result<Vec<ListedPackage>, Status> {
         let list = self.read_package_list(blob).await?;

@@ -5,11 +5,11 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::{service, sharing};
-use crate::api::ApiService;
+use crate::api::ImagesApi;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::{request_id, request_id_reused};
 
-impl ApiService {
+impl ImagesApi {
     /// Queues a rescan.
     pub(super) async fn start_rescan(
         &self,

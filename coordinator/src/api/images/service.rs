@@ -20,7 +20,7 @@ use super::sharing;
 use crate::api::auth::{ApiCaller, request_caller};
 use crate::api::page::{self, PageRequest};
 use crate::api::runs::service::{optional_name, parse_required_field};
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{ImagesApi, ResponseStream, status};
 use crate::provenance::SBOM_MAX;
 
 /// Bytes of a document in one message.
@@ -29,7 +29,7 @@ const PART: usize = 1 << 20;
 /// Default number of versions per image in a list.
 const VERSIONS: usize = 20;
 
-impl Images for ApiService {
+impl Images for ImagesApi {
     async fn list_images(
         &self,
         request: tonic::Request<v1::ListImagesRequest>,
@@ -443,7 +443,7 @@ impl Images for ApiService {
     }
 }
 
-impl ApiService {
+impl ImagesApi {
     /// The one of the farm's keys that signed a provenance, or else the current key.
     async fn key_of_image(&self, provenance: Option<Digest>) -> Result<VerifyingKey, Status> {
         let keys = self.secrets.public_keys().await?;

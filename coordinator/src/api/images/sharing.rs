@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::service;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::{parse_required_field, request_id};
-use crate::api::{ApiService, convert, status};
+use crate::api::{ImagesApi, convert, status};
 
 /// Maximum number of teams in one request.
 const TEAMS_MAX: usize = 1_000;
@@ -202,7 +202,7 @@ fn requested_change(request: &v1::ShareImageRequest) -> Result<AudienceChange, S
     }
 }
 
-impl ApiService {
+impl ImagesApi {
     /// Adds or ends grants.
     pub(super) async fn change_audience(
         &self,

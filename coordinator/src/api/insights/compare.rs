@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::search::is_commit_id;
 use super::to_count;
-use crate::api::ApiService;
+use crate::api::InsightsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::service::find_fleet;
 use crate::api::images::sharing;
@@ -42,7 +42,7 @@ struct ResolvedRelease<'v> {
     revision: SettingsRevision,
 }
 
-impl ApiService {
+impl InsightsApi {
     pub(super) async fn release_comparison(
         &self,
         caller: &ApiCaller,
@@ -101,7 +101,7 @@ impl ApiService {
     ) -> v1::ComparedRelease {
         let (version, fleet) = (release.version, release.fleet);
         let commit = match caller.can_view(&version.team) {
-            true => Some(self.commit_of(view, caller, version).await),
+            true => Some(self.commits.commit_of(view, caller, version).await),
             false => None,
         };
         v1::ComparedRelease {
@@ -126,7 +126,9 @@ impl ApiService {
         if from.version.image != to.version.image {
             return Err("the versions belong to different images");
         }
-        let range = self.commits_between(view, caller, from, to, commits::PATIENCE);
+        let range = self
+            .commits
+            .commits_between(view, caller, from, to, commits::PATIENCE);
         let range = range.await;
         range.ok_or("they are still loading, or a run is no longer in the history")
     }
@@ -139,8 +141,8 @@ impl ApiService {
         if from.image.packages == to.image.packages {
             return Some(Vec::new());
         }
-        let old = package_rows(self.package_list(from.image.packages).await.ok()?);
-        let new = package_rows(self.package_list(to.image.packages).await.ok()?);
+        let old = package_rows(self.images.package_list(from.image.packages).await.ok()?);
+        let new = package_rows(self.images.package_list(to.image.packages).await.ok()?);
         let changes = compare_packages(&old, &new).into_iter();
         let changes = changes.map(|package| v1::PackageDifference {
             change: package.change.label().to_owned(),

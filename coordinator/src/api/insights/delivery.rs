@@ -14,7 +14,7 @@ use oast_proto::v1;
 use tonic::Status;
 
 use super::to_millis;
-use crate::api::ApiService;
+use crate::api::InsightsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::service::find_fleet;
 use crate::api::runs::service::optional_name;
@@ -41,7 +41,7 @@ struct PeriodRollouts {
 
 type RolloutsByFleet = BTreeMap<FleetName, PeriodRollouts>;
 
-impl ApiService {
+impl InsightsApi {
     pub(super) async fn delivery_metrics(
         &self,
         caller: ApiCaller,

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::{to_count, to_millis};
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::bake_keys;
-use crate::api::{ApiService, page};
+use crate::api::{InsightsApi, page};
 use crate::archive::{ArchiveError, ArchiveQuery, HistoryArchive, IndexSelector, RunSummary};
 use crate::ledger_client::FarmView;
 use crate::{provenance, status};
@@ -69,7 +69,7 @@ impl SelectedBranch {
     }
 }
 
-impl ApiService {
+impl InsightsApi {
     pub(super) async fn pipeline_history(
         &self,
         caller: ApiCaller,

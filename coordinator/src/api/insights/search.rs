@@ -15,7 +15,7 @@ use oast_proto::{fault, v1};
 use tonic::{Code, Request, Status};
 
 use super::compare::ends_with_version_number;
-use crate::api::ApiService;
+use crate::api::InsightsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::images::sharing;
 use crate::api::sources::commits;
@@ -32,7 +32,7 @@ const COMMIT_MIN: usize = 7;
 const RECENT_VERSIONS_MAX: usize = 50;
 const STILL_LOADING: &str = "some commits are still loading; search again for complete results";
 
-impl ApiService {
+impl InsightsApi {
     pub(super) async fn search_farm(
         &self,
         caller: &ApiCaller,
@@ -54,11 +54,15 @@ impl ApiService {
         let mut commit = None;
         if query.parse::<RunId>().is_ok() {
             let run = query.to_owned();
-            let response = self.get_run(request_as(caller, v1::GetRunRequest { run }));
+            let response = self
+                .runs
+                .get_run(request_as(caller, v1::GetRunRequest { run }));
             results.hits.extend(if_found(response.await)?.map(run_hit));
         } else if query.parse::<RolloutId>().is_ok() {
             let rollout = query.to_owned();
-            let response = self.get_rollout(request_as(caller, v1::GetRolloutRequest { rollout }));
+            let response = self
+                .fleets
+                .get_rollout(request_as(caller, v1::GetRolloutRequest { rollout }));
             results
                 .hits
                 .extend(if_found(response.await)?.map(rollout_hit));
@@ -78,7 +82,7 @@ impl ApiService {
                 page_size: super::to_count(HITS_MAX + 1),
                 ..v1::ListRunsRequest::default()
             };
-            let page = self.list_runs(request_as(caller, request)).await?;
+            let page = self.runs.list_runs(request_as(caller, request)).await?;
             let mut runs = page.into_inner().runs;
             versions = versions_of_commit(&view, caller, &lowercase);
             if versions.is_empty() {
@@ -88,7 +92,9 @@ impl ApiService {
                     .await;
                 let ids: Vec<String> = versions.iter().map(|one| one.run.to_string()).collect();
                 for run in ids {
-                    let response = self.get_run(request_as(caller, v1::GetRunRequest { run }));
+                    let response = self
+                        .runs
+                        .get_run(request_as(caller, v1::GetRunRequest { run }));
                     runs.extend(if_found(response.await)?);
                 }
             }
@@ -121,12 +127,14 @@ impl ApiService {
         let deadline = self.farm.clock().monotonic() + commits::PATIENCE;
         let mut found = Vec::new();
         for (previous, version) in recent_successions(view, caller) {
-            let facts = self.build_facts(view, caller, version).await;
+            let facts = self.commits.build_facts(view, caller, version).await;
             if facts.is_none_or(|facts| facts.hosted_repository().is_none()) {
                 continue;
             }
             let patience = deadline.saturating_sub(self.farm.clock().monotonic());
-            let range = self.commits_between(view, caller, previous, version, patience);
+            let range = self
+                .commits
+                .commits_between(view, caller, previous, version, patience);
             let range = range.await;
             if range.is_some_and(|range| range.adds_commit(digits)) {
                 found.push(version);
@@ -168,7 +176,9 @@ impl ApiService {
                 continue;
             };
             let patience = deadline.saturating_sub(self.farm.clock().monotonic());
-            let range = self.commits_between(view, caller, version, stable, patience);
+            let range = self
+                .commits
+                .commits_between(view, caller, version, stable, patience);
             match range.await {
                 Some(range) if range.keeps_commit(commit) => {
                     DeploymentState::Superseded
@@ -194,7 +204,11 @@ impl ApiService {
             package: query.to_owned(),
             ..v1::FindInstancesRequest::default()
         };
-        let response = match self.find_instances(request_as(caller, request)).await {
+        let response = match self
+            .images
+            .find_instances(request_as(caller, request))
+            .await
+        {
             Ok(response) => response.into_inner(),
             // The query names a version that does not exist, and is not meant as a package.
             Err(status)

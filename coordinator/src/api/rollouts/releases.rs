@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::rollout_control::plan_to_proto;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, status};
+use crate::api::{ApiCore, ResourcesApi, status};
 
 /// The fleet as it would be after the apply, if that starts or queues a rollout of its settings.
 pub(crate) fn fleet_to_roll_out(
@@ -25,7 +25,7 @@ pub(crate) fn fleet_to_roll_out(
     }
 }
 
-impl ApiService {
+impl ResourcesApi {
     /// Plans the rollout of a fleet's new settings, or fails as applying them would. There is no plan
     /// while another rollout is active, or if the fleet's instances are not observed.
     pub(crate) fn plan_settings(
@@ -39,7 +39,9 @@ impl ApiService {
         let request = request.filter(|_| fleet.active.is_none());
         Ok(request.and_then(|request| self.forecast_settings(view, fleet, &request)))
     }
+}
 
+impl ApiCore {
     fn forecast_settings(
         &self,
         view: &Ledger,

@@ -20,13 +20,13 @@ use crate::api::auth::ApiCaller;
 use crate::api::fleets::service::find_fleet;
 use crate::api::images;
 use crate::api::runs::service::{parse_required_field, request_id, validate_reason};
-use crate::api::{ApiService, status};
+use crate::api::{FleetsApi, status};
 use crate::archive::{ArchiveQuery, IndexSelector, RolloutSummary};
 
 /// Maximum number of a fleet's rolled-back rollouts to search.
 const LOOKED_AT: usize = 50;
 
-impl ApiService {
+impl FleetsApi {
     /// Pauses, resumes, promotes or approves.
     pub(crate) async fn control_rollout(
         &self,

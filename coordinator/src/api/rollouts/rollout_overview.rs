@@ -14,7 +14,7 @@ use oast_proto::v1;
 use oast_proto::v1::fleets_client::FleetsClient;
 use tonic::Status;
 
-use crate::api::ApiService;
+use crate::api::FleetsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::parse_required_field;
 use crate::api::sources::commits::visible_version;
@@ -23,7 +23,7 @@ use crate::ledger_client::{FarmView, ReadConsistency};
 /// How long the call waits for the commits. Its callers repeat it while they are shown.
 const COMMITS_PATIENCE: Duration = Duration::from_millis(50);
 
-impl ApiService {
+impl FleetsApi {
     pub(crate) async fn rollout_overview(
         &self,
         caller: &ApiCaller,
@@ -55,8 +55,12 @@ impl ApiService {
         let (earlier, later) = self.other_fleets(&view, caller, &rollout).await;
         let (mut built_by, mut commit) = (None, None);
         if let Some(new) = new {
-            built_by = self.build_facts(&view, caller, new).await.map(|_| new.run);
-            commit = Some(self.commit_of(&view, caller, new).await);
+            built_by = self
+                .commits
+                .build_facts(&view, caller, new)
+                .await
+                .map(|_| new.run);
+            commit = Some(self.commits.commit_of(&view, caller, new).await);
         }
         let stops = track_stops(TrackInput {
             rollout: &rollout,
@@ -68,7 +72,8 @@ impl ApiService {
         });
         let changes = match old.zip(new) {
             Some((old, new)) => {
-                self.commits_between(&view, caller, old, new, COMMITS_PATIENCE)
+                self.commits
+                    .commits_between(&view, caller, old, new, COMMITS_PATIENCE)
                     .await
             }
             None => None,

@@ -6,10 +6,10 @@ use oast_ledger::state::{Ledger, Rollout, RolloutRecord, Run};
 use oast_ledger::status;
 use oast_proto::v1;
 
-use crate::api::{ApiService, convert, offers};
+use crate::api::{ApiCore, convert, offers};
 use crate::leader::live_status::StatusReader;
 
-impl ApiService {
+impl ApiCore {
     /// Reads statuses as of now.
     pub(crate) fn status_reader<'a>(&'a self, view: &'a Ledger) -> StatusReader<'a> {
         StatusReader {

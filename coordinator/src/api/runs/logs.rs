@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::service::parse_required_field;
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{LogsApi, ResponseStream, status};
 use crate::ledger_client::log_feed::{LogNews, LogSubscription};
 use crate::store::expected_logs::logged_attempt;
 
@@ -79,7 +79,7 @@ struct LogBatch {
     more: bool,
 }
 
-impl ApiService {
+impl LogsApi {
     /// Streams the lines of a log that the caller may read.
     pub(crate) fn tail(
         &self,

@@ -7,12 +7,12 @@ use oast_proto::v1;
 use tonic::Status;
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, convert};
+use crate::api::{ApiCore, convert};
 
 /// Maximum number of branches listed for one pipeline.
 const BRANCHES_MAX: usize = 20;
 
-impl ApiService {
+impl ApiCore {
     pub(crate) async fn pipelines(
         &self,
         caller: ApiCaller,

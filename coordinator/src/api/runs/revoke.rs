@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::service::{request_id, request_id_reused, validate_reason};
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, status};
+use crate::api::{ImagesApi, status};
 use crate::store::revoked;
 
 /// Minimum length of a digest prefix. Shorter ones are too ambiguous.
@@ -20,7 +20,7 @@ const PREFIX_MIN: usize = 8;
 /// How long a revocation waits for the store.
 const MARK_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 
-impl ApiService {
+impl ImagesApi {
     /// Revokes a layer and marks it in the store. Once this returns, the ledger rejects every bake
     /// that uses it. If the store is unavailable, the marker that lets a bake stop earlier follows.
     pub(crate) async fn revoke(

@@ -12,7 +12,7 @@ use oast_model::resource::RepositorySpec;
 use oast_model::task::{RunOrigin, RunRef};
 use tonic::{Code, Status};
 
-use crate::api::{ApiService, status};
+use crate::api::{RunsApi, status};
 use crate::git::refs::RefReader;
 
 /// What precedes a commit's id.
@@ -24,7 +24,7 @@ const FULL_DIGITS: [usize; 2] = [40, 64];
 /// How long the remote may take to list its tags.
 const TAGS_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The origin that a submission names. A tag's lacks its commit until [`ApiService::resolve_tag`].
+/// The origin that a submission names. A tag's lacks its commit until [`RunsApi::resolve_tag`].
 pub(super) fn parse_run_origin(
     view: &Ledger,
     spec: &RepositorySpec,
@@ -100,7 +100,7 @@ fn of_commit(view: &Ledger, spec: &RepositorySpec, digits: &str) -> Result<RunOr
     Ok(head.origin(spec, None))
 }
 
-impl ApiService {
+impl RunsApi {
     /// Asks the remote for the commit of a submission's tag.
     pub(super) async fn resolve_tag(&self, submit: &mut SubmitRun) -> Result<(), Status> {
         let (Some(tag), Some(name)) = (submit.origin.tag(), &submit.repository) else {

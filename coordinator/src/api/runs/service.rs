@@ -18,7 +18,7 @@ use crate::api::auth::{ApiCaller, CallTarget, request_caller};
 use crate::api::convert::SchedulerContext;
 use crate::api::filter::RunFilter;
 use crate::api::page::PageRequest;
-use crate::api::{ApiService, ResponseStream, convert, page, status};
+use crate::api::{ApiCore, ResponseStream, RunsApi, convert, page, status};
 use crate::archive::{ArchiveError, ArchiveQuery, HistoryArchive, RunSummary};
 use crate::ledger_client::{AppliedWrite, FarmView, ReadConsistency};
 use crate::provenance;
@@ -30,7 +30,7 @@ const REASON_MAX: usize = 1024;
 /// Longest request id in bytes.
 const REQUEST_ID_MAX: usize = 128;
 
-impl Runs for ApiService {
+impl Runs for RunsApi {
     async fn submit_run(
         &self,
         request: tonic::Request<v1::SubmitRunRequest>,
@@ -271,7 +271,9 @@ impl Runs for ApiService {
         let id: RunId = parse_required_field("run", &params.run)?;
         self.run_record(id, &caller).await?;
         let source = LogSource::Run(id, optional_name("task", &params.task)?);
-        let tail = self.tail(&caller, source, &params.after, params.follow)?;
+        let tail = self
+            .logs
+            .tail(&caller, source, &params.after, params.follow)?;
         Ok(Response::new(tail))
     }
 
@@ -299,7 +301,7 @@ impl Runs for ApiService {
     }
 }
 
-impl ApiService {
+impl ApiCore {
     /// Proposes a command for a caller, within the call's deadline. Errors include the request id.
     pub(crate) async fn write(
         &self,
@@ -324,6 +326,40 @@ impl ApiService {
         })
     }
 
+    /// Finds a run that the caller may see.
+    pub(crate) async fn visible_run(
+        &self,
+        view: &FarmView,
+        id: RunId,
+        caller: &ApiCaller,
+    ) -> Result<RunRecord, Status> {
+        let record = self.archive.find_run(view, id).await?;
+        let record = record.filter(|record| {
+            let team = &record.run.team;
+            caller.finds("run", id, team) && caller.can_view_record(view, team, id.0)
+        });
+        record.ok_or_else(|| status::not_found("run", id))
+    }
+
+    /// Converts the run, with its rollouts' wait reasons.
+    pub(crate) fn with_waits(
+        &self,
+        view: &FarmView,
+        record: &RunRecord,
+        scheduler: Option<&SchedulerContext<'_>>,
+    ) -> v1::Run {
+        let mut run_message = convert::run_to_proto(record, scheduler);
+        if record.run.phase() == RunPhase::RollingOut {
+            run_message.waiting = self.rollouts_wait(view, &record.run);
+            run_message.status = Some(convert::status_to_proto(
+                self.status_reader(view).run(&record.run),
+            ));
+        }
+        run_message
+    }
+}
+
+impl RunsApi {
     /// A list of runs without the wait reasons that only the leader knows, and the view that it shows.
     pub(crate) async fn list_runs_locally(
         &self,
@@ -422,21 +458,6 @@ impl ApiService {
         Ok((view, record))
     }
 
-    /// Finds a run that the caller may see.
-    pub(crate) async fn visible_run(
-        &self,
-        view: &FarmView,
-        id: RunId,
-        caller: &ApiCaller,
-    ) -> Result<RunRecord, Status> {
-        let record = self.archive.find_run(view, id).await?;
-        let record = record.filter(|record| {
-            let team = &record.run.team;
-            caller.finds("run", id, team) && caller.can_view_record(view, team, id.0)
-        });
-        record.ok_or_else(|| status::not_found("run", id))
-    }
-
     /// The run as a response, with its tasks' wait reasons.
     async fn run_now(&self, id: RunId, caller: &ApiCaller) -> Result<v1::Run, Status> {
         let (view, record) = self.run_record(id, caller).await?;
@@ -474,23 +495,6 @@ impl ApiService {
             now: self.farm.clock().wall(),
         };
         self.with_waits(view, record, Some(&scheduler))
-    }
-
-    /// Converts the run, with its rollouts' wait reasons.
-    pub(crate) fn with_waits(
-        &self,
-        view: &FarmView,
-        record: &RunRecord,
-        scheduler: Option<&SchedulerContext<'_>>,
-    ) -> v1::Run {
-        let mut run_message = convert::run_to_proto(record, scheduler);
-        if record.run.phase() == RunPhase::RollingOut {
-            run_message.waiting = self.rollouts_wait(view, &record.run);
-            run_message.status = Some(convert::status_to_proto(
-                self.status_reader(view).run(&record.run),
-            ));
-        }
-        run_message
     }
 
     /// Only the leader knows why a task waits. Without a leader, return the run anyway.

@@ -18,7 +18,7 @@ use super::service::parse_required_field;
 use crate::api::auth::ApiCaller;
 use crate::api::forward::forwarded_request;
 use crate::api::relay::{client_messages, first_message, relay_session, resize_message};
-use crate::api::{ApiService, ResponseStream, status};
+use crate::api::{ResponseStream, RunsApi, status};
 use crate::audit;
 
 /// The state that a shell is opened on.
@@ -29,7 +29,7 @@ struct ShellSource {
     near: oast_model::digest::Digest,
 }
 
-impl ApiService {
+impl RunsApi {
     pub(crate) async fn shell(
         &self,
         caller: ApiCaller,

@@ -35,7 +35,7 @@ use tonic_types::StatusExt as _;
 use super::run_origin;
 use super::service::{optional_name, parse_required_field, request_id, request_id_reused};
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, ResponseSender, ResponseStream, convert, status};
+use crate::api::{ResponseSender, ResponseStream, RunsApi, convert, status};
 use crate::leader::reservations::SlotReservation;
 use crate::ledger_client::pipelined::PipelinedWrites;
 use crate::ledger_client::{AppliedWrite, WriteError};
@@ -79,12 +79,7 @@ struct KnownTrees {
 
 impl RecentTrees {
     /// Whether the store has a tree and, if a team is given, it was uploaded for that team.
-    async fn has(
-        &self,
-        api: &ApiService,
-        tree: Digest,
-        team: Option<&str>,
-    ) -> Result<bool, Status> {
+    async fn has(&self, api: &RunsApi, tree: Digest, team: Option<&str>) -> Result<bool, Status> {
         let entry = (tree, team.map(str::to_owned));
         let now = api.farm.clock().monotonic();
         {
@@ -116,7 +111,7 @@ impl RecentTrees {
 /// Identifies a submission by its index in the request and its request id.
 type SubmissionTag = (usize, String);
 
-impl ApiService {
+impl RunsApi {
     /// Handles a single submission.
     pub(super) async fn submit_one(
         &self,
@@ -424,13 +419,13 @@ RetryProblem::Open { .. } => {
 
 /// Validates one caller's submissions and tracks those in flight.
 struct SubmissionQueue<'a> {
-    api: &'a ApiService,
+    api: &'a RunsApi,
     caller: &'a ApiCaller,
     writes: PipelinedWrites<SubmissionTag>,
 }
 
 impl<'a> SubmissionQueue<'a> {
-    fn new(api: &'a ApiService, caller: &'a ApiCaller, most: usize) -> SubmissionQueue<'a> {
+    fn new(api: &'a RunsApi, caller: &'a ApiCaller, most: usize) -> SubmissionQueue<'a> {
         SubmissionQueue {
             api,
             caller,

@@ -18,7 +18,7 @@ use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status, Streaming};
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, status};
+use crate::api::{RunsApi, status};
 
 /// Maximum files per tree.
 const FILES_MAX: usize = 100_000;
@@ -66,7 +66,7 @@ enum UploadLocation {
     Disk(Utf8PathBuf, tokio::fs::File),
 }
 
-impl ApiService {
+impl RunsApi {
     pub(super) async fn store_upload(
         &self,
         caller: &ApiCaller,

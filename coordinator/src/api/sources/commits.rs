@@ -22,7 +22,7 @@ use oast_model::time::Timestamp;
 use oast_proto::v1;
 use tokio::sync::{Semaphore, watch};
 
-use crate::api::ApiService;
+use crate::api::CommitsApi;
 use crate::api::auth::ApiCaller;
 use crate::archive::{ArchiveError, ArchiveQuery, HistoryArchive, IndexSelector, RunSummary};
 use crate::git::history::{COMMITS_MAX, LoggedCommit};
@@ -152,7 +152,7 @@ pub(crate) fn visible_version<'v>(
     record.filter(|record| caller.can_view(&record.team))
 }
 
-impl ApiService {
+impl CommitsApi {
     /// The run that built a version, unless it was pruned or the caller may not see it.
     pub(crate) async fn build_facts(
         &self,
@@ -160,7 +160,7 @@ impl ApiService {
         caller: &ApiCaller,
         version: &ImageVersion,
     ) -> Option<Arc<BuildFacts>> {
-        let (id, builds) = (version.run, &self.commits.builds);
+        let (id, builds) = (version.run, &self.cache.builds);
         let cached = lock_with_room(builds).get(&id).cloned();
         let facts = match cached {
             Some(facts) => facts,
@@ -236,7 +236,7 @@ impl ApiService {
     ) -> watch::Receiver<Option<v1::CommitRange>> {
         let key = (from.id, to.id, repository.clone());
         let began = self.farm.clock().monotonic();
-        let mut ranges = lock_with_room(&self.commits.ranges);
+        let mut ranges = lock_with_room(&self.cache.ranges);
         if let Some(cached) = ranges.get(&key) {
             let is_incomplete = matches!(&*cached.result.borrow(), Some(range) if !range.complete);
             if !is_incomplete || began < cached.began + RELOAD_AFTER {
@@ -252,7 +252,7 @@ impl ApiService {
         drop(ranges);
         let api = self.clone();
         let loading = async move {
-            let _permit = api.commits.loads.acquire().await;
+            let _permit = api.cache.loads.acquire().await;
             let range = api.load_range(from, to, repository).await;
             sender.send_replace(Some(range));
         };

@@ -18,7 +18,7 @@ use oast_proto::v1;
 use tonic::{Code, Status};
 
 use crate::api::auth::ApiCaller;
-use crate::api::{ApiService, status};
+use crate::api::{ResourcesApi, status};
 use crate::git::path::{APP_WEBHOOK, webhook_prefix};
 use crate::git::poll::{self, PollFailure};
 use crate::git::refs::RefReader;
@@ -28,7 +28,7 @@ use crate::secrets::SecretUpdate;
 /// The time for each step. They run together, and a client waits 10 s.
 const STEP_WITHIN: Duration = Duration::from_secs(8);
 
-impl ApiService {
+impl ResourcesApi {
     pub(crate) async fn connect_to_host(
         &self,
         caller: &ApiCaller,

@@ -12,7 +12,7 @@ use oast_model::resource::{NotificationRule, Resource};
 use oast_proto::v1;
 use tonic::Status;
 
-use crate::api::ApiService;
+use crate::api::ResourcesApi;
 use crate::api::auth::ApiCaller;
 use crate::outbox::OutgoingNotice;
 use crate::status;
@@ -20,7 +20,7 @@ use crate::status;
 /// How long a sample may take. It is shorter than the CLI's deadline.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(8);
 
-impl ApiService {
+impl ResourcesApi {
     /// Sends a sample past the outbox, so that the caller gets the receiver's answer.
     pub(crate) async fn send_samples(
         &self,

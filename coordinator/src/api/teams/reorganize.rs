@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::{parse_required_field, request_id};
-use crate::api::{ApiService, status};
+use crate::api::{ApiCore, ResourcesApi, status};
 use crate::ledger_client::WriteError;
 
 /// The kinds that a request can move.
@@ -52,7 +52,7 @@ impl ApiCaller {
     }
 }
 
-impl ApiService {
+impl ApiCore {
     /// Replaces a team's former name in a request by its present one, if the caller may know that.
     pub(crate) fn follow_rename(&self, caller: &ApiCaller, team: &mut String) {
         let view = self.farm.view();
@@ -68,7 +68,7 @@ impl ApiService {
         parse_required_field("team", &name)
     }
 
-    /// As [`ApiService::named_team`]. None if the field is empty.
+    /// As [`ApiCore::named_team`]. None if the field is empty.
     pub(crate) fn optional_team(
         &self,
         caller: &ApiCaller,
@@ -79,7 +79,9 @@ impl ApiService {
             text => self.named_team(caller, text).map(Some),
         }
     }
+}
 
+impl ResourcesApi {
     pub(crate) async fn give_team_name(
         &self,
         caller: &ApiCaller,

@@ -14,7 +14,7 @@ use oast_proto::v1::sign_in_server::SignIn;
 use tonic::{Code, Response, Status};
 
 use crate::api::auth::{self, ApiCaller, request_caller};
-use crate::api::{ApiService, status};
+use crate::api::{SignInApi, status};
 use crate::audit;
 
 /// Maximum number of concurrent requests to providers. Their callers are not authenticated yet.
@@ -50,7 +50,7 @@ impl SignInCounts {
     }
 }
 
-impl SignIn for ApiService {
+impl SignIn for SignInApi {
     async fn begin_sign_in(
         &self,
         request: tonic::Request<v1::BeginSignInRequest>,
@@ -155,7 +155,7 @@ fn farm_caller() -> ApiCaller {
     ApiCaller::of(Principal::farm(), Secret::new(String::new()))
 }
 
-impl ApiService {
+impl SignInApi {
     async fn begin_in_browser(
         &self,
         request: v1::BrowserSignIn,
@@ -195,7 +195,7 @@ impl ApiService {
                 message,
             ));
         };
-        let (providers, now) = (self.sign_in.clone(), self.farm.clock().monotonic());
+        let (providers, now) = (self.providers.clone(), self.farm.clock().monotonic());
         let provider_call = self.blocking("ask-provider", move || {
             let answer = ask(&providers, now);
             drop(place);
@@ -225,7 +225,7 @@ impl ApiService {
         mut admission: AdmittedIdentity,
     ) -> Result<v1::SignedIn, Status> {
         let view = self.farm.read().await?;
-        if let Err(err) = self.sign_in.recognize(&view, &mut admission) {
+        if let Err(err) = self.providers.recognize(&view, &mut admission) {
             // The caller has not proved the name, so the record does not attribute it to that user.
             let status = identity_error_status(&err);
             self.note_denied_entry(None, "signed in to", &status);

@@ -10,12 +10,12 @@ use tonic::{Code, Status};
 use crate::api::auth::ApiCaller;
 use crate::api::farm::operator::token_to_proto;
 use crate::api::runs::service::request_id;
-use crate::api::{ApiService, status};
+use crate::api::{ResourcesApi, status};
 
 /// Longest name of a user or group in bytes. No provider's name is longer.
 const NAME_MAX: usize = 256;
 
-impl ApiService {
+impl ResourcesApi {
     pub(crate) async fn team_members(
         &self,
         caller: &ApiCaller,

@@ -9,10 +9,10 @@ use tonic::Status;
 
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::optional_name;
-use crate::api::{ApiService, status};
+use crate::api::{ResourcesApi, status};
 use crate::ledger_client::WriteError;
 
-impl ApiService {
+impl ResourcesApi {
     pub(crate) async fn team_usage(
         &self,
         caller: &ApiCaller,

@@ -7,12 +7,12 @@ use tonic::Status;
 
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::request_id;
-use crate::api::{ApiService, status};
+use crate::api::{OperatorApi, status};
 
 /// Longest name in bytes. No provider's name is longer.
 const NAME_MAX: usize = 256;
 
-impl ApiService {
+impl OperatorApi {
     pub(crate) async fn bound_users(
         &self,
         caller: &ApiCaller,

@@ -13,12 +13,12 @@ use tonic::{Code, Response, Status};
 
 use crate::api::auth::{self, request_caller};
 use crate::api::runs::service::optional_name;
-use crate::api::{ApiService, status};
+use crate::api::{WorkerTokensApi, status};
 
 /// The default lifetime of a token.
 const TTL: Duration = Duration::from_secs(3_600);
 
-impl WorkerTokens for ApiService {
+impl WorkerTokens for WorkerTokensApi {
     async fn create_worker_token(
         &self,
         request: tonic::Request<v1::CreateWorkerTokenRequest>,

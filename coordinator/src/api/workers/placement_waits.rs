@@ -9,11 +9,11 @@ use oast_model::task::Task;
 use oast_proto::v1;
 use oast_proto::v1::runs_client::RunsClient;
 
-use crate::api::ApiService;
+use crate::api::RunsApi;
 use crate::api::auth::ApiCaller;
 use crate::ledger_client::ReadConsistency;
 
-impl ApiService {
+impl RunsApi {
     /// Only the leader knows the workers, so a follower passes the request on if a listed run has a
     /// waiting task with a placement. Without a leader, the list has no such reasons.
     pub(crate) async fn with_placement_waits(

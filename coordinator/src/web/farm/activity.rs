@@ -42,6 +42,7 @@ pub(crate) async fn load_page(
         ..v1::ListRunsRequest::default()
     };
     let runs = api
+        .runs
         .list_runs_locally(&visitor.caller, request)
         .await?
         .1
@@ -51,6 +52,7 @@ pub(crate) async fn load_page(
         ..v1::ListRolloutsRequest::default()
     };
     let rollouts = api
+        .fleets
         .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
@@ -58,6 +60,7 @@ pub(crate) async fn load_page(
     let events = activity_events(&runs, &rollouts.rollouts, &images);
     let page = PageContent::new("Activity", "/activity").with("events", event_list(&events, list));
     match api
+        .operator
         .audit(visitor.caller.clone(), v1::ListAuditRequest::default())
         .await
     {

@@ -22,19 +22,22 @@ pub(crate) async fn load_page(
 ) -> Result<PageContent, Status> {
     let request = v1::GetRaftStatusRequest {};
     let own = api
+        .operator
         .get_raft_status(visitor.api_request(request))
         .await?
         .into_inner();
     let request = v1::ListPeersRequest { from_leader: true };
-    let peers = match api.list_peers(visitor.api_request(request)).await {
+    let peers = match api.operator.list_peers(visitor.api_request(request)).await {
         Ok(peers) => peers.into_inner().peers,
         Err(status) if status.code() == Code::Unavailable => own.peers.clone(),
         Err(status) => return Err(status),
     };
     let request = v1::GetVersionRequest {};
-    let version = api.get_version(visitor.api_request(request)).await;
+    let version = api.operator.get_version(visitor.api_request(request)).await;
     let version = version.map(tonic::Response::into_inner).unwrap_or_default();
-    let store = api.get_store_status(visitor.api_request(v1::GetStoreStatusRequest {}));
+    let store = api
+        .operator
+        .get_store_status(visitor.api_request(v1::GetStoreStatusRequest {}));
     let store = store.await?.into_inner();
     let content = html! { (member_table(&own, &peers, &version)) (shared_folders(&store)) };
     let page = PageContent::new("Cluster", "/cluster").with("members", content);

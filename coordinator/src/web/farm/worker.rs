@@ -21,6 +21,7 @@ pub(crate) async fn load_page(
 ) -> Result<PageContent, Status> {
     let request = v1::ListWorkersRequest::default();
     let response = api
+        .operator
         .list_workers(visitor.api_request(request))
         .await?
         .into_inner();

@@ -55,7 +55,7 @@ pub(crate) async fn load_section(
         let request = v1::GetRunRequest {
             run: branch.run.clone(),
         };
-        match api.get_run(visitor.api_request(request)).await {
+        match api.runs.get_run(visitor.api_request(request)).await {
             Ok(run) if is_shown_by_fleet(run.get_ref(), &urgent) => {}
             Ok(run) if was_deployed_later(run.get_ref(), fleets) => {}
             Ok(run) => items.push(failure_item(pipeline, branch, Some(run.get_ref()))),
@@ -82,7 +82,12 @@ async fn delivery_items(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<M
         return Ok(Vec::new());
     }
     let request = visitor.api_request(v1::ListResourcesRequest::default());
-    let resources = api.list_resources(request).await?.into_inner().resources;
+    let resources = api
+        .resources
+        .list_resources(request)
+        .await?
+        .into_inner()
+        .resources;
     let failing = resources
         .iter()
         .filter(|it| !it.delivery_problems.is_empty());

@@ -38,6 +38,7 @@ pub(crate) async fn board_section(visitor: &PageVisitor, data: BoardData<'_>) ->
         for cell in &service.cells {
             let details = visitor
                 .api
+                .fleets
                 .last_rollback(&visitor.caller, &cell.fleet)
                 .await;
             rollbacks.insert(cell.fleet.as_str(), details);

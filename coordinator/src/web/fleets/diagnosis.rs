@@ -23,7 +23,10 @@ pub(super) async fn load_usage(
     let request = v1::GetFleetUsageRequest {
         fleet: fleet.to_owned(),
     };
-    let usage = api.get_fleet_usage(visitor.api_request(request)).await?;
+    let usage = api
+        .diagnosis
+        .get_fleet_usage(visitor.api_request(request))
+        .await?;
     Ok(usage.into_inner())
 }
 
@@ -40,7 +43,11 @@ pub(crate) async fn of_rollouts(
                 rollout: rollout.id.clone(),
                 ..v1::ListEvidenceRequest::default()
             };
-            all.push(api.evidence_for_page(&visitor.caller, request).await);
+            all.push(
+                api.diagnosis
+                    .evidence_for_page(&visitor.caller, request)
+                    .await,
+            );
         }
     }
     let all: Vec<&v1::InstanceEvidence> = all.iter().flat_map(|found| found.iter()).collect();
@@ -57,7 +64,10 @@ pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &st
         fleet: fleet.to_owned(),
         ..v1::ListEvidenceRequest::default()
     };
-    let failed = api.evidence_for_page(&visitor.caller, request).await;
+    let failed = api
+        .diagnosis
+        .evidence_for_page(&visitor.caller, request)
+        .await;
     let failures = html! {
         @if !failed.is_empty() {
             h2 { "Failed instances" }

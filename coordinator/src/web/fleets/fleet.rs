@@ -27,13 +27,15 @@ pub(crate) async fn load_visible_fleets(
     visitor: &PageVisitor,
 ) -> Result<Vec<v1::Fleet>, Status> {
     let request = v1::ListFleetsRequest::default();
-    match api.list_fleets(visitor.api_request(request)).await {
+    match api.fleets.list_fleets(visitor.api_request(request)).await {
         Ok(fleets) => Ok(fleets.into_inner().fleets),
         Err(status) if status.code() == Code::Unavailable => {
             let view = api.farm.view();
             let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
             let visible_fleets = fleets.filter(|fleet| visitor.caller.can_view(&fleet.spec.team));
-            Ok(visible_fleets.map(|fleet| api.fleet(fleet)).collect())
+            Ok(visible_fleets
+                .map(|fleet| api.fleets.fleet(fleet))
+                .collect())
         }
         Err(status) => Err(status),
     }
@@ -69,6 +71,7 @@ pub(crate) async fn load_page(
         fleet: name.to_owned(),
     };
     let fleet = api
+        .fleets
         .get_fleet(visitor.api_request(request))
         .await?
         .into_inner();
@@ -78,6 +81,7 @@ pub(crate) async fn load_page(
         ..v1::ListRolloutsRequest::default()
     };
     let rollouts = api
+        .fleets
         .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
@@ -104,7 +108,10 @@ pub(crate) async fn load_page(
     let request = v1::ListCommandsRequest {
         fleet: name.to_owned(),
     };
-    let executions = api.list_commands(visitor.api_request(request)).await?;
+    let executions = api
+        .fleets
+        .list_commands(visitor.api_request(request))
+        .await?;
     let content = content.with("commands", commands::history_section(executions.get_ref()));
     Ok(match log_links::azure_log_options(api, &fleet) {
         Some(logs) => content.with("logs", log_links::of_fleet(&logs, &fleet)),

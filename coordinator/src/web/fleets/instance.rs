@@ -35,14 +35,17 @@ pub(crate) async fn load_page(
     let request = v1::GetFleetRequest {
         fleet: fleet.to_owned(),
     };
-    let fleet = api.get_fleet(visitor.api_request(request)).await?;
+    let fleet = api.fleets.get_fleet(visitor.api_request(request)).await?;
     let fleet = fleet.into_inner();
     let request = v1::ListEvidenceRequest {
         fleet: fleet.name.clone(),
         instance: name.to_owned(),
         ..v1::ListEvidenceRequest::default()
     };
-    let failed = api.evidence_for_page(&visitor.caller, request).await;
+    let failed = api
+        .diagnosis
+        .evidence_for_page(&visitor.caller, request)
+        .await;
     let instance = fleet.instances.iter().find(|one| one.name == name);
     if fleet.observed && instance.is_none() && failed.is_empty() {
         return Err(status::not_found("instance", name));
@@ -79,7 +82,10 @@ pub(crate) async fn load_page(
         page_size: ROLLOUTS,
         ..v1::ListRolloutsRequest::default()
     };
-    let rollouts = api.list_rollouts(visitor.api_request(request)).await?;
+    let rollouts = api
+        .fleets
+        .list_rollouts(visitor.api_request(request))
+        .await?;
     let rollouts = rollouts.into_inner().rollouts;
     let view = api.farm.view();
     let record = view.fleets().get(fleet.name.as_str());
@@ -171,7 +177,10 @@ async fn last_lines(
         tail: Some(LINES),
         ..v1::TailFleetLogsRequest::default()
     };
-    let parts = api.tail_fleet_logs(visitor.api_request(request)).await?;
+    let parts = api
+        .diagnosis
+        .tail_fleet_logs(visitor.api_request(request))
+        .await?;
     let (mut parts, mut lines) = (parts.into_inner(), Vec::new());
     while let Some(part) = parts.next().await {
         lines.extend(part?.lines);

@@ -41,7 +41,11 @@ pub(crate) async fn load_page(
     if !whole || request.from.is_empty() || request.to.is_empty() {
         return Ok(page);
     }
-    let comparison = match api.compare_releases(visitor.api_request(request)).await {
+    let comparison = match api
+        .insights
+        .compare_releases(visitor.api_request(request))
+        .await
+    {
         Ok(comparison) => comparison.into_inner(),
         // Keep the form, so that a mistake can be corrected.
         Err(status) if is_mistake(&status) => {

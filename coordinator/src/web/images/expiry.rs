@@ -19,7 +19,7 @@ pub(super) async fn load_expiry(
         image: image.to_owned(),
         keep: 0,
     };
-    let response = api.get_expiry(visitor.api_request(request)).await;
+    let response = api.images.get_expiry(visitor.api_request(request)).await;
     response
         .map(tonic::Response::into_inner)
         .unwrap_or_default()

@@ -34,7 +34,7 @@ pub(crate) async fn load_images(
             versions: RECENT,
             ..v1::ListImagesRequest::default()
         });
-        let response = api.list_images(request).await?.into_inner();
+        let response = api.images.list_images(request).await?.into_inner();
         images.extend(response.images);
         page_token = response.next_page_token;
         if page_token.is_empty() {
@@ -132,6 +132,7 @@ pub(crate) async fn load_page(
         ..v1::ListImagesRequest::default()
     };
     let response = api
+        .images
         .list_images(visitor.api_request(request))
         .await?
         .into_inner();

@@ -26,7 +26,7 @@ pub(super) async fn load_image_usage(
 ) -> v1::ImageUsage {
     let image = image.to_owned();
     let request = visitor.api_request(v1::GetImageUsageRequest { image });
-    let response = api.get_image_usage(request).await;
+    let response = api.images.get_image_usage(request).await;
     response
         .map(tonic::Response::into_inner)
         .unwrap_or_default()

@@ -35,7 +35,10 @@ async fn fetch_version(
         version,
         without_packages: false,
     };
-    let response = api.get_image_version(visitor.api_request(request)).await?;
+    let response = api
+        .images
+        .get_image_version(visitor.api_request(request))
+        .await?;
     Ok(response.into_inner())
 }
 
@@ -84,7 +87,10 @@ async fn load_without_store(
         version: format!("{name}:{number}"),
         without_packages: true,
     };
-    let version = api.get_image_version(visitor.api_request(request)).await?;
+    let version = api
+        .images
+        .get_image_version(visitor.api_request(request))
+        .await?;
     let version = version.into_inner();
     let running = image::count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
     let note = html! { p.note { "The packages cannot be shown, because the shared store is unavailable." } };
@@ -286,6 +292,7 @@ async fn fetch_document(
         document: document.to_owned(),
     };
     let mut chunks = api
+        .images
         .read_document(visitor.api_request(request))
         .await?
         .into_inner();

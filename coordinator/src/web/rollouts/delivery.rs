@@ -32,7 +32,11 @@ pub(crate) async fn load_page(
         days: period.days,
         ..v1::GetDeliveryMetricsRequest::default()
     });
-    let metrics = api.get_delivery_metrics(request).await?.into_inner();
+    let metrics = api
+        .insights
+        .get_delivery_metrics(request)
+        .await?
+        .into_inner();
     let table = metrics_table(&metrics, &list.preserving("days", metrics.days.to_string()));
     Ok(PageContent::new("Delivery metrics", "/fleets").with("delivery", table))
 }

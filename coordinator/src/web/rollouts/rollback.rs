@@ -72,13 +72,14 @@ async fn load_choice(
     let from = from.and_then(|target| visible_version(view, caller, &target.version));
     let changes = match from.zip(to) {
         Some((from, to)) => {
-            api.commits_between(view, caller, from, to, COMMITS_PATIENCE)
+            api.commits
+                .commits_between(view, caller, from, to, COMMITS_PATIENCE)
                 .await
         }
         None => None,
     };
     let commit = match to {
-        Some(to) => api.commit_of(view, caller, to).await,
+        Some(to) => api.commits.commit_of(view, caller, to).await,
         None => v1::Commit::default(),
     };
     RollbackChoice {

@@ -55,6 +55,7 @@ pub(crate) async fn load_all(
         ..v1::ListRolloutsRequest::default()
     };
     let response = api
+        .fleets
         .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
@@ -92,6 +93,7 @@ pub(crate) async fn load_page(
         rollout: id.to_owned(),
     };
     let rollout = api
+        .fleets
         .get_rollout(visitor.api_request(request))
         .await?
         .into_inner();
@@ -99,11 +101,16 @@ pub(crate) async fn load_page(
         fleet: rollout.fleet.clone(),
     };
     // A fleet may have been deleted since.
-    let fleet = api.get_fleet(visitor.api_request(request)).await.ok();
+    let fleet = api
+        .fleets
+        .get_fleet(visitor.api_request(request))
+        .await
+        .ok();
     let request = v1::GetRolloutOverviewRequest {
         rollout: rollout.id.clone(),
     };
     let overview = api
+        .fleets
         .get_rollout_overview(visitor.api_request(request))
         .await?;
     let overview = overview.into_inner();

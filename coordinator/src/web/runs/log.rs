@@ -109,14 +109,16 @@ async fn open_log_stream(
             follow,
             after,
         };
-        api.tail_logs(visitor.api_request(request)).await?
+        api.runs.tail_logs(visitor.api_request(request)).await?
     } else {
         let request = v1::TailCommandLogRequest {
             of: id,
             follow,
             after,
         };
-        api.tail_command_log(visitor.api_request(request)).await?
+        api.fleets
+            .tail_command_log(visitor.api_request(request))
+            .await?
     };
     Ok(lines.into_inner())
 }

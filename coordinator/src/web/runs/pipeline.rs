@@ -31,7 +31,12 @@ pub(crate) async fn load_all(
     list: &ListQuery,
 ) -> Result<PageContent, Status> {
     let request = visitor.api_request(v1::ListPipelinesRequest::default());
-    let pipelines = api.list_pipelines(request).await?.into_inner().pipelines;
+    let pipelines = api
+        .runs
+        .list_pipelines(request)
+        .await?
+        .into_inner()
+        .pipelines;
     let tables = pipeline_tables(&pipelines, list);
     Ok(PageContent::new("Pipelines", "/pipelines").with("pipelines", tables))
 }
@@ -49,7 +54,11 @@ pub(crate) async fn load_page(
         uploads: query.uploads,
         ..v1::GetPipelineHistoryRequest::default()
     });
-    let history = api.get_pipeline_history(request).await?.into_inner();
+    let history = api
+        .insights
+        .get_pipeline_history(request)
+        .await?
+        .into_inner();
     let pipeline = history.pipeline.clone().unwrap_or_default();
     let heading = html! {
         p.crumb { a href="/pipelines" { "Pipelines" } " / " (pipeline.team) " / " (pipeline.name) }

@@ -30,6 +30,7 @@ pub(crate) async fn load_page(
 ) -> Result<PageContent, Status> {
     let request = v1::GetRunRequest { run: id.to_owned() };
     let run = api
+        .runs
         .get_run(visitor.api_request(request))
         .await?
         .into_inner();
@@ -39,7 +40,8 @@ pub(crate) async fn load_page(
             rollout: id.clone(),
         };
         rollouts.push(
-            api.get_rollout(visitor.api_request(request))
+            api.fleets
+                .get_rollout(visitor.api_request(request))
                 .await?
                 .into_inner(),
         );

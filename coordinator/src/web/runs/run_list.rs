@@ -50,6 +50,7 @@ pub(crate) async fn load_page(
         ..v1::ListRunsRequest::default()
     };
     let response = api
+        .runs
         .list_runs(visitor.api_request(request))
         .await?
         .into_inner();

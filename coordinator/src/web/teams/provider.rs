@@ -96,7 +96,9 @@ pub(crate) async fn start_sign_in(
     };
     let back = format!("{own}{CALLBACK_PATH}");
     let way = back.clone();
-    let redirect = api.call_provider(move |providers, _| providers.begin_redirect(&way));
+    let redirect = api
+        .sign_in
+        .call_provider(move |providers, _| providers.begin_redirect(&way));
     let redirect = match redirect.await {
         Ok(redirect) => redirect,
         Err(status) => return sign_in_error_page(&api, &to, &status),
@@ -160,11 +162,11 @@ pub(crate) async fn handle_callback(
         return session::sign_in_page(&api, StatusCode::UNAUTHORIZED, &away.to, Some(&why));
     }
     let to = away.to.clone();
-    let redeemed = api.call_provider(move |providers, now| {
+    let redeemed = api.sign_in.call_provider(move |providers, now| {
         let verifier = Secret::new(away.verifier);
         providers.finish_redirect(&callback.code, &away.back, (&away.nonce, &verifier), now)
     });
-    let signed_in = async { api.admit(redeemed.await?).await };
+    let signed_in = async { api.sign_in.admit(redeemed.await?).await };
     match signed_in.await {
         Ok(signed_in) => {
             let until = Timestamp::from_millis(signed_in.expires_at_ms);
@@ -186,7 +188,7 @@ pub(super) async fn revoke_session_token(api: &ApiService, session: &BrowserSess
     let token_record = view.token(&auth::hash_token(token));
     let by_sign_in =
         token_record.is_some_and(|token_record| token_record.created_by.as_deref() == Some("farm"));
-    if by_sign_in && let Err(status) = api.revoke_own_token(token).await {
+    if by_sign_in && let Err(status) = api.sign_in.revoke_own_token(token).await {
         // The token will expire anyway.
         tracing::warn!(
             error = status.message(),

@@ -188,7 +188,11 @@ pub(super) fn sign_in_page(
     wrong: Option<&str>,
 ) -> Response {
     let farm = api.farm.view().farm().name.clone();
-    let provider = api.sign_in.issuer().map(provider::provider_display_name);
+    let provider = api
+        .sign_in
+        .providers
+        .issuer()
+        .map(provider::provider_display_name);
     let body = html! {
         form.card.signin action="/sign-in" method="post" {
             h1 { "Sign in" @if !farm.is_empty() { " to " (farm) } }

@@ -21,7 +21,10 @@ pub(crate) async fn load_all(
     let request = v1::ListResourcesRequest {
         kind: "Team".to_owned(),
     };
-    let teams = api.list_resources(visitor.api_request(request)).await?;
+    let teams = api
+        .resources
+        .list_resources(visitor.api_request(request))
+        .await?;
     let teams = teams.into_inner().resources;
     let page = list.select(&teams, TABLE_ROWS, |team| {
         format!("{} {}", team.name, team.former_team_names.join(" "))
@@ -56,7 +59,10 @@ pub(crate) async fn load_page(
     let request = v1::ListTeamMembersRequest {
         team: team.to_owned(),
     };
-    let response = api.list_team_members(visitor.api_request(request)).await?;
+    let response = api
+        .resources
+        .list_team_members(visitor.api_request(request))
+        .await?;
     let page = PageContent::new(format!("Team {team}"), "/teams");
     let page = page.with(
         "members",
@@ -65,7 +71,9 @@ pub(crate) async fn load_page(
     if !visitor.may(AccessVerb::Manage, team) {
         return Ok(page);
     }
-    let response = api.list_tokens(visitor.api_request(v1::ListTokensRequest {}));
+    let response = api
+        .operator
+        .list_tokens(visitor.api_request(v1::ListTokensRequest {}));
     let mut own = response.await?.into_inner().tokens;
     own.retain(|token| token.team == team);
     Ok(page.with("tokens", tokens_section(&own)))

@@ -25,7 +25,7 @@ pub(crate) async fn load_page(
         months: MONTHS,
         ..v1::ListUsageRequest::default()
     };
-    let content = match api.list_usage(visitor.api_request(request)).await {
+    let content = match api.resources.list_usage(visitor.api_request(request)).await {
         Ok(found) => usage_report(found.get_ref(), list),
         Err(status) if status.code() == Code::FailedPrecondition => {
             html! { h1 { "Usage" } p.quiet { "Usage tracking requires cluster version 4." } }

@@ -14,7 +14,7 @@ use oast_proto::v1;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::api::ApiService;
+use crate::api::DiagnosisApi;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::service::find_fleet;
 use crate::api::runs::service::parse_required_field;
@@ -62,7 +62,7 @@ struct EvidenceQuery {
     rollout: Option<(String, BTreeSet<u64>)>,
 }
 
-impl ApiService {
+impl DiagnosisApi {
     pub(super) async fn evidence(
         &self,
         caller: &ApiCaller,

@@ -23,7 +23,7 @@ use crate::api::fleets::service::find_fleet;
 use crate::api::forward::forwarded_request;
 use crate::api::relay::{client_messages, first_message, relay_session, resize_message};
 use crate::api::runs::service::parse_required_field;
-use crate::api::{ApiService, ResponseStream};
+use crate::api::{DiagnosisApi, ResponseStream};
 use crate::{audit, status};
 
 /// Maximum bytes of a command as the audit log shows it. The record holds all of it, so that
@@ -32,7 +32,7 @@ const COMMAND_BYTES: usize = 8 << 10;
 /// Maximum bytes of a terminal's type.
 const TERMINAL_BYTES: usize = 64;
 
-impl ApiService {
+impl DiagnosisApi {
     pub(super) async fn exec(
         &self,
         caller: &ApiCaller,

@@ -20,7 +20,7 @@ use crate::api::fleets::service::find_fleet;
 use crate::api::forward::forwarded_request;
 use crate::api::relay::relay_session;
 use crate::api::runs::service::parse_required_field;
-use crate::api::{ApiService, ResponseStream};
+use crate::api::{DiagnosisApi, ResponseStream};
 use crate::status;
 
 /// Maximum past lines.
@@ -30,7 +30,7 @@ const NAMES_MAX: usize = 100;
 /// The longest name that systemd accepts.
 const UNIT_BYTES: usize = 255;
 
-impl ApiService {
+impl DiagnosisApi {
     pub(super) async fn fleet_logs(
         &self,
         caller: &ApiCaller,

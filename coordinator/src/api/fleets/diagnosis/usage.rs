@@ -10,12 +10,12 @@ use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use tonic::Status;
 
 use super::release_of;
-use crate::api::ApiService;
+use crate::api::DiagnosisApi;
 use crate::api::auth::ApiCaller;
 use crate::api::fleets::service::find_fleet;
 use crate::api::runs::service::parse_required_field;
 
-impl ApiService {
+impl DiagnosisApi {
     pub(super) async fn fleet_usage(
         &self,
         caller: &ApiCaller,

@@ -20,14 +20,18 @@ const EXPORT_LATE_MS: u64 = 15 * 60 * 1000;
 
 /// The caller checks that the visitor is a farm administrator.
 pub(super) async fn load_section(api: &ApiService, visitor: &PageVisitor) -> Markup {
-    let migrating = api.get_store_migration(visitor.api_request(v1::GetStoreMigrationRequest {}));
-    let exporting = api.list_exports(visitor.api_request(v1::ListExportsRequest {}));
+    let migrating = api
+        .operator
+        .get_store_migration(visitor.api_request(v1::GetStoreMigrationRequest {}));
+    let exporting = api
+        .operator
+        .list_exports(visitor.api_request(v1::ListExportsRequest {}));
     let (migrating, last, exporting) = tokio::join!(
         call_with_timeout(api, migrating),
-        call_with_timeout(api, api.backups.recent_last()),
+        call_with_timeout(api, api.operator.backups.recent_last()),
         call_with_timeout(api, exporting),
     );
-    let (is_scheduled, problem) = api.backups.schedule_state();
+    let (is_scheduled, problem) = api.operator.backups.schedule_state();
     let now_ms = api.farm.clock().wall().as_millis();
     html! {
         h2 { "Migration" }

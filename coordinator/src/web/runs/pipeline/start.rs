@@ -80,7 +80,7 @@ pub(crate) async fn start_run(
     let started = async {
         let (token, request) = parse_form(&body)?;
         visitor.check_form(&token, is_foreign)?;
-        api.submit_run(visitor.api_request(request)).await
+        api.runs.submit_run(visitor.api_request(request)).await
     };
     match started.await {
         Ok(run) => redirect_local(&format!("/runs/{}", run.get_ref().id)),
