@@ -7,6 +7,7 @@ mod changes;
 mod cluster_page;
 mod diagnosis;
 mod expiry;
+mod extremes;
 mod group;
 mod hosted;
 mod hosted_in_ledger;
