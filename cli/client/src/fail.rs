@@ -11,7 +11,7 @@ use tonic_types::StatusExt;
 
 use crate::client::failure_cause;
 use crate::connection::ClientError;
-use crate::sanitize::strip_control_sequences;
+use crate::sanitize::{inline_text, strip_control_sequences};
 
 /// An error with an explicit exit code and an optional hint.
 #[derive(Debug, thiserror::Error)]
@@ -138,6 +138,10 @@ fn error_output(err: &anyhow::Error) -> Option<ErrorOutput> {
     })
 }
 
+fn error_fact(status: &Status, name: &str) -> Option<String> {
+    status.get_details_error_info()?.metadata.remove(name)
+}
+
 fn of_status(status: &Status) -> ErrorOutput {
     let reason = status.get_details_error_info().map(|info| info.reason);
     let message = match (status.code(), reason.is_some()) {
@@ -149,6 +153,10 @@ fn of_status(status: &Status) -> ErrorOutput {
         }
         (Code::DeadlineExceeded, false) => "no member of the farm responded in time".to_owned(),
         _ if status.message().is_empty() => format!("the farm returned `{}`", status.code()),
+        // A coded cause can quote a user.
+        _ if error_fact(status, "code").is_some_and(|code| code != "other") => {
+            inline_text(status.message())
+        }
         _ => strip_control_sequences(status.message()),
     };
     ErrorOutput {
@@ -173,8 +181,6 @@ pub fn exit_of(code: Code) -> ProcessExit {
 
 /// What to do after the farm has refused a call.
 pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
-    let facts = status.get_details_error_info().map(|info| info.metadata);
-    let fact = |name: &str| facts.as_ref()?.get(name).map(String::as_str);
     Some(match (status.code(), reason) {
         (Code::Unavailable, Some("NO_LEADER")) => {
             "a leader is usually elected within seconds; try again, or check the members with \
@@ -210,7 +216,7 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
              --override-policy REASON"
         }
         (Code::PermissionDenied, _) => "run `oast whoami` to see your identity and role",
-        (Code::NotFound, _) => match fact("kind")? {
+        (Code::NotFound, _) => match error_fact(status, "kind")?.as_str() {
             "run" => "run `oast run list` to see the runs",
             "image" | "image version" => "run `oast image list` to see the images",
             "fleet" => "run `oast fleet list` to see the fleets",
@@ -225,7 +231,7 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             }
             _ => return None,
         },
-        (Code::FailedPrecondition, _) => match fact("code")? {
+        (Code::FailedPrecondition, _) => match error_fact(status, "code")?.as_str() {
             "version_blocked" => {
                 "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
             }

@@ -17,7 +17,7 @@ use oast_model::terminal::{self, LinePiece};
 use serde::Serialize;
 
 use crate::fail::CliError;
-pub use crate::sanitize::strip_control_sequences;
+pub use crate::sanitize::{inline_text, strip_control_sequences};
 pub use layout::{
     ColumnRules, adapt_to_terminal, format_facts, format_table, is_narrower_than, prefixed_line,
     table_with,
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!(output_lines("10%\r100%\r\n\u{1b}[1mdone"), "100%\ndone");
         assert_eq!(
             strip_control_sequences("a\u{1b}[31mred\u{1b}[0m\u{202e}"),
-            "ared"
+            r"ared\u{202e}"
         );
     }
 

@@ -1,15 +1,22 @@
-//! Removes terminal control sequences from untrusted text.
+//! Keeps untrusted text from controlling the terminal.
 
-/// Strips terminal control sequences from the text.
+/// Strips colours from the text, and escapes its other control characters.
 pub fn strip_control_sequences(text: &str) -> String {
-    let stripped = anstream::adapter::strip_str(text).to_string();
-    stripped
-        .chars()
-        .filter(|c| !is_terminal_control(*c) || *c == '\n')
-        .collect()
+    oast_model::terminal::visible_text(text)
 }
 
-/// Matches control characters, including C1, and bidirectional text controls.
-fn is_terminal_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// A reason or name inside a line. Its further lines are marked, so that none passes for Oast's own.
+pub fn inline_text(text: &str) -> String {
+    strip_control_sequences(text).replace('\n', "\n    | ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_second_line_of_a_reason_is_marked() {
+        assert_eq!(
+            super::inline_text("late\nStatus  succeeded"),
+            "late\n    | Status  succeeded"
+        );
+    }
 }

@@ -10,22 +10,9 @@ use oast_model::terminal;
 const LABEL: (&str, &str) = ("<a class=\"version ", "</a>");
 const REVOKED: &str = " <span class=\"state bad\">✖ revoked</span>";
 
-/// Removes terminal control sequences and bidirectional overrides. An unterminated sequence ends
-/// with its text, and never hides markup.
+/// Removes colours, and escapes other control characters and bidirectional overrides.
 pub(super) fn without_controls(html: &str) -> String {
-    const BOUNDARIES: [char; 5] = ['<', '>', '"', '\n', '\r'];
-    let is_plain = |byte: u8| matches!(byte, b' '..=b'~' | b'\n' | b'\t');
-    let mut clean = String::with_capacity(html.len());
-    for piece in html.split_inclusive(BOUNDARIES) {
-        if piece.bytes().all(is_plain) {
-            clean.push_str(piece);
-            continue;
-        }
-        let text = piece.trim_end_matches(BOUNDARIES);
-        clean.push_str(&terminal::plain_text(text));
-        clean.push_str(&piece[text.len()..].replace('\r', " "));
-    }
-    clean
+    terminal::visible_text(html)
 }
 
 /// Marks the label of every revoked version.
@@ -61,13 +48,13 @@ mod tests {
     use crate::web::words;
 
     #[test]
-    fn control_sequences_vanish_and_markup_stays() {
+    fn control_characters_are_escaped_and_markup_stays() {
         let page = html! {
             p title="\u{1b}]0;open" { "a\u{1b}[31mb\u{1b}[0m\u{7}\u{202e} <é>\rc\u{1b}[" } "\n" b { "d" }
         };
         assert_eq!(
             without_controls(&page.into_string()),
-            "<p title=\"\">ab &lt;é&gt; c</p>\n<b>d</b>"
+            "<p title=\"\\u{1b}]0;open\">ab\\u{7}\\u{202e} &lt;é&gt;\\rc\\u{1b}[</p>\n<b>d</b>"
         );
     }
 

@@ -19,10 +19,11 @@ pub use status::{
     SourceAnnotation, describe_rollout, describe_run, failure_annotations, summarize_run,
 };
 
-/// A text as one line without escape sequences, control characters or changes of direction.
+/// A text as one line without colours, and with its other control characters escaped.
 fn one_line(text: &str) -> String {
-    let words: Vec<String> = text.split_whitespace().map(terminal::plain_text).collect();
-    let is_hidden =
-        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    words.join(" ").replace(is_hidden, "").trim().to_owned()
+    let words: Vec<String> = text
+        .split_whitespace()
+        .map(terminal::visible_text)
+        .collect();
+    words.join(" ").trim().to_owned()
 }

@@ -30,6 +30,28 @@ pub fn plain_text(line: &str) -> String {
     text.collect()
 }
 
+/// A message or a user's words without colours, and with every other control character as an escape, so
+/// that nothing hides a word. Line breaks and tabs stay.
+pub fn visible_text(text: &str) -> String {
+    let mut visible = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(letter) = rest.chars().next() {
+        rest = &rest[letter.len_utf8()..];
+        // Compilers follow each colour with `ESC [ K`.
+        let codes = rest.strip_prefix('[').filter(|_| letter == '\u{1b}');
+        let end = codes.map(|codes| codes.trim_start_matches(|code| matches!(code, '0'..=';')));
+        match end.and_then(|end| end.strip_prefix(['m', 'K'])) {
+            Some(after_colour) => rest = after_colour,
+            None if letter == '\r' && rest.starts_with('\n') => {}
+            None if letter != '\n' && is_control_char(letter) => {
+                visible.extend(letter.escape_default())
+            }
+            None => visible.push(letter),
+        }
+    }
+    visible
+}
+
 /// See [`split_pieces`].
 #[derive(Clone, Debug)]
 pub struct LinePieces<'t> {
@@ -135,6 +157,20 @@ mod tests {
             ("one\ttwo\u{202e}", "one\ttwo"),
         ] {
             assert_eq!(plain_text(line), text, "{line:?}");
+        }
+    }
+
+    #[test]
+    fn no_control_character_hides_a_users_words() {
+        for (typed, shown) in [
+            ("safe\u{1b}] but untested", r"safe\u{1b}] but untested"),
+            (
+                "not\rsafe\u{8}\u{202e}\u{9b}2J",
+                r"not\rsafe\u{8}\u{202e}\u{9b}2J",
+            ),
+            ("\u{1b}[1;8m\u{1b}[Ké\u{1b}[m\tone\r\ntwo", "é\tone\ntwo"),
+        ] {
+            assert_eq!(visible_text(typed), shown);
         }
     }
 

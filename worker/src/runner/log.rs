@@ -12,6 +12,7 @@ use oast_artifacts::{
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
+use oast_model::terminal::visible_text;
 use tracing::warn;
 
 pub use self::queue::LogCreation;
@@ -112,7 +113,9 @@ impl TaskLog {
 
     /// Writes a message about an action or decision of the engine.
     pub fn engine(&self, step: u16, text: impl AsRef<str>) {
-        self.line(step, LogStream::Engine, text.as_ref().as_bytes());
+        // A carriage return in a step's name would hide the start of the line. A secret may have one too.
+        let text = visible_text(&self.masked(text.as_ref()));
+        self.line(step, LogStream::Engine, text.as_bytes());
     }
 
     /// Writes the work's outcome after its last lines.

@@ -414,7 +414,9 @@ fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
 
 /// A value on one line. It is quoted and escaped if a part of it would be invisible.
 fn quote_if_invisible(value: &str) -> String {
-    match value.trim() == value && !value.contains('\n') && strip_control_sequences(value) == value
+    match value.trim() == value
+        && !value.contains(['\n', '\t'])
+        && strip_control_sequences(value) == value
     {
         true => value.to_owned(),
         false => format!("{value:?}"),

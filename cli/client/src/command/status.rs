@@ -25,8 +25,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    ColumnRules, OutputArgs, format_facts, format_time_ago, or_dash, prefixed_line, short_commit,
-    strip_control_sequences, table_with,
+    ColumnRules, OutputArgs, format_facts, format_time_ago, inline_text, or_dash, prefixed_line,
+    short_commit, strip_control_sequences, table_with,
 };
 
 /// Maximum number of a commit's runs that are shown.
@@ -158,7 +158,7 @@ fn render_report(report: &StatusReport) -> String {
     };
     for action in &report.waiting {
         let (reason, command) = (
-            strip_control_sequences(&action.reason),
+            inline_text(&action.reason),
             strip_control_sequences(&action.command),
         );
         // Writing to a String cannot fail.
@@ -268,7 +268,7 @@ mod tests {
             }],
         };
         let expected = "\
-Commit  0965269b1c Fix the cart
+Commit  0965269b1c Fix the \\u{1b}[2Jcart
 Branch  main
 Local   uncommitted changes
 

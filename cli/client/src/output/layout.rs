@@ -141,7 +141,11 @@ fn render_table(
     for (index, heading) in headings.iter().enumerate() {
         let cells = rows
             .iter()
-            .map(|row| strip_control_sequences(&row[index]))
+            .map(|row| {
+                strip_control_sequences(&row[index])
+                    .replace('\n', "\\n")
+                    .replace('\t', "\\t")
+            })
             .collect();
         let is_truncated = rules.truncated.contains(heading);
         columns.push(TableColumn::new(heading, cells, is_truncated));
@@ -248,8 +252,10 @@ fn render_facts(pairs: &[(&str, String)], style: OutputStyle) -> String {
         if let Some(limit) = style.width {
             let room = limit.saturating_sub(width + GAP).max(TEXT_WIDTH_MIN);
             let lines: Vec<_> = value.lines().flat_map(|it| wrap_line(it, room)).collect();
-            value = lines.join(&format!("\n{}", " ".repeat(width + GAP)));
+            value = lines.join("\n");
         }
+        // A further line must not pass for another fact.
+        let value = value.replace('\n', &format!("\n{}", " ".repeat(width + GAP)));
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{label:width$}  {value}");
     }
@@ -371,7 +377,7 @@ mod tests {
         assert_eq!(
             render_example("\u{1b}[2Jfailed", ColumnRules::default(), style),
             "RUN  STATUS  TEAM      TAG  NOTE\n\
-             r-1  \u{1b}[31mfailed\u{1b}[0m  payments  -    failed\n"
+             r-1  \u{1b}[31mfailed\u{1b}[0m  payments  -    \\u{1b}[2Jfailed\n"
         );
     }
 

@@ -161,7 +161,7 @@ mod tests {
         ];
         assert_eq!(
             describe_run(&failure(&lines)),
-            "Failed in bake: error: no luck"
+            r"Failed in bake: error: no luck\u{202e}\u{7}"
         );
         assert_eq!(describe_run(&failure(&[])), "Failed in bake: make");
     }

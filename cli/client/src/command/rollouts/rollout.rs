@@ -30,7 +30,8 @@ use crate::fail::CliError;
 use crate::json;
 use crate::output::{
     ColumnRules, DECLINED, OutputArgs, confirm_action, format_elapsed, format_facts, format_phase,
-    format_time_ago, format_took, print_note, state_or_phase, strip_control_sequences, table_with,
+    format_time_ago, format_took, inline_text, print_note, state_or_phase, strip_control_sequences,
+    table_with,
 };
 
 /// Rollouts per page.
@@ -498,7 +499,7 @@ pub fn exit_of(rollout: &v1::Rollout) -> ProcessExit {
 pub fn format_signed(signed: &v1::Signed) -> String {
     let why = match signed.reason.as_str() {
         "" => String::new(),
-        reason => format!(": {}", strip_control_sequences(reason)),
+        reason => format!(": {}", inline_text(reason)),
     };
     format!(
         "by {}, {}{why}",
@@ -628,7 +629,7 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
             let _ = writeln!(text, "  fast copy: {route}");
         }
         if !batch.reason.is_empty() {
-            let _ = writeln!(text, "  reason: {}", strip_control_sequences(&batch.reason));
+            let _ = writeln!(text, "  reason: {}", inline_text(&batch.reason));
         }
         for reading in &batch.readings {
             let at = match reading.instance.as_str() {

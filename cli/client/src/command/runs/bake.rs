@@ -15,7 +15,7 @@ use crate::command::block_on;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{
-    OutputArgs, format_time_ago, prefixed_line, short_commit, strip_control_sequences,
+    OutputArgs, format_time_ago, inline_text, prefixed_line, short_commit, strip_control_sequences,
 };
 
 mod revoke;
@@ -292,8 +292,8 @@ fn render_explanation(explained: &CacheExplanation) -> String {
         };
         let line = format!(
             "{}: {}{}",
-            strip_control_sequences(&step.title),
-            strip_control_sequences(&step.why),
+            inline_text(&step.title),
+            inline_text(&step.why),
             strip_control_sequences(&provenance)
         );
         text += &prefixed_line(&format!("{word:4}  "), &line);

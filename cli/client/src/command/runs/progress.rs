@@ -9,8 +9,8 @@ use oast_proto::v1;
 
 use crate::command::fleets::evidence;
 use crate::output::{
-    format_count, format_duration_ms, format_elapsed, format_phase, output_lines, print_note,
-    sanitize_keeping_colours, short_commit, strip_control_sequences,
+    format_count, format_duration_ms, format_elapsed, format_phase, inline_text, output_lines,
+    print_note, sanitize_keeping_colours, short_commit, strip_control_sequences,
 };
 
 /// Tracks what has been printed so far.
@@ -91,7 +91,7 @@ impl ProgressPrinter {
                 .nth(1)
                 .map(|before| before.ended.as_str());
             let again = before
-                .map(|why| format!(", retrying after: {}", strip_control_sequences(why)))
+                .map(|why| format!(", retrying after: {}", inline_text(why)))
                 .unwrap_or_default();
             print_note(format!("  {name} on {}{again}", attempt.worker));
         }
@@ -104,7 +104,7 @@ impl ProgressPrinter {
             if previous_phase.as_deref() == Some(step.phase.as_str()) {
                 continue;
             }
-            let of = format!("[{place}/{last}] {}", strip_control_sequences(&step.title));
+            let of = format!("[{place}/{last}] {}", inline_text(&step.title));
             match step.phase.as_str() {
                 "running" => print_note(format!("  > {of}")),
                 "done" if step.is_setting => {
@@ -130,7 +130,7 @@ impl ProgressPrinter {
             print_note(format!(
                 "  {}: {name}: {}",
                 format_phase(&task.phase),
-                strip_control_sequences(&task.reason)
+                inline_text(&task.reason)
             ));
         }
     }
@@ -174,7 +174,7 @@ impl ProgressPrinter {
                 let reason = if batch.reason.is_empty() {
                     String::new()
                 } else {
-                    format!(": {}", strip_control_sequences(&batch.reason))
+                    format!(": {}", inline_text(&batch.reason))
                 };
                 print_note(format!(
                     "  {}  {}: {} to {}{reason}",
@@ -201,7 +201,7 @@ impl ProgressPrinter {
             let reason = if rollout.reason.is_empty() {
                 String::new()
             } else {
-                format!(": {}", strip_control_sequences(&rollout.reason))
+                format!(": {}", inline_text(&rollout.reason))
             };
             if rollout.ended {
                 let took = format_elapsed(rollout.began_at_ms, rollout.ended_at_ms);
@@ -278,7 +278,7 @@ pub fn print_end_of_run(run: &v1::Run, with_result: bool) {
         let mut line = format!("{} in {took}", format_phase(&run.phase));
         for part in [&run.version, &run.reason] {
             if !part.is_empty() {
-                let _ = write!(line, ": {}", strip_control_sequences(part));
+                let _ = write!(line, ": {}", inline_text(part));
             }
         }
         print_note(line);

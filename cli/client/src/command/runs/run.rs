@@ -32,8 +32,8 @@ use crate::fail::CliError;
 use crate::json;
 use crate::output::{
     OutputArgs, format_count, format_duration_ms, format_elapsed, format_facts, format_phase,
-    format_table, format_time_ago, format_took, now_ms, or_dash, output_lines, print_note,
-    short_commit, state_or_phase, strip_control_sequences,
+    format_table, format_time_ago, format_took, inline_text, now_ms, or_dash, output_lines,
+    print_note, short_commit, state_or_phase, strip_control_sequences,
 };
 pub use listing::{list_runs, run_note};
 pub use lookup::{find_run, is_commit_id, resolve_revision};
@@ -647,7 +647,7 @@ fn format_run_details(run: &v1::Run) -> String {
         for (label, why) in [("waiting", &task.waiting), ("reason", &task.reason)] {
             let is_told = has_step_reason && label == "reason";
             if !why.is_empty() && !is_told {
-                let _ = writeln!(text, "  {label}: {}", strip_control_sequences(why));
+                let _ = writeln!(text, "  {label}: {}", inline_text(why));
             }
         }
         // A single attempt is the normal case and is already shown.
@@ -663,7 +663,7 @@ fn format_run_details(run: &v1::Run) -> String {
                     "  attempt {} on {}: {}",
                     attempt.token,
                     strip_control_sequences(&attempt.worker),
-                    strip_control_sequences(ended)
+                    inline_text(ended)
                 );
             }
         }
@@ -679,7 +679,7 @@ fn format_run_details(run: &v1::Run) -> String {
             let line = format!(
                 "  {place:>2} {}  {} {note}",
                 format_phase(word),
-                strip_control_sequences(&step.title)
+                inline_text(&step.title)
             );
             text.push_str(line.trim_end());
             if !step.place.is_empty() {

@@ -108,7 +108,7 @@ mod tests {
         };
         assert_eq!(
             format_review(&rollout, &overview),
-            "\nCommit: 0123456789 Fix the cart\nEarlier commits are not available.\nBranch: cart\n"
+            "\nCommit: 0123456789 Fix the \\u{1b}[2Jcart\nEarlier commits are not available.\nBranch: cart\n"
         );
         overview.changes = Some(v1::CommitRange {
             added: vec![commit],
@@ -120,7 +120,7 @@ mod tests {
         overview.reject_effect = "Blocks web:2.".into();
         assert_eq!(
             format_review(&rollout, &overview),
-            "\nCommits: 1 added\n  + 0123456789 Fix the cart\nBranch: cart\n\n\
+            "\nCommits: 1 added\n  + 0123456789 Fix the \\u{1b}[2Jcart\nBranch: cart\n\n\
              Approve: Deploys web:2.\nAbort: Blocks web:2.\n"
         );
     }

@@ -151,7 +151,7 @@ fn wide_run_table(runs: &[json::Run]) -> String {
             format_time_ago(run.started_at_ms),
             format_elapsed(run.started_at_ms, run.ended_at_ms),
             run.subject.clone(),
-            reason.lines().next().unwrap_or_default().to_owned(),
+            reason.to_owned(),
         ]
     });
     let heads = [
