@@ -198,6 +198,9 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "ask a farm administrator to check `[sign_in]` and `[[workloads]]` in the members' \
              configuration"
         }
+        (Code::Unavailable, Some("NO_WORKER")) => {
+            "run `oast worker list` to see the connected workers"
+        }
         // HTTP/2 reads a TLS alert as such a frame.
         (Code::Unavailable, None) if failure_cause(status).contains("frame with invalid size") => {
             "the address may expect TLS: use https://HOST:PORT, and add --ca FILE if the farm \

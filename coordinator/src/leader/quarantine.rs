@@ -116,10 +116,12 @@ impl WatchQuarantine {
             .get(fleet)
             .filter(|_| self.is_withheld(fleet))?;
         Some(format!(
-            "{} workers died while they watched this fleet, so none watches it for {} s: see their \
+            "{} workers died while they watched this fleet, so none watches it for another {} s: see their \
              logs; a rollback or a change of the fleet ends the pause",
             suspect.deaths,
-            suspect.pause.as_secs()
+            (suspect.withheld_until - self.now)
+                .as_millis()
+                .div_ceil(1_000)
         ))
     }
 }

@@ -85,7 +85,10 @@ impl DiagnosisApi {
                 error: Some(error), ..
             }) => error,
             Some(observation) => return Ok(observation),
-            None => "no worker with access to its provider is connected".to_owned(),
+            None => self
+                .live_state
+                .note(name)
+                .unwrap_or_else(|| "no worker with access to its provider is connected".to_owned()),
         };
         let message = format!("the state of the instances in fleet `{name}` is unknown: {why}");
         Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))

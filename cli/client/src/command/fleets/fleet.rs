@@ -426,10 +426,11 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
     text.push('\n');
     text.push_str(&scaling::size_change_table(fleet));
     if !fleet.observed {
-        text.push_str(
-            "The state of the fleet's instances is unknown. Check that a worker for its provider \
-             is connected.\n",
-        );
+        text.push_str("The state of the fleet's instances is unknown.");
+        text.push_str(match fleet.note.is_empty() {
+            true => " Check that a worker for its provider is connected.\n",
+            false => "\n",
+        });
         return text;
     }
     let rows = fleet.instances.iter().map(|instance| {

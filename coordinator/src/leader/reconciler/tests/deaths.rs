@@ -93,7 +93,7 @@ fn a_fleet_whose_watchers_die_is_withheld_for_longer_each_time() {
         farm.wait(session, pause - 1);
         assert_eq!(farm.watched(), ["api"]);
         let note = farm.reconciler.term_state().note(&name("web")).unwrap();
-        assert!(note.contains("died while they watched"), "{note}");
+        assert!(note.contains("none watches it for another 1 s"), "{note}");
         farm.wait(session, 1);
     }
 
