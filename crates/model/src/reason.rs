@@ -116,6 +116,9 @@ impl EndReason {
         match self {
             EndReason::Text(text) => text.clone(),
             EndReason::Code(ReasonCode::FleetsIncomplete { cause, .. }) => cause.stable_text(),
+            EndReason::Code(ReasonCode::WorkersLost { task, worker, .. }) => {
+                format!("task {task} kept losing its workers, most recently `{worker}`")
+            }
             EndReason::Code(code) => {
                 released::sentence_of(code).unwrap_or_else(|| code.name().to_owned())
             }

@@ -366,7 +366,10 @@ pub fn answer_name(result: &Result<CommandReply, CommandRejection>) -> &'static 
         ),
         (
             "forbidden",
-            matches!(result, Err(CommandRejection::Forbidden(_))),
+            matches!(
+                result,
+                Err(CommandRejection::Forbidden(_) | CommandRejection::Refused(_))
+            ),
         ),
         (
             "exhausted",

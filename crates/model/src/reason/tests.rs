@@ -91,3 +91,11 @@ fn the_reference_lists_every_code() {
         assert!(page.contains(&format!("`{name}`")), "{name}");
     }
 }
+
+#[test]
+fn the_end_of_a_command_quotes_a_stored_sentence_unchanged() {
+    let stored = EndReason::from(ReasonCode::WorkerRestarted).into_released();
+    assert_ne!(stored.to_string(), stored.stable_text());
+    let end = crate::task::CommandEnd::Unknown(stored.clone());
+    assert!(end.to_string().ends_with(&stored.stable_text()), "{end}");
+}

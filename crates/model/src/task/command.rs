@@ -189,10 +189,14 @@ impl CommandEnd {
     }
 }
 
-/// The rest of a sentence about the command. Stored text: a rollout's reason quotes it, so replicas
-/// of all versions must produce the same bytes.
+/// The rest of a sentence about the command. Stored text, unless it quotes a code: replicas of all
+/// versions must produce the same bytes.
 impl fmt::Display for CommandEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quote = |reason: &EndReason| match reason {
+            EndReason::Text(text) => text.clone(),
+            EndReason::Code(code) => code.to_string(),
+        };
         match self {
             CommandEnd::Succeeded => f.write_str("succeeded"),
             CommandEnd::Failed { exit, line } => {
@@ -206,9 +210,11 @@ impl fmt::Display for CommandEnd {
                     line => write!(f, ": {line}"),
                 }
             }
-            CommandEnd::NotStarted(reason) => write!(f, "did not start: {reason}"),
-            CommandEnd::Unknown(reason) => write!(f, "ended with outcome unknown: {reason}"),
-            CommandEnd::Cancelled { reason, .. } => write!(f, "was stopped: {reason}"),
+            CommandEnd::NotStarted(reason) => write!(f, "did not start: {}", quote(reason)),
+            CommandEnd::Unknown(reason) => {
+                write!(f, "ended with outcome unknown: {}", quote(reason))
+            }
+            CommandEnd::Cancelled { reason, .. } => write!(f, "was stopped: {}", quote(reason)),
         }
     }
 }

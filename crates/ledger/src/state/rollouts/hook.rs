@@ -331,7 +331,13 @@ fn record_end(
     let task = hooks.tasks.iter_mut().find(|task| task.id == id);
     if let (Some(task), Some(ending)) = (task, ending) {
         task.phase = TaskPhase::Ended { ending };
-        task.reason = Some(end.to_string().into());
+        task.reason = Some(match end {
+            CommandEnd::NotStarted(EndReason::Code(_))
+            | CommandEnd::Unknown(EndReason::Code(_)) => {
+                hook_reason(hook.command.clone(), end.clone()).into()
+            }
+            _ => end.to_string().into(),
+        });
     }
     hook.state = HookState::Ended(end);
     Some(hook.clone())
