@@ -6,6 +6,7 @@
 use std::io::{self, Write};
 
 use oast_daemon::exit::ProcessExit;
+use oast_model::reason::released;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
@@ -142,6 +143,11 @@ fn error_fact(status: &Status, name: &str) -> Option<String> {
     status.get_details_error_info()?.metadata.remove(name)
 }
 
+fn missing_kind(status: &Status) -> Option<String> {
+    error_fact(status, "kind")
+        .or_else(|| released::missing_kind(status.message()).map(str::to_owned))
+}
+
 fn of_status(status: &Status) -> ErrorOutput {
     let reason = status.get_details_error_info().map(|info| info.reason);
     let message = match (status.code(), reason.is_some()) {
@@ -219,7 +225,7 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
              --override-policy REASON"
         }
         (Code::PermissionDenied, _) => "run `oast whoami` to see your identity and role",
-        (Code::NotFound, _) => match error_fact(status, "kind")?.as_str() {
+        (Code::NotFound, _) => match missing_kind(status)?.as_str() {
             "run" => "run `oast run list` to see the runs",
             "image" | "image version" => "run `oast image list` to see the images",
             "fleet" => "run `oast fleet list` to see the fleets",
@@ -318,7 +324,9 @@ mod tests {
     #[test]
     fn a_status_shows_its_reason_and_what_to_type_next() {
         let (message, fact) = ("there is no run `r-9`", ("kind", "run"));
+        let of_older_farm = shown(status(Code::NotFound, "NOT_FOUND", message));
         let shown = shown(with_fact(Code::NotFound, "NOT_FOUND", message, fact));
+        assert_eq!(of_older_farm, shown);
         assert_eq!(
             shown,
             ErrorOutput {

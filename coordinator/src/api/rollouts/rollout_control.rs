@@ -217,7 +217,7 @@ impl FleetsApi {
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);
         let mut plan = plan_to_proto(plan, id, problem, warnings, routes);
-        plan.lacks_secret = view.lacks_secret(fleet, &request);
+        plan.lacks_secret = Some(view.lacks_secret(fleet, &request));
         Ok(releases::with_settings(plan, &settings))
     }
 
@@ -355,7 +355,7 @@ pub(super) fn plan_to_proto(
             .collect(),
         text,
         problem,
-        lacks_secret: false,
+        lacks_secret: Some(false),
         warnings,
         routes,
     }

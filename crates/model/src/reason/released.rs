@@ -173,3 +173,16 @@ pub fn reads_as_ignored_refs(problem: &str) -> bool {
 pub fn manual_run_cause(user: &str) -> String {
     format!("asked by {user}")
 }
+
+/// Whether a plan of those versions lists a missing secret among its problems.
+pub fn reads_as_missing_secret(problems: &str) -> bool {
+    let template =
+        "fleet `{fleet}` has no secret {names}: run `oast secret set {name} --fleet {fleet}`";
+    let mut lines = problems.lines().map(|line| line.trim_start_matches("- "));
+    lines.any(|line| TemplateMatch::of(template, line).is_some())
+}
+
+/// The kind of object that an error of those versions reports as missing.
+pub fn missing_kind(message: &str) -> Option<&str> {
+    TemplateMatch::of("there is no {kind} `{rest}", message)?.text("kind")
+}

@@ -16,6 +16,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
 use oast_model::names::{FleetName, SecretName};
+use oast_model::reason::released::reads_as_missing_secret;
 use oast_model::resource::NO_STEP_BRANCH;
 use oast_proto::v1;
 use piped::without_line_break;
@@ -318,7 +319,10 @@ async fn delete_secret(
 
 /// Warns if the problem of a rollback's plan is a deleted secret.
 fn rollback_warning(plan: &v1::RolloutPlan) -> Option<String> {
-    plan.lacks_secret.then(|| {
+    let lacks_secret = plan
+        .lacks_secret
+        .unwrap_or_else(|| reads_as_missing_secret(&plan.problem));
+    lacks_secret.then(|| {
         format!(
             "warning: a rollback would fail now: {}",
             strip_control_sequences(&plan.problem)
@@ -584,12 +588,14 @@ mod tests {
         };
         let mut plan = v1::RolloutPlan {
             problem: problem.to_string(),
-            lacks_secret: true,
+            lacks_secret: Some(true),
             ..v1::RolloutPlan::default()
         };
         let warning = rollback_warning(&plan).unwrap();
         assert!(warning.contains("oast secret set db --fleet prd"));
-        plan.lacks_secret = false;
+        plan.lacks_secret = None;
+        assert_eq!(rollback_warning(&plan), Some(warning), "an older farm");
+        plan.lacks_secret = Some(false);
         assert_eq!(rollback_warning(&plan), None);
     }
 }
