@@ -2,10 +2,12 @@
 //!
 //! A worker has died if it returns with another incarnation and had not said that it was leaving. All
 //! its fleets are then suspects, so each death withholds only one: the one that was handed out or
-//! changed last. The pause grows with each relapse. A new declaration or rollout ends it, so a
-//! rollback never waits.
+//! changed last. The pause grows with each relapse. A new declaration or rollout ends it.
+//!
+//! A task can be the cause instead. To tell them apart, a worker first survives a while with its
+//! watches before it gets a suspect task. Its next death then counts only against that task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_ledger::state::{FleetRecord, Ledger};
@@ -17,6 +19,8 @@ const DEATHS_MIN: u32 = 3;
 /// The first pause. Each further one is four times as long.
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+/// How long a watcher that died gets no suspect task. It outlasts the first pause.
+const PROBATION: Duration = Duration::from_secs(20);
 /// A fleet that is watched this long without a death is no suspect.
 const MEMORY: Duration = Duration::from_secs(15 * 60);
 
@@ -38,6 +42,10 @@ pub(super) struct WatchQuarantine {
     /// The deaths that the next turn counts.
     deaths: Vec<(WorkerName, Vec<FleetName>)>,
     suspects: BTreeMap<FleetName, SuspectFleet>,
+    /// When each worker's probation ends.
+    probations: BTreeMap<WorkerName, Duration>,
+    /// The workers that got a suspect task since they last died.
+    task_holders: BTreeSet<WorkerName>,
     now: Duration,
 }
 
@@ -65,11 +73,20 @@ impl WatchQuarantine {
     /// Forgets the fleets that are cleared, and counts new deaths.
     pub(super) fn review(&mut self, view: &Ledger, now: Duration) {
         self.now = now;
+        self.probations.retain(|_, until| now < *until);
         self.suspects.retain(|name, suspect| {
             view.fleets().get(name).map(content_of) == Some(suspect.content)
                 && now < suspect.last_death.max(suspect.withheld_until) + MEMORY
         });
         for (worker, fleets) in std::mem::take(&mut self.deaths) {
+            if !fleets.is_empty() {
+                self.probations.insert(worker.clone(), now + PROBATION);
+            }
+            if self.task_holders.remove(&worker) {
+                self.suspects
+                    .retain(|name, suspect| suspect.pause > FIRST_PAUSE || !fleets.contains(name));
+                continue;
+            }
             // It died before it heard of the pause.
             if fleets.iter().any(|name| self.is_withheld(name)) {
                 continue;
@@ -101,6 +118,15 @@ impl WatchQuarantine {
                 error!(%fleet, %worker, deaths = suspect.deaths, pause = ?suspect.pause, "Workers keep dying while they watch a fleet; withholding it.");
             }
         }
+    }
+
+    /// Whether a worker may take a suspect task now. If so, it is assumed to take it.
+    pub(super) fn admit_suspect_task(&mut self, worker: &WorkerName) -> bool {
+        let is_admitted = !self.probations.contains_key(worker);
+        if is_admitted {
+            self.task_holders.insert(worker.clone());
+        }
+        is_admitted
     }
 
     pub(super) fn is_withheld(&self, fleet: &FleetName) -> bool {

@@ -147,6 +147,11 @@ impl LeaderReconciler {
         let schedule = assign_tasks(view, &self.overlay, sessions, &self.rules, time);
         self.vacant = schedule.vacant.into();
         for grant in schedule.grants {
+            if view.is_suspect_task(grant.task)
+                && !self.term_state.quarantine.admit_suspect_task(&grant.worker)
+            {
+                continue;
+            }
             let command = Command::GrantLease {
                 task: grant.task,
                 worker: grant.worker.clone(),

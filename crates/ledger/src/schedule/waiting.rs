@@ -200,8 +200,11 @@ impl fmt::Display for WaitReason {
                  busy (run `oast doctor` on the other workers to see why they cannot boot \
                  images); {queue}"
             ),
-            WaitReason::Suspect => f.write_str("its last attempts lost their workers, so it waits for one without another such task"),
-WaitReason::Next => f.write_str("is about to start"),
+            WaitReason::Suspect => f.write_str(
+                "its last attempts lost their workers, so it waits for one without other work \
+                 that could be the cause",
+            ),
+            WaitReason::Next => f.write_str("is about to start"),
         }
     }
 }

@@ -84,6 +84,7 @@ fn a_task_that_kills_every_worker_is_ended_and_its_neighbour_is_not() {
 #[test]
 fn a_fleet_whose_watchers_die_is_withheld_for_longer_each_time() {
     let mut farm = Farm::with_two_fleets();
+    farm.slots = 0;
     for _ in 0..3 {
         farm.restart_worker();
     }
@@ -120,4 +121,44 @@ fn orderly_restarts_and_broken_connections_withhold_no_fleet() {
         };
         farm.reconciler.apply_heartbeat(session, goodbye);
     }
+}
+
+#[test]
+fn a_task_that_kills_its_workers_costs_their_fleets_one_short_pause() {
+    let mut farm = Farm::with_two_fleets();
+    let mut session = farm.restart_worker();
+    let mut withheld_seconds = 0;
+    for second in 1..=3_000 {
+        farm.wait(session, 1);
+        withheld_seconds += 2 - farm.watched().len();
+        if second % 300 == 0 && !farm.ledger.leases().is_empty() {
+            session = farm.restart_worker();
+        }
+    }
+    assert!(farm.ledger.tasks().is_empty());
+    assert!(withheld_seconds <= 15, "{withheld_seconds}");
+}
+
+#[test]
+fn a_watch_that_kills_its_workers_does_not_end_a_long_task() {
+    let mut farm = Farm::with_two_fleets();
+    let mut fleet = farm.ledger.fleets().get("web").unwrap().clone();
+    for number in 0..8 {
+        fleet.spec.name = name(&format!("web-{number}"));
+        farm.load(&fleet);
+    }
+    let mut session = farm.restart_worker();
+    let mut held_seconds = 0;
+    for _ in 0..3_600 {
+        farm.wait(session, 1);
+        held_seconds += farm.ledger.leases().len();
+        if held_seconds == 600 {
+            break;
+        }
+        // It changed first, so it is suspected last.
+        if farm.watched().contains(&"api") {
+            (session, held_seconds) = (farm.restart_worker(), 0);
+        }
+    }
+    assert_eq!(held_seconds, 600);
 }

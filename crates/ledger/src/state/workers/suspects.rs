@@ -51,6 +51,11 @@ pub(super) fn fatal_losses(task: &Task) -> Option<ReasonCode> {
 }
 
 impl Ledger {
+    /// Whether a task may be killing its workers.
+    pub fn is_suspect_task(&self, task: TaskId) -> bool {
+        self.tasks.get(&task).is_some_and(is_suspect)
+    }
+
     /// The workers that hold a suspect, or will through the `granted` tasks.
     pub(crate) fn workers_of_suspects<'a>(
         &'a self,
@@ -61,7 +66,7 @@ impl Ledger {
             .iter()
             .map(|(_, lease)| (lease.task, &lease.worker));
         let all = held.chain(granted);
-        let suspects = all.filter(|(task, _)| self.tasks.get(task).is_some_and(is_suspect));
+        let suspects = all.filter(|(task, _)| self.is_suspect_task(*task));
         suspects.map(|(_, worker)| worker.clone()).collect()
     }
 }
