@@ -13,6 +13,7 @@
 
 mod app_tokens;
 mod claims;
+mod failed_decisions;
 mod folder_workers;
 mod heartbeats;
 pub mod live_state;
@@ -530,6 +531,10 @@ impl LeaderSight for LeaderService {
 
     fn observation(&self, fleet: &FleetName) -> Option<ObservedFleet> {
         self.reconciler().term_state().observation(fleet).cloned()
+    }
+
+    fn failed_decision(&self, fleet: &FleetName) -> Option<String> {
+        self.reconciler().failed_decision(fleet)
     }
 
     fn note(&self, fleet: &FleetName) -> Option<String> {

@@ -56,7 +56,8 @@ async fn panic_everywhere(farm: &Farm) -> Result<()> {
     ensure!(page.status == 500 && page.body.contains(BUG), "{page:?}");
     shows(farm, &["resource", "list", "-o", "json"], BUG).await?;
     shows(farm, &["fleet", "show", "unwatched"], BUG).await?;
-    shows(farm, &["fleet", "show", "unplanned"], BUG).await?;
+    let unplanned = shows(farm, &["fleet", "show", "unplanned"], BUG).await?;
+    ensure!(unplanned.contains("degraded"), "{unplanned}");
     shows(
         farm,
         &["run", "show", &broken, "-o", "json"],
@@ -114,11 +115,7 @@ fn submit(farm: &Farm, team: &str, steps: &str, rest: &str) -> Result<String> {
 /// Repeats a command until its output has the text.
 async fn shows(farm: &Farm, words: &[&str], text: &str) -> Result<String> {
     until(text, 2 * START, async || {
-        let output = farm
-            .cli()
-            .run(words)
-            ?
-            .said();
+        let output = farm.cli().run(words)?.said();
         Ok(seen(output.contains(text).then(|| output.clone()), output))
     })
     .await

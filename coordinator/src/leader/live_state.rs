@@ -40,6 +40,10 @@ pub trait LeaderSight: Send + Sync + 'static {
     fn observation(&self, fleet: &FleetName) -> Option<ObservedFleet>;
     /// What the reconciler is doing or waiting for.
     fn note(&self, fleet: &FleetName) -> Option<String>;
+    /// The bug that keeps a fleet from being planned or scaled.
+    fn failed_decision(&self, _fleet: &FleetName) -> Option<String> {
+        None
+    }
     /// Why a fleet with `scale` has its size.
     fn scaling(&self, _fleet: &FleetName) -> Option<ScalingOutlook> {
         None

@@ -39,6 +39,7 @@ use oast_model::task::TaskAssignment;
 use oast_model::time::Timestamp;
 use oast_replication::consensus::time::LedgerTime;
 
+use super::failed_decisions::FailedDecisions;
 use super::term_state::{ConnectedWorker, SessionId, TermState};
 use cron::CronTriggers;
 use freshness::ObservationFreshness;
@@ -165,10 +166,12 @@ pub struct LeaderReconciler {
     began: Option<(u64, Timestamp)>,
     /// The last time at which each fleet could not be observed.
     outages: BTreeMap<FleetName, Timestamp>,
-    /// Fleets whose planning panicked, and when they are planned again.
-    unplannable: BTreeMap<FleetName, Timestamp>,
+    /// The last time at which each fleet was withheld or could not be planned.
+    resumed: BTreeMap<FleetName, Timestamp>,
     /// Since when each fleet's instances have been unhealthy.
     unhealthy: BTreeMap<FleetName, UnhealthyInstances>,
+    failed_plans: FailedDecisions,
+    failed_sizes: FailedDecisions,
     calendars: CronTriggers,
     jobs: jobs::JobTimes,
     /// Proposals that are in flight, or that were rejected and back off until the given time.
@@ -200,8 +203,10 @@ impl LeaderReconciler {
             clock: LedgerTime::default(),
             began: None,
             outages: BTreeMap::new(),
-            unplannable: BTreeMap::new(),
+            resumed: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
+            failed_plans: FailedDecisions::default(),
+            failed_sizes: FailedDecisions::default(),
             calendars: CronTriggers::default(),
             jobs: jobs::JobTimes::new(),
             pending: BTreeMap::new(),
@@ -243,12 +248,22 @@ impl LeaderReconciler {
             self.trends.clear();
             self.scaling = ScalingMemory::default();
             self.unhealthy.clear();
+            (self.failed_plans, self.failed_sizes) = Default::default();
             self.looks = ObservationFreshness::default();
             self.resting = RestingFleets::default();
         }
         for session in self.term_state.enter(term, now) {
             self.acts.push(LeaderAction::Close { session });
         }
+    }
+
+    /// The bug that keeps a fleet from being planned or scaled.
+    pub fn failed_decision(&self, fleet: &FleetName) -> Option<String> {
+        let (what, cause) = match self.failed_plans.cause(fleet) {
+            Some(cause) => ("next step", cause),
+            None => ("size", self.failed_sizes.cause(fleet)?),
+        };
+        Some(format!("its {what} cannot be planned, because of {cause}"))
     }
 
     /// Admits a worker if its incarnation was recorded in the current term and none of its leases

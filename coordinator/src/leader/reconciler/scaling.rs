@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use oast_daemon::panic::{PanicScope, contain_panic};
 use oast_ledger::autoscale::{DemandMemory, ScalingInput};
 use oast_ledger::state::{Command, Ledger};
 use oast_model::names::FleetName;
@@ -36,6 +35,11 @@ impl LeaderReconciler {
         }
         self.scaling.next_decision = now + DECISION_INTERVAL;
         let mut before = std::mem::take(&mut self.scaling.demands);
+        self.failed_sizes.retain(|name| {
+            view.fleets()
+                .get(name)
+                .is_some_and(|it| it.spec.scale.is_some())
+        });
         let mut outlooks = BTreeMap::new();
         for (name, fleet) in view.fleets().iter() {
             if fleet.spec.scale.is_none() {
@@ -52,10 +56,10 @@ impl LeaderReconciler {
                 revoked: good.is_some_and(|good| good.revoked.is_some()),
                 team_room: view.instance_room(&fleet.spec.team),
             };
-            let decision = contain_panic(PanicScope::Plan, &format_args!("fleet {name}"), || {
-                memory.decide(&input)
-            });
-            let Ok(decision) = decision else { continue };
+            let decision = self
+                .failed_sizes
+                .contain(name, time, || memory.decide(&input));
+            let Some(decision) = decision else { continue };
             self.scaling.demands.insert(name.clone(), memory);
             let Some(decision) = decision else { continue };
             outlooks.insert(name.clone(), decision.outlook);

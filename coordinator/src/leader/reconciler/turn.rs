@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use oast_daemon::panic::{PanicScope, contain_panic};
 use oast_ledger::rollout::{
     PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, plan,
 };
@@ -25,8 +24,6 @@ use crate::leader::term_state::{ConnectedWorker, SessionId};
 /// Watchers whose numbers of fleets are within the same multiple of this count as equally loaded. A
 /// handover reconnects to every instance, so small differences are left alone.
 pub(super) const WATCHES_PER_STEP: usize = 16;
-/// The pause before a fleet is planned again after a panic.
-const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
 impl LeaderReconciler {
     /// Runs one turn and returns the time until the next is due if nothing changes.
@@ -222,7 +219,9 @@ impl LeaderReconciler {
     ) -> Duration {
         let mut next = TURN_MAX;
         let began = self.began.map_or(time, |(_, began)| began);
-        self.unplannable.retain(|_, until| time < *until);
+        let mut failed = std::mem::take(&mut self.failed_plans);
+        failed.retain(|name| view.fleets().contains(name));
+        self.resumed.retain(|name, _| view.fleets().contains(name));
         self.outages.retain(|name, _| view.fleets().contains(name));
         self.unhealthy
             .retain(|name, _| view.fleets().contains(name));
@@ -236,9 +235,17 @@ impl LeaderReconciler {
                 unhealthy.observe(observation, &view.busy_instances(fleet), time);
             }
             let since = self.outages.get(name).map_or(began, |end| began.max(*end));
+            if self.term_state.quarantine.is_withheld(name) || failed.cause(name).is_some() {
+                self.resumed.insert(name.clone(), time);
+            }
+            let times = (
+                time,
+                since,
+                self.resumed.get(name).copied().unwrap_or_default(),
+            );
             let young = self.looks.required_observation(view, fleet);
             let key = ProposalKey::Fleet(name.clone());
-            if self.pending.contains_key(&key) || self.unplannable.contains_key(name) {
+            if self.pending.contains_key(&key) {
                 continue;
             }
             let Some(observation) = self.term_state.observation(name) else {
@@ -250,16 +257,11 @@ impl LeaderReconciler {
                 continue;
             }
             let replacement = self.replacement_input(view, fleet);
-            let decision = contain_panic(PanicScope::Plan, &format_args!("fleet {name}"), || {
-                decide_next_step(view, fleet, observation, replacement, (time, since), wall)
-            });
-            let decision = decision.unwrap_or_else(|panic| {
-                self.unplannable.insert(name.clone(), time + PANIC_PAUSE);
-                PlannerDecision::Wait {
-                    reason: format!("its next step cannot be planned, because of {panic}"),
-                    until: None,
-                }
-            });
+            let decide = || decide_next_step(view, fleet, observation, replacement, times, wall);
+            let Some(decision) = failed.contain(name, time, decide) else {
+                self.term_state.set_note(name, None);
+                continue;
+            };
             let (note, until, command) = match decision {
                 PlannerDecision::Begin(begin) => {
                     let note = match fleet.deleting {
@@ -339,6 +341,7 @@ impl LeaderReconciler {
                 next = next.min(until.since(time) + Duration::from_millis(1));
             }
         }
+        self.failed_plans = failed;
         next
     }
 
@@ -478,7 +481,7 @@ fn decide_next_step(
     fleet: &FleetRecord,
     observation: &ObservedFleet,
     replacement: Option<ReplacementInput<'_>>,
-    (now, since): (Timestamp, Timestamp),
+    (now, since, resumed): (Timestamp, Timestamp, Timestamp),
     wall: Timestamp,
 ) -> PlannerDecision {
     let in_repair = view.busy_instances(fleet);
@@ -507,6 +510,7 @@ fn decide_next_step(
         seen: observation,
         now,
         since,
+        resumed,
         frozen: view.frozen(&fleet.spec.name),
         // Deployment windows use wall-clock time.
         windows: &evaluate_window_gates(gates.unwrap_or_default(), wall),

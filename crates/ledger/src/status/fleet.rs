@@ -69,6 +69,14 @@ pub struct FleetStatus {
 }
 
 impl FleetStatus {
+    /// Adds a fault that only the leader knows of.
+    pub fn degrade(&mut self, reason: String) {
+        let fault = StatusSummary::new("degraded", StatusLevel::Warning, reason);
+        if let Some(summary) = StatusSummary::most_severe(vec![self.summary.clone(), fault]) {
+            self.summary = summary;
+        }
+    }
+
     /// The number of instances that are known to serve.
     pub fn serving(&self) -> u32 {
         let counts = self.instances.as_ref();

@@ -361,6 +361,19 @@ fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
 }
 
 #[test]
+fn a_soak_starts_again_after_the_fleet_was_withheld() {
+    let mut world = served(3);
+    first_batch(&mut world, "c5");
+    assert!(world.work(), "it is replaced");
+    world.now += Duration::from_secs(60 * 60);
+    (world.since, world.resumed) = (world.now, world.now);
+    world.reconcile();
+    assert!(open_batch(&world).is_some(), "nobody watched the canary");
+    world.reconcile();
+    assert!(open_batch(&world).is_none());
+}
+
+#[test]
 fn a_stalled_batch_does_not_bar_its_version() {
     for (version, barred) in [(2, true), (3, false)] {
         let mut world = served(version);
