@@ -110,6 +110,10 @@ impl TestSuite {
         let (limit, priority) = match self.load {
             SuiteLoad::Background => (LONG_LIMIT, CpuPriority::Low),
             _ if self.seconds > SUITE_LIMIT.as_secs() => (LONG_LIMIT, CpuPriority::Normal),
+            // Its first run also compiles the client for two other systems.
+            _ if self.needs.iter().any(|name| name == "windows-std") => {
+                (LONG_LIMIT, CpuPriority::Normal)
+            }
             SuiteLoad::Light | SuiteLoad::Busy | SuiteLoad::Timed => {
                 (SUITE_LIMIT, CpuPriority::Normal)
             }
