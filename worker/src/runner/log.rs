@@ -293,3 +293,33 @@ impl LogInner {
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests {
+    use oast_daemon::clock::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn a_carriage_return_neither_hides_a_message_nor_reveals_a_secret() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = ArtifactStore::open(folder.path().try_into().unwrap()).unwrap();
+        let key = SegmentKey::of_evidence("web", 1, 1);
+        let secrets = std::iter::once("hunter\rgatherer");
+        let log = TaskLog::begin(&store, &key, SystemClock::shared(), secrets).unwrap();
+        log.engine(0, "step `one\rtwo` got hunter\rgatherer");
+        log.finish();
+        let records = store
+            .read_log(&key)
+            .unwrap()
+            .read(0, 1 << 20)
+            .unwrap()
+            .records;
+        let line = String::from_utf8_lossy(&records[0].payload);
+        assert!(line.starts_with(r"step `one\rtwo` got "), "{line}");
+        assert!(
+            !line.contains("hunter") && !line.contains("gatherer"),
+            "{line}"
+        );
+    }
+}
