@@ -49,6 +49,8 @@ use proof::PossessionProver;
 
 /// Threads that outlive their attempt by more than this are logged.
 const OVERDUE: Duration = Duration::from_secs(60);
+const PANIC_MESSAGE: &str =
+    "internal error in the worker: a bug ended the attempt; see the worker's log";
 /// How long a task that needs the store waits for its log to become durable.
 const LOG_PATIENCE: Duration = Duration::from_secs(60);
 /// How long any other task waits for that before it reports its result.
@@ -484,10 +486,11 @@ impl TaskRunner {
                     let verified = tasks.blocking("verify-store", move || verify_id(&store, &id));
                     verified.await?.map_err(AttemptError::errored)?;
                 }
-                let working = contain_future(PanicScope::Attempt, &subject, worker.work(&attempt, work));
-let result = trace::in_span(span, working).await;
-// A panic's message could quote a secret.
-result.unwrap_or_else(|_| Err(AttemptError::errored("internal error in the worker: a bug ended the attempt; see the worker's log")))
+                let working =
+                    contain_future(PanicScope::Attempt, &subject, worker.work(&attempt, work));
+                let result = trace::in_span(span, working).await;
+                // A panic's message could quote a secret.
+                result.unwrap_or_else(|_| Err(AttemptError::errored(PANIC_MESSAGE)))
             });
             let mut outcome = match job.value().await {
                 Ok(Ok(output)) => AttemptOutcome::Succeeded(Box::new(output)),

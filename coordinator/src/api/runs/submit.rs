@@ -154,8 +154,10 @@ impl RunsApi {
                 );
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             }
-            RetryProblem::Published { run } => status::coded_refusal("WRONG_STATE", &ReasonCode::AlreadyPublished { run }.into()),
-RetryProblem::Open { .. } => {
+            RetryProblem::Published { run } => {
+                status::coded_refusal("WRONG_STATE", &ReasonCode::AlreadyPublished { run }.into())
+            }
+            RetryProblem::Open { .. } => {
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", problem.to_string())
             }
         })?;

@@ -23,9 +23,17 @@ const UNISOLATED_LOSSES_MAX: usize = 20;
 fn lost_attempts(task: &Task) -> impl Iterator<Item = &AttemptRecord> {
     let ended = task.attempts.iter().rev().filter(|one| one.ended.is_some());
     ended.take_while(|attempt| {
-        let is_lost = matches!(attempt.ended, Some((_, EndReason::Code(ReasonCode::WorkerRestarted | ReasonCode::WorkerSilent { .. }))));
-        let is_own = |phase: &StepPhase| matches!(phase, StepPhase::Done { token, .. } if *token == attempt.token);
-        is_lost && !task.steps.iter().any(|step| is_own(&step.phase))
+        let Some((_, EndReason::Code(code))) = &attempt.ended else {
+            return false;
+        };
+        let is_own = |phase: &StepPhase| match phase {
+            StepPhase::Done { token, .. } => *token == attempt.token,
+            _ => false,
+        };
+        matches!(
+            code,
+            ReasonCode::WorkerRestarted | ReasonCode::WorkerSilent { .. }
+        ) && !task.steps.iter().any(|step| is_own(&step.phase))
     })
 }
 
