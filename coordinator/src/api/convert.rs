@@ -528,6 +528,7 @@ pub(super) fn wait_to_proto(rollout: &Rollout, wait: &RolloutWait) -> v1::Waitin
 /// What a rollout waits for, as far as its own record shows.
 fn recorded_wait(rollout: &Rollout) -> Option<RolloutWait> {
     let alone = WaitContext {
+        resumed: Timestamp::default(),
         frozen: None,
         windows: &[],
         seen: None,

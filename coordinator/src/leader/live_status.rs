@@ -39,6 +39,7 @@ impl StatusReader<'_> {
             windows: &evaluate_window_gates(&rollout.gates, self.now),
             seen: observation.as_ref(),
             now: self.now,
+            resumed: self.live_state.resumed_at(&rollout.fleet),
         };
         RolloutWait::of(rollout, &around)
     }

@@ -257,6 +257,11 @@ impl LeaderReconciler {
         }
     }
 
+    /// When a fleet was last withheld or could not be planned.
+    pub fn resumed_at(&self, fleet: &FleetName) -> Timestamp {
+        self.resumed.get(fleet).copied().unwrap_or_default()
+    }
+
     /// The bug that keeps a fleet from being planned or scaled.
     pub fn failed_decision(&self, fleet: &FleetName) -> Option<String> {
         let (what, cause) = match self.failed_plans.cause(fleet) {

@@ -69,12 +69,15 @@ impl Runs for RunsApi {
         let id = parse_required_field("run", &request.get_ref().run)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller).await?;
-        let mut run = if caller.patience == ReadConsistency::Linearizable {
-            self.with_leader_wait_reasons(&look.view, &record, &caller)
-                .await?
-        } else {
+        let mut run = if caller.patience != ReadConsistency::Linearizable {
             // Omit the tasks' wait reasons, which would need a request to the leader.
             self.run_to_proto(&look.view, &record)
+        } else if record.run.phase() == RunPhase::RollingOut {
+            // Only the leader knows that a rollout has stalled.
+            self.run_from_leader(&look.view, &record, &caller).await?
+        } else {
+            self.with_leader_wait_reasons(&look.view, &record, &caller)
+                .await?
         };
         run.warnings = match caller.patience == ReadConsistency::Linearizable {
             true => self.run_warnings(&look.view, &record.run, &caller).await,
@@ -497,7 +500,7 @@ impl RunsApi {
         self.with_waits(view, record, Some(&scheduler))
     }
 
-    /// Only the leader knows why a task waits. Without a leader, return the run anyway.
+    /// Only the leader knows why a task waits.
     async fn with_leader_wait_reasons(
         &self,
         view: &FarmView,
@@ -507,6 +510,16 @@ impl RunsApi {
         if !has_waiting_task(record) {
             return Ok(self.with_waits(view, record, None));
         }
+        self.run_from_leader(view, record, caller).await
+    }
+
+    /// The run as the leader sees it, or as this member does if there is no leader.
+    async fn run_from_leader(
+        &self,
+        view: &FarmView,
+        record: &RunRecord,
+        caller: &ApiCaller,
+    ) -> Result<v1::Run, Status> {
         match self.leader_channel(caller) {
             Ok(None) => Ok(self.run_to_proto(view, record)),
             Ok(Some(leader)) => {

@@ -238,11 +238,7 @@ impl LeaderReconciler {
             if self.term_state.quarantine.is_withheld(name) || failed.cause(name).is_some() {
                 self.resumed.insert(name.clone(), time);
             }
-            let times = (
-                time,
-                since,
-                self.resumed.get(name).copied().unwrap_or_default(),
-            );
+            let times = (time, since, self.resumed_at(name));
             let young = self.looks.required_observation(view, fleet);
             let key = ProposalKey::Fleet(name.clone());
             if self.pending.contains_key(&key) {

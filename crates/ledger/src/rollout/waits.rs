@@ -54,6 +54,8 @@ pub struct WaitContext<'a> {
     pub seen: Option<&'a ObservedFleet>,
     /// The caller's current time.
     pub now: Timestamp,
+    /// When the leader last withheld the fleet, which starts a soak again.
+    pub resumed: Timestamp,
 }
 
 impl RolloutWait {
@@ -101,7 +103,8 @@ impl RolloutWait {
         if rollout.is_promoted(u32::try_from(place).unwrap_or(u32::MAX)) {
             return None;
         }
-        let end = since + batch.soak.unwrap_or(rollout.strategy.soak).duration();
+        let end =
+            since.max(around.resumed) + batch.soak.unwrap_or(rollout.strategy.soak).duration();
         if around.now < end {
             return Some(RolloutWait::Soak(end));
         }
@@ -221,7 +224,9 @@ impl fmt::Display for RolloutWait {
             }
             RolloutWait::Window(next) => write!(f, "waiting for its window: {next}"),
             RolloutWait::Soak(end) => write!(f, "soaking until {end}"),
-            RolloutWait::Provider(why) => write!(f, "waiting for its provider: {why}"),
+            RolloutWait::Provider(why) => {
+                write!(f, "waiting for the state of its instances: {why}")
+            }
             RolloutWait::Replica(None) => f.write_str("waiting for the full replica on Azure"),
             RolloutWait::Replica(Some(why)) => {
                 write!(f, "waiting for the full replica on Azure, because {why}")

@@ -367,7 +367,9 @@ fn a_soak_starts_again_after_the_fleet_was_withheld() {
     assert!(world.work(), "it is replaced");
     world.now += Duration::from_secs(60 * 60);
     (world.since, world.resumed) = (world.now, world.now);
+    let shown = super::steered::told(&world);
     world.reconcile();
+    assert_eq!(shown, format!("soaking until {}", world.now));
     assert!(open_batch(&world).is_some(), "nobody watched the canary");
     world.reconcile();
     assert!(open_batch(&world).is_none());

@@ -63,11 +63,12 @@ fn waits(world: &World) -> &str {
 }
 
 /// What people are told that the open rollout waits for.
-fn told(world: &World) -> String {
+pub(super) fn told(world: &World) -> String {
     let Some((_, rollout)) = world.ledger.rollouts().iter().next() else {
         return String::new();
     };
     let around = WaitContext {
+        resumed: world.resumed,
         frozen: world.ledger.frozen(&rollout.fleet),
         windows: &evaluate_window_gates(&rollout.gates, world.now),
         seen: Some(&world.seen),
