@@ -12,7 +12,7 @@ use tonic_types::StatusExt;
 
 use crate::client::failure_cause;
 use crate::connection::ClientError;
-use crate::sanitize::{inline_text, strip_control_sequences};
+use crate::sanitize::{inline_text, refusal_text, strip_control_sequences};
 
 /// An error with an explicit exit code and an optional hint.
 #[derive(Debug, thiserror::Error)]
@@ -163,6 +163,7 @@ fn of_status(status: &Status) -> ErrorOutput {
         _ if error_fact(status, "code").is_some_and(|code| code != "other") => {
             inline_text(status.message())
         }
+        (Code::FailedPrecondition | Code::PermissionDenied, _) => refusal_text(status.message()),
         _ => strip_control_sequences(status.message()),
     };
     ErrorOutput {

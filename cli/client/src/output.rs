@@ -17,7 +17,7 @@ use oast_model::terminal::{self, LinePiece};
 use serde::Serialize;
 
 use crate::fail::CliError;
-pub use crate::sanitize::{inline_text, strip_control_sequences};
+pub use crate::sanitize::{inline_text, refusal_text, strip_control_sequences};
 pub use layout::{
     ColumnRules, adapt_to_terminal, format_facts, format_table, is_narrower_than, prefixed_line,
     table_with,

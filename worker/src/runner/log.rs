@@ -115,6 +115,7 @@ impl TaskLog {
     pub fn engine(&self, step: u16, text: impl AsRef<str>) {
         // A carriage return in a step's name would hide the start of the line. A secret may have one too.
         let text = visible_text(&self.masked(text.as_ref()));
+        let text = text.trim_end_matches('\n').replace('\n', "\\n");
         self.line(step, LogStream::Engine, text.as_bytes());
     }
 
@@ -307,7 +308,7 @@ mod tests {
         let key = SegmentKey::of_evidence("web", 1, 1);
         let secrets = std::iter::once("hunter\rgatherer");
         let log = TaskLog::begin(&store, &key, SystemClock::shared(), secrets).unwrap();
-        log.engine(0, "step `one\rtwo` got hunter\rgatherer");
+        log.engine(0, "step `one\rtwo\n3` got hunter\rgatherer");
         log.finish();
         let records = store
             .read_log(&key)
@@ -316,7 +317,7 @@ mod tests {
             .unwrap()
             .records;
         let line = String::from_utf8_lossy(&records[0].payload);
-        assert!(line.starts_with(r"step `one\rtwo` got "), "{line}");
+        assert!(line.starts_with(r"step `one\rtwo\n3` got "), "{line}");
         assert!(
             !line.contains("hunter") && !line.contains("gatherer"),
             "{line}"

@@ -641,7 +641,7 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
                 "  {} {}{at}: {}",
                 gate_label(rollout, reading),
                 gate_result_label(&reading.outcome),
-                strip_control_sequences(&reading.measured)
+                inline_text(&reading.measured)
             );
         }
     }

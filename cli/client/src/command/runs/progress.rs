@@ -76,10 +76,7 @@ impl ProgressPrinter {
             != waiting
             && !waiting.is_empty()
         {
-            print_note(format!(
-                "  {name} is waiting: {}",
-                strip_control_sequences(&waiting)
-            ));
+            print_note(format!("  {name} is waiting: {}", inline_text(&waiting)));
         }
         if let Some(attempt) = task.attempts.last()
             && self.attempts.insert(task.id.clone(), attempt.token) != Some(attempt.token)
@@ -189,7 +186,7 @@ impl ProgressPrinter {
         // The phases of batches and hooks have already been printed.
         let waits = match waiting.kind.as_str() {
             "" | "soak" | "hook" => String::new(),
-            _ => strip_control_sequences(&waiting.text),
+            _ => inline_text(&waiting.text),
         };
         let cause = wait_cause(&waiting.kind, &waits);
         let before = self.waits.insert(id.clone(), cause.to_owned());
@@ -216,10 +213,7 @@ impl ProgressPrinter {
                 ));
             }
             for debt in &rollout.debt {
-                print_note(format!(
-                    "  pending cleanup: {}",
-                    strip_control_sequences(debt)
-                ));
+                print_note(format!("  pending cleanup: {}", inline_text(debt)));
             }
         }
     }
@@ -298,7 +292,7 @@ pub fn describe_hook(hook: &v1::RolloutHook) -> String {
         "" => &hook.state,
         _ => &hook.reason,
     };
-    strip_control_sequences(&format!("{text}) {end}"))
+    inline_text(&format!("{text}) {end}"))
 }
 
 /// A batch by its number, with its kind unless it is an ordinary one: `batch 1 (canary)`.
@@ -321,7 +315,7 @@ pub fn gate_label(rollout: &v1::Rollout, reading: &v1::GateReading) -> String {
 
 /// What a gate found, with the instance if the reading is about one.
 fn gate_failure(reading: &v1::GateReading) -> String {
-    let measured = strip_control_sequences(&reading.measured);
+    let measured = inline_text(&reading.measured);
     match reading.instance.as_str() {
         "" => format!("failed: {measured}"),
         instance => format!("failed on {instance}: {measured}"),

@@ -688,8 +688,10 @@ fn format_run_details(run: &v1::Run) -> String {
             text.push('\n');
             if !step.reason.is_empty() {
                 let error = excerpt::error_line(&run.details).map(str::trim);
-                for line in std::iter::once(step.reason.as_str()).chain(error) {
-                    let _ = writeln!(text, "       {}", output_lines(line));
+                for line in
+                    std::iter::once(inline_text(&step.reason)).chain(error.map(output_lines))
+                {
+                    let _ = writeln!(text, "       {line}");
                 }
             }
         }

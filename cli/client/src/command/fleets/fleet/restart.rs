@@ -9,7 +9,7 @@ use crate::command::rollouts::rollout::control::request_plan;
 use crate::command::runs::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm_action, print_note};
+use crate::output::{DECLINED, OutputArgs, confirm_action, print_note, strip_control_sequences};
 
 /// Arguments of `oast fleet restart`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +47,7 @@ pub async fn restart_fleet(
         };
         // The restart itself reports why it cannot start.
         if let Ok(plan) = request_plan(&client, request).await {
-            print_note(plan.text.trim_end());
+            print_note(strip_control_sequences(plan.text.trim_end()));
         }
     }
     let which = match args.instances.as_slice() {

@@ -23,7 +23,7 @@ use tonic::{Status, Streaming};
 
 use crate::client::FarmClient;
 use crate::fail::CliError;
-use crate::output::{OutputFormat, format_bytes, print_note};
+use crate::output::{OutputFormat, format_bytes, inline_text, print_note};
 
 /// Zeros that are hashed at once.
 static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
@@ -87,7 +87,8 @@ pub fn revocation_message(version: &v1::ImageVersion) -> Option<String> {
     let name = &version.version;
     Some(format!(
         "{name} was revoked by {}: {}",
-        revoked.by, revoked.reason
+        revoked.by,
+        inline_text(&revoked.reason)
     ))
 }
 

@@ -12,7 +12,10 @@ use crate::command::runs::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm_action, print_note, strip_control_sequences};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, inline_text, print_note, refusal_text,
+    strip_control_sequences,
+};
 
 /// The option that sets a fleet's rollout policy aside.
 #[derive(Debug, clap::Args)]
@@ -150,9 +153,9 @@ async fn show_plan(
     request.intends_start = true;
     let plan = request_plan(client, request).await?;
     if !plan.problem.is_empty() {
-        return Err(CliError::failed(plan.problem).into());
+        return Err(CliError::failed(refusal_text(&plan.problem)).into());
     }
-    print_note(&plan.text);
+    print_note(strip_control_sequences(&plan.text));
     Ok(plan)
 }
 
@@ -180,9 +183,13 @@ pub async fn show_rollout_plan(
     check_version(&client, &args.fleet, &args.version).await?;
     let request = plan_request(&args.fleet, &args.version, &args.policy);
     let plan = request_plan(&client, request).await?;
-    let (id, to, problem) = (plan.id.clone(), plan.to.clone(), plan.problem.clone());
+    let (id, to, problem) = (
+        plan.id.clone(),
+        plan.to.clone(),
+        refusal_text(&plan.problem),
+    );
     let exit = exit_of_plan(args.detailed_exitcode, &plan);
-    let text = plan.text.clone();
+    let text = strip_control_sequences(&plan.text);
     if args.version.is_empty() && output.is_text() {
         print_note(format!(
             "Without a version, this plans a rollback.\nTo plan a deployment: oast rollout plan {} VERSION\n",
@@ -264,7 +271,7 @@ async fn warn_of_rejections(client: &FarmClient, args: &StartArgs) {
         && let Ok(plan) = request_plan(client, request).await
     {
         for warning in &plan.warnings {
-            print_note(format!("warning: {}", strip_control_sequences(warning)));
+            print_note(format!("warning: {}", inline_text(warning)));
         }
     }
 }
@@ -325,7 +332,7 @@ pub async fn send_control(
         })
         .await?;
     let mut text = match &rollout.waiting {
-        Some(waiting) => format!("rollout {id} {}\n", waiting.text),
+        Some(waiting) => format!("rollout {id} {}\n", inline_text(&waiting.text)),
         None => format!("rollout {id} is {}\n", rollout.phase.replace('_', " ")),
     };
     if rollout.approvals_needed > 0 {

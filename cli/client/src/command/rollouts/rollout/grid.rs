@@ -17,7 +17,8 @@ use crate::client::FarmClient;
 use crate::command::runs::follow::{FollowEnd, FollowEvent, StreamFollower};
 use crate::command::runs::progress::gate_label;
 use crate::output::{
-    format_elapsed, format_phase, now_ms, print_note, state_or_phase, strip_control_sequences,
+    format_elapsed, format_phase, inline_text, now_ms, print_note, state_or_phase,
+    strip_control_sequences,
 };
 
 /// Cells per row.
@@ -164,7 +165,7 @@ fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> S
         format_elapsed(rollout.began_at_ms, rollout.ended_at_ms),
     );
     let Some(fleet) = fleet else {
-        text.push_str(&format_waiting(rollout.waiting.as_ref()));
+        text.push_str(&inline_text(&format_waiting(rollout.waiting.as_ref())));
         return text;
     };
     let runs = |instance: &&v1::Instance| instance.release_name() == to && instance.healthy;
@@ -221,7 +222,7 @@ fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> S
     };
     for line in [first, &rollout.reason] {
         if !line.is_empty() {
-            let _ = writeln!(text, "{}", strip_control_sequences(line));
+            let _ = writeln!(text, "{}", inline_text(line));
         }
     }
     text

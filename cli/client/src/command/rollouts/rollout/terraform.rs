@@ -9,7 +9,8 @@ use oast_proto::v1;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{
-    DECLINED, OutputArgs, confirm_action, format_table, print_note, strip_control_sequences,
+    DECLINED, OutputArgs, confirm_action, format_table, inline_text, print_note,
+    strip_control_sequences,
 };
 use crate::terraform::TerraformRunner;
 
@@ -63,7 +64,9 @@ pub async fn run(
     if let Some(revoked) = &version.revoked {
         let message = format!(
             "{} was revoked by {}: {}",
-            version.version, revoked.by, revoked.reason
+            version.version,
+            revoked.by,
+            inline_text(&revoked.reason)
         );
         return Err(CliError::failed(message)
             .hint("run `oast image list` to see the versions")

@@ -9,7 +9,9 @@ use serde::Serialize;
 
 use crate::command::block_on;
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, strip_control_sequences};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_count, inline_text, strip_control_sequences,
+};
 
 /// The output of `-o json`.
 #[derive(Debug, Serialize)]
@@ -74,7 +76,7 @@ fn render_revocation(revoked: &RevokeOutput) -> String {
     let mut text = format!("Revoked {layers}.\n");
     if !revoked.key.is_empty() {
         let (title, key) = (
-            strip_control_sequences(&revoked.title),
+            inline_text(&revoked.title),
             strip_control_sequences(&revoked.key),
         );
         let address = strip_control_sequences(&revoked.address);

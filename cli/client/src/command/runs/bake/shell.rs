@@ -16,7 +16,7 @@ use crate::command::block_on;
 use crate::command::runs::watch::run_id;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{print_note, strip_control_sequences};
+use crate::output::{inline_text, print_note, strip_control_sequences};
 use crate::terminal::{RawTerminal, forward_input, terminal_size, watch_size};
 
 /// Capacity of the type-ahead queue.
@@ -109,7 +109,7 @@ fn render_banner(opened: &v1::ShellOpened) -> String {
         "{} before step {} ({}); type exit or press Ctrl-D to leave; changes are discarded",
         strip_control_sequences(&opened.worker),
         opened.step,
-        strip_control_sequences(&opened.title)
+        inline_text(&opened.title)
     );
     if opened.script.is_empty() {
         return text;

@@ -121,6 +121,10 @@ fn a_run_is_shown_with_its_steps_and_second_attempts() {
     ] {
         assert!(text.contains(line), "{line} in\n{text}");
     }
+    let mut run = run;
+    run.tasks[0].steps[1].reason = "step 1 (a\rb\nResult  ok) failed".into();
+    let text = format_run_details(&run);
+    assert!(text.contains("step 1 (a\\rb\n    | Result  ok)"), "{text}");
 }
 
 #[test]
