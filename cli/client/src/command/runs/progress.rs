@@ -189,8 +189,8 @@ impl ProgressPrinter {
             _ => inline_text(&waiting.text),
         };
         let cause = wait_cause(&waiting.kind, &waits);
-        let before = self.waits.insert(id.clone(), cause.to_owned());
-        if !waits.is_empty() && before.as_deref() != Some(cause) {
+        let before = self.waits.insert(id.clone(), cause.clone());
+        if !waits.is_empty() && before != Some(cause) {
             let way = way_forward(&waiting);
             print_note(format!("  {} {waits}{way}", rollout.fleet));
         }
@@ -323,11 +323,12 @@ fn gate_failure(reading: &v1::GateReading) -> String {
 }
 
 /// The part of a wait's text whose change deserves a new line. A gate's figures follow a semicolon,
-/// and differ in every reading.
-fn wait_cause<'a>(kind: &str, text: &'a str) -> &'a str {
-    match text.split_once("; ") {
-        Some((cause, _)) if kind == "gate" => cause,
-        _ => text,
+/// and differ in every reading. A fleet's pause counts down.
+fn wait_cause(kind: &str, text: &str) -> String {
+    match (kind, text.split_once("; ")) {
+        ("gate", Some((cause, _))) => cause.to_owned(),
+        ("provider", _) => text.replace(char::is_numeric, ""),
+        _ => text.to_owned(),
     }
 }
 
@@ -394,6 +395,10 @@ mod tests {
     fn the_wait_cause_of_a_gate_ignores_its_changing_measurements() {
         assert_eq!(wait_cause("gate", "measuring; 6 lines"), "measuring");
         assert_eq!(wait_cause("provider", "down; retry"), "down; retry");
+        assert_eq!(
+            wait_cause("provider", "for 10 s"),
+            wait_cause("provider", "for 9 s")
+        );
     }
 
     #[test]
