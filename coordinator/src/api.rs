@@ -42,7 +42,7 @@ use std::pin::Pin;
 
 use axum::Router;
 use futures_util::FutureExt as _;
-use oast_daemon::panic::{PanicScope, contain_future};
+use oast_daemon::panic::{PanicScope, contain_future, subject_with_object};
 use oast_daemon::task::TaskPolicy;
 use oast_proto::v1::changes_server::ChangesServer;
 use oast_proto::v1::diagnosis_server::DiagnosisServer;
@@ -94,12 +94,13 @@ impl ApiCore {
     {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
         let work = work(sender.clone());
+        let subject = subject_with_object(&name);
         // The handle is not needed: the task ends with its stream or with the process.
         let _handle = self.tasks.spawn(name, TaskPolicy::REQUEST, async move {
             let last = sender.clone();
             let ended = tokio::select! {
                 () = sender.closed() => return,
-                ended = contain_future(PanicScope::Request, &name, Box::pin(work)) => ended,
+                ended = contain_future(PanicScope::Request, &subject, Box::pin(work)) => ended,
             };
             // A stream that just ended would pass for a complete one.
             let ended = ended.unwrap_or_else(|_| Err(panic_status()));

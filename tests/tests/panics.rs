@@ -88,6 +88,7 @@ async fn panic_everywhere(farm: &Farm) -> Result<()> {
         (member, "plan", "fleet unplanned"),
         (member, "remote", "repository polled"),
         (member, "request", "ListImages"),
+        (member, "request", &format!("watch-run of run {bystander}")),
         (member, "page", "/images"),
     ] {
         let is_named = |line: &str| line.contains("A bug ended") && line.contains(subject);

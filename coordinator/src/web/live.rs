@@ -16,6 +16,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::random;
 use oast_daemon::task::TaskPolicy;
 use oast_model::digest::Digest;
@@ -118,8 +119,10 @@ impl LiveViews {
         let tasks = api.tasks.clone();
         // The handle is not needed: rendering ends with the last subscriber or with the process.
         let _handle = tasks.spawn("live-view", TaskPolicy::CONNECTION, async move {
+            let subject = format!("live page {:?}", making.show.view);
+            let rendering = Box::pin(making.render_loop(&api, &reader));
             // Subscribers reconnect and then receive the error.
-            if let Err(status) = making.render_loop(&api, &reader).await {
+            if let Ok(Err(status)) = contain_future(PanicScope::Page, &subject, rendering).await {
                 tracing::debug!(%status, "A live page ended.");
             }
         });

@@ -5,7 +5,7 @@
 //! runs in [`contain_panic`], [`contain_future`] or a task whose policy says so, and fails alone.
 
 use std::backtrace::Backtrace;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -67,6 +67,8 @@ static PLANTED: LazyLock<Option<String>> = LazyLock::new(|| process_env("OAST_TE
 thread_local! {
     static DOING: Cell<Option<&'static str>> = const { Cell::new(None) };
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
+    /// What the future that [`contain_future`] is polling has passed to [`name_object`].
+    static OBJECT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// A panic that ended one piece of work.
@@ -105,13 +107,31 @@ pub async fn contain_future<F: Future + Unpin>(
     subject: &(dyn Display + Sync),
     mut future: F,
 ) -> Result<F::Output, ContainedPanic> {
+    let mut object = Some(String::new());
     std::future::poll_fn(|cx| {
-        match contain_panic(scope, subject, || Pin::new(&mut future).poll(cx)) {
+        let outer = OBJECT.replace(object.take());
+        let polled = contain_panic(scope, subject, || Pin::new(&mut future).poll(cx));
+        object = OBJECT.replace(outer);
+        match polled {
             Ok(poll) => poll.map(Ok),
             Err(panic) => Poll::Ready(Err(panic)),
         }
     })
     .await
+}
+
+/// Names the run or fleet that a contained future turns out to be about, for the log of its panic.
+pub fn name_object(kind: &str, name: &str) {
+    OBJECT.with_borrow_mut(|object| {
+        if let Some(object) = object {
+            *object = format!(" of {kind} {name}");
+        }
+    });
+}
+
+/// A subject, followed by what the running future has passed to [`name_object`].
+pub fn subject_with_object(subject: &dyn Display) -> String {
+    OBJECT.with_borrow(|object| format!("{subject}{}", object.as_deref().unwrap_or_default()))
 }
 
 fn panic_if_planted(scope: PanicScope, subject: &dyn Display) {
@@ -125,7 +145,7 @@ fn panic_if_planted(scope: PanicScope, subject: &dyn Display) {
 }
 
 fn record_panic(scope: PanicScope, subject: &dyn Display, message: String) -> ContainedPanic {
-    let scope = scope.as_str();
+    let (scope, subject) = (scope.as_str(), subject_with_object(subject));
     error!(scope, %subject, panic = message, "A bug ended one piece of work; the process continues.");
     if let Some(count) = COUNTER.get() {
         count(scope);

@@ -565,8 +565,13 @@ where
     T: std::str::FromStr,
     T::Err: std::fmt::Display,
 {
-    text.parse()
-        .map_err(|why: T::Err| status::invalid_field(field, why.to_string()))
+    let value = text
+        .parse()
+        .map_err(|why: T::Err| status::invalid_field(field, why.to_string()))?;
+    if matches!(field, "run" | "rollout" | "fleet") {
+        oast_daemon::panic::name_object(field, text);
+    }
+    Ok(value)
 }
 
 /// Parses an optional field.
