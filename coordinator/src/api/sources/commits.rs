@@ -238,7 +238,11 @@ impl CommitsApi {
         let began = self.farm.clock().monotonic();
         let mut ranges = lock_with_room(&self.cache.ranges);
         if let Some(cached) = ranges.get(&key) {
-            let is_incomplete = matches!(&*cached.result.borrow(), Some(range) if !range.complete);
+            let is_incomplete = match &*cached.result.borrow() {
+                Some(range) => !range.complete,
+                // Its task has ended without a result.
+                None => cached.result.has_changed().is_err(),
+            };
             if !is_incomplete || began < cached.began + RELOAD_AFTER {
                 return cached.result.clone();
             }
