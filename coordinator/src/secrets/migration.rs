@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use oast_attest::dsse;
 use oast_daemon::secret::Secret;
+use oast_daemon::task::in_place;
 use oast_daemon::telemetry::error_chain;
 use oast_ledger::state::{
     CommandReply, KeyChangeCause, Ledger, SecretRecord, SecretUpkeep, SecretVersionId,
@@ -113,8 +114,14 @@ impl SecretStore {
             });
         }
         let key = PrivateKeyFile::read_if_present(&self.folder.key_file())?;
-        let mismatch = match (&key, self.signatures(view)) {
-            (Some(key), _) if key.is_recorded(view) => None,
+        if key.as_ref().is_some_and(|key| key.is_recorded(view)) {
+            return Ok(VerifiedFolder {
+                signing_key: key,
+                accepts_plain_text: true,
+            });
+        }
+        // A handler gets here for a secret that is not imported, and the index may have to catch up.
+        let mismatch = match (&key, in_place(|| self.signatures(view))) {
             (_, None) => missing.map(|secret| format!("is missing secret {secret}")),
             (None, Some(_)) => {
                 Some("has no signing key, although the farm has signed images".to_owned())
