@@ -109,8 +109,10 @@ pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Markup {
 /// that it mentions.
 pub(super) fn render_message(text: &str) -> Markup {
     let parts: Vec<&str> = text.split('`').collect();
-    // An unmatched delimiter is an ordinary character.
-    let closed = parts.len() % 2 == 1;
+    // A delimiter that is unmatched, or opens inside a word, is an ordinary character.
+    let mut before_code = parts.iter().rev().skip(2).step_by(2);
+    let closed =
+        parts.len() % 2 == 1 && !before_code.any(|part| part.ends_with(char::is_alphanumeric));
     html! {
         @if closed {
             @for (place, part) in parts.iter().enumerate() {
@@ -149,6 +151,7 @@ fn link_ids(text: &str) -> Markup {
                 @let folder = if name.starts_with("ro-") { "/rollouts/" } else { "/runs/" };
                 a href={ (folder) (name) } { (name) } (word[name.len()..])
             } @else { (word) }
+            @if word.ends_with('\n') { br; }
         }
     }
 }
@@ -318,7 +321,10 @@ mod tests {
             text.contains(">2026-12-26 02:04:00 UTC</time>: <a"),
             "{text}"
         );
-        assert_eq!(render_message("it`s").into_string(), "it`s");
+        for typed in ["it`s", "don`t ship, it`s broken"] {
+            assert_eq!(render_message(typed).into_string(), typed);
+        }
+        assert_eq!(render_message("one\ntwo").into_string(), "one\n<br>two");
     }
 
     #[test]
