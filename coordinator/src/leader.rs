@@ -50,7 +50,6 @@ use oast_model::feature::Feature;
 use oast_model::fleet::{ObservedFleet, ReleaseFigures};
 use oast_model::names::{FleetName, WorkerName};
 use oast_model::task::{BatchAction, ShellOrder, TaskAssignment, WorkOrder};
-use oast_model::time::Timestamp;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::to_worker::Message;
 use tokio::sync::Notify;
@@ -532,10 +531,6 @@ impl LeaderSight for LeaderService {
 
     fn observation(&self, fleet: &FleetName) -> Option<ObservedFleet> {
         self.reconciler().term_state().observation(fleet).cloned()
-    }
-
-    fn resumed_at(&self, fleet: &FleetName) -> Timestamp {
-        self.reconciler().resumed_at(fleet)
     }
 
     fn failed_decision(&self, fleet: &FleetName) -> Option<String> {

@@ -528,7 +528,6 @@ pub(super) fn wait_to_proto(rollout: &Rollout, wait: &RolloutWait) -> v1::Waitin
 /// What a rollout waits for, as far as its own record shows.
 fn recorded_wait(rollout: &Rollout) -> Option<RolloutWait> {
     let alone = WaitContext {
-        resumed: Timestamp::default(),
         frozen: None,
         windows: &[],
         seen: None,
@@ -619,10 +618,7 @@ fn batch_to_proto(
         BatchKind::Rollback => "rollback",
         BatchKind::Switch => "switch",
     };
-    let soaks = match batch.phase {
-        BatchPhase::Soaking { since } => Some(since.as_millis()),
-        _ => None,
-    };
+    let soaks = batch.soak_start().map(Timestamp::as_millis);
     let (phase, reason) = match &batch.phase {
         BatchPhase::Running => ("running", None),
         BatchPhase::Soaking { .. } => ("soaking", None),

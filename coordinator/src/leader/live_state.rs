@@ -40,10 +40,6 @@ pub trait LeaderSight: Send + Sync + 'static {
     fn observation(&self, fleet: &FleetName) -> Option<ObservedFleet>;
     /// What the reconciler is doing or waiting for.
     fn note(&self, fleet: &FleetName) -> Option<String>;
-    /// When the leader last withheld a fleet or failed to plan it.
-    fn resumed_at(&self, _fleet: &FleetName) -> Timestamp {
-        Timestamp::default()
-    }
     /// The bug that keeps a fleet from being planned or scaled.
     fn failed_decision(&self, _fleet: &FleetName) -> Option<String> {
         None

@@ -39,7 +39,6 @@ impl StatusReader<'_> {
             windows: &evaluate_window_gates(&rollout.gates, self.now),
             seen: observation.as_ref(),
             now: self.now,
-            resumed: self.live_state.resumed_at(&rollout.fleet),
         };
         RolloutWait::of(rollout, &around)
     }

@@ -166,8 +166,6 @@ pub struct LeaderReconciler {
     began: Option<(u64, Timestamp)>,
     /// The last time at which each fleet could not be observed.
     outages: BTreeMap<FleetName, Timestamp>,
-    /// The last time at which each fleet was withheld or could not be planned.
-    resumed: BTreeMap<FleetName, Timestamp>,
     /// Since when each fleet's instances have been unhealthy.
     unhealthy: BTreeMap<FleetName, UnhealthyInstances>,
     failed_plans: FailedDecisions,
@@ -203,7 +201,6 @@ impl LeaderReconciler {
             clock: LedgerTime::default(),
             began: None,
             outages: BTreeMap::new(),
-            resumed: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
             failed_plans: FailedDecisions::default(),
             failed_sizes: FailedDecisions::default(),
@@ -255,11 +252,6 @@ impl LeaderReconciler {
         for session in self.term_state.enter(term, now) {
             self.acts.push(LeaderAction::Close { session });
         }
-    }
-
-    /// When a fleet was last withheld or could not be planned.
-    pub fn resumed_at(&self, fleet: &FleetName) -> Timestamp {
-        self.resumed.get(fleet).copied().unwrap_or_default()
     }
 
     /// The bug that keeps a fleet from being planned or scaled.

@@ -99,6 +99,7 @@ pub use rollouts::rollout::{
 };
 pub use rollouts::rollout_control::{ControlRecord, OperatorStamp, RolloutControl};
 pub use rollouts::rollout_start::{ByHand, PlanId, WAY_BACK};
+pub use rollouts::soak::SoakInterruption;
 pub use rollouts::unreleased::UnreleasedLease;
 pub use runs::cache::{CacheView, FORGET_MAX};
 pub use runs::dependency::FailedPush;

@@ -287,5 +287,7 @@ features! {
         OvertakenBakes = "overtaken-bakes",
         /// Reasons and the figures of gates are stored as codes with fields.
         ReasonCodes = "reason-codes",
+        /// A soak starts again after its fleet was withheld or could not be planned.
+        SoakInterruptions = "soak-interruptions",
     }
 }

@@ -216,6 +216,7 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("ChangeMember", "denied"),
     ("RecordTokenUse", "denied"),
     ("PruneResource", "denied"),
+    ("InterruptSoak", "denied"),
     ("Reorganize", "done"),
     ("Reorganize", "wrong state"),
     ("ShareImage", "done"),
@@ -323,6 +324,7 @@ const COMMANDS: &[&str] = &[
     "RecordTokenUse",
     "PruneResource",
     "Reorganize",
+    "InterruptSoak",
 ];
 
 /// The name of a kind of command.

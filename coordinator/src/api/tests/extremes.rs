@@ -330,7 +330,6 @@ fn decide(view: &Ledger, mut seen: ObservedFleet, since: Timestamp) -> [PlannerD
             seen: &seen,
             now,
             since,
-            resumed: since,
             frozen: None,
             windows: &evaluate_window_gates(gates.unwrap_or_default(), now),
             revoked: false,

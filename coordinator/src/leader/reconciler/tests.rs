@@ -10,6 +10,7 @@ use oast_ledger::state::{
 use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::feature::{FeatureSet, WorkerFeatures};
+use oast_model::fleet::{InstanceState, InstanceView};
 use oast_model::pipeline::{OnFailure, RolloutStrategy};
 use oast_model::principal::Principal;
 use oast_model::resource::{Resource, TeamSpec};
@@ -202,6 +203,38 @@ impl Farm {
             }
         }
         commands
+    }
+}
+
+/// A request for `web:1` with the default policy.
+fn first_request() -> RolloutRequest {
+    RolloutRequest {
+        run: None,
+        version: name("web:1"),
+        strategy: RolloutStrategy::default(),
+        gates: Vec::new(),
+        on_failure: OnFailure::default(),
+        requested_by: "ann".into(),
+        overridden: None,
+        settings: Default::default(),
+    }
+}
+
+/// An instance that runs `web:1`.
+fn running_instance(text: &str, healthy: bool) -> InstanceView {
+    InstanceView {
+        name: name(text),
+        version: Some(name("web:1")),
+        state: InstanceState::Running,
+        healthy,
+        in_rotation: healthy,
+        direct: None,
+        replaced: 7,
+        note: String::new(),
+        zone: None,
+        protected: None,
+        logs: Default::default(),
+        guest: None,
     }
 }
 
@@ -433,16 +466,7 @@ fn planning_waits_for_an_observation_newer_than_the_last_change() {
     assert_eq!(kinds(&farm.settle(acts)), [GRANT, EXPIRE]);
 
     record.holdovers.clear();
-    record.requested = Some(RolloutRequest {
-        run: None,
-        version: "web:1".parse().expect("a version"),
-        strategy: RolloutStrategy::default(),
-        gates: Vec::new(),
-        on_failure: OnFailure::default(),
-        requested_by: "ann".into(),
-        overridden: None,
-        settings: Default::default(),
-    });
+    record.requested = Some(first_request());
     farm.load(&record);
     let acts = farm.turn();
     let asks = |act: &LeaderAction| matches!(act, LeaderAction::Send { note: WorkerMessage::Observe(watches), .. } if watches[0].look == 1);
@@ -462,16 +486,7 @@ fn a_provider_outage_does_not_count_against_the_progress_deadline() {
     }
     let web = farm.declare_web();
     let mut record = farm.ledger.fleets().get(&web).expect("applied").clone();
-    record.requested = Some(RolloutRequest {
-        run: None,
-        version: name("web:1"),
-        strategy: RolloutStrategy::default(),
-        gates: Vec::new(),
-        on_failure: OnFailure::default(),
-        requested_by: "ann".into(),
-        overridden: None,
-        settings: Default::default(),
-    });
+    record.requested = Some(first_request());
     farm.load(&record);
     let mut turn = |hours: u64, error: Option<&str>| {
         farm.pass(Duration::from_secs(hours * 60 * 60));

@@ -221,13 +221,13 @@ impl LeaderReconciler {
         let began = self.began.map_or(time, |(_, began)| began);
         let mut failed = std::mem::take(&mut self.failed_plans);
         failed.retain(|name| view.fleets().contains(name));
-        self.resumed.retain(|name, _| view.fleets().contains(name));
         self.outages.retain(|name, _| view.fleets().contains(name));
         self.unhealthy
             .retain(|name, _| view.fleets().contains(name));
         for (name, fleet) in view.fleets().iter().filter(|(name, _)| due.contains(name)) {
             let observation = self.term_state.observation(name);
-            if observation.is_none_or(|observation| observation.error.is_some()) {
+            let is_observed = observation.is_some_and(|observation| observation.error.is_none());
+            if !is_observed {
                 self.outages.insert(name.clone(), time);
             }
             if let Some(observation) = observation {
@@ -235,13 +235,21 @@ impl LeaderReconciler {
                 unhealthy.observe(observation, &view.busy_instances(fleet), time);
             }
             let since = self.outages.get(name).map_or(began, |end| began.max(*end));
-            if self.term_state.quarantine.is_withheld(name) || failed.cause(name).is_some() {
-                self.resumed.insert(name.clone(), time);
-            }
-            let times = (time, since, self.resumed_at(name));
+            let times = (time, since);
             let young = self.looks.required_observation(view, fleet);
             let key = ProposalKey::Fleet(name.clone());
             if self.pending.contains_key(&key) {
+                continue;
+            }
+            let is_stalled =
+                self.term_state.quarantine.is_withheld(name) || failed.cause(name).is_some();
+            // A new leader knows no suspects, so only an observation ends an interruption.
+            if (is_stalled || is_observed)
+                && view.has(Feature::SoakInterruptions)
+                && let Some(rollout) = fleet.active.and_then(|id| view.rollouts().get(&id))
+                && let Some(command) = rollout.interruption_update(is_stalled)
+            {
+                self.propose(key, command);
                 continue;
             }
             let Some(observation) = self.term_state.observation(name) else {
@@ -477,7 +485,7 @@ fn decide_next_step(
     fleet: &FleetRecord,
     observation: &ObservedFleet,
     replacement: Option<ReplacementInput<'_>>,
-    (now, since, resumed): (Timestamp, Timestamp, Timestamp),
+    (now, since): (Timestamp, Timestamp),
     wall: Timestamp,
 ) -> PlannerDecision {
     let in_repair = view.busy_instances(fleet);
@@ -506,7 +514,6 @@ fn decide_next_step(
         seen: observation,
         now,
         since,
-        resumed,
         frozen: view.frozen(&fleet.spec.name),
         // Deployment windows use wall-clock time.
         windows: &evaluate_window_gates(gates.unwrap_or_default(), wall),

@@ -47,8 +47,6 @@ pub struct PlannerInput<'a> {
     /// When this leader took over or the provider's last outage ended. Downtime of the farm or the
     /// provider does not count against progress deadlines.
     pub since: Timestamp,
-    /// When the leader last withheld the fleet or failed to plan it. A soak starts again from there.
-    pub resumed: Timestamp,
     /// The freeze that applies, if any.
     pub frozen: Option<&'a OperatorStamp>,
     /// The rollout's windows, evaluated with the leader's clock.
@@ -431,7 +429,8 @@ fn evaluate_batch(
     };
     let verdict = |open: bool, reason: ReasonCode| judge(open, reason, false);
     let promoted = rollout.is_promoted(place);
-    let end = since.max(situation.resumed) + batch.soak.unwrap_or(rollout.strategy.soak).duration();
+    let start = batch.soak_start().unwrap_or(situation.now);
+    let end = start + batch.soak.unwrap_or(rollout.strategy.soak).duration();
     let limit = rollout
         .strategy
         .progress_deadline

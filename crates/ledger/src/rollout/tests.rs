@@ -325,7 +325,6 @@ fn extra_instances_that_serve_alone_are_not_deleted() {
             seen: &both,
             now: Timestamp::default(),
             since: Timestamp::default(),
-            resumed: Timestamp::default(),
             frozen: None,
             windows: &[],
             revoked: false,

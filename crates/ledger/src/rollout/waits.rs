@@ -54,8 +54,6 @@ pub struct WaitContext<'a> {
     pub seen: Option<&'a ObservedFleet>,
     /// The caller's current time.
     pub now: Timestamp,
-    /// When the leader last withheld the fleet, which starts a soak again.
-    pub resumed: Timestamp,
 }
 
 impl RolloutWait {
@@ -96,15 +94,18 @@ impl RolloutWait {
         if let Some(pause) = rollout.paused_by() {
             return Some(RolloutWait::Held(pause.clone()));
         }
-        let BatchPhase::Soaking { since } = batch.phase else {
+        if batch.phase == BatchPhase::Running {
             return None;
-        };
+        }
         let place = rollout.batches.len() - 1;
         if rollout.is_promoted(u32::try_from(place).unwrap_or(u32::MAX)) {
             return None;
         }
-        let end =
-            since.max(around.resumed) + batch.soak.unwrap_or(rollout.strategy.soak).duration();
+        let Some(start) = batch.soak_start() else {
+            let reason = "the soak was interrupted, and will start again";
+            return Some(RolloutWait::Provider(reason.to_owned()));
+        };
+        let end = start + batch.soak.unwrap_or(rollout.strategy.soak).duration();
         if around.now < end {
             return Some(RolloutWait::Soak(end));
         }

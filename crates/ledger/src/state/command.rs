@@ -561,6 +561,16 @@ pub enum Command {
     /// Removes a resource if it still has the team and revision that were shown. Members below
     /// cluster version 4 never receive it.
     PruneResource(super::PruneTarget),
+    /// The leader cannot judge a soaking batch, or can do so again. Members below cluster version 5
+    /// never receive it.
+    InterruptSoak {
+        /// The rollout.
+        rollout: RolloutId,
+        /// Its batch.
+        batch: u32,
+        /// False ends the interruption, and starts the soak again.
+        ongoing: bool,
+    },
 }
 
 /// Starts a run.
@@ -725,6 +735,7 @@ impl Command {
             Command::RecordTokenUse { .. } => 70,
             Command::PruneResource(_) => 71,
             Command::Reorganize(_) => 72,
+            Command::InterruptSoak { .. } => 73,
         }
     }
 
@@ -838,7 +849,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 72;
+    pub const LAST_KIND: u32 = 73;
 }
 
 /// The result of an accepted command.

@@ -5,7 +5,7 @@ use oast_model::principal::{AccessVerb, Principal};
 use super::farm::{audit, history, keyring, store};
 use super::fleets::{execution, fleet_secrets, replacement};
 use super::images::{channel, expiry, retire, revoke_version, sharing, unpublish};
-use super::rollouts::{batch, rollout, rollout_control, rollout_start};
+use super::rollouts::{batch, rollout, rollout_control, rollout_start, soak};
 use super::runs::{cache, retry, revoke, run, shell};
 use super::sources::reference;
 use super::teams::{access, release, secret_values, secrets, users};
@@ -230,6 +230,14 @@ impl Ledger {
                     undecided,
                 };
                 batch::apply_verdict(self, cx, rollout, batch, verdict)
+            }
+            Command::InterruptSoak {
+                rollout,
+                batch,
+                ongoing,
+            } => {
+                self.require_leader(who)?;
+                soak::record_interruption(self, cx, rollout, batch, ongoing)
             }
             Command::ConcludeRollout {
                 rollout,

@@ -13,4 +13,5 @@ pub(super) mod rollback;
 pub(super) mod rollout;
 pub(super) mod rollout_control;
 pub(super) mod rollout_start;
+pub(super) mod soak;
 pub(super) mod unreleased;

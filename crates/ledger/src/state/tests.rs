@@ -50,7 +50,6 @@ struct World {
     now: Timestamp,
     /// When the leader began.
     since: Timestamp,
-    resumed: Timestamp,
     seen: ObservedFleet,
     /// How often each instance was given a version.
     deployed: BTreeMap<(InstanceName, VersionRef), u32>,
@@ -222,7 +221,6 @@ impl World {
             log: Vec::new(),
             now: Timestamp::from_millis(1_000_000),
             since: Timestamp::default(),
-            resumed: Timestamp::default(),
             seen: ObservedFleet::default(),
             deployed: BTreeMap::new(),
             bad: None,
@@ -612,7 +610,6 @@ impl World {
             seen: &seen,
             now: self.now,
             since: self.since,
-            resumed: self.resumed,
             frozen: self.ledger.frozen(&fleet.spec.name),
             windows: &windows,
             revoked: good.is_some_and(|good| {

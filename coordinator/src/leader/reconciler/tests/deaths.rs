@@ -1,8 +1,11 @@
 //! Work that keeps killing its workers.
 
-use oast_ledger::state::{RunRecord, VERSION};
+use oast_ledger::state::{BatchPhase, RunRecord, VERSION};
 
 use super::*;
+
+/// Tag of the table of rollouts, first byte of its keys.
+const ROLLOUTS: u8 = 15;
 
 impl Farm {
     fn current() -> Farm {
@@ -35,6 +38,41 @@ impl Farm {
         let sessions = self.reconciler.term_state().sessions();
         let watches = sessions.flat_map(|(_, connected)| &connected.watching);
         watches.map(|watch| watch.fleet.name.as_str()).collect()
+    }
+
+    /// Reports `web` after some seconds, and applies what the leader then proposes for it.
+    fn report_web(&mut self, seconds: u64, seen: &ObservedFleet) -> Vec<Command> {
+        self.pass(Duration::from_secs(seconds));
+        self.applied = self.wall;
+        let session = self.connect();
+        self.reconciler.observe(session, name("web"), seen.clone());
+        let acts = self.turn();
+        self.settle(acts)
+    }
+
+    /// Lets a batch of `web` soak, and returns an observation in which it is healthy.
+    fn begin_soak(&mut self) -> ObservedFleet {
+        let web = self.declare_web();
+        let mut record = self.ledger.fleets().get(&web).unwrap().clone();
+        record.requested = Some(first_request());
+        self.load(&record);
+        let mut seen = ObservedFleet {
+            look: u64::MAX,
+            ..ObservedFleet::default()
+        };
+        for _ in 0..2 {
+            self.report_web(0, &seen);
+        }
+        let mut rollout = self.ledger.rollouts().iter().next().unwrap().1.clone();
+        rollout.batches[0].phase = BatchPhase::Soaking { since: self.wall };
+        let key = [vec![ROLLOUTS], codec::encode(&rollout.id)].concat();
+        self.ledger.load(&key, &codec::encode(&rollout)).unwrap();
+        seen.probed = Some((rollout.id, 0));
+        let instances = rollout.batches[0].instances.iter();
+        seen.instances = instances
+            .map(|name| running_instance(name.as_str(), true))
+            .collect();
+        seen
     }
 
     /// Declares `api`, and then `web`.
@@ -104,6 +142,28 @@ fn a_fleet_whose_watchers_die_is_withheld_for_longer_each_time() {
     farm.load(&rolled_back);
     farm.wait(session, 0);
     assert_eq!(farm.watched(), ["api", "web"]);
+}
+
+#[test]
+fn a_new_leader_does_not_count_the_time_that_a_soaking_fleet_was_withheld() {
+    for (elected_during, elected_after) in [(1, 1), (2, 2), (1, 2)] {
+        let mut farm = Farm::current();
+        farm.slots = 0;
+        let seen = farm.begin_soak();
+        for _ in 0..3 {
+            farm.restart_worker();
+        }
+        assert!(farm.watched().is_empty());
+        let mut passes_after = |term: u64, seconds: u64| {
+            farm.term = Some(term);
+            let commands = farm.report_web(seconds, &seen);
+            matches!(commands[..], [Command::JudgeBatch { open: true, .. }])
+        };
+        // The soak lasts 30 s.
+        assert!(!passes_after(elected_during, 40));
+        assert!(!passes_after(elected_after, 29));
+        assert!(passes_after(elected_after, 1));
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The leader times unhealthy instances, and replaces them only through a worker that can.
 
 use oast_model::feature::Feature;
-use oast_model::fleet::{InstanceState, InstanceView};
 
 use super::*;
 
@@ -15,22 +14,11 @@ fn an_unhealthy_instance_is_replaced_after_five_minutes_once_a_worker_can_do_tha
     let mut record = farm.ledger.fleets().get(&web).expect("applied").clone();
     record.good = Some(name("web:1"));
     farm.load(&record);
-    let instance = |text: &str, healthy: bool| InstanceView {
-        name: name(text),
-        version: Some(name("web:1")),
-        state: InstanceState::Running,
-        healthy,
-        in_rotation: healthy,
-        direct: None,
-        replaced: 7,
-        note: String::new(),
-        zone: None,
-        protected: None,
-        logs: Default::default(),
-        guest: None,
-    };
     let seen = ObservedFleet {
-        instances: vec![instance("a-0", true), instance("a-1", false)],
+        instances: vec![
+            running_instance("a-0", true),
+            running_instance("a-1", false),
+        ],
         ..ObservedFleet::default()
     };
     // Returns the replacements that a turn proposes, and the fleet's note.

@@ -90,6 +90,7 @@ impl TestRollout {
             began_at: Timestamp::from_millis(0),
             readings: Vec::new(),
             soak: None,
+            interruption: None,
             route: None,
         });
     }

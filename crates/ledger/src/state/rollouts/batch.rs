@@ -377,6 +377,7 @@ fn open_batch(
         began_at: cx.now,
         readings: Vec::new(),
         soak: begin.terms.soak,
+        interruption: None,
         route,
     });
     rollout.changed = cx.seq;
@@ -528,17 +529,17 @@ pub(crate) fn apply_verdict(
             name: place.to_string(),
         });
     };
-    let BatchPhase::Soaking { since } = batch.phase else {
+    if !matches!(batch.phase, BatchPhase::Soaking { .. }) {
         return Err(CommandRejection::WrongState(format!(
             "batch {place} of rollout {id} is not soaking"
         )));
-    };
+    }
     let soak = match batch.kind {
         BatchKind::Rollback => Duration::ZERO,
         _ if promoted => Duration::ZERO,
         _ => batch.soak.unwrap_or(soak).duration(),
     };
-    if verdict.open && cx.now.since(since) < soak {
+    if verdict.open && cx.now.since(batch.soak_start().unwrap_or(cx.now)) < soak {
         return Err(CommandRejection::WrongState(format!(
             "batch {place} of rollout {id} is still soaking"
         )));

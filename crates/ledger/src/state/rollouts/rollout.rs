@@ -254,6 +254,9 @@ pub struct RolloutBatch {
     /// The fast copy that it was to start from. Since cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<CopyRoute>,
+    /// The latest interruption of its soak. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interruption: Option<super::soak::SoakInterruption>,
 }
 
 /// The phase of a batch.

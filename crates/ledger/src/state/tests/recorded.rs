@@ -24,7 +24,7 @@ use super::*;
 use crate::state::tests::farm::{export, outbox, placement};
 use crate::state::tests::fleets::{hooks, scaling, service_health};
 use crate::state::tests::images::{expiry, rescans, sharing};
-use crate::state::tests::rollouts::releases;
+use crate::state::tests::rollouts::{releases, soaks};
 use crate::state::tests::sources::{hosted, pull_requests};
 use crate::state::tests::teams::{members, reorganize, secret_values, users};
 use crate::state::tests::workers::sites;
@@ -592,6 +592,7 @@ fn everything() -> World {
     members::record(&mut world);
     reorganize::record(&mut world);
     world.farm(Command::RaiseVersion { to: 5 });
+    soaks::record(&mut world);
     world
 }
 

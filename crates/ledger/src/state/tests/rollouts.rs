@@ -4,4 +4,5 @@ mod back;
 mod policy;
 pub(super) mod releases;
 mod rollbacks;
+pub(super) mod soaks;
 mod steered;

@@ -53,7 +53,6 @@ fn awaiting_approval() -> (World, RolloutId) {
 fn open_rollout(world: &World) -> Option<(&Rollout, StatusSummary)> {
     let (_, rollout) = world.ledger.rollouts().iter().next()?;
     let around = WaitContext {
-        resumed: world.resumed,
         frozen: world.ledger.frozen(&rollout.fleet),
         windows: &[],
         seen: Some(&world.seen),

@@ -224,14 +224,21 @@ fn join(rng: &mut Rng, ledger: &Ledger) -> Command {
     }
 }
 
-/// Changes a member, claims that a token was used, or prunes a repository that has changed.
-fn administration(rng: &mut Rng, team: TeamName, token: String) -> Command {
-    let action = match rng.below(6) {
-        0 => {
+/// Changes a member, sends a command of the leader, or prunes a repository that has changed.
+fn administration(rng: &mut Rng, ledger: &Ledger, team: TeamName, token: String) -> Command {
+    let action = match rng.below(12) {
+        0 if ledger.has(Feature::SoakInterruptions) => {
+            return Command::InterruptSoak {
+                rollout: RolloutId(unused_id()),
+                batch: 0,
+                ongoing: false,
+            };
+        }
+        0 | 1 => {
             let hashes = [format!("hash-{token}")].into();
             return Command::RecordTokenUse { hashes };
         }
-        1 => {
+        2 | 3 => {
             return Command::PruneResource(PruneTarget {
                 kind: ResourceKind::Repository,
                 key: "web".to_owned(),
@@ -239,7 +246,7 @@ fn administration(rng: &mut Rng, team: TeamName, token: String) -> Command {
                 revision: 0,
             });
         }
-        2 => MemberAction::RemoveAndRevoke,
+        4 | 5 => MemberAction::RemoveAndRevoke,
         _ => MemberAction::Grant(TeamRole::Operator),
     };
     Command::ChangeMember(TeamMemberChange {
@@ -333,7 +340,7 @@ impl World {
             return (role, encrypted_change(rng, team));
         }
         if self.oracle.ledger().has(Feature::TeamMembers) && rng.chance(60) {
-            return (role, administration(rng, team, token));
+            return (role, administration(rng, self.oracle.ledger(), team, token));
         }
         let command = match rng.below(42) {
             32 if revocable => revoke(rng, self.oracle.ledger()),

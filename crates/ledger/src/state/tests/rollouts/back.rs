@@ -89,7 +89,7 @@ fn lifting_one_of_two_revocations_keeps_the_other() {
 }
 
 /// A fleet that ran `web:1` to `web:4`.
-fn served(version: u32) -> World {
+pub(super) fn served(version: u32) -> World {
     let mut world = World::new(2);
     for to in 1..=version {
         world.farm(Command::RaiseVersion { to });
@@ -255,7 +255,7 @@ fn first_batch(world: &mut World, commit: &str) {
     assert!(world.reconcile(), "the canary begins");
 }
 
-fn open_batch(world: &World) -> Option<&RolloutBatch> {
+pub(super) fn open_batch(world: &World) -> Option<&RolloutBatch> {
     let open = world.ledger.rollouts().iter().next();
     open.and_then(|(_, open)| open.open_batch())
 }
@@ -358,21 +358,6 @@ fn time_without_a_leader_does_not_count_against_the_progress_deadline() {
     assert!(world.reconcile(), "it is given up");
     world.settle();
     assert!(world.runs_everywhere(&world.version(5)));
-}
-
-#[test]
-fn a_soak_starts_again_after_the_fleet_was_withheld() {
-    let mut world = served(3);
-    first_batch(&mut world, "c5");
-    assert!(world.work(), "it is replaced");
-    world.now += Duration::from_secs(60 * 60);
-    (world.since, world.resumed) = (world.now, world.now);
-    let shown = super::steered::told(&world);
-    world.reconcile();
-    assert_eq!(shown, format!("soaking until {}", world.now));
-    assert!(open_batch(&world).is_some(), "nobody watched the canary");
-    world.reconcile();
-    assert!(open_batch(&world).is_none());
 }
 
 #[test]

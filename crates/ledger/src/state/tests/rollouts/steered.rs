@@ -68,7 +68,6 @@ pub(super) fn told(world: &World) -> String {
         return String::new();
     };
     let around = WaitContext {
-        resumed: world.resumed,
         frozen: world.ledger.frozen(&rollout.fleet),
         windows: &evaluate_window_gates(&rollout.gates, world.now),
         seen: Some(&world.seen),
