@@ -108,6 +108,19 @@ pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Markup {
 /// Renders a message with its commands and names as code, and with links to the runs and rollouts
 /// that it mentions.
 pub(super) fn render_message(text: &str) -> Markup {
+    // A user's words always follow "by NAME: ". A false match only leaves a time in UTC.
+    let may_quote = text
+        .split_once("by ")
+        .is_some_and(|(_, rest)| rest.contains(": "));
+    with_code(text, if may_quote { link_ids } else { with_times })
+}
+
+/// Like [`render_message`], for text that a user may have typed: its times stay as they are.
+pub(super) fn render_remark(text: &str) -> Markup {
+    with_code(text, link_ids)
+}
+
+fn with_code(text: &str, render_words: fn(&str) -> Markup) -> Markup {
     let parts: Vec<&str> = text.split('`').collect();
     // A delimiter that is unmatched, or opens inside a word, is an ordinary character.
     let mut before_code = parts.iter().rev().skip(2).step_by(2);
@@ -116,9 +129,9 @@ pub(super) fn render_message(text: &str) -> Markup {
     html! {
         @if closed {
             @for (place, part) in parts.iter().enumerate() {
-                @if place % 2 == 1 { code { (part) } } @else { (with_times(part)) }
+                @if place % 2 == 1 { code { (part) } } @else { (render_words(part)) }
             }
-        } @else { (with_times(text)) }
+        } @else { (render_words(text)) }
     }
 }
 
@@ -321,7 +334,11 @@ mod tests {
             text.contains(">2026-12-26 02:04:00 UTC</time>: <a"),
             "{text}"
         );
-        for typed in ["it`s", "don`t ship, it`s broken"] {
+        for typed in [
+            "it`s",
+            "don`t ship, it`s broken",
+            "aborted by ann: soaking until 2026-12-26T02:04:00.168Z",
+        ] {
             assert_eq!(render_message(typed).into_string(), typed);
         }
         assert_eq!(render_message("one\ntwo").into_string(), "one\n<br>two");

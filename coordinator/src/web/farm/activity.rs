@@ -226,7 +226,7 @@ fn event_list(events: &[ActivityEvent], list: &ListQuery) -> Markup {
                 (words::past_time(event.at))
                 b { (event.who) }
                 div.what { a.row href=(event.page) { (event.what) }
-                    @if !event.why.is_empty() { p.reason { (words::render_message(&event.why)) } } }
+                    @if !event.why.is_empty() { p.reason { (words::render_remark(&event.why)) } } }
             }
         } }
         (page.footer())
