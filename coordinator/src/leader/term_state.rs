@@ -234,9 +234,9 @@ impl TermState {
                 "no worker with access to its provider supports {missing}: upgrade one of those \
                  workers"
             )),
-            _ => fleet
-                .active
-                .map(|_| "no worker can reach its provider".to_owned()),
+            _ if fleet.active.is_none() => None,
+            None => Some("no worker with access to its provider is connected".to_owned()),
+            Some(_) => Some("its watcher has not reported yet".to_owned()),
         }
     }
 

@@ -233,6 +233,9 @@ impl LeaderReconciler {
             if let Some(observation) = observation {
                 let unhealthy = self.unhealthy.entry(name.clone()).or_default();
                 unhealthy.observe(observation, &view.busy_instances(fleet), time);
+            } else {
+                let note = self.term_state.why_unobserved(view, fleet);
+                self.term_state.set_note(name, note);
             }
             let since = self.outages.get(name).map_or(began, |end| began.max(*end));
             let times = (time, since);
@@ -253,8 +256,6 @@ impl LeaderReconciler {
                 continue;
             }
             let Some(observation) = self.term_state.observation(name) else {
-                let note = self.term_state.why_unobserved(view, fleet);
-                self.term_state.set_note(name, note);
                 continue;
             };
             if observation.error.is_none() && observation.look < young {

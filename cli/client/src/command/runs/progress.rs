@@ -183,8 +183,11 @@ impl ProgressPrinter {
             }
         }
         let waiting = rollout.waiting.clone().unwrap_or_default();
-        // The phases of batches and hooks have already been printed.
+        let was_waiting = self.waits.get(id).is_some_and(|cause| !cause.is_empty());
         let waits = match waiting.kind.as_str() {
+            // Otherwise the last line would still show the wait that has ended.
+            "soak" if was_waiting => inline_text(&waiting.text),
+            // The phases of batches and hooks have already been printed.
             "" | "soak" | "hook" => String::new(),
             _ => inline_text(&waiting.text),
         };

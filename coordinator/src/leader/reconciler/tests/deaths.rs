@@ -154,6 +154,8 @@ fn a_new_leader_does_not_count_the_time_that_a_soaking_fleet_was_withheld() {
             farm.restart_worker();
         }
         assert!(farm.watched().is_empty());
+        let note = farm.reconciler.term_state().note(&name("web")).unwrap();
+        assert!(note.starts_with("3 workers died"), "{note}");
         let mut passes_after = |term: u64, seconds: u64| {
             farm.term = Some(term);
             let commands = farm.report_web(seconds, &seen);
