@@ -122,10 +122,16 @@ pub(super) fn render_remark(text: &str) -> Markup {
 
 fn with_code(text: &str, render_words: fn(&str) -> Markup) -> Markup {
     let parts: Vec<&str> = text.split('`').collect();
-    // A delimiter that is unmatched, or opens inside a word, is an ordinary character.
+    // A delimiter that is unmatched on its line, or opens inside a word, is an ordinary character.
     let mut before_code = parts.iter().rev().skip(2).step_by(2);
-    let closed =
-        parts.len() % 2 == 1 && !before_code.any(|part| part.ends_with(char::is_alphanumeric));
+    let spans_lines = parts
+        .iter()
+        .skip(1)
+        .step_by(2)
+        .any(|code| code.contains('\n'));
+    let closed = parts.len() % 2 == 1
+        && !spans_lines
+        && !before_code.any(|part| part.ends_with(char::is_alphanumeric));
     html! {
         @if closed {
             @for (place, part) in parts.iter().enumerate() {
@@ -342,6 +348,7 @@ mod tests {
             assert_eq!(render_message(typed).into_string(), typed);
         }
         assert_eq!(render_message("one\ntwo").into_string(), "one\n<br>two");
+        assert_eq!(render_message("`one\ntwo`").into_string(), "`one\n<br>two`");
     }
 
     #[test]
