@@ -408,6 +408,7 @@ pub(super) fn fleet_to_proto(
         scaling: super::fleets::scaling::of_fleet(fleet, None),
         warnings: Vec::new(),
         examining: false,
+        rollback_warnings: Default::default(),
         serving: status.serving(),
         revoked: status.revoked.iter().map(ToString::to_string).collect(),
         rollout_status: status.rollout.map(status_to_proto),

@@ -92,6 +92,8 @@ pub use request::{REQUEST_MEMORY, REQUESTS_MAX, RememberedReply, RequestKey};
 pub use resources::{FleetRecord, FleetTarget, RanWell, RepositoryRecord, TeamRecord};
 pub use rollouts::fault::BatchFault;
 pub use rollouts::hook::{HookStart, HookState, HookTime, RolloutHook, RolloutHooks};
+pub use rollouts::hook_history::{HookHistory, IrreversibleHook};
+pub use rollouts::moves::{MoveKind, MoveRules};
 pub use rollouts::policy::{FleetTrackRecord, PolicyUse, PolicyVerdict, PolicyWait};
 pub use rollouts::release_choice::{SettingsChoice, SettingsIntent};
 pub use rollouts::rollout::{

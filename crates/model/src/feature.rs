@@ -289,5 +289,7 @@ features! {
         ReasonCodes = "reason-codes",
         /// A soak starts again after its fleet was withheld or could not be planned.
         SoakInterruptions = "soak-interruptions",
+        /// A fleet's history classifies each move, and the fleet remembers its hooks.
+        MoveKinds = "move-kinds",
     }
 }

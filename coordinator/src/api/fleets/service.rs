@@ -414,6 +414,7 @@ impl FleetsApi {
         if let Some(observation) = &observation {
             message.warnings = crate::api::examination::fleet_warnings(&view, fleet, observation);
         }
+        message.rollback_warnings = crate::api::rollouts::releases::rollback_warnings(&view, fleet);
         // A farm-wide freeze also applies to the fleet.
         if message.frozen.is_none() {
             message.frozen = view.frozen(name).map(convert::stamp_to_proto);

@@ -1,5 +1,7 @@
 //! What applying a fleet means for its settings: the plan, the rollout, or why they wait.
 
+use std::collections::HashMap;
+
 use oast_ledger::rollout::forecast;
 use oast_ledger::state::{
     CommandRejection, FleetRecord, Ledger, RolloutRequest, RolloutSettings, SettingsIntent,
@@ -52,7 +54,7 @@ impl ApiCore {
         let observation = self.live_state.observation(name);
         let observation = observation.filter(|observation| observation.error.is_none())?;
         let settings = view.choose_settings(fleet, request).ok()?.summary;
-        let mut preview = fleet.previewing(request);
+        let mut preview = view.previewing(fleet, request);
         // Applying a set that scales keeps its current size.
         for current in &view.fleets().get(name)?.spec.sets {
             let mut sets = preview.spec.sets.iter_mut();
@@ -156,6 +158,15 @@ pub(crate) fn settings_notes(
         );
     }
     notes.extend(stored.and_then(|fleet| settings_delay_note(view, fleet, spec, hold)));
+    if let Some(fleet) =
+        stored.filter(|_| fleet_to_roll_out(view, desired_resource, hold).is_none())
+        && let Some(good) = &fleet.good
+        && fleet.active.is_none()
+    {
+        for hook in view.outstanding_hooks(&view.redeclared(fleet, spec)) {
+            notes.push(format!("Hook {hook} has not run for {good}. To run it now: oast rollout start {name} {good}"));
+        }
+    }
     notes
 }
 
@@ -196,4 +207,15 @@ fn settings_delay_note(
             ),
         },
     )
+}
+
+/// The warning for each version to which a rollback would cross an irreversible hook.
+pub(crate) fn rollback_warnings(view: &Ledger, fleet: &FleetRecord) -> HashMap<String, String> {
+    let versions = fleet
+        .good
+        .iter()
+        .chain(fleet.well.iter().map(|well| &well.version));
+    versions
+        .filter_map(|to| Some((to.to_string(), view.crossed_hook(fleet, to)?.warning(to))))
+        .collect()
 }

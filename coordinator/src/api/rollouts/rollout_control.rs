@@ -4,8 +4,9 @@ use oast_ledger::rollout::{
     RolloutPlan, check, describe_obstacles, describe_shortage, early_deletions, forecast,
 };
 use oast_ledger::state::{
-    BatchKind, ByHand, Command, CommandRejection, FleetRecord, Ledger, OperatorStamp, PlanId,
-    PolicyVerdict, RolloutControl, RolloutPhase, RolloutSettings,
+    BatchKind, ByHand, Command, CommandRejection, FleetRecord, Ledger, MoveKind, OperatorStamp,
+    PlanId, PolicyVerdict, RolloutControl, RolloutPhase, RolloutRequest, RolloutSettings,
+    SettingsIntent,
 };
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
@@ -155,12 +156,13 @@ impl FleetsApi {
                 at: now,
             });
         }
-        let preview = fleet.previewing(&request);
+        let preview = view.previewing(fleet, &request);
         let settings = match view.choose_settings(fleet, &request) {
             Ok(chosen) => chosen.summary,
             Err(_) => RolloutSettings::keeping(fleet),
         };
-        let back = fleet.is_way_back(&version, &settings, now);
+        let back = view.is_recent_return(fleet, &request, &settings, now);
+        let kind = view.move_of(fleet, &request);
         let plan =
             forecast(&preview, &observation, &settings.to.of(&version), back).map_err(|why| {
                 let message = format!("this rollout would be unable to finish: {why}");
@@ -178,15 +180,15 @@ impl FleetsApi {
         }
         let id = PlanId::of(&view, fleet, &version);
         // A rollback begins whatever the examination of the fleet found.
-        let is_rollback = back || params.version.is_empty();
+        let is_rollback = kind == MoveKind::Return || params.version.is_empty();
         let before = match fleet.barred.contains(&version) {
             true => self.last_rolled_back(&name, &version).await?,
             false => None,
         };
         let blocker = match view.policy_verdict(fleet, &request, now) {
-            PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before, params.again),
+            PolicyVerdict::Admit => start_blocker(&view, fleet, &request, before, params.again),
             _ if is_revoked(&view, &version) => {
-                start_blocker(&view, fleet, &version, before, params.again)
+                start_blocker(&view, fleet, &request, before, params.again)
             }
             PolicyVerdict::Wait(wait) => match wait.until {
                 Some(until) => format!("{}; try again at {until}", wait.objection),
@@ -206,6 +208,10 @@ impl FleetsApi {
         }
         let problem = releases::list_obstacles(&all_obstacles);
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
+        warnings.extend(
+            view.crossed_hook(fleet, &version)
+                .map(|hook| hook.warning(&version)),
+        );
         if view.has_rejected(fleet, &version) && problem.is_empty() {
             warnings.push(format!(
                 "{version} was rejected or rolled back on this fleet before"
@@ -277,10 +283,11 @@ pub(crate) fn prefer_revocation(
 fn start_blocker(
     view: &Ledger,
     fleet: &FleetRecord,
-    version: &VersionRef,
+    request: &RolloutRequest,
     before: Option<RolloutId>,
     again: bool,
 ) -> String {
+    let version = &request.version;
     let owner = view.versions().get(version).map(|version| &version.team);
     if owner.is_some_and(|owner| *owner != fleet.spec.team) {
         return format!("{version} and the fleet belong to different teams");
@@ -295,10 +302,16 @@ fn start_blocker(
              {by}`"
         );
     }
-    if let Some(open) = &fleet.active {
+    // A rollback interrupts the active rollout.
+    if let Some(open) = fleet
+        .active
+        .filter(|_| request.settings != SettingsIntent::Restored)
+    {
         return format!("rollout {open} is in progress");
     }
-    let frozen = view.frozen(&fleet.spec.name);
+    let frozen = view
+        .frozen(&fleet.spec.name)
+        .filter(|_| view.move_of(fleet, request).rules().freeze);
     frozen.map_or_else(String::new, |frozen| format!("frozen {frozen}"))
 }
 

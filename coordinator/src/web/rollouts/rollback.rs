@@ -122,6 +122,9 @@ fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Markup {
                             None => { "." }
                         }
                     }
+                    @if let Some(warning) = fleet.rollback_warnings.get(&choice.version) {
+                        p.note { "Warning: " (words::render_message(warning)) "." }
+                    }
                     @if let Some(range) = &choice.changes {
                         (commits::commit_list(&range.removed, range.removed_count, LISTED_COMMITS))
                     }

@@ -334,7 +334,9 @@ fn wait_for_replica(
 ) -> PlannerDecision {
     let last = rollout.batches.last();
     let failed = last.filter(|batch| matches!(batch.phase, BatchPhase::Failed { .. }));
-    if let (Some(failed), Some(good)) = (failed, &situation.fleet.good) {
+    if let (Some(failed), Some(good)) = (failed, &situation.fleet.good)
+        && !rollout.has_outdated_old_version()
+    {
         let is_stranded = |instance_view: &InstanceView| {
             let is_down = matches!(
                 instance_view.state,
@@ -585,7 +587,10 @@ fn repair_during_rollout(
     batch: &[InstanceName],
 ) -> Option<PlannerDecision> {
     let good = situation.fleet.good.as_ref()?;
-    if !situation.version_2 || rollout.phase == RolloutPhase::RollingBack {
+    if !situation.version_2
+        || rollout.phase == RolloutPhase::RollingBack
+        || rollout.has_outdated_old_version()
+    {
         return None;
     }
     let mut beside = lost_instances(situation, good).filter(|(name, _)| !batch.contains(name));
@@ -614,7 +619,7 @@ fn create_added_instances(
 ) -> Option<PlannerDecision> {
     let limit = rollout.strategy.progress_deadline;
     let until = situation.fleet.scaling.grew_at()? + limit.unwrap_or(PROGRESS_DEADLINE).duration();
-    let is_due = situation.now < until && !situation.revoked;
+    let is_due = situation.now < until && !situation.revoked && !rollout.has_outdated_old_version();
     let good = situation.fleet.good.as_ref().filter(|_| is_due)?;
     let observed_instances = situation
         .seen

@@ -9,7 +9,7 @@ use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
 
 use super::PlannerDecision;
-use crate::state::{Rollout, RolloutPhase};
+use crate::state::{MoveKind, Rollout, RolloutPhase};
 
 /// How long a new rollout waits for the first examination, or for a finding to clear.
 const EXAMINATION_WAIT: TimeSpan = TimeSpan::from_secs(30);
@@ -24,7 +24,8 @@ pub fn describe_obstacles(observation: &ObservedFleet) -> Option<String> {
 /// Whether the findings bear on a rollout now. Rollbacks and restarts always begin.
 fn is_subject(rollout: &Rollout) -> bool {
     let is_new = rollout.phase == RolloutPhase::Planned && rollout.batches.is_empty();
-    is_new && !(rollout.skips_waits() || rollout.rollback || rollout.urgent)
+    is_new
+        && !(rollout.skips_waits() || rollout.rollback || rollout.move_kind() == MoveKind::Return)
 }
 
 /// The findings that keep a rollout from beginning.

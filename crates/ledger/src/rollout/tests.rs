@@ -70,6 +70,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         failed_replacement: None,
         on_failure: Default::default(),
         track: Default::default(),
+        hook_history: Default::default(),
     }
 }
 

@@ -333,8 +333,14 @@ pub fn rejection_effect(rollout: &Rollout, can_return: bool) -> String {
         (_, Some(old)) => format!("Rolls {instances} back to {old}"),
         (_, None) => format!("Ends the rollout, leaves {instances} on {release}"),
     };
-    match rollout.blocks_when_aborted() {
+    let effect = match rollout.blocks_when_aborted() {
         true => format!("{effect} and blocks {release} on {}.", rollout.fleet),
         false => format!("{effect}."),
+    };
+    match rollout.irreversible_hook().zip(rollout.from.as_ref()) {
+        Some((hook, from)) if rollout.changes_version() => {
+            format!("{effect} Warning: {}.", hook.warning(from))
+        }
+        _ => effect,
     }
 }

@@ -138,13 +138,13 @@ impl RolloutWait {
             let why = rollout.reason.clone().unwrap_or_else(|| "it failed".into());
             return Some(RolloutWait::Failure(why.to_string()));
         }
-        if rollout.phase == RolloutPhase::RollingBack || rollout.back {
+        if rollout.phase == RolloutPhase::RollingBack || rollout.ignores_pauses() {
             return None;
         }
         if let Some(pause) = rollout.paused_by() {
             return Some(RolloutWait::Held(pause.clone()));
         }
-        if let Some(frozen) = frozen.filter(|_| !rollout.urgent) {
+        if let Some(frozen) = frozen.filter(|_| rollout.move_kind().rules().freeze) {
             return Some(RolloutWait::Frozen(frozen.clone()));
         }
         if rollout.awaits_approval() {

@@ -36,7 +36,7 @@ use super::teams::team_start::{self, TeamStart};
 use super::teams::{release, team_deletion};
 use super::version::is_default;
 use super::workers::pool::{self, PoolOvertime};
-use super::{ApplyContext, CommandRejection, CommandReply, Ledger, ScopedKind};
+use super::{ApplyContext, CommandRejection, CommandReply, HookHistory, Ledger, ScopedKind};
 
 /// A team.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,6 +172,9 @@ pub struct FleetRecord {
     /// Its executions and the state of its jobs. Since cluster version 4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub commands: FleetCommands,
+    /// What its hooks have done. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hook_history: HookHistory,
 }
 
 /// A version that a whole fleet ran well.
@@ -181,8 +184,8 @@ pub struct RanWell {
     pub version: VersionRef,
     /// When the fleet stopped running it.
     pub until: Timestamp,
-    /// A rollback skipped it for an older version. It still counts as good, but is not a default
-    /// rollback target.
+    /// A rollback skipped it for an older version. It is no default rollback target, and from cluster
+    /// version 5 counts as untried.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed: bool,
 }
@@ -468,6 +471,7 @@ fn apply_fleet(
     let added = size.saturating_sub(fleet_record.map_or(0, FleetRecord::total));
     ledger.check_instance_quota(&spec.team, added)?;
     let name = spec.name.clone();
+    let remembers_hooks = ledger.has(Feature::MoveKinds);
     let revision = match ledger.fleets.get_mut(&name) {
         None => {
             moved(0)?;
@@ -497,6 +501,7 @@ fn apply_fleet(
                 deleting: false,
                 releases: FleetReleases::default(),
                 commands: FleetCommands::default(),
+                hook_history: Default::default(),
             };
             ledger.fleets.insert(name.clone(), record);
             1
@@ -515,6 +520,11 @@ fn apply_fleet(
             // Version 1 members have neither this field nor worker fleets.
             if before.spec.workers.is_some() {
                 before.overtime = before.overtime(cx.now);
+            }
+            if remembers_hooks {
+                before
+                    .hook_history
+                    .redeclare(&before.spec.hooks, &spec.hooks);
             }
             let size = before.total();
             before.spec = spec;

@@ -7,6 +7,8 @@ pub(super) mod batch;
 mod evidence;
 pub(super) mod fault;
 pub(super) mod hook;
+pub(super) mod hook_history;
+pub(super) mod moves;
 pub(super) mod policy;
 pub(super) mod release_choice;
 pub(super) mod rollback;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{StatusLevel, StatusSummary};
 use crate::rollout::RolloutWait;
-use crate::state::{Rollout, RolloutPhase, Run, RunPhase};
+use crate::state::{MoveKind, Rollout, RolloutPhase, Run, RunPhase};
 
 /// The released name of a rollout's phase.
 pub const fn rollout_phase_name(phase: RolloutPhase) -> &'static str {
@@ -145,7 +145,9 @@ impl RolloutOutcome {
         let to = &rollout.to;
         let from = rollout.from.as_ref();
         let is_older = from.is_some_and(|from| from.image == to.image && from.number > to.number);
-        let is_rollback = rollout.rollback || (rollout.back && is_older);
+        let is_rollback = rollout.rollback
+            || rollout.kind == Some(MoveKind::Return)
+            || (rollout.back && is_older);
         match rollout.phase {
             RolloutPhase::Succeeded if !rollout.restarts.is_empty() => None,
             // A rollback to another version ended it and took over its instances.

@@ -46,6 +46,14 @@ impl Commands {
                 ..
             } => {
                 let (rollout, index) = (hook.rollout, hook.index);
+                // The ledger may ask for an approval instead.
+                if ledger
+                    .rollouts()
+                    .get(&rollout)
+                    .is_some_and(|open| open.hooks.list[index].execution.is_none())
+                {
+                    return None;
+                }
                 let earlier = self
                     .hooks
                     .insert((rollout, index), ExecutionId(applied.seq))?;

@@ -156,10 +156,18 @@ impl Policies {
         policy: &FleetPolicy,
         now_ms: u64,
     ) -> Wrong {
+        let is_irreversible = rollout.hooks.list.iter().any(|hook| hook.is_irreversible);
+        let is_advanced = |gate: &RolloutGate| {
+            let mut early = gate.clone();
+            if let RolloutGate::Approval(approval) = &mut early {
+                approval.when = ApprovalTime::Before;
+            }
+            is_irreversible && rollout.gates.contains(&early)
+        };
         if let Some(gate) = policy
             .gates
             .iter()
-            .find(|gate| !rollout.gates.contains(gate))
+            .find(|gate| !rollout.gates.contains(gate) && !is_advanced(gate))
         {
             return Some(format!("without the {} gate of its policy", gate.as_str()));
         }

@@ -122,7 +122,9 @@ impl KnownFleet {
         }
         let good = fleet.good.as_ref()?;
         let record = ledger.versions().get(good);
-        let is_usable = record.is_some_and(|record| record.revoked.is_none());
+        let active = fleet.active.and_then(|id| ledger.rollouts().get(&id));
+        let is_usable = record.is_some_and(|record| record.revoked.is_none())
+            && active.is_none_or(|rollout| rollout.hooks.irreversible.is_none());
         let is_other = matches!(&begin.action, BatchAction::Deploy(version) if version != good);
         let deadline = fleet
             .strategy

@@ -4,7 +4,7 @@ pub(crate) mod control;
 mod grid;
 mod mistakes;
 mod review;
-mod rollback;
+pub(crate) mod rollback;
 mod terraform;
 
 use std::fmt::Write as _;
@@ -441,6 +441,7 @@ pub async fn abort_rollout(
     } else {
         before.old_release()
     };
+    rollback::warn_of_irreversible_hook(&get_fleet(&client, &before.fleet).await?, &before.from);
     let question = format!(
         "Abort rollout {id} and roll fleet {} back from {} to {back}?",
         before.fleet,

@@ -63,6 +63,7 @@ impl TestRollout {
             replica: None,
             settings: Default::default(),
             hooks: Default::default(),
+            kind: None,
         };
         TestRollout {
             seen: seen(&fleet, |_| false),

@@ -110,6 +110,11 @@ fn request_rollouts(
             lines.push(format!("{name} runs {version} already"));
             continue;
         }
+        let crossed = ledger
+            .crossed_hook(fleet, version)
+            .filter(|_| ledger.has(Feature::MoveKinds));
+        // Stored text: replicas of all versions must produce the same bytes.
+        lines.extend(crossed.map(|hook| format!("warning: {name}: {}", hook.warning(version))));
         let rollout_request = fleet.manual_request(version.clone(), &who.name);
         let requested = rollout_start::request_rollout(ledger, cx, &name, rollout_request.clone());
         lines.push(match requested {

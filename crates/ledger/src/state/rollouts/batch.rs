@@ -26,6 +26,7 @@ use oast_model::task::{BatchAction, BatchOrder, Task, TaskKind, TaskOwner, TaskP
 
 use super::fault::{self, BatchFault};
 use super::hook;
+use super::moves::MoveKind;
 use super::rollout::{fail, finish, without_barring};
 use super::rollout_control::revocation_reason;
 use crate::state::fleets::{replacement, revisions};
@@ -81,7 +82,8 @@ pub(crate) fn begin_batch(
             fault::compare_with_untouched(ledger, id, &begin.unavailable);
             // A move to a known good version must not wait behind rollouts of new versions.
             let rolling_back = ledger.rollouts.get(&id).is_some_and(|rollout| {
-                rollout.phase == RolloutPhase::RollingBack || rollout.back || rollout.urgent
+                rollout.phase == RolloutPhase::RollingBack
+                    || rollout.move_kind() == MoveKind::Return
             });
             let priority = if rolling_back {
                 ROLLBACK_PRIORITY
@@ -251,10 +253,13 @@ pub(super) fn check_terms(
     if let Some(problem) = revocation_reason(ledger, &rollout.to) {
         return Err(problem.into());
     }
-    if rollout.back {
+    if rollout.ignores_pauses() {
         return Ok(());
     }
-    if let Some(frozen) = ledger.frozen(&fleet.spec.name).filter(|_| !rollout.urgent) {
+    if let Some(frozen) = ledger
+        .frozen(&fleet.spec.name)
+        .filter(|_| rollout.move_kind().rules().freeze)
+    {
         return Err(CommandRejection::Forbidden(format!("frozen {frozen}")));
     }
     if let Some(pause) = rollout.paused_by() {

@@ -8,6 +8,7 @@
 //!
 //! Only a user returns a hook to `Pending`. A rollback waits for a hook that has started.
 
+use oast_model::feature::Feature;
 use oast_model::fleet::GateReading;
 use oast_model::ids::{ExecutionId, RolloutId};
 use oast_model::names::FleetName;
@@ -95,7 +96,7 @@ impl RolloutHook {
     }
 }
 
-/// A rollout's hooks. Since [`oast_model::feature::Feature::FleetCommands`].
+/// A rollout's hooks. Since [`Feature::FleetCommands`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutHooks {
     /// The hooks in the order in which they run, as the fleet declared them when the rollout began.
@@ -172,13 +173,22 @@ impl Ledger {
         let version = &request.version;
         let changes_version = fleet.good.as_ref() != Some(version);
         let is_change = changes_version || settings.from != settings.to;
-        if !is_change || settings.is_restored || request.settings == SettingsIntent::Rotated {
+        let runs_hooks = match self.has(Feature::MoveKinds) {
+            true => self.move_of(fleet, request).rules().hooks,
+            false => !settings.is_restored,
+        };
+        if !runs_hooks || request.settings == SettingsIntent::Rotated {
             return Vec::new();
         }
+        let outstanding = self.outstanding_hooks(fleet);
         let fleet = &fleet.spec;
         let before = fleet.hooks.before.iter().map(|one| (HookTime::Before, one));
         let after = fleet.hooks.after.iter().map(|one| (HookTime::After, one));
-        let applies = |hook: &FleetHook| changes_version || hook.when == HookCondition::Always;
+        let applies = |hook: &FleetHook| {
+            changes_version
+                || (is_change && hook.when == HookCondition::Always)
+                || outstanding.contains(&&hook.command)
+        };
         let hooks = before.chain(after).filter(|(_, hook)| applies(hook));
         let hooks = hooks.map(|(time, hook)| {
             let command = self.command_of(version, &hook.command).ok();
@@ -259,6 +269,15 @@ pub(crate) fn start_hook(
         )));
     };
     batch::check_terms(ledger, fleet, Some(id), &start.windows)?;
+    // Without a batch, an approval that follows the first one was never asked for.
+    let is_unapproved =
+        rollout.batches.is_empty() && rollout.approvals().len() < rollout.required_approvals();
+    if rollout.kind.is_some() && hook.is_irreversible && is_unapproved {
+        let rollout = ledger.rollouts.get_mut(&id).expect("found above");
+        super::policy::advance_approvals(&mut rollout.gates);
+        rollout.changed = cx.seq;
+        return Ok(());
+    }
     let problem = ledger.command_of(&rollout.to, &hook.command).err();
     let cause = ExecutionCause::Hook {
         rollout: id,

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 
 use oast_model::admission::{PolicyObjection, UnmetRule};
 use oast_model::audit::AuditRecord;
+use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::names::FleetName;
 use oast_model::pipeline::{ApprovalTime, OnFailure, RolloutGate, RolloutStrategy};
@@ -24,6 +25,8 @@ use oast_model::resource::{FleetPolicy, FleetSpec, PrecedingFleet};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::hook::{HookTime, RolloutHook};
+use super::moves::MoveKind;
 use super::rollout_start::unmatched_wave;
 use crate::state::{
     ApplyContext, CommandRejection, FleetRecord, Ledger, OperatorStamp, Rollout, RolloutPhase,
@@ -90,8 +93,7 @@ impl FleetRecord {
         self.spec.rollout.as_deref()
     }
 
-    /// Whether a rollout of this version is a rollback or repair. Only the fleet's history decides
-    /// that, because an operator can call any rollout a rollback.
+    /// Whether the fleet remembers this version as a good one.
     pub(super) fn has_run(&self, version: &VersionRef) -> bool {
         let well = self.well.iter().map(|well| &well.version);
         let mut run_versions = self.good.iter().chain(&self.previous_good).chain(well);
@@ -115,25 +117,23 @@ impl FleetRecord {
         }
     }
 
-    fn policy_use(&self, request: &RolloutRequest) -> PolicyUse {
-        let is_known = self.has_run(&request.version) && !request.settings.is_change();
-        let is_exempt = request.run.is_none() && is_known;
+    fn policy_use(&self, request: &RolloutRequest, kind: MoveKind) -> PolicyUse {
         match &request.overridden {
             _ if self.policy().is_none() => PolicyUse::Unbound,
             Some(stamp) => PolicyUse::Overridden(stamp.clone()),
-            None if is_exempt => PolicyUse::Unbound,
+            None if !kind.rules().policy => PolicyUse::Unbound,
             None => PolicyUse::Enforced,
         }
     }
 
     /// Combines a request with the policy. The policy's strategy applies even to exempt rollouts,
     /// because it says how many instances must stay in service.
-    pub(super) fn terms_for(&self, request: &RolloutRequest) -> RolloutTerms {
+    fn terms_for(&self, request: &RolloutRequest, kind: MoveKind) -> RolloutTerms {
         let mut terms = RolloutTerms {
             strategy: request.strategy.clone(),
             gates: request.gates.clone(),
             on_failure: request.on_failure,
-            policy: self.policy_use(request),
+            policy: self.policy_use(request, kind),
         };
         let Some(policy) = self.policy() else {
             return terms;
@@ -152,16 +152,6 @@ impl FleetRecord {
         terms
     }
 
-    /// The fleet with the strategy and gates that this request would get, for a preview.
-    pub fn previewing(&self, request: &RolloutRequest) -> FleetRecord {
-        let terms = self.terms_for(request);
-        FleetRecord {
-            strategy: terms.strategy,
-            gates: terms.gates,
-            ..self.clone()
-        }
-    }
-
     /// Lets the policy's strategy bound repairs, unless a rollout still runs with its own.
     pub(crate) fn adopt_policy_strategy(&mut self) {
         if let (Some(policy), None) = (&self.spec.rollout, self.active) {
@@ -171,6 +161,48 @@ impl FleetRecord {
 }
 
 impl Ledger {
+    /// The terms of the rollout that a request would start now.
+    pub(super) fn terms_of(&self, fleet: &FleetRecord, request: &RolloutRequest) -> RolloutTerms {
+        let kind = self.move_of(fleet, request);
+        let mut terms = fleet.terms_for(request, kind);
+        if !self.has(Feature::MoveKinds) {
+            return terms;
+        }
+        if !kind.rules().gates {
+            terms.gates.clear();
+        }
+        let choice = self.choose_settings(fleet, request);
+        let hooks = choice.map(|choice| self.hooks_for(fleet, request, &choice.summary));
+        let is_final = |hook: &RolloutHook| hook.is_irreversible && hook.time == HookTime::Before;
+        let is_early = |gate: &RolloutGate| matches!(gate, RolloutGate::Approval(gate) if gate.when == ApprovalTime::Before);
+        // A pipeline's early approval, which may be weaker, does not stand in for the policy's.
+        let own = fleet
+            .policy()
+            .filter(|_| terms.policy == PolicyUse::Enforced)
+            .map(|policy| &policy.gates);
+        let own = own.filter(|gates| {
+            gates
+                .iter()
+                .any(|gate| matches!(gate, RolloutGate::Approval(_)))
+        });
+        if hooks.is_ok_and(|hooks| hooks.iter().any(is_final))
+            && !own.unwrap_or(&terms.gates).iter().any(is_early)
+        {
+            advance_approvals(&mut terms.gates);
+        }
+        terms
+    }
+
+    /// The fleet with the strategy and gates that this request would get, for a preview.
+    pub fn previewing(&self, fleet: &FleetRecord, request: &RolloutRequest) -> FleetRecord {
+        let terms = self.terms_of(fleet, request);
+        FleetRecord {
+            strategy: terms.strategy,
+            gates: terms.gates,
+            ..fleet.clone()
+        }
+    }
+
     /// Judges a request by the fleet's policy.
     pub fn policy_verdict(
         &self,
@@ -178,8 +210,10 @@ impl Ledger {
         request: &RolloutRequest,
         now: Timestamp,
     ) -> PolicyVerdict {
-        let (Some(policy), PolicyUse::Enforced) = (fleet.policy(), fleet.policy_use(request))
-        else {
+        let (Some(policy), PolicyUse::Enforced) = (
+            fleet.policy(),
+            fleet.policy_use(request, self.move_of(fleet, request)),
+        ) else {
             return PolicyVerdict::Admit;
         };
         // `sources` and `after` judge a version, and the fleet keeps its version.
@@ -356,8 +390,8 @@ pub(crate) fn audit_refusal(
     ledger.push_audit(cx, record);
 }
 
-/// Makes approvals that would follow the first batch due at once, for a rollout that has none.
-/// Otherwise a scale-out or repair would deploy the version unapproved.
+/// Makes approvals that would follow the first batch due at once. Otherwise an irreversible hook would
+/// run unapproved, or in a rollout without batches a scale-out would deploy the version.
 pub(super) fn advance_approvals(gates: &mut [RolloutGate]) {
     for gate in gates {
         if let RolloutGate::Approval(approval) = gate {

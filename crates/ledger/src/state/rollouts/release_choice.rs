@@ -259,7 +259,9 @@ impl<'a> Chooser<'a> {
         let is_good = fleet.good.as_ref() == Some(self.version);
         let mut is_restored = false;
         let (content, avoids) = match request.settings {
-            SettingsIntent::Automatic if request.run.is_some() || !fleet.has_run(self.version) => {
+            SettingsIntent::Automatic
+                if request.run.is_some() || !self.ledger.can_return_to(fleet, self.version) =>
+            {
                 self.for_new_version()
             }
             SettingsIntent::Automatic if is_good => (self.good.clone(), None),
@@ -460,8 +462,9 @@ impl Ledger {
         is_rollback: bool,
         is_retry: bool,
     ) -> RolloutRequest {
-        let is_behind =
-            self.has_unreleased_settings(fleet) || !self.outdated_secrets(fleet).is_empty();
+        let is_behind = self.has_unreleased_settings(fleet)
+            || !self.outdated_secrets(fleet).is_empty()
+            || !self.outstanding_hooks(fleet).is_empty();
         if !is_rollback && is_behind && fleet.good.as_ref() == Some(&version) {
             let intent = match is_retry {
                 true => SettingsIntent::Retried,
@@ -470,7 +473,8 @@ impl Ledger {
             return fleet.settings_request(version, intent, requested_by);
         }
         let mut request = fleet.manual_request(version, requested_by);
-        if is_rollback && self.has(Feature::Releases) {
+        let has_run = self.can_return_to(fleet, &request.version) || !self.has(Feature::MoveKinds);
+        if is_rollback && has_run && self.has(Feature::Releases) {
             request.settings = SettingsIntent::Restored;
         }
         request
@@ -496,15 +500,24 @@ impl Ledger {
         is_usable.then(|| version.clone())
     }
 
+    /// The fleet as it would be with this declaration.
+    pub fn redeclared(&self, before: &FleetRecord, spec: &FleetSpec) -> FleetRecord {
+        let mut fleet = before.clone();
+        if self.has(Feature::MoveKinds) {
+            fleet
+                .hook_history
+                .redeclare(&before.spec.hooks, &spec.hooks);
+        }
+        fleet.spec = spec.clone();
+        fleet
+    }
+
     /// The stored fleet with this declaration, if applying it asks for a rollout of its settings.
     pub fn fleet_with_new_settings(&self, spec: &FleetSpec) -> Option<FleetRecord> {
         let before = self.fleets.get(&spec.name)?;
         let is_running = before.spec.team == spec.team && before.target.is_some();
         let changes = !declared_settings(&before.spec).has_same_keys(&declared_settings(spec));
-        (is_running && changes).then(|| FleetRecord {
-            spec: spec.clone(),
-            ..before.clone()
-        })
+        (is_running && changes).then(|| self.redeclared(before, spec))
     }
 
     /// The request for a fleet's declared settings. `None` if it runs them already.

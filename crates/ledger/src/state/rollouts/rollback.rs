@@ -12,6 +12,7 @@ use oast_model::ids::RolloutId;
 use oast_model::principal::Principal;
 use oast_model::reason::{EndReason, ReasonCode, UserRemark};
 
+use super::moves::MoveKind;
 use super::rollout;
 use super::rollout_control::revocation_reason;
 use crate::state::fleets::revisions;
@@ -54,6 +55,7 @@ impl Ledger {
         for version in fleet.good.iter().chain(well).chain(&fleet.previous_good) {
             let record = self.versions.get(version);
             let is_usable = record.is_some_and(|record| record.revoked.is_none())
+                && self.can_return_to(fleet, version)
                 && !self.has_rejected(fleet, version);
             if is_usable && Some(version) != current && !choices.contains(version) {
                 choices.push(version.clone());
@@ -109,7 +111,9 @@ pub(super) fn redirect_rollout(
 
 /// Rejects a rollback to the very version that the active rollout is bringing.
 pub(super) fn check_target(active: &Rollout, to: &VersionRef) -> Result<(), CommandRejection> {
-    let is_forward = !active.rollback && active.phase != RolloutPhase::RollingBack;
+    let is_forward = !active.rollback
+        && active.kind != Some(MoveKind::Return)
+        && active.phase != RolloutPhase::RollingBack;
     match is_forward && active.to == *to {
         false => Ok(()),
         true => Err(CommandRejection::WrongState(format!(
@@ -152,7 +156,7 @@ pub(super) fn mark_as_rollback(ledger: &mut Ledger, id: RolloutId, reason: EndRe
         .expect("a rollout's fleet");
     let earlier = fleet.well.iter().map(|well| &well.version);
     let mut candidates = earlier.chain(&fleet.previous_good).chain(&fleet.good);
-    let ran_here = candidates.any(|version| *version == rollout.to);
+    let ran_here = rollout.kind.is_none() && candidates.any(|version| *version == rollout.to);
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     rollout.urgent = ran_here;
     if ran_here {

@@ -28,6 +28,7 @@ use oast_model::units::TimeSpan;
 use serde::{Deserialize, Serialize};
 
 use super::hook;
+use super::moves::MoveKind;
 use super::policy::{self, PolicyUse};
 use super::rollout_control::{ControlRecord, OperatorStamp, revocation_reason};
 use super::rollout_start::{WELL_MAX, start_queued};
@@ -145,7 +146,7 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: PolicyUse,
     /// A rollback to a version that ran well on this fleet, however long ago. It ignores freezes and
-    /// has no gates. Since cluster version 4.
+    /// has no gates. Only cluster version 4 sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub urgent: bool,
     /// Why it paused or rolls back, if a batch failed. Since cluster version 4.
@@ -160,6 +161,9 @@ pub struct Rollout {
     /// Its hooks. Since cluster version 4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hooks: RolloutHooks,
+    /// Its class; read it with [`Rollout::move_kind`]. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<MoveKind>,
 }
 
 impl Rollout {
@@ -198,7 +202,8 @@ impl Rollout {
     /// Whether rolling it back counts against its release. A rollback's target is a good version,
     /// which stays usable if the rollback is called off.
     fn is_blamed(&self) -> bool {
-        self.blames_version() && !(self.urgent && self.fault.is_none())
+        let returns = self.urgent || self.kind == Some(MoveKind::Return);
+        self.blames_version() && !(returns && self.fault.is_none())
     }
 
     /// Whether aborting it blocks its version or its settings on the fleet.
@@ -525,6 +530,7 @@ pub(crate) fn finish(
     phase: RolloutPhase,
     debt: Vec<String>,
 ) {
+    super::hook_history::record_hooks(ledger, id, phase);
     if phase == RolloutPhase::Succeeded {
         policy::record_success(ledger, id, cx.now);
         revisions::record_success(ledger, id);

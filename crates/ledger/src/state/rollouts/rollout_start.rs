@@ -18,6 +18,7 @@ use oast_model::resource::{FleetSpec, ProviderKind};
 use oast_model::task::EndStatus;
 use serde::{Deserialize, Serialize};
 
+use super::moves::MoveKind;
 use super::policy::{self, PolicyVerdict, PolicyWait};
 use super::rollout_control::{OperatorStamp, revocation_reason};
 use super::{release_choice, rollback};
@@ -344,6 +345,11 @@ pub(crate) fn begin_rollout(
     let id = RolloutId(cx.seq);
     let remembers = ledger.has(Feature::RolloutSteering);
     let keeps_on_failure = ledger.has(Feature::FleetPolicies) && rollout_request.run.is_some();
+    let fleet = ledger.fleets.get(name).expect("the caller found the fleet");
+    let terms = ledger.terms_of(fleet, &rollout_request);
+    let kind = ledger
+        .has(Feature::MoveKinds)
+        .then(|| ledger.move_of(fleet, &rollout_request));
     let settings = release_choice::record_choice(ledger, name, &rollout_request);
     let avoided = settings
         .avoids
@@ -351,12 +357,13 @@ pub(crate) fn begin_rollout(
     let fleet_record = ledger.fleets.get(name);
     let replica =
         fleet_record.and_then(|fleet| ledger.replica_wait(&fleet.spec, &rollout_request.version));
+    let back = fleet_record
+        .is_some_and(|fleet| ledger.is_recent_return(fleet, &rollout_request, &settings, cx.now));
     let hooks = fleet_record.map(|fleet| ledger.hooks_for(fleet, &rollout_request, &settings));
     let fleet = ledger
         .fleets
         .get_mut(name)
         .expect("the caller found the fleet");
-    let terms = fleet.terms_for(&rollout_request);
     let replaces_strategy =
         ![&terms.strategy, &RolloutStrategy::default()].contains(&&rollout_request.strategy);
     let replaces_action =
@@ -380,8 +387,6 @@ pub(crate) fn begin_rollout(
         fleet.gates.clone_from(&rollout_request.gates);
     }
     fleet.changed = cx.seq;
-    let back = rollout_request.run.is_none()
-        && fleet.is_way_back(&rollout_request.version, &settings, cx.now);
     let rollout = Rollout {
         id,
         fleet: name.clone(),
@@ -409,6 +414,7 @@ pub(crate) fn begin_rollout(
         restarts: BTreeSet::new(),
         policy: terms.policy,
         urgent: false,
+        kind,
         fault: None,
         replica,
         settings,
@@ -583,6 +589,13 @@ pub(crate) fn begin_manual(
             return Err(CommandRejection::Policy(Box::new(objection)));
         }
     }
+    // A move to a newer version rejects nothing, whatever the command is called.
+    let is_advance = ledger.has(Feature::MoveKinds)
+        && ledger.move_of(fleet, &rollout_request) == MoveKind::Forward
+        && fleet
+            .good
+            .as_ref()
+            .is_none_or(|good| !ledger.is_older(&version, good));
     if by_hand.again && fleet.barred.contains(&version) {
         if let Some(problem) = ledger.rollout_blocker(fleet, &version) {
             return Err(problem.into());
@@ -595,11 +608,11 @@ pub(crate) fn begin_manual(
         rollback::supersede_rollout(ledger, cx, id, &reason);
         rollout_id = ledger.fleets.get(name).and_then(|fleet| fleet.active);
     }
-    if let Some(id) = rollout_id.filter(|_| interrupts) {
+    if let Some(id) = rollout_id.filter(|_| interrupts && !is_advance) {
         rollback::mark_as_rollback(ledger, id, reason);
     }
     if let Some(rollout) = rollout_id.and_then(|id| ledger.rollouts.get_mut(&id)) {
-        rollout.rollback = rollback;
+        rollout.rollback = rollback && !is_advance;
     }
     Ok(CommandReply::Rollout(rollout_id))
 }

@@ -1,8 +1,10 @@
 //! Tests of the domain `rollouts`.
 
 mod back;
+mod moves;
 mod policy;
 pub(super) mod releases;
 mod rollbacks;
+mod script;
 pub(super) mod soaks;
 mod steered;

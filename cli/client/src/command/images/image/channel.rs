@@ -8,6 +8,8 @@ use oast_proto::v1;
 
 use super::{await_removal, fetch_version_summary};
 use crate::client::FarmClient;
+use crate::command::fleets::fleet::fetch_fleet;
+use crate::command::rollouts::rollout::rollback::warn_of_irreversible_hook;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
@@ -212,6 +214,13 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
                 "To roll back: oast rollout rollback {} --to {}",
                 fleet.fleet, fleet.back_to
             ));
+            continue;
+        }
+        let record = fetch_fleet(&client, &fleet.fleet).await;
+        let question = format!("Roll fleet {} back anyway?", fleet.fleet);
+        if record.is_ok_and(|record| warn_of_irreversible_hook(&record, &fleet.back_to))
+            && !confirm_action(&question, args.yes)?
+        {
             continue;
         }
         let request = v1::BeginRolloutRequest {

@@ -243,7 +243,11 @@ pub async fn start_rollout(
         };
         show_plan(&client, request).await?;
     } else if args.plan.is_empty() {
-        warn_of_rejections(&client, args).await;
+        warn_of_rejections(
+            &client,
+            plan_request(&args.fleet, &args.version, &args.policy),
+        )
+        .await;
     }
     let question = format!("Roll out {} to fleet {}?", args.version, args.fleet);
     if !confirm_action(&question, args.yes || !args.plan.is_empty())? {
@@ -264,9 +268,8 @@ pub async fn start_rollout(
 
 /// Prints the warnings of a plan that is not shown. The rollout needs no plan, so this neither
 /// fails nor waits for the fleet to be observed.
-async fn warn_of_rejections(client: &FarmClient, args: &StartArgs) {
-    let fleet = get_fleet(client, &args.fleet).await;
-    let request = plan_request(&args.fleet, &args.version, &args.policy);
+pub(super) async fn warn_of_rejections(client: &FarmClient, request: v1::PlanRolloutRequest) {
+    let fleet = get_fleet(client, &request.fleet).await;
     if fleet.is_ok_and(|fleet| fleet.observed)
         && let Ok(plan) = request_plan(client, request).await
     {

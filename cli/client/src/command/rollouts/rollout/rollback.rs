@@ -8,7 +8,7 @@ use super::{control, mistakes};
 use crate::command::fleets::fleet::fetch_fleet as get_fleet;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, print_note};
+use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, inline_text, print_note};
 
 /// Arguments of `oast rollout rollback`.
 #[derive(Debug, clap::Args)]
@@ -88,6 +88,17 @@ pub async fn roll_back(
         true => format!("{instances} of fleet {name} back to {to}"),
         false => format!("{instances} of fleet {name} back from {now} to {to}"),
     };
+    if !warn_of_irreversible_hook(&fleet, &version) && !is_default {
+        control::warn_of_rejections(
+            &client,
+            v1::PlanRolloutRequest {
+                fleet: name.to_owned(),
+                version: version.clone(),
+                ..v1::PlanRolloutRequest::default()
+            },
+        )
+        .await;
+    }
     if yes {
         print_note(format!("Rolling {change}."));
     }
@@ -110,4 +121,13 @@ pub async fn roll_back(
         reason: args.reason.clone(),
     };
     control::start_and_follow(&client, output, request, args.detach).await
+}
+
+/// Names the irreversible hook that a rollback to this version crosses. Returns whether there is one.
+pub fn warn_of_irreversible_hook(fleet: &v1::Fleet, version: &str) -> bool {
+    let warning = fleet.rollback_warnings.get(version);
+    if let Some(warning) = warning {
+        print_note(format!("warning: {}", inline_text(warning)));
+    }
+    warning.is_some()
 }

@@ -19,7 +19,7 @@ pub(crate) struct CommandSite {
     instances: BTreeSet<ExecutionId>,
     /// Each command that ran, with its release and the number of instances that the fleet had of
     /// that version.
-    ran: Vec<String>,
+    pub(crate) ran: Vec<String>,
     releases: BTreeMap<ExecutionId, oast_model::release::ReleaseRef>,
     /// The next end of a command, unless that is a success.
     ends: BTreeMap<String, CommandEnd>,

@@ -1,0 +1,132 @@
+//! What a fleet remembers of its hooks: which its version has yet to run, and which cannot be undone.
+
+use std::collections::BTreeSet;
+
+use oast_model::feature::Feature;
+use oast_model::fleet::VersionRef;
+use oast_model::ids::RolloutId;
+use oast_model::resource::FleetHooks;
+use serde::{Deserialize, Serialize};
+
+use super::rollout_start::WELL_MAX;
+use crate::state::{FleetRecord, Ledger, Rollout, RolloutPhase};
+
+/// Since cluster version 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HookHistory {
+    /// The commands that became hooks after the rollout of the good version began.
+    added: BTreeSet<String>,
+    /// The commands that have run as hooks for the good version.
+    done: BTreeSet<String>,
+    /// Most recent first. An entry stays until a user takes the fleet back across it.
+    irreversible: Vec<IrreversibleHook>,
+}
+
+/// A hook after which older versions stop working.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IrreversibleHook {
+    /// Its name in `app.commands`.
+    pub command: String,
+    /// The version for which it may have run.
+    pub version: VersionRef,
+}
+
+impl IrreversibleHook {
+    /// The warning for a move to an older version. The reply to a channel move stores it.
+    pub fn warning(&self, older: &VersionRef) -> String {
+        let IrreversibleHook { command, version } = self;
+        format!("hook `{command}` of {version} is irreversible, so {older} may no longer work")
+    }
+}
+
+fn commands_of(hooks: &FleetHooks) -> BTreeSet<String> {
+    let all = hooks.before.iter().chain(&hooks.after);
+    all.map(|hook| hook.command.clone()).collect()
+}
+
+impl HookHistory {
+    /// Follows a new declaration.
+    pub(crate) fn redeclare(&mut self, old: &FleetHooks, new: &FleetHooks) {
+        let (old, new) = (commands_of(old), commands_of(new));
+        self.added.extend(new.difference(&old).cloned());
+        self.added.retain(|command| new.contains(command));
+    }
+}
+
+impl Rollout {
+    /// Its first irreversible hook that runs or may have run.
+    pub fn irreversible_hook(&self) -> Option<IrreversibleHook> {
+        let running = self.hooks.active().filter(|hook| hook.is_irreversible);
+        let running = running.map(|hook| &hook.command);
+        Some(IrreversibleHook {
+            command: self.hooks.irreversible.as_ref().or(running)?.clone(),
+            version: self.to.clone(),
+        })
+    }
+
+    /// Whether only a user may give an instance the previous version.
+    pub fn has_outdated_old_version(&self) -> bool {
+        self.kind.is_some() && self.changes_version() && self.hooks.irreversible.is_some()
+    }
+}
+
+impl Ledger {
+    /// The declared hooks whose command the good version has, and has not run.
+    pub fn outstanding_hooks<'f>(&self, fleet: &'f FleetRecord) -> Vec<&'f String> {
+        let HookHistory { added, done, .. } = &fleet.hook_history;
+        let exists = |command: &&String| {
+            fleet
+                .good
+                .as_ref()
+                .is_some_and(|good| self.command_of(good, command).is_ok())
+        };
+        added.difference(done).filter(exists).collect()
+    }
+
+    /// The latest irreversible hook that a move to this version would cross.
+    pub fn crossed_hook(&self, fleet: &FleetRecord, to: &VersionRef) -> Option<IrreversibleHook> {
+        let active = fleet.active.and_then(|id| self.rollouts.get(&id));
+        let earlier = fleet.hook_history.irreversible.iter().cloned();
+        let mut hooks = active
+            .and_then(Rollout::irreversible_hook)
+            .into_iter()
+            .chain(earlier);
+        hooks.find(|hook| self.is_older(to, &hook.version))
+    }
+}
+
+/// Hands what the hooks of an ending rollout have done to its fleet.
+pub(super) fn record_hooks(ledger: &mut Ledger, id: RolloutId, phase: RolloutPhase) {
+    if !ledger.has(Feature::MoveKinds) {
+        return;
+    }
+    let rollout = ledger.rollouts.get(&id).expect("an open rollout");
+    let fleet = ledger
+        .fleets
+        .get(&rollout.fleet)
+        .expect("a rollout's fleet");
+    let mut history = fleet.hook_history.clone();
+    history
+        .irreversible
+        .splice(..0, rollout.irreversible_hook());
+    history.irreversible.truncate(WELL_MAX);
+    if let Some(running) = rollout.wanted().filter(|_| phase != RolloutPhase::Failed) {
+        history
+            .irreversible
+            .retain(|hook| !ledger.is_older(running, &hook.version));
+    }
+    if phase == RolloutPhase::Succeeded {
+        if rollout.changes_version() {
+            history.done.clear();
+        }
+        for hook in &rollout.hooks.list {
+            history.added.remove(&hook.command);
+            history.done.insert(hook.command.clone());
+        }
+    }
+    ledger
+        .fleets
+        .get_mut(&rollout.fleet)
+        .expect("found above")
+        .hook_history = history;
+}

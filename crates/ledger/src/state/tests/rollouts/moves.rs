@@ -1,0 +1,133 @@
+//! The classes of moves, and what a fleet remembers of its hooks.
+
+use super::script::*;
+use crate::rollout::rejection_effect;
+use crate::state::tests::*;
+
+#[test]
+fn a_version_that_a_rollback_passed_over_meets_freeze_and_approval() {
+    for is_called_rollback in [false, true] {
+        let mut world = running(3);
+        declare(&mut world, APPROVAL);
+        move_to(&mut world, 1, true);
+        world.settle();
+        freeze(&mut world, true);
+        move_to(&mut world, 2, is_called_rollback);
+        world.settle();
+        assert_eq!(serving(&world), [1, 1, 1]);
+        freeze(&mut world, false);
+        world.settle();
+        assert_eq!(serving(&world), [1, 1, 2]);
+        assert!(open(&world).awaits_approval());
+    }
+}
+
+#[test]
+fn only_a_pause_stops_a_return() {
+    for is_called_rollback in [false, true] {
+        let mut world = running(2);
+        declare(
+            &mut world,
+            &format!("{APPROVAL}, hooks: {{ before: [migrate] }}"),
+        );
+        freeze(&mut world, true);
+        move_to(&mut world, 1, is_called_rollback);
+        steer(&mut world, "ann", RolloutControl::Pause).expect("paused");
+        world.settle();
+        assert_eq!(serving(&world), [2, 2, 2]);
+        steer(&mut world, "ann", RolloutControl::Resume).expect("resumed");
+        world.settle();
+        assert_eq!(serving(&world), [1, 1, 1]);
+        assert!(world.commands.ran.is_empty());
+    }
+}
+
+#[test]
+fn a_rollback_to_a_newer_version_runs_its_hooks_and_can_be_undone() {
+    let mut world = running(1);
+    declare(&mut world, "hooks: { before: [migrate] }");
+    world.rollouts.clear();
+    deploy(&mut world, "c2");
+    move_to(&mut world, 2, true);
+    world.settle();
+    assert_eq!(world.commands.ran, ["migrate web:2 0"]);
+    assert_eq!(
+        world.ledger.rollback_target(prod(&world)),
+        Some(world.version(1))
+    );
+}
+
+#[test]
+fn an_irreversible_hook_waits_for_the_approval() {
+    let mut world = running(1);
+    declare(
+        &mut world,
+        &format!("{APPROVAL}, hooks: {{ before: [drop] }}"),
+    );
+    deploy(&mut world, "c2");
+    assert!(world.commands.ran.is_empty());
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    world.settle();
+    assert_eq!(world.commands.ran, ["drop web:2 0"]);
+    assert_eq!(serving(&world), [2, 2, 2]);
+}
+
+#[test]
+fn an_irreversible_hook_after_no_batch_waits_for_the_approval() {
+    let mut world = running(1);
+    declare(
+        &mut world,
+        &format!("{APPROVAL}, hooks: {{ after: [drop] }}"),
+    );
+    move_to(&mut world, 1, false);
+    world.settle();
+    assert!(world.commands.ran.is_empty() && open(&world).awaits_approval());
+}
+
+#[test]
+fn an_irreversible_hook_is_remembered_until_a_user_crosses_it() {
+    let mut world = running(1);
+    declare(&mut world, "hooks: { before: [drop] }");
+    deploy(&mut world, "c2");
+    declare(&mut world, "hooks: { before: [migrate] }");
+    deploy(&mut world, "c3");
+    let crossed = |world: &World, number: u32| {
+        world
+            .ledger
+            .crossed_hook(prod(world), &world.version(number))
+            .map(|hook| hook.command)
+    };
+    assert_eq!(crossed(&world, 2), None);
+    assert_eq!(crossed(&world, 1).as_deref(), Some("drop"));
+    move_to(&mut world, 1, true);
+    world.settle();
+    assert_eq!(crossed(&world, 1), None);
+}
+
+#[test]
+fn no_repair_crosses_an_irreversible_hook() {
+    let mut world = running(1);
+    declare(&mut world, "hooks: { before: [drop] }");
+    world.bad = Some(world.version(2));
+    deploy(&mut world, "c2");
+    world
+        .seen
+        .instances
+        .retain(|view| view.name.as_str() != "a-2");
+    world.settle();
+    assert_eq!(serving(&world), [1]);
+    assert!(rejection_effect(open(&world), true).contains("`drop` of web:2 is irreversible"));
+}
+
+#[test]
+fn an_added_hook_runs_once_with_the_next_settings() {
+    let mut world = running(1);
+    for database in ["one", "two"] {
+        declare(
+            &mut world,
+            &format!("hooks: {{ before: [migrate] }}, settings: {{ env: {{ DB: {database} }} }}"),
+        );
+        world.settle();
+        assert_eq!(world.commands.ran, ["migrate web:1+1 3"]);
+    }
+}
