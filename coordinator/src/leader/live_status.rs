@@ -40,7 +40,15 @@ impl StatusReader<'_> {
             seen: observation.as_ref(),
             now: self.now,
         };
-        RolloutWait::of(rollout, &around)
+        RolloutWait::of(rollout, &around).or_else(|| {
+            let seen = around
+                .seen
+                .filter(|_| rollout.is_on_trial() && rollout.open_batch().is_none())?;
+            self.ledger
+                .judgment_of(rollout, seen)?
+                .objection()
+                .map(RolloutWait::Gate)
+        })
     }
 
     pub(crate) fn rollout(&self, rollout: &Rollout) -> StatusSummary {

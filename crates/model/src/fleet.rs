@@ -215,6 +215,10 @@ pub struct ObservedFleet {
     /// The figures of each release that its instances run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub releases: Vec<ReleaseFigures>,
+    /// The gates of [`GateProbe::earlier`] that fail, and HTTP gates without an answer. Each reading
+    /// names one of the instances that it is about.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_readings: Vec<GateReading>,
 }
 
 /// Identifies the settings that a watcher has examined.
@@ -302,7 +306,7 @@ impl ObservedFleet {
 pub struct FleetWatch {
     /// The fleet as it was declared.
     pub fleet: resource::FleetSpec,
-    /// The batch that is soaking, if any.
+    /// The batches whose gates are measured.
     pub probe: Option<GateProbe>,
     /// Incremented when work that changed instances ends, which invalidates earlier observations.
     #[serde(default)]
@@ -336,6 +340,9 @@ pub struct GateProbe {
     /// If the rollout changes only settings, all instances that have received them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updated: Vec<InstanceName>,
+    /// The instances of each earlier batch, whose gates must stay open.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<Vec<InstanceName>>,
 }
 
 impl GateProbe {

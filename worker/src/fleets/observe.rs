@@ -1,12 +1,13 @@
 //! Observes fleets for the leader, which plans from these observations.
 //!
-//! One task per fleet watches the provider and evaluates the policy's gates while a batch soaks.
+//! One task per fleet watches the provider and evaluates the policy's gates during a rollout.
 //! Each change replaces the fleet's latest observation, and the session sends only the latest, so a
 //! slow connection skips states instead of queueing them.
 //!
 //! An observation is attributed to a batch only if the provider query started after the leader
 //! requested a probe of that batch.
 
+mod earlier;
 mod examination;
 mod figures;
 mod log_errors;
@@ -18,7 +19,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::panic::{PanicScope, contain_future};
@@ -33,6 +33,7 @@ use oast_proto::worker::v1 as wire;
 use tokio::sync::Notify;
 use tracing::{debug, error};
 
+use self::earlier::{EarlierGates, ask_instances};
 use crate::fleets::fleet;
 use crate::fleets::guest::GuestClient;
 use crate::fleets::guest::streams::StatusStreams;
@@ -48,6 +49,9 @@ use measure::{GateHistory, GateQuery};
 
 /// Interval between gate evaluations of a soaking batch.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// After this time, rounds are [`SLOW_PROBE_INTERVAL`] apart. A rollout can wait for days.
+const FAST_PROBES_FOR: Duration = Duration::from_secs(60);
+const SLOW_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause per instance after an observation that a daemon's status caused. An observation lists
 /// every instance, so this bounds the bytes per second that the leader receives.
 const STATUS_PAUSE: Duration = Duration::from_micros(500);
@@ -216,6 +220,7 @@ impl FleetObserver {
                     streams: None,
                     memory: GateHistory::new(began),
                     log_errors: LogErrorGates::new(began),
+                    earlier: EarlierGates::new(began),
                 };
                 let watching = Box::pin(watcher.run());
                 let Err(panic) = contain_future(PanicScope::Watch, &subject, watching).await else {
@@ -318,6 +323,7 @@ struct FleetWatcher {
     /// The measurements for the current batch.
     memory: GateHistory,
     log_errors: LogErrorGates,
+    earlier: EarlierGates,
 }
 
 impl FleetWatcher {
@@ -350,6 +356,7 @@ impl FleetWatcher {
         let mut responds = false;
         let mut readings = Vec::new();
         let mut next_round = clock.monotonic();
+        let slow_from = next_round + FAST_PROBES_FOR;
         let mut examinations = self.examiner.run(provider.clone(), clock.clone()).fuse();
         let (mut next_status, mut next_figures) = (next_round, next_round);
         let prometheus = self.observer.inner.options.prometheus.as_ref();
@@ -429,6 +436,9 @@ impl FleetWatcher {
                         (readings, pause) = self.contained_round(&probe, &now).await;
                         self.publish_readings(&now, &readings);
                     }
+                    if next_round >= slow_from {
+                        pause = pause.max(SLOW_PROBE_INTERVAL);
+                    }
                     next_round = clock.monotonic() + pause;
                 }
             }
@@ -452,11 +462,14 @@ impl FleetWatcher {
         self.sampler.add_to(&self.spec, &mut view);
         let probe = self.spec.probe.as_ref();
         let findings = self.examiner.findings();
+        let mut earlier_readings = self.earlier.readings.clone();
+        earlier_readings.extend(probe.and_then(|probe| self.sampler.earlier_failure(probe)));
         self.publish(ObservedFleet {
             examining: findings.is_none(),
             examined: Some(self.examiner.key),
             findings: findings.unwrap_or_default(),
             readings: readings.to_vec(),
+            earlier_readings,
             probed: probe.map(|probe| (probe.rollout, probe.batch)),
             look: self.spec.look,
             ..view
@@ -481,6 +494,7 @@ impl FleetWatcher {
         };
         let now = self.observer.inner.options.clock.monotonic();
         (self.memory, self.log_errors) = (GateHistory::new(now), LogErrorGates::new(now));
+        self.earlier = EarlierGates::new(now);
         let unknown = GateMeasurement::new(GateOutcome::Unknown, panic.to_string());
         let gates = probe.gates.iter().zip(0_u16..);
         let measured = gates
@@ -497,23 +511,10 @@ impl FleetWatcher {
     ) -> Vec<GateReading> {
         let view = self.view(observation);
         let options = &self.observer.inner.options;
-        let subjects: Vec<ProbeSubject<'_>> = probe
-            .instances
-            .iter()
-            .map(|name| ProbeSubject {
-                name: name.clone(),
-                direct: view.instance(name).and_then(|instance| instance.direct),
-                fleet: &self.spec.fleet,
-            })
-            .collect();
-        let pages: FuturesUnordered<_> = probe
-            .http_gates()
-            .flat_map(|(gate, check)| {
-                subjects
-                    .iter()
-                    .map(move |subject| probe::http_gate(&*options.clock, gate, check, subject))
-            })
-            .collect();
+        let pages = ask_instances(&self.spec.fleet, probe, &view, options);
+        let earlier = self
+            .earlier
+            .measure(&self.spec.fleet, probe, &view, options);
         let question = GateQuery::of(&self.spec.fleet, probe, &view, options);
         let measured = probe.gates.iter().zip(0_u16..);
         let measured = measured.map(|(gate, place)| question.measure(place, gate));
@@ -524,8 +525,8 @@ impl FleetWatcher {
             options.logs.as_deref(),
             options.clock.monotonic(),
         );
-        let (mut readings, measured, logged): (Vec<GateReading>, Vec<_>, _) =
-            futures_util::future::join3(pages.collect(), join_all(measured), logged).await;
+        let (mut readings, measured, logged, ()) =
+            futures_util::future::join4(pages, join_all(measured), logged, earlier).await;
         readings.extend(logged);
         let now = options.clock.monotonic();
         for (place, answer) in measured.into_iter().flatten() {

@@ -340,6 +340,7 @@ fn decide(view: &Ledger, mut seen: ObservedFleet, since: Timestamp) -> [PlannerD
                 unhealthy: &unhealthy,
                 has_worker: true,
             }),
+            rejection: None,
         })
     })
 }

@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_ledger::rollout::{
-    PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, plan,
+    PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, gate_probe, plan,
 };
 use oast_ledger::schedule::{assign_tasks, unsupported_leases};
-use oast_ledger::state::{
-    BatchKind, BatchPhase, ByHand, Command, CommandStart, FleetRecord, Ledger,
-};
+use oast_ledger::state::{ByHand, Command, CommandStart, FleetRecord, Ledger};
 use oast_model::feature::{Feature, FeatureSet};
-use oast_model::fleet::{FleetWatch, GateProbe, ObservedFleet, VersionRef};
+use oast_model::fleet::{FleetWatch, ObservedFleet, VersionRef};
 use oast_model::ids::LeaseToken;
 use oast_model::names::{FleetName, WorkerName};
 use oast_model::reason::ReasonCode;
@@ -424,7 +422,9 @@ impl LeaderReconciler {
                 *loads.entry(id).or_default() += 1;
                 watches_by_session.entry(id).or_default().push(FleetWatch {
                     fleet: view.watched_fleet(fleet),
-                    probe: gate_probe(view, fleet),
+                    probe: fleet
+                        .active
+                        .and_then(|id| gate_probe(fleet, view.rollouts().get(&id)?)),
                     look: self.looks.number(name),
                     farm: view.farm().id.clone(),
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
@@ -496,19 +496,10 @@ fn decide_next_step(
         let version = view.versions().get(version);
         version.is_some_and(|version| version.revoked.is_some())
     };
-    if let Some(rollout) = rollout
-        && let Some(objection) = view.withdrawn_proof(rollout)
-    {
-        return PlannerDecision::GiveUp {
-            rollout: rollout.id,
-            reason: ReasonCode::ExcludedByPolicy {
-                objection: Box::new(objection),
-            },
-            // The version never ran on this fleet, so it is not blocked here.
-            errored: true,
-        };
-    }
     plan(&PlannerInput {
+        rejection: rollout
+            .and_then(|rollout| view.earlier_rejection(rollout))
+            .as_ref(),
         fleet,
         rollout,
         in_repair: &in_repair,
@@ -523,34 +514,5 @@ fn decide_next_step(
         policy_wait: view.policy_wait(fleet, now).as_ref(),
         version_2: view.has(Feature::RolloutSteering),
         replacement,
-    })
-}
-
-/// The gate probe for the soaking batch, or for a failed one.
-fn gate_probe(view: &Ledger, fleet: &FleetRecord) -> Option<GateProbe> {
-    let rollout = view.rollouts().get(&fleet.active?)?;
-    let batch = rollout.batches.last()?;
-    let gates = match (&batch.phase, batch.kind) {
-        (BatchPhase::Running | BatchPhase::Passed, _) => return None,
-        // A failed batch is no longer evaluated, but its effects must be observed.
-        (BatchPhase::Failed { .. }, _) | (_, BatchKind::Rollback) => Vec::new(),
-        _ if rollout.skips_waits() => Vec::new(),
-        _ => rollout.gates.clone(),
-    };
-    let place = rollout.batches.len() - 1;
-    Some(GateProbe {
-        rollout: rollout.id,
-        batch: u32::try_from(place).ok()?,
-        instances: rollout.evaluated_instances(place).to_vec(),
-        version: Some(batch.version.clone()),
-        revision: match batch.kind {
-            BatchKind::Rollback => rollout.settings.from,
-            _ => rollout.settings.to,
-        },
-        updated: match gates.is_empty() {
-            true => Vec::new(),
-            false => fleet.updated_instances(rollout),
-        },
-        gates,
     })
 }

@@ -24,8 +24,9 @@ pub struct GateChart {
 
 /// A chart for each gate that measures instances, from the newest batch that has readings.
 pub fn gate_charts(rollout: &Rollout, observation: Option<&ObservedFleet>) -> Vec<GateChart> {
-    let is_soaking = rollout.ended_at.is_none() && rollout.open_batch().is_some();
-    let live = observation.filter(|observation| is_soaking && saw_last_batch(observation, rollout));
+    let is_judged =
+        rollout.is_on_trial() || (rollout.ended_at.is_none() && rollout.open_batch().is_some());
+    let live = observation.filter(|observation| is_judged && saw_last_batch(observation, rollout));
     let stored = rollout.batches.iter().rev();
     let stored = stored.filter(|batch| batch.kind != BatchKind::Rollback);
     let live = live.map(|observation| &observation.readings).into_iter();

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use oast_model::fleet::instances::{instance_names, unavailable};
 use oast_model::fleet::{
-    GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet, VersionRef,
+    GateOutcome, GateReading, InstanceState, InstanceView, ObservedFleet, VersionRef,
 };
 use oast_model::ids::RolloutId;
 use oast_model::names::{FleetName, InstanceName};
@@ -17,10 +17,11 @@ use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
 
 use super::hooks::{HookStep, next_step, running_hook};
+use super::judgment::{JudgmentInput, RolloutJudgment, judge_rollout};
 use super::quota::describe_shortage;
 use super::readiness::hold_back;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
-use super::services::{ServiceVerdict, judge_services};
+use super::services::{ServiceVerdict, health_fault, judge_services};
 use super::unhealthy::{HealthDecision, HealthSituation, ReplacementInput, replaced_in_batch};
 use super::waits::RolloutWait;
 use crate::state::{
@@ -61,6 +62,8 @@ pub struct PlannerInput<'a> {
     pub version_2: bool,
     /// `None` below the cluster version that replaces instances with the same version.
     pub replacement: Option<ReplacementInput<'a>>,
+    /// See [`crate::state::Ledger::earlier_rejection`].
+    pub rejection: Option<&'a ReasonCode>,
 }
 
 /// What to do next.
@@ -116,12 +119,54 @@ pub enum PlannerDecision {
 
 /// Decides the next action for a fleet.
 pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
+    let mut doubt = None;
+    if let Some(rollout) = situation.rollout {
+        let PlannerInput {
+            fleet,
+            seen,
+            in_repair,
+            rejection,
+            ..
+        } = *situation;
+        match judge_rollout(&JudgmentInput {
+            fleet,
+            rollout,
+            seen,
+            in_repair,
+            rejection,
+        }) {
+            RolloutJudgment::Sound(_) => {}
+            RolloutJudgment::Unknown(why) => doubt = Some(why),
+            RolloutJudgment::Failed {
+                batch,
+                reason,
+                reading,
+            } => {
+                return PlannerDecision::Judge {
+                    rollout: rollout.id,
+                    batch,
+                    open: false,
+                    reason,
+                    readings: Vec::from_iter(reading),
+                    undecided: false,
+                };
+            }
+            // The version did not fail on this fleet, so it is not blocked here.
+            RolloutJudgment::Rejected(reason) => {
+                return PlannerDecision::GiveUp {
+                    rollout: rollout.id,
+                    reason,
+                    errored: true,
+                };
+            }
+        }
+    }
     if let Some(error) = &situation.seen.error {
         return wait_decision(format!("the provider is not responding: {error}"));
     }
     match situation.rollout {
         None if situation.fleet.deleting => plan_teardown(situation),
-        Some(rollout) => plan_rollout(situation, rollout),
+        Some(rollout) => plan_rollout(situation, rollout, doubt),
         None if situation.fleet.releases.pending.is_some() => {
             PlannerDecision::Start(situation.fleet.spec.name.clone(), None)
         }
@@ -161,7 +206,11 @@ fn plan_teardown(situation: &PlannerInput<'_>) -> PlannerDecision {
     }
 }
 
-fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecision {
+fn plan_rollout(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    doubt: Option<String>,
+) -> PlannerDecision {
     // One of its layers was revoked, so further batches would be rejected.
     let goes_on = !matches!(
         rollout.phase,
@@ -199,7 +248,10 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if matches!(last, Some(BatchPhase::Failed { .. })) && !saw_last_batch(situation.seen, rollout) {
         return wait_decision("checking what the failed batch left behind");
     }
-    if let Some(reason) = blocking_reason(situation, rollout).or_else(|| running_hook(situation)) {
+    if let Some(reason) = blocking_reason(situation, rollout)
+        .or_else(|| running_hook(situation))
+        .or(doubt)
+    {
         return repair_during_rollout(situation, rollout, &[])
             .unwrap_or_else(|| wait_decision(reason));
     }
@@ -455,7 +507,7 @@ fn evaluate_batch(
         let views = evaluated_names
             .iter()
             .filter_map(|name| situation.seen.instance(name));
-        for found in views.filter_map(|view| judge_services(view, since)) {
+        for found in views.filter_map(|view| judge_services(view, since, "during the soak")) {
             match found {
                 ServiceVerdict::Failed(message) => {
                     return verdict(false, ReasonCode::ServiceFailed { message });
@@ -488,14 +540,12 @@ fn evaluate_batch(
                 return stands_still(format!("instance {name} is starting"), false);
             }
             Some(seen) if !seen.healthy => {
-                if let Some(ServiceVerdict::Unknown(reason)) = judge_services(seen, since) {
+                if let Some(ServiceVerdict::Unknown(reason)) =
+                    judge_services(seen, since, "during the soak")
+                {
                     return stands_still(reason, false);
                 }
-                let reason = match seen.guest.as_ref().and_then(GuestReport::fault) {
-                    Some(message) => ReasonCode::ServiceUnhealthy { instance, message },
-                    None => ReasonCode::InstanceUnhealthy { instance },
-                };
-                return verdict(false, reason);
+                return verdict(false, health_fault(seen));
             }
             Some(_) => {}
         }

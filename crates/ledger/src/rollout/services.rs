@@ -1,6 +1,7 @@
-//! Judges the services of a soaking instance by its guest daemon's report.
+//! Judges the services of an updated instance by its guest daemon's report.
 
-use oast_model::fleet::{InstanceView, ServiceCondition, ServiceReport};
+use oast_model::fleet::{GuestReport, InstanceView, ServiceCondition, ServiceReport};
+use oast_model::reason::ReasonCode;
 use oast_model::time::Timestamp;
 
 /// Why an instance's services do not let its batch pass.
@@ -12,8 +13,12 @@ pub(super) enum ServiceVerdict {
     Unknown(String),
 }
 
-/// Checks an instance in a soak that began at `since`. `None` leaves the verdict to its health.
-pub(super) fn judge_services(view: &InstanceView, since: Timestamp) -> Option<ServiceVerdict> {
+/// Checks an instance for exits from `since` on. `None` leaves the verdict to its health.
+pub(super) fn judge_services(
+    view: &InstanceView,
+    since: Timestamp,
+    when: &str,
+) -> Option<ServiceVerdict> {
     let (name, report) = (&view.name, view.guest.as_ref()?);
     let has_exited = |service: &&ServiceReport| {
         let is_down = service.state.has_crashed() && report.unreachable.is_none();
@@ -21,7 +26,7 @@ pub(super) fn judge_services(view: &InstanceView, since: Timestamp) -> Option<Se
     };
     if let Some(service) = report.services.iter().find(has_exited) {
         return Some(ServiceVerdict::Failed(format!(
-            "instance {name}: service {} exited during the soak{}",
+            "instance {name}: service {} exited {when}{}",
             service.name,
             service.cause()
         )));
@@ -35,4 +40,13 @@ pub(super) fn judge_services(view: &InstanceView, since: Timestamp) -> Option<Se
     let starting = report.inactive_service()?;
     let reason = format!("service {} on instance {name} is starting", starting.name);
     (starting.state == ServiceCondition::Starting).then_some(ServiceVerdict::Unknown(reason))
+}
+
+/// Why an instance that runs is not healthy.
+pub(super) fn health_fault(view: &InstanceView) -> ReasonCode {
+    let instance = view.name.clone();
+    match view.guest.as_ref().and_then(GuestReport::fault) {
+        Some(message) => ReasonCode::ServiceUnhealthy { instance, message },
+        None => ReasonCode::InstanceUnhealthy { instance },
+    }
 }

@@ -333,6 +333,7 @@ fn extra_instances_that_serve_alone_are_not_deleted() {
             policy_wait: None,
             version_2: true,
             replacement: None,
+            rejection: None,
         })
     };
     let removed = |in_repair: &[InstanceName]| match next(in_repair) {

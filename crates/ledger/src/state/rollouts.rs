@@ -16,4 +16,5 @@ pub(super) mod rollout;
 pub(super) mod rollout_control;
 pub(super) mod rollout_start;
 pub(super) mod soak;
+mod trial;
 pub(super) mod unreleased;

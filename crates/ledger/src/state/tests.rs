@@ -603,7 +603,11 @@ impl World {
         let windows = crate::rollout::evaluate_window_gates(gates.unwrap_or_default(), self.now);
         let good = fleet.good.as_ref();
         let policy_wait = self.ledger.policy_wait(&fleet, self.now);
+        let rejection = rollout
+            .as_ref()
+            .and_then(|open| self.ledger.earlier_rejection(open));
         let situation = PlannerInput {
+            rejection: rejection.as_ref(),
             fleet: &fleet,
             rollout: rollout.as_ref(),
             in_repair: &in_repair,

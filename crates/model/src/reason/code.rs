@@ -127,6 +127,8 @@ reason_codes! {
     "request_replaced" RequestReplaced => "superseded by a newer version before its rollout began";
     "request_overtaken" RequestOvertaken { version: VersionRef, fleet: FleetName }
         => "{version} is superseded: fleet `{fleet}` has a newer request";
+    "rejected_earlier" RejectedEarlier { version: VersionRef, fleet: FleetName }
+        => "the earlier fleet `{fleet}` has rolled {version} back";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";
     "version_blocked" VersionBlocked { version: VersionRef, fleet: FleetName }
         => "{version} was rolled back on fleet `{fleet}` and is blocked there";

@@ -11,6 +11,7 @@ use oast_model::fleet::{
     FleetWatch, GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet,
 };
 use oast_model::ids::{LeaseToken, RunId};
+use oast_model::names::InstanceName;
 use oast_model::pipeline::{Arch, Pipeline, StartConditions, StepChain};
 use oast_model::task::{
     AttemptOutcome, SourceOutput, TaskAssignment, TaskReport, WorkOrder, WorkOutput,
@@ -74,7 +75,7 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
             .http_gates()
             .flat_map(|(gate, _)| probe.instances.iter().map(move |name| (gate, name.clone())))
     });
-    let readings = readings.map(|(gate, name)| {
+    let ask = |(gate, name): (u16, InstanceName)| {
         let outcome = match seen.iter().find(|seen| seen.name == name) {
             Some(seen) if seen.gate_open => GateOutcome::Open,
             Some(seen) if seen.running => GateOutcome::Shut,
@@ -87,10 +88,23 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
             outcome,
             measured: "asked".to_owned(),
         }
+    };
+    let earlier = watch.probe.iter().flat_map(|probe| {
+        probe.http_gates().flat_map(|(gate, _)| {
+            probe
+                .earlier
+                .iter()
+                .flatten()
+                .map(move |name| (gate, name.clone()))
+        })
     });
     let instances: Vec<InstanceView> = seen.iter().map(|seen| view(cloud, seen)).collect();
     ObservedFleet {
-        readings: readings.collect(),
+        readings: readings.map(ask).collect(),
+        earlier_readings: earlier
+            .map(ask)
+            .filter(|reading| reading.outcome != GateOutcome::Open)
+            .collect(),
         probed: watch
             .probe
             .as_ref()

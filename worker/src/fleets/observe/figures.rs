@@ -17,6 +17,7 @@ use oast_model::ids::RolloutId;
 use oast_model::pipeline::RolloutGate;
 use oast_model::resource::{FleetSpec, ScalePolicy, ScaleQuery};
 
+use super::earlier::{earlier_instances, failure_of};
 use crate::fleets::probe::{InstanceSelection, MetricSample, PrometheusServer, QueryLanguage};
 
 /// The time between two samples.
@@ -37,6 +38,9 @@ struct SamplerState {
     batch: Option<(RolloutId, u32)>,
     /// By the index of their gate.
     trials: BTreeMap<u16, CanaryTrial>,
+    /// The same for the instances of all earlier batches, and their first failure.
+    earlier: BTreeMap<u16, CanaryEvidence>,
+    earlier_failure: Option<GateReading>,
     /// What observations carry until `next_refresh`.
     published: (Option<CpuLoad>, Vec<ReleaseFigures>),
     next_refresh: Duration,
@@ -118,6 +122,15 @@ impl FleetSampler {
         state.trials.iter().filter_map(reading).collect()
     }
 
+    /// The built-in `compare` gate that the earlier batches fail.
+    pub(super) fn earlier_failure(&self, probe: &GateProbe) -> Option<GateReading> {
+        let state = self.state();
+        state
+            .earlier_failure
+            .clone()
+            .filter(|_| state.batch == Some((probe.rollout, probe.batch)))
+    }
+
     /// Yields after each answer to `scale.prometheus`. Ends at once if the fleet has no such query.
     pub(super) fn queries(
         &self,
@@ -175,6 +188,8 @@ impl SamplerState {
         let batch = probe.map(|probe| (probe.rollout, probe.batch));
         if std::mem::replace(&mut self.batch, batch) != batch {
             self.trials.clear();
+            self.earlier.clear();
+            self.earlier_failure = None;
         }
         let Some(probe) = probe else { return };
         for (gate, place) in probe.gates.iter().zip(0_u16..) {
@@ -189,6 +204,13 @@ impl SamplerState {
             }
             let is_old = |view: &InstanceView| !probe.is_new(view);
             (trial.evidence).add(gate, now, sample, &probe.instances, is_old);
+            let earlier = earlier_instances(probe, sample.0);
+            if self.earlier_failure.is_none() && !earlier.is_empty() {
+                let evidence = self.earlier.entry(place).or_default();
+                evidence.add(gate, now, sample, &earlier, is_old);
+                self.earlier_failure =
+                    failure_of(judge_canary(gate, evidence).into_reading(place), &earlier);
+            }
             let result = judge_canary(gate, &trial.evidence);
             if is_due || before != Some(result.outcome) {
                 trial.result = Some(result);
@@ -266,6 +288,7 @@ mod tests {
             version: Some("web:1".parse().unwrap()),
             revision: SettingsRevision(2),
             updated: Vec::new(),
+            earlier: Vec::new(),
         });
         watch
     }

@@ -248,6 +248,7 @@ mod tests {
             version: "web:2".parse().ok(),
             revision: Default::default(),
             updated: Vec::new(),
+            earlier: Vec::new(),
         };
         (
             probe,

@@ -30,6 +30,9 @@ use crate::fleets::probe::{
 
 /// Interval between queries to a server that is shared with users.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+/// Tests in a row that must fail a comparison that has passed. It is tested again and again, so the
+/// false alarms of single tests would add up.
+const RETESTS: u32 = 3;
 /// Why a query with a placeholder is not sent.
 const NO_ADDRESS: &str = "the instances have no address yet";
 
@@ -206,7 +209,11 @@ pub(super) struct GateHistory {
     held: BTreeMap<u16, Duration>,
     /// The first counts of the old and new side, by gate.
     first: BTreeMap<u16, [SampleCounts; 2]>,
-    /// Comparisons with a final result.
+    /// The batch has passed its comparisons before.
+    has_passed: bool,
+    /// Failed tests in a row of each comparison.
+    failures: BTreeMap<u16, u32>,
+    /// Comparisons with a result. Only a failure is final.
     decided: BTreeMap<u16, GateMeasurement>,
 }
 
@@ -218,6 +225,16 @@ impl GateHistory {
             held: BTreeMap::new(),
             first: BTreeMap::new(),
             decided: BTreeMap::new(),
+            has_passed: false,
+            failures: BTreeMap::new(),
+        }
+    }
+
+    /// The same for a batch that has passed.
+    pub(super) fn after_passing(began: Duration) -> GateHistory {
+        GateHistory {
+            has_passed: true,
+            ..GateHistory::new(began)
         }
     }
 
@@ -305,7 +322,11 @@ impl GateHistory {
         gate: &CompareGate,
         [old_errors, old, new_errors, new]: [MetricSample; 4],
     ) -> GateMeasurement {
-        if let Some(decided) = self.decided.get(&place) {
+        let decided = self.decided.get(&place).cloned();
+        if let Some(decided) = decided
+            .as_ref()
+            .filter(|result| result.outcome == GateOutcome::Shut)
+        {
             return decided.clone();
         }
         let sides = sample_counts(old_errors, old)
@@ -339,12 +360,23 @@ impl GateHistory {
             CanaryComparison::Unknown(known) => {
                 let part = (known * 100.0).floor();
                 let words = format!("{words}: collected {part}% of the data needed for a result");
-                return values.judged(GateOutcome::Unknown, words);
+                return decided.unwrap_or_else(|| values.judged(GateOutcome::Unknown, words));
             }
             CanaryComparison::Same => GateOutcome::Open,
             CanaryComparison::Worse => GateOutcome::Shut,
         };
-        let result = values.judged(outcome, words);
+        *first = now;
+        let failures = self.failures.entry(place).or_default();
+        *failures = if outcome == GateOutcome::Shut {
+            *failures + 1
+        } else {
+            0
+        };
+        let is_retest = (self.has_passed || decided.is_some()) && (1..RETESTS).contains(failures);
+        let result = match is_retest {
+            true => values.judged(GateOutcome::Unknown, format!("{words}: testing again")),
+            false => values.judged(outcome, words),
+        };
         self.decided.insert(place, result.clone());
         result
     }
@@ -397,6 +429,7 @@ mod tests {
             version: Some("web:3".parse().unwrap()),
             revision: Default::default(),
             updated: Vec::new(),
+            earlier: Vec::new(),
         };
         let told = webhook_payload("web-prod", &probe);
         let said = ["fleet", "version"].map(|key| told[key].as_str());
@@ -489,5 +522,24 @@ mod tests {
         let bad = ask([9_100.0, 20_000.0, 2_000.0, 10_000.0]);
         assert_eq!(bad.outcome, GateOutcome::Shut, "{bad:?}");
         assert_eq!(ask([9_100.0, 90_000.0, 2_000.0, 90_000.0]), bad);
+    }
+
+    #[test]
+    fn a_comparison_that_has_passed_fails_after_three_bad_tests_in_a_row() {
+        use GateOutcome::{Open, Shut, Unknown};
+        let gate = RolloutGate::Compare(CompareGate::default());
+        let (mut memory, mut requests, mut errors) = (GateHistory::new(second(0)), 0.0, 0.0);
+        let outcomes = [0.0, 0.01, 0.5, 0.01, 0.5, 0.5, 0.5].map(|share: f64| {
+            requests += 100_000.0;
+            errors += 100_000.0 * share;
+            let counts = [requests / 100.0, requests, errors, requests].map(MetricSample::Value);
+            memory
+                .evaluate(0, &gate, GateResult::Sides(counts), second(0))
+                .outcome
+        });
+        assert_eq!(
+            outcomes,
+            [Unknown, Open, Unknown, Open, Unknown, Unknown, Shut]
+        );
     }
 }

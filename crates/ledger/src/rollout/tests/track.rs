@@ -93,6 +93,7 @@ impl TestRollout {
             soak: None,
             interruption: None,
             route: None,
+            passed_at: None,
         });
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Running -> Soaking -> Passed
-//!      \_______\______-> Failed
+//!      \_______\_________\___-> Failed
 //! ```
 //!
 //! This module enforces the invariants for every proposer: a matching generation, at most one
@@ -25,10 +25,10 @@ use oast_model::release::SettingsRevision;
 use oast_model::task::{BatchAction, BatchOrder, Task, TaskKind, TaskOwner, TaskPhase, WorkOutput};
 
 use super::fault::{self, BatchFault};
-use super::hook;
 use super::moves::MoveKind;
 use super::rollout::{fail, finish, without_barring};
 use super::rollout_control::revocation_reason;
+use super::{hook, trial};
 use crate::state::fleets::{replacement, revisions};
 use crate::state::images::replica;
 use crate::state::workers::lease;
@@ -253,6 +253,7 @@ pub(super) fn check_terms(
     if let Some(problem) = revocation_reason(ledger, &rollout.to) {
         return Err(problem.into());
     }
+    trial::check_not_rejected(ledger, rollout.id)?;
     if rollout.ignores_pauses() {
         return Ok(());
     }
@@ -384,6 +385,7 @@ fn open_batch(
         soak: begin.terms.soak,
         interruption: None,
         route,
+        passed_at: None,
     });
     rollout.changed = cx.seq;
     Ok(u32::try_from(rollout.batches.len() - 1).unwrap_or(u32::MAX))
@@ -523,6 +525,14 @@ pub(crate) fn apply_verdict(
         name: id.to_string(),
     };
     let rollout = ledger.rollouts.get_mut(&id).ok_or_else(not_found)?;
+    let has_passed = rollout
+        .batches
+        .get(place as usize)
+        .is_some_and(|batch| batch.phase == BatchPhase::Passed);
+    if has_passed && !verdict.open && !verdict.undecided && rollout.is_on_trial() {
+        trial::fail_passed_batch(ledger, cx, id, place, verdict);
+        return Ok(CommandReply::Done);
+    }
     let promoted = rollout.is_promoted(place);
     let soak = rollout.strategy.soak;
     let Some(batch) = rollout
@@ -565,6 +575,7 @@ pub(crate) fn apply_verdict(
     if verdict.open {
         // Soaking => Passed; Canary => Rolling
         batch.phase = BatchPhase::Passed;
+        batch.passed_at = rollout.kind.map(|_| cx.now);
         if rollout.phase == RolloutPhase::Canary {
             rollout.phase = RolloutPhase::Rolling;
         }

@@ -247,6 +247,16 @@ impl Ledger {
                 false => PolicyVerdict::Refuse(objection(UnmetRule::Rejected { on })),
             };
         }
+        let rejects = |other: &&FleetRecord| self.has_rejected(other, version);
+        if self.has(Feature::MoveKinds)
+            && let Some(other) = self
+                .fleets_before(&preceding.spec)
+                .into_iter()
+                .find(rejects)
+        {
+            let on = other.spec.name.bare();
+            return PolicyVerdict::Refuse(objection(UnmetRule::Rejected { on }));
+        }
         let required = after.duration;
         let ran = preceding.time_on(version, now);
         if ran.is_some_and(|ran| ran >= required.duration()) {

@@ -262,6 +262,9 @@ pub struct RolloutBatch {
     /// The latest interruption of its soak. Since cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interruption: Option<super::soak::SoakInterruption>,
+    /// When it passed. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passed_at: Option<Timestamp>,
 }
 
 /// The phase of a batch.
@@ -426,6 +429,7 @@ pub(crate) fn conclude(
         name: id.to_string(),
     };
     hook::check_done(ledger, id, hook::HookTime::After)?;
+    super::trial::check_not_rejected(ledger, id)?;
     let rollout = ledger.rollouts.get_mut(&id).ok_or_else(not_found)?;
     if rollout.open_batch().is_some() {
         return Err(CommandRejection::WrongState(format!(
@@ -481,6 +485,14 @@ pub(crate) fn abort(
     ledger.check_access(who, AccessVerb::Rollout, Some(&rollout.team))?;
     if rollout.phase == RolloutPhase::RollingBack {
         return Ok(CommandReply::Unchanged);
+    }
+    let is_rejected = who.kind == PrincipalKind::Farm
+        && rollout.is_on_trial()
+        && ledger.earlier_rejection(rollout).is_some();
+    if is_rejected && rollout.on_failure == OnFailure::Pause && !rollout.batches.is_empty() {
+        interrupt(ledger, cx, id, &reason);
+        pause(ledger, cx, id, reason);
+        return Ok(CommandReply::Done);
     }
     let reason = EndReason::from(match reason {
         EndReason::Text(note) => ReasonCode::Aborted {

@@ -8,3 +8,4 @@ mod rollbacks;
 mod script;
 pub(super) mod soaks;
 mod steered;
+mod trial;

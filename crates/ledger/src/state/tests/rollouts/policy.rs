@@ -905,3 +905,35 @@ fn the_findings_of_a_cloud_are_reported_before_the_bake_if_they_concern_the_imag
         ["fleet `web-prod`: no quota: raise it"]
     );
 }
+
+#[test]
+fn a_version_that_an_earlier_fleet_rolls_back_goes_no_further_than_the_canary() {
+    for (keys, rolls_back) in [
+        ("after: { fleet: trial }", true),
+        ("onFailure: rollback", true),
+        ("onFailure: pause", false),
+    ] {
+        let mut world = farm(&[TRIAL, LIVE], "");
+        for commit in ["c1", "c2"] {
+            world.publish_commit(commit);
+            world.conclude_on(TRIAL);
+            world.settle();
+            world.farm(declaration(
+                LIVE,
+                2,
+                &format!("gates: [{{ approval: {{}} }}], {keys}"),
+            ));
+        }
+        world.start_on(TRIAL, 1).expect("a return");
+        world
+            .steer_live(user(TeamRole::Admin), RolloutControl::Approve)
+            .expect("approved");
+        world.settle();
+        assert_eq!(world.stable_number(), Some(1), "{keys}");
+        assert_eq!(
+            world.runs_everywhere(&world.version(1)),
+            rolls_back,
+            "{keys}"
+        );
+    }
+}

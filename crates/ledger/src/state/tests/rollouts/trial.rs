@@ -1,0 +1,132 @@
+//! Batches that fail after they have passed.
+
+use oast_model::fleet::{
+    GateMeasurement, GateOutcome, GateReading, GuestReport, ServiceCondition, ServiceReport,
+};
+
+use super::script::*;
+use crate::rollout::gate_probe;
+use crate::state::tests::*;
+
+fn canary(world: &mut World) -> &mut InstanceView {
+    let mut all = world.seen.instances.iter_mut();
+    all.find(|view| view.name.as_str() == "a-0")
+        .expect("it exists")
+}
+
+fn reading(outcome: GateOutcome) -> Vec<GateReading> {
+    let reading = GateMeasurement::new(outcome, "asked").into_reading(0);
+    vec![GateReading {
+        instance: Some(name("a-0")),
+        ..reading
+    }]
+}
+
+/// The canary of `web:2` has passed an HTTP gate, and awaits approval.
+fn awaiting_approval(on_failure: &str) -> World {
+    let mut world = running(1);
+    declare(
+        &mut world,
+        &format!(
+            "rollout: {{ gates: [{{ http: {{ path: / }} }}, {{ approval: {{}} }}], onFailure: {on_failure} }}"
+        ),
+    );
+    world.seen.readings = reading(GateOutcome::Open);
+    deploy(&mut world, "c2");
+    assert!(open(&world).awaits_approval());
+    world
+}
+
+fn exit_once(world: &mut World) {
+    let service = ServiceReport {
+        state: ServiceCondition::Active,
+        restarts: 1,
+        restarted_at: Some(world.now),
+        ..ServiceReport::default()
+    };
+    canary(world).guest = Some(GuestReport {
+        revision: Some(0),
+        services: vec![service],
+        ..GuestReport::default()
+    });
+}
+
+#[test]
+fn every_fault_of_a_passed_canary_ends_the_rollout_in_every_wait() {
+    let faults: [fn(&mut World); 4] = [
+        |world| canary(world).healthy = false,
+        |world| canary(world).state = InstanceState::Stopped,
+        |world| world.seen.earlier_readings = reading(GateOutcome::Shut),
+        exit_once,
+    ];
+    let waits: [fn(&mut World); 4] = [
+        |_| {},
+        |world| freeze(world, true),
+        |world| drop(steer(world, "ann", RolloutControl::Pause).expect("paused")),
+        |world| {
+            steer(world, "bob", RolloutControl::Approve).expect("approved");
+            assert!(world.reconcile() && world.work(), "the second batch soaks");
+        },
+    ];
+    for (fault, wait) in faults
+        .iter()
+        .flat_map(|fault| waits.map(|wait| (fault, wait)))
+    {
+        let mut world = awaiting_approval("rollback");
+        wait(&mut world);
+        fault(&mut world);
+        world.settle();
+        assert_eq!(serving(&world), [1, 1, 1]);
+        assert!(prod(&world).barred.contains(&world.version(2)));
+    }
+}
+
+#[test]
+fn a_late_failure_obeys_on_failure_and_a_resume_tries_the_canary_again() {
+    let mut world = awaiting_approval("pause");
+    world.seen.readings = reading(GateOutcome::Shut);
+    world.settle();
+    assert_eq!(open(&world).phase, RolloutPhase::Paused);
+    world.seen.readings = reading(GateOutcome::Open);
+    steer(&mut world, "ann", RolloutControl::Resume).expect("resumed");
+    world.settle();
+    assert_eq!(open(&world).batches[1].kind, BatchKind::Canary);
+    assert_eq!(serving(&world), [1, 1, 2]);
+}
+
+#[test]
+fn a_gate_that_loses_its_result_holds_up_an_approved_rollout() {
+    let mut world = awaiting_approval("rollback");
+    world.seen.readings = reading(GateOutcome::Unknown);
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    world.settle();
+    assert_eq!(serving(&world), [1, 1, 2]);
+    world.seen.readings = reading(GateOutcome::Open);
+    world.settle();
+    assert_eq!(serving(&world), [2, 2, 2]);
+}
+
+#[test]
+fn a_lost_canary_does_not_count_against_its_version() {
+    let mut world = awaiting_approval("rollback");
+    world
+        .seen
+        .instances
+        .retain(|view| view.name.as_str() != "a-0");
+    world.settle();
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    world.settle();
+    assert_eq!(serving(&world), [2, 2, 2]);
+}
+
+#[test]
+fn the_watcher_measures_a_batch_until_the_rollout_ends() {
+    let mut world = awaiting_approval("rollback");
+    let probe = |world: &World| gate_probe(prod(world), open(world)).expect("a probe");
+    let waiting = probe(&world);
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    world.reconcile();
+    assert_eq!(probe(&world), waiting);
+    world.work();
+    assert_eq!(probe(&world).earlier, [waiting.instances]);
+}
