@@ -18,6 +18,7 @@ mod cron;
 mod expiry;
 mod freshness;
 mod jobs;
+mod planning;
 mod pools;
 mod rescans;
 mod resting;
@@ -166,6 +167,8 @@ pub struct LeaderReconciler {
     began: Option<(u64, Timestamp)>,
     /// The last time at which each fleet could not be observed.
     outages: BTreeMap<FleetName, Timestamp>,
+    /// Since when each fleet that has no observation has had none.
+    unobserved: BTreeMap<FleetName, Timestamp>,
     /// Since when each fleet's instances have been unhealthy.
     unhealthy: BTreeMap<FleetName, UnhealthyInstances>,
     failed_plans: FailedDecisions,
@@ -201,6 +204,7 @@ impl LeaderReconciler {
             clock: LedgerTime::default(),
             began: None,
             outages: BTreeMap::new(),
+            unobserved: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
             failed_plans: FailedDecisions::default(),
             failed_sizes: FailedDecisions::default(),

@@ -13,6 +13,7 @@
 mod charts;
 mod check;
 mod forecast;
+mod healthy_time;
 mod hooks;
 mod judgment;
 mod plan;
@@ -34,6 +35,7 @@ pub use oast_model::fleet::instances::{instance_names, spare_names, spares_max, 
 pub use charts::{GateChart, gate_charts};
 pub use check::check;
 pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
+pub use healthy_time::health_change;
 pub use judgment::{JudgmentInput, RolloutJudgment, judge_rollout};
 pub use plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, plan};
 pub use probe::gate_probe;

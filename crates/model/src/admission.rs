@@ -92,6 +92,13 @@ pub enum UnmetRule {
         /// The time that `after` requires.
         required: TimeSpan,
     },
+    /// The same, and its time does not count now. Since cluster version 5.
+    Unhealthy {
+        /// The preceding fleet.
+        on: FleetName,
+        /// The time that `after` requires.
+        required: TimeSpan,
+    },
 }
 
 /// Stored text, in the reply to a channel move: replicas of all versions must produce the same
@@ -163,6 +170,12 @@ impl fmt::Display for UnmetRule {
                 write!(f, "its rollout to fleet `{on}` has not succeeded yet")
             }
             UnmetRule::Rejected { on } => write!(f, "fleet `{on}` rejected it"),
+            UnmetRule::Unhealthy { on, required } => {
+                write!(
+                    f,
+                    "fleet `{on}` is not healthy, and must run it healthily for {required}"
+                )
+            }
             UnmetRule::TooShort { on, required } => {
                 write!(f, "it has not run on fleet `{on}` for {required}")
             }

@@ -291,5 +291,7 @@ features! {
         SoakInterruptions = "soak-interruptions",
         /// A fleet's history classifies each move, and the fleet remembers its hooks.
         MoveKinds = "move-kinds",
+        /// `after` counts only the time in which the preceding fleet is healthy.
+        HealthyTime = "healthy-time",
     }
 }

@@ -217,6 +217,7 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("RecordTokenUse", "denied"),
     ("PruneResource", "denied"),
     ("InterruptSoak", "denied"),
+    ("RecordHealth", "done"),
     ("Reorganize", "done"),
     ("Reorganize", "wrong state"),
     ("ShareImage", "done"),
@@ -325,6 +326,7 @@ const COMMANDS: &[&str] = &[
     "PruneResource",
     "Reorganize",
     "InterruptSoak",
+    "RecordHealth",
 ];
 
 /// The name of a kind of command.

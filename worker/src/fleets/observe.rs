@@ -37,7 +37,7 @@ use self::earlier::{EarlierGates, ask_instances};
 use crate::fleets::fleet;
 use crate::fleets::guest::GuestClient;
 use crate::fleets::guest::streams::StatusStreams;
-use crate::fleets::probe::{self, LogQueryService, ProbeSubject, PrometheusServer};
+use crate::fleets::probe::{LogQueryService, PrometheusServer};
 use crate::fleets::provider::{
     FleetObservation, FleetProvider, ProviderSet, missing_provider_message,
 };

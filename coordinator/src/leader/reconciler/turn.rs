@@ -3,13 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use oast_ledger::rollout::{
-    PlannerDecision, PlannerInput, ReplacementInput, evaluate_window_gates, gate_probe, plan,
-};
+use oast_ledger::rollout::gate_probe;
 use oast_ledger::schedule::{assign_tasks, unsupported_leases};
-use oast_ledger::state::{ByHand, Command, CommandStart, FleetRecord, Ledger};
-use oast_model::feature::{Feature, FeatureSet};
-use oast_model::fleet::{FleetWatch, ObservedFleet, VersionRef};
+use oast_ledger::state::{Command, Ledger};
+use oast_model::fleet::FleetWatch;
 use oast_model::ids::LeaseToken;
 use oast_model::names::{FleetName, WorkerName};
 use oast_model::reason::ReasonCode;
@@ -37,6 +34,7 @@ impl LeaderReconciler {
         let time = self.clock.read(term, look.now, look.wall, look.applied);
         if self.began.is_none_or(|(of, _)| of != term) {
             self.began = Some((term, time));
+            self.unobserved.clear();
         }
         self.close_silent(look.now);
         self.term_state.quarantine.review(look.view, look.now);
@@ -207,170 +205,6 @@ impl LeaderReconciler {
         next
     }
 
-    /// Runs the planner for each fleet that is due, and proposes its decision.
-    fn reconcile(
-        &mut self,
-        view: &Ledger,
-        due: &BTreeSet<&FleetName>,
-        time: Timestamp,
-        wall: Timestamp,
-    ) -> Duration {
-        let mut next = TURN_MAX;
-        let began = self.began.map_or(time, |(_, began)| began);
-        let mut failed = std::mem::take(&mut self.failed_plans);
-        failed.retain(|name| view.fleets().contains(name));
-        self.outages.retain(|name, _| view.fleets().contains(name));
-        self.unhealthy
-            .retain(|name, _| view.fleets().contains(name));
-        for (name, fleet) in view.fleets().iter().filter(|(name, _)| due.contains(name)) {
-            let observation = self.term_state.observation(name);
-            let is_observed = observation.is_some_and(|observation| observation.error.is_none());
-            if !is_observed {
-                self.outages.insert(name.clone(), time);
-            }
-            if let Some(observation) = observation {
-                let unhealthy = self.unhealthy.entry(name.clone()).or_default();
-                unhealthy.observe(observation, &view.busy_instances(fleet), time);
-            } else {
-                let note = self.term_state.why_unobserved(view, fleet);
-                self.term_state.set_note(name, note);
-            }
-            let since = self.outages.get(name).map_or(began, |end| began.max(*end));
-            let times = (time, since);
-            let young = self.looks.required_observation(view, fleet);
-            let key = ProposalKey::Fleet(name.clone());
-            if self.pending.contains_key(&key) {
-                continue;
-            }
-            let is_stalled =
-                self.term_state.quarantine.is_withheld(name) || failed.cause(name).is_some();
-            // A new leader knows no suspects, so only an observation ends an interruption.
-            if (is_stalled || is_observed)
-                && view.has(Feature::SoakInterruptions)
-                && let Some(rollout) = fleet.active.and_then(|id| view.rollouts().get(&id))
-                && let Some(command) = rollout.interruption_update(is_stalled)
-            {
-                self.propose(key, command);
-                continue;
-            }
-            let Some(observation) = self.term_state.observation(name) else {
-                continue;
-            };
-            if observation.error.is_none() && observation.look < young {
-                continue;
-            }
-            let replacement = self.replacement_input(view, fleet);
-            let decide = || decide_next_step(view, fleet, observation, replacement, times, wall);
-            let Some(decision) = failed.contain(name, time, decide) else {
-                self.term_state.set_note(name, None);
-                continue;
-            };
-            let (note, until, command) = match decision {
-                PlannerDecision::Begin(begin) => {
-                    let note = match fleet.deleting {
-                        true => "its scale sets are being deleted".to_owned(),
-                        false => format!("starting a batch of {}", begin.instances.len()),
-                    };
-                    (Some(note), None, Some(Command::BeginBatch(begin)))
-                }
-                PlannerDecision::Judge {
-                    rollout,
-                    batch,
-                    open,
-                    reason,
-                    readings,
-                    undecided,
-                } => {
-                    let (note, reason) = (reason.to_string(), view.proposable_reason(reason));
-                    let command = Command::JudgeBatch {
-                        rollout,
-                        batch,
-                        open,
-                        reason,
-                        readings,
-                        undecided: undecided && view.has(Feature::BatchFaults),
-                    };
-                    (Some(note), None, Some(command))
-                }
-                PlannerDecision::Conclude { rollout, skipped } => {
-                    let command = Command::ConcludeRollout {
-                        rollout,
-                        debt: Vec::new(),
-                        skipped,
-                    };
-                    (None, None, Some(command))
-                }
-                PlannerDecision::GiveUp {
-                    rollout,
-                    reason,
-                    errored,
-                } => {
-                    let (note, reason) = (reason.to_string(), view.proposable_reason(reason));
-                    let command = Command::AbortRollout {
-                        rollout,
-                        reason,
-                        errored: errored && view.has(Feature::ErroredRollouts),
-                    };
-                    (Some(note), None, Some(command))
-                }
-                PlannerDecision::Start(fleet, version) => {
-                    let by_hand = ByHand {
-                        requested: version.is_none(),
-                        ..ByHand::default()
-                    };
-                    let command = Command::BeginRollout {
-                        fleet,
-                        version,
-                        by_hand,
-                    };
-                    (None, None, Some(command))
-                }
-                PlannerDecision::Hook(hook) => {
-                    let (fleet, start) = (name.clone(), CommandStart::Hook(hook));
-                    (None, None, Some(Command::StartCommand { fleet, start }))
-                }
-                PlannerDecision::Wait { reason, until } => (Some(reason), until, None),
-                PlannerDecision::Rest => {
-                    self.resting.rest(fleet);
-                    (None, None, None)
-                }
-            };
-            self.term_state.set_note(name, note);
-            if let Some(command) = command {
-                self.propose(key, command);
-            }
-            if let Some(until) = until {
-                // Avoid a busy loop when the clock is just short of `until`.
-                next = next.min(until.since(time) + Duration::from_millis(1));
-            }
-        }
-        self.failed_plans = failed;
-        next
-    }
-
-    /// What the planner needs in order to replace a fleet's instances, if the farm can do that.
-    fn replacement_input(
-        &self,
-        view: &Ledger,
-        fleet: &FleetRecord,
-    ) -> Option<ReplacementInput<'_>> {
-        if !view.has(Feature::InstanceReplacement) {
-            return None;
-        }
-        // A repair that no worker takes would hold its instance, and so block rollouts.
-        let feature = FeatureSet::from_iter([Feature::InstanceReplacement]);
-        let mut sessions = self.term_state.sessions();
-        let has_worker = sessions.any(|(_, ConnectedWorker { session, .. })| {
-            session.providers.contains(fleet.spec.provider.as_str())
-                && session.features.supports(feature)
-                && view.works_for(session.worker.as_str(), &fleet.spec.team)
-        });
-        Some(ReplacementInput {
-            unhealthy: self.unhealthy.get(&fleet.spec.name)?,
-            has_worker,
-        })
-    }
-
     /// Each fleet is watched by one session that reaches its provider, understands its keys and
     /// works for its team. Fleets that are not due keep their watch.
     fn assign_watches(&mut self, view: &Ledger, due: &BTreeSet<&FleetName>) {
@@ -479,40 +313,4 @@ fn silence_of(worker: &WorkerName, silence: Duration) -> ReasonCode {
         worker: worker.clone(),
         millis: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
     }
-}
-
-fn decide_next_step(
-    view: &Ledger,
-    fleet: &FleetRecord,
-    observation: &ObservedFleet,
-    replacement: Option<ReplacementInput<'_>>,
-    (now, since): (Timestamp, Timestamp),
-    wall: Timestamp,
-) -> PlannerDecision {
-    let in_repair = view.busy_instances(fleet);
-    let rollout = fleet.active.and_then(|id| view.rollouts().get(&id));
-    let gates = rollout.map(|rollout| rollout.gates.as_slice());
-    let revoked = |version: &VersionRef| {
-        let version = view.versions().get(version);
-        version.is_some_and(|version| version.revoked.is_some())
-    };
-    plan(&PlannerInput {
-        rejection: rollout
-            .and_then(|rollout| view.earlier_rejection(rollout))
-            .as_ref(),
-        fleet,
-        rollout,
-        in_repair: &in_repair,
-        seen: observation,
-        now,
-        since,
-        frozen: view.frozen(&fleet.spec.name),
-        // Deployment windows use wall-clock time.
-        windows: &evaluate_window_gates(gates.unwrap_or_default(), wall),
-        revoked: fleet.good.as_ref().is_some_and(revoked),
-        withdrawn: rollout.is_some_and(|rollout| revoked(&rollout.to)),
-        policy_wait: view.policy_wait(fleet, now).as_ref(),
-        version_2: view.has(Feature::RolloutSteering),
-        replacement,
-    })
 }

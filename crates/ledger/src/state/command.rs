@@ -571,6 +571,14 @@ pub enum Command {
         /// False ends the interruption, and starts the soak again.
         ongoing: bool,
     },
+    /// A fleet that others follow with `after` has stopped or started being healthy. Members below
+    /// cluster version 5 never receive it.
+    RecordHealth {
+        /// The fleet.
+        fleet: FleetName,
+        /// Whether its time counts from now on.
+        healthy: bool,
+    },
 }
 
 /// Starts a run.
@@ -736,6 +744,7 @@ impl Command {
             Command::PruneResource(_) => 71,
             Command::Reorganize(_) => 72,
             Command::InterruptSoak { .. } => 73,
+            Command::RecordHealth { .. } => 74,
         }
     }
 
@@ -849,7 +858,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 73;
+    pub const LAST_KIND: u32 = 74;
 }
 
 /// The result of an accepted command.

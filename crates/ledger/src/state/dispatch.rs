@@ -231,6 +231,10 @@ impl Ledger {
                 };
                 batch::apply_verdict(self, cx, rollout, batch, verdict)
             }
+            Command::RecordHealth { fleet, healthy } => {
+                self.require_leader(who)?;
+                super::rollouts::policy::record_health(self, cx, &fleet, healthy)
+            }
             Command::InterruptSoak {
                 rollout,
                 batch,

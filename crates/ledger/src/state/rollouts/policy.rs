@@ -34,7 +34,7 @@ use crate::state::{
 };
 pub(crate) use changes::{describe_change, flatten_settings};
 pub use track::FleetTrackRecord;
-pub(crate) use track::record_success;
+pub(crate) use track::{record_health, record_success};
 
 /// What a fleet's policy says about a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,8 +263,11 @@ impl Ledger {
             return PolicyVerdict::Admit;
         }
         match (preceding.running_since(version), ran) {
+            (Some(_), _) if !preceding.track.is_counting() => {
+                wait(UnmetRule::Unhealthy { on, required }, None)
+            }
             (Some(since), _) => {
-                let until = since + required.duration();
+                let until = since + preceding.track.lost_time(now) + required.duration();
                 wait(UnmetRule::TooShort { on, required }, Some(until))
             }
             (None, _) if is_coming => wait(UnmetRule::RollingOut { on }, None),

@@ -5,12 +5,16 @@ use std::time::Duration;
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
+use oast_model::names::FleetName;
 use oast_model::reason::EndReason;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::state::images::channel;
-use crate::state::{FleetRecord, Ledger, Rollout, RolloutPhase};
+use crate::state::version::is_default;
+use crate::state::{
+    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Rollout, RolloutPhase,
+};
 
 /// Number of earlier versions whose result a fleet remembers.
 const RESULTS_MAX: usize = 50;
@@ -27,6 +31,12 @@ pub struct FleetTrackRecord {
     /// Why the latest queued request was dropped, until the next request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped: Option<EndReason>,
+    /// Since when the fleet is not healthy. Since cluster version 5, as is the next field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unhealthy_since: Option<Timestamp>,
+    /// The milliseconds of earlier such times since `good_since`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    unhealthy_millis: u64,
 }
 
 /// How a version's time as the good version of a fleet ended.
@@ -43,6 +53,17 @@ impl FleetTrackRecord {
     fn result_of(&self, version: &VersionRef) -> Option<VersionResult> {
         let entry = self.results.iter().find(|(known, _)| known == version);
         entry.map(|(_, result)| *result)
+    }
+
+    /// Whether the good version's time counts now.
+    pub fn is_counting(&self) -> bool {
+        self.unhealthy_since.is_none()
+    }
+
+    /// The part of the good version's time that does not count.
+    pub(super) fn lost_time(&self, now: Timestamp) -> Duration {
+        Duration::from_millis(self.unhealthy_millis)
+            + now.since(self.unhealthy_since.unwrap_or(now))
     }
 
     /// Whether it has a result for this version.
@@ -74,7 +95,11 @@ impl FleetTrackRecord {
             return;
         };
         let earlier = self.longest_period(good).unwrap_or_default();
-        let millis = now.since(since).max(earlier).as_millis();
+        let millis = now
+            .since(since + self.lost_time(now))
+            .max(earlier)
+            .as_millis();
+        (self.unhealthy_since, self.unhealthy_millis) = (None, 0);
         let millis = u64::try_from(millis).unwrap_or(u64::MAX);
         self.set_result(good, VersionResult::RanFor(millis));
     }
@@ -87,9 +112,11 @@ impl FleetRecord {
         self.track.good_since.filter(|_| is_good)
     }
 
-    /// The longest period for which the whole fleet ran this version.
+    /// The longest period for which the whole fleet ran this version, without its unhealthy time.
     pub fn time_on(&self, version: &VersionRef, now: Timestamp) -> Option<Duration> {
-        let current = self.running_since(version).map(|since| now.since(since));
+        let current = self
+            .running_since(version)
+            .map(|since| now.since(since + self.track.lost_time(now)));
         current.max(self.track.longest_period(version))
     }
 
@@ -106,6 +133,30 @@ impl FleetRecord {
         let returns = rollout.run.is_none() && earlier.any(|well| well.version == rollout.to);
         self.good.as_ref() != Some(&rollout.to) && (rollout.rollback || returns)
     }
+}
+
+/// Stops or resumes counting the time of a fleet's good version.
+pub(crate) fn record_health(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    name: &FleetName,
+    healthy: bool,
+) -> Result<CommandReply, CommandRejection> {
+    let fleet = ledger
+        .fleets
+        .get_mut(name)
+        .ok_or_else(|| CommandRejection::NotFound {
+            kind: "fleet".into(),
+            name: name.to_string(),
+        })?;
+    let track = &mut fleet.track;
+    if track.good_since.is_none() || track.is_counting() == healthy {
+        return Ok(CommandReply::Unchanged);
+    }
+    track.unhealthy_millis = u64::try_from(track.lost_time(cx.now).as_millis()).unwrap_or(u64::MAX);
+    track.unhealthy_since = (!healthy).then_some(cx.now);
+    fleet.changed = cx.seq;
+    Ok(CommandReply::Done)
 }
 
 /// Records a successful rollout. Call it before the fleet's good version changes.

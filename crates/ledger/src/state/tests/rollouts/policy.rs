@@ -937,3 +937,33 @@ fn a_version_that_an_earlier_fleet_rolls_back_goes_no_further_than_the_canary() 
         );
     }
 }
+
+#[test]
+fn after_counts_only_healthy_time() {
+    let mut world = farm(&[TRIAL, LIVE], "after: { fleet: trial, for: 10m }");
+    let health = |healthy: bool| Command::RecordHealth {
+        fleet: name(TRIAL),
+        healthy,
+    };
+    world.publish_commit("c1");
+    world.conclude_on(TRIAL);
+    world.now += 4 * MINUTE;
+    assert_eq!(world.farm(health(false)), CommandReply::Done);
+    world.now += 60 * MINUTE;
+    assert_eq!(world.farm(health(false)), CommandReply::Unchanged);
+    assert!(matches!(
+        world.objection_to(1),
+        Some(UnmetRule::Unhealthy { .. })
+    ));
+    for who in [user(TeamRole::Admin), Principal::worker("w1")] {
+        assert!(matches!(
+            world.ask(who, None, health(true)),
+            Err(CommandRejection::Denied(_))
+        ));
+    }
+    world.farm(health(true));
+    world.now += 5 * MINUTE;
+    assert!(world.start_queued_on(LIVE).is_err());
+    world.now += MINUTE;
+    world.start_queued_on(LIVE).expect("ten healthy minutes");
+}

@@ -33,6 +33,10 @@ pub(crate) fn record(world: &mut World) {
         errored: false,
     });
     world.settle();
+    for healthy in [false, true] {
+        let fleet = name("web-prod");
+        world.farm(Command::RecordHealth { fleet, healthy });
+    }
     let rollout = soak_canary(world);
     world.farm(interruption(rollout, true));
     world.farm(interruption(rollout, false));

@@ -5,7 +5,7 @@ use oast_model::fleet::{
 };
 
 use super::script::*;
-use crate::rollout::gate_probe;
+use crate::rollout::{gate_probe, health_change};
 use crate::state::tests::*;
 
 fn canary(world: &mut World) -> &mut InstanceView {
@@ -129,4 +129,24 @@ fn the_watcher_measures_a_batch_until_the_rollout_ends() {
     assert_eq!(probe(&world), waiting);
     world.work();
     assert_eq!(probe(&world).earlier, [waiting.instances]);
+}
+
+#[test]
+fn a_fleet_is_not_healthy_for_ten_minutes_after_a_second_exit() {
+    let mut world = running(1);
+    let change =
+        |world: &World| health_change(&world.ledger, prod(world), Some(&world.seen), world.now);
+    exit_once(&mut world);
+    assert_eq!(change(&world), None);
+    canary(&mut world)
+        .guest
+        .as_mut()
+        .expect("a report")
+        .services[0]
+        .restarts = 2;
+    assert_eq!(change(&world), Some(false));
+    world.now += Duration::from_secs(600);
+    assert_eq!(change(&world), None);
+    canary(&mut world).healthy = false;
+    assert_eq!(change(&world), Some(false));
 }
