@@ -17,6 +17,7 @@ use crate::bake::{BakeContext, BakeRequest, BakeStages};
 use crate::fleets::batch::{AssignedBatch, BatchExecutor};
 use crate::fleets::command::CommandExecutor;
 use crate::fleets::guest::GuestClient;
+use crate::fleets::provider::sets::instance_checks;
 use crate::fleets::provider::{ProviderSet, missing_provider_message};
 use crate::publish::{self, ImageCopy, ImageGallery};
 use crate::runner::{self, AttemptError, TaskAttempt};
@@ -188,12 +189,16 @@ impl runner::TaskExecutor for TaskDispatcher {
                 daemons,
                 failed,
                 settings,
+                checks,
             } => {
                 let Some(provider) = self.providers.by_kind(fleet.provider) else {
                     return Err(AttemptError::errored(missing_provider_message(
                         fleet.provider,
                     )));
                 };
+                if let Some(checks) = checks {
+                    provider.assign_checks(instance_checks(&fleet, &checks));
+                }
                 let executor = BatchExecutor {
                     provider: provider.clone(),
                     guests: self.guests.clone(),

@@ -455,6 +455,7 @@ fn target(operation: &str, id: usize) -> OperationTarget {
         given: None,
         identity: None,
         settings: None,
+        release_spec: None,
     }
 }
 

@@ -28,8 +28,8 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_model::azure::AzureFleetOptions;
 use oast_worker::fleets::provider::{
-    ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceObservation, OperationTarget,
-    ProviderError, SetObservation, SetSpec,
+    ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceChecks, InstanceObservation,
+    OperationTarget, ProviderError, SetObservation, SetSpec,
 };
 
 mod admin_state;
@@ -267,12 +267,13 @@ impl ProviderInner {
         let mut patients = Vec::new();
         for set in &flexible {
             patients.extend(
-                set.newest()
-                    .map(|machine| machine.probe_target(&set.record)),
+                set.newest().map(|machine| {
+                    machine.probe_target(self.probes.record_for(set, &machine.slot))
+                }),
             );
         }
         for (_, members) in &uniform {
-            patients.extend(members.probe_targets());
+            patients.extend(members.probe_targets(&self.probes));
         }
         self.probes.probe_due(patients).await;
         let records = || {
@@ -459,6 +460,10 @@ fn instance_not_found(target: &OperationTarget, verb: &str) -> ProviderError {
 impl FleetProvider for AzureProvider {
     fn identify(&self, farm: &str) {
         self.inner.owner.set(farm);
+    }
+
+    fn assign_checks(&self, checks: InstanceChecks) {
+        self.inner.probes.assign(checks);
     }
 
     async fn observe(&self, fleet: &str) -> ProviderResult<FleetObservation> {

@@ -411,6 +411,7 @@ async fn two_teams_with_the_same_names_share_no_azure_resource() {
             given: None,
             identity: None,
             settings: None,
+            release_spec: None,
         };
         provider.create(&target, &image).await.expect("an instance");
         images.push((key, image));
@@ -483,6 +484,7 @@ async fn vms_match_the_os_and_generation_of_their_image() {
             given: None,
             identity: None,
             settings: None,
+            release_spec: None,
         };
         let made = provider.create(&target, &image).await;
         made.expect("Azure takes it");
@@ -549,6 +551,7 @@ async fn a_version_that_is_not_in_the_region_is_refused_with_a_fix() {
         given: None,
         identity: None,
         settings: None,
+        release_spec: None,
     };
     let refused = provider
         .create(&target, &image)

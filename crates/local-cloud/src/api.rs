@@ -159,6 +159,8 @@ impl LocalCloud for CloudApi {
                 image: call.image.map(convert::image_from_wire),
                 held: call.held,
                 identity: convert::identity_from_wire(call.identity),
+                spec: convert::release_spec(call.release_spec)
+                    .map_err(|err| status::error_to_status(err.into()))?,
             },
         })
         .await
@@ -181,6 +183,8 @@ impl LocalCloud for CloudApi {
             action: InstanceAction::Reimage {
                 image: convert::image_from_wire(image),
                 identity: convert::identity_from_wire(call.identity),
+                spec: convert::release_spec(call.release_spec)
+                    .map_err(|err| status::error_to_status(err.into()))?,
             },
         })
         .await

@@ -102,6 +102,8 @@ pub enum InstanceAction {
         held: bool,
         /// The identity document for its guest daemon, if the image has one.
         identity: Option<String>,
+        /// See [`InstanceRecord::spec`].
+        spec: Option<Box<LocalSetSpec>>,
     },
     /// Replace its root.
     Reimage {
@@ -109,6 +111,8 @@ pub enum InstanceAction {
         image: InstanceImage,
         /// The identity document for its guest daemon, if the image has one.
         identity: Option<String>,
+        /// See [`InstanceRecord::spec`].
+        spec: Option<Box<LocalSetSpec>>,
     },
     /// Reboot the instance from its current image.
     Restart,
@@ -569,6 +573,7 @@ impl LocalCloud {
         if spec.listen.is_some_and(is_forbidden) {
             spec.listen = set.record.spec.listen;
         }
+        set.keep_instance_specs(&self.shared).await?;
         let must_move = set.must_move(&spec);
         let slot = if must_move {
             self.balancers.acquire(&spec).await?
@@ -641,6 +646,7 @@ impl LocalCloud {
                     ref image,
                     held,
                     ref identity,
+                    ref spec,
                 } => {
                     set.ensure_not_deleting()?;
                     spec::validate_name("id", &call.id, spec::INSTANCE_ID_MAX)?;
@@ -669,6 +675,7 @@ impl LocalCloud {
                         InstanceRecord::new(&call.set, &call.id, number, image, &caller);
                     // Set at creation, because the caller may die before its next call.
                     record.draining = held;
+                    record.spec.clone_from(spec);
                     record.guest = identity.clone().map(GuestCredentials::issue);
                     let instance = CloudInstance::create(&self.shared, set, record).await?;
                     tracing::info!(set = %call.set, instance = %call.id, image_version = %instance.record.image.version, "Instance is being created.");
@@ -702,8 +709,13 @@ impl LocalCloud {
         let mut record = instance.record.clone();
         match call.action {
             InstanceAction::Create { .. } => unreachable!("answered above"),
-            InstanceAction::Reimage { image, identity } => {
+            InstanceAction::Reimage {
+                image,
+                identity,
+                spec,
+            } => {
                 image.validate()?;
+                record.spec = spec;
                 record.guest = identity.map(GuestCredentials::issue);
                 record.reimage(image, &caller);
             }

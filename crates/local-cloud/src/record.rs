@@ -151,6 +151,9 @@ pub struct InstanceRecord {
     /// What its current machine's guest daemon was given, if the image has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guest: Option<GuestCredentials>,
+    /// Its port, check, connections and memory limit. `None` while they are those of its set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<Box<LocalSetSpec>>,
 }
 
 /// The caller and time of a boot request.
@@ -188,6 +191,7 @@ impl InstanceRecord {
             history: VecDeque::new(),
             operations: RecentOperations::default(),
             guest: None,
+            spec: None,
         };
         record.next_boot(OperationKind::Create, caller);
         record

@@ -293,5 +293,7 @@ features! {
         MoveKinds = "move-kinds",
         /// `after` counts only the time in which the preceding fleet is healthy.
         HealthyTime = "healthy-time",
+        /// A release holds its ports, checks and connections.
+        InstanceProfiles = "instance-profiles",
     }
 }

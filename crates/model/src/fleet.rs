@@ -1,5 +1,6 @@
 //! Observed fleet state: instances and their versions, as a provider reports them.
 
+mod checks;
 mod figures;
 mod guest;
 mod history;
@@ -18,6 +19,7 @@ use crate::ids::{RolloutId, RunId};
 use crate::names::{ImageName, InstanceName, RegionName};
 use crate::pipeline::{HttpCheck, RolloutGate};
 use crate::resource;
+pub use checks::AssignedChecks;
 pub use figures::{
     CpuLoad, FleetLoad, InstanceFigures, QueriedLoad, ReleaseFigures, RequestCounts,
 };
@@ -317,6 +319,15 @@ pub struct FleetWatch {
     /// The versions whose instances have a guest daemon.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub daemons: Vec<VersionRef>,
+    /// The check of each instance, where the provider cannot store it.
+    #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
+    pub checks: AssignedChecks,
+    /// Each daemon keeps the checks of its own release, and does not get those of `fleet`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_probes: bool,
+    /// What the versions contain that the fleet runs or moves between.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub contents: Vec<DeployImage>,
 }
 
 /// The gates to evaluate for a soaking batch.

@@ -108,6 +108,7 @@ async fn replace(stage: &Stage, one: &Instance, round: usize) -> Result<()> {
         image: one.image.clone(),
         if_match: String::new(),
         identity: String::new(),
+        release_spec: None,
     };
     let begun = cloud.reimage(call(reimage)).await?.into_inner();
     seen(stage, one, |now| {

@@ -68,6 +68,41 @@ pub fn version_of(image: &ImageRef) -> Option<VersionRef> {
     })
 }
 
+/// Whether an instance's image has the version's number but other content, as after the image was
+/// deleted and published again. The local cloud knows its layers, and Azure the run of its copy.
+pub(crate) fn is_other_content(found: &ImageRef, image: &DeployImage) -> bool {
+    if version_of(found).as_ref() != Some(&image.version) {
+        return false;
+    }
+    let routes = [
+        CopyRoute::FullReplica,
+        CopyRoute::ShallowVersion,
+        CopyRoute::ManagedImage,
+    ];
+    match found.copy.as_ref().zip(image.run) {
+        Some((copy, run)) => routes
+            .into_iter()
+            .all(|route| route_copy_name(run, route) != *copy),
+        None => !found.layers.is_empty() && found.layers != image_ref(image).layers,
+    }
+}
+
+/// Makes instances with other content show no version, so that the next rollout replaces them.
+pub(crate) fn disown_other_content(observation: &mut FleetObservation, images: &[DeployImage]) {
+    for instance in observation
+        .sets
+        .iter_mut()
+        .flat_map(|set| &mut set.instances)
+    {
+        if images
+            .iter()
+            .any(|image| is_other_content(&instance.image, image))
+        {
+            instance.image.version.clear();
+        }
+    }
+}
+
 /// The instances of the sets that a fleet declares, with the model's names.
 pub fn named_instances<'s>(
     fleet: &FleetSpec,
@@ -240,5 +275,29 @@ pub(crate) mod tests {
                 .iter()
                 .all(|name| oast_model::names::check(name).is_ok())
         );
+    }
+
+    #[test]
+    fn the_same_number_with_other_layers_or_another_copy_is_other_content() {
+        let image = |run: &str| {
+            let digest = oast_model::digest::Digest::of(run.as_bytes());
+            DeployImage {
+                version: "web:1".parse().expect("a version"),
+                layers: vec![digest],
+                disk: digest,
+                run: run.parse().ok(),
+                route: Some(CopyRoute::ManagedImage),
+                app: None,
+            }
+        };
+        let on_azure = image_ref(&image("r-5"));
+        let local = ImageRef {
+            copy: None,
+            ..on_azure.clone()
+        };
+        for found in [on_azure, local] {
+            assert!(!is_other_content(&found, &image("r-5")));
+            assert!(is_other_content(&found, &image("r-9")));
+        }
     }
 }

@@ -38,6 +38,7 @@ use crate::fleets::fleet;
 use crate::fleets::guest::GuestClient;
 use crate::fleets::guest::streams::StatusStreams;
 use crate::fleets::probe::{LogQueryService, PrometheusServer};
+use crate::fleets::provider::sets::instance_checks;
 use crate::fleets::provider::{
     FleetObservation, FleetProvider, ProviderSet, missing_provider_message,
 };
@@ -347,6 +348,7 @@ impl FleetWatcher {
         if let Some(farm) = &self.spec.farm {
             provider.identify(farm);
         }
+        provider.assign_checks(instance_checks(&self.spec.fleet, &self.spec.checks));
         let streams = self.observer.streams(&self.spec, &provider);
         self.streams = Some(streams.clone());
         let mut stream = provider.watch(&fleet_name);
@@ -380,7 +382,8 @@ impl FleetWatcher {
                     }
                 }
                 item = stream.next() => match item {
-                    Some(Ok(now)) => {
+                    Some(Ok(mut now)) => {
+                        fleet::disown_other_content(&mut now, &self.spec.contents);
                         streams.follow(&self.spec, &now);
                         if observation.is_none() {
                             streams.catch_up().await;

@@ -72,6 +72,17 @@ pub struct HealthCheck {
     pub unhealthy_after: u32,
 }
 
+/// The instances of a fleet that have their own port and check.
+#[derive(Clone, Debug, Default)]
+pub struct InstanceChecks {
+    /// The fleet.
+    pub fleet: String,
+    /// See [`oast_model::fleet::AssignedChecks::as_of`].
+    pub as_of: u64,
+    /// By set and id, the set as the instance's release has it.
+    pub specs: BTreeMap<(String, String), Arc<SetSpec>>,
+}
+
 /// The desired state of a scale set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetSpec {
@@ -273,6 +284,9 @@ pub struct OperationTarget {
     /// The public settings of a new machine whose image has `app` but no guest daemon, as JSON.
     /// Clouds without a metadata service ignore them.
     pub settings: Option<String>,
+    /// The set as a new machine's release has it. A cloud that can store a port, a check and connections
+    /// with each instance keeps these, whatever its set gets later.
+    pub release_spec: Option<Box<SetSpec>>,
 }
 
 /// Why a call failed, classified by how the caller can react.
@@ -361,6 +375,9 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
     /// Gives the farm's id to all of the worker's services in a cloud that several farms may share.
     /// It is called before each task and watch.
     fn identify(&self, _farm: &str) {}
+
+    /// Gives instances their own checks, in a cloud that cannot keep [`OperationTarget::release_spec`].
+    fn assign_checks(&self, _checks: InstanceChecks) {}
 
     /// The current state of a fleet. A fleet without sets yields an empty observation.
     async fn observe(&self, fleet: &str) -> Result<FleetObservation, ProviderError>;

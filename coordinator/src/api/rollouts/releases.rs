@@ -146,17 +146,6 @@ pub(crate) fn settings_notes(
             )
         })
         .collect();
-    if stored.is_some_and(|fleet| fleet.good.is_some() && fleet.spec.local != spec.local) {
-        notes.push(format!(
-            "Running instances keep their old `local` value. To update them: oast fleet restart \
-             {name}"
-        ));
-        notes.push(
-            "`local` is not part of a release, so a rollback keeps the new value, which must also \
-             work with the current release."
-                .to_owned(),
-        );
-    }
     notes.extend(stored.and_then(|fleet| settings_delay_note(view, fleet, spec, hold)));
     if let Some(fleet) =
         stored.filter(|_| fleet_to_roll_out(view, desired_resource, hold).is_none())

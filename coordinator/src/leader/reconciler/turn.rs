@@ -260,6 +260,9 @@ impl LeaderReconciler {
                         .active
                         .and_then(|id| gate_probe(fleet, view.rollouts().get(&id)?)),
                     look: self.looks.number(name),
+                    checks: fleet.checks.clone(),
+                    keeps_probes: fleet.releases.first_profile.is_some(),
+                    contents: view.contents_in_play(fleet),
                     farm: view.farm().id.clone(),
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
                 });

@@ -726,6 +726,7 @@ impl CheckRun<'_> {
             given: None,
             identity: None,
             settings: None,
+            release_spec: None,
         };
         let instance = fleets.create(&target, image).await?;
         Ok((instance.phase, instance.note))

@@ -121,7 +121,18 @@ impl FleetRouter {
                     format!("set {GROUP_KEY} to keep that group"),
                 ));
             }
+            let running = found_set
+                .as_ref()
+                .filter(|found| found.instances > 0)
+                .map(|found| &found.set.record);
+            let path = fleet.health.http.as_ref().map(|http| http.path.as_str());
             let network = SetNetwork {
+                former_port: running
+                    .map(|record| record.port)
+                    .filter(|old| fleet.served_port().is_some_and(|new| new != *old)),
+                former_path: running
+                    .map(|record| record.health.path.as_str())
+                    .filter(|old| path.is_some_and(|new| new != *old)),
                 azure,
                 region,
                 group,

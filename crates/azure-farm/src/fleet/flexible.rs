@@ -127,8 +127,8 @@ impl FlexibleSet<'_> {
             .probes
             .health_of(machine.name.as_str(), machine.is_running());
         let now = self.0.clock.wall();
-        let mut observation =
-            machine.observation(&set.name, &set.record, &desired_image, health, now);
+        let record = self.0.probes.record_for(set, &machine.slot);
+        let mut observation = machine.observation(&set.name, &record, &desired_image, health, now);
         observation.logs = self.logs(set, machine);
         // A replaced VM that cannot be deleted is reported, but does not hold up the new one.
         let is_up = observation.phase == ProvisioningPhase::Running;

@@ -3,6 +3,7 @@
 //! The probe matches the local cloud's and needs no VM extension or Azure call. The worker must be
 //! able to reach the fleet's network.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,9 +12,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_worker::fleets::probe::{self, InstanceProbe};
-use oast_worker::fleets::provider::ProviderHealth;
+use oast_worker::fleets::provider::{InstanceChecks, ProviderHealth};
 use tokio::net::TcpStream;
 
+use super::inventory::ObservedSet;
+use super::options::lock_ignoring_poison;
 use super::record::SetTags;
 
 /// A VM that has not been queried for this long is forgotten.
@@ -24,7 +27,7 @@ const FORGOTTEN: Duration = Duration::from_secs(3600);
 pub(super) struct ProbeTarget<'a> {
     /// The VM's name. Another VM with the same name inherits its probe results.
     pub(super) name: String,
-    pub(super) record: &'a SetTags,
+    pub(super) record: Cow<'a, SetTags>,
     /// The address to probe.
     pub(super) at: Option<SocketAddr>,
     pub(super) runs: bool,
@@ -44,6 +47,8 @@ struct ProbeState {
 pub(super) struct HealthProbes {
     clock: SharedClock,
     known: Mutex<BTreeMap<String, ProbeState>>,
+    /// By fleet.
+    assigned: Mutex<BTreeMap<String, InstanceChecks>>,
 }
 
 impl HealthProbes {
@@ -51,12 +56,42 @@ impl HealthProbes {
         HealthProbes {
             clock,
             known: Mutex::default(),
+            assigned: Mutex::default(),
         }
     }
 
     fn lock_states(&self) -> MutexGuard<'_, BTreeMap<String, ProbeState>> {
         // Nothing under this lock panics.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the newest list of each fleet. A fleet that never had one may be a successor of its name.
+    pub(super) fn assign(&self, checks: InstanceChecks) {
+        let mut assigned = lock_ignoring_poison(&self.assigned);
+        let known = assigned.entry(checks.fleet.clone()).or_default();
+        if checks.as_of >= known.as_of || checks.as_of == 0 {
+            *known = checks;
+        }
+    }
+
+    /// A set's settings, with the port and check of one instance.
+    pub(super) fn record_for<'a>(&self, set: &'a ObservedSet, slot: &str) -> Cow<'a, SetTags> {
+        let name = set
+            .adopted_as()
+            .cloned()
+            .unwrap_or_else(|| set.name.to_string());
+        let assigned = lock_ignoring_poison(&self.assigned);
+        match assigned
+            .get(&set.record.fleet)
+            .and_then(|checks| checks.specs.get(&(name, slot.to_owned())))
+        {
+            Some(own) => Cow::Owned(SetTags {
+                port: own.service_port,
+                health: own.health.clone(),
+                ..set.record.clone()
+            }),
+            None => Cow::Borrowed(&set.record),
+        }
     }
 
     /// Returns a VM's health and, if it is unhealthy, the probe's message.
@@ -130,7 +165,7 @@ impl HealthProbes {
                 asked: now,
                 said: String::new(),
             });
-            pulse.record_result(one.record, answer, now);
+            pulse.record_result(&one.record, answer, now);
         }
         states.retain(|_, pulse| pulse.asked + FORGOTTEN > now);
     }
@@ -178,7 +213,7 @@ mod tests {
         let server = oast_http::testing::ScriptedServer::start(&[("404 No", ""), ("500 No", "")]);
         let target = ProbeTarget {
             name: "vm".to_owned(),
-            record: &record,
+            record: Cow::Borrowed(&record),
             at: Some(server.address),
             runs: true,
         };
@@ -199,7 +234,7 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let target = ProbeTarget {
             name: "vm".to_owned(),
-            record: &record,
+            record: Cow::Borrowed(&record),
             at: socket.local_addr().ok(),
             runs: true,
         };

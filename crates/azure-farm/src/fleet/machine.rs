@@ -4,6 +4,7 @@
 //! of its network interface, where writes do not disturb the VM and concurrent updates are
 //! rejected.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -309,11 +310,11 @@ impl FleetMachine {
     }
 
     /// The VM as a health probe target.
-    pub(super) fn probe_target<'a>(&self, record: &'a SetTags) -> ProbeTarget<'a> {
+    pub(super) fn probe_target<'a>(&self, record: Cow<'a, SetTags>) -> ProbeTarget<'a> {
         ProbeTarget {
             name: self.name.to_string(),
-            record,
             at: self.address(record.health_port()),
+            record,
             runs: self.is_running(),
         }
     }

@@ -14,8 +14,8 @@ use oast_daemon::task::TaskRegistry;
 use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_model::resource::FleetSpec;
 use oast_worker::fleets::provider::{
-    ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceObservation,
-    OperationTarget, ProviderError, SetObservation, SetSpec,
+    ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceChecks,
+    InstanceObservation, OperationTarget, ProviderError, SetObservation, SetSpec,
 };
 
 use super::adoption::TEAM;
@@ -213,6 +213,12 @@ fn permanent_error(set: &str, reason: &str) -> ProviderError {
 impl FleetProvider for FleetRouter {
     fn identify(&self, farm: &str) {
         self.home().identify(farm);
+    }
+
+    fn assign_checks(&self, checks: InstanceChecks) {
+        for group in &self.groups {
+            group.assign_checks(checks.clone());
+        }
     }
 
     async fn observe(&self, fleet: &str) -> ProviderResult<FleetObservation> {

@@ -241,7 +241,10 @@ impl UniformSet<'_> {
         if cell.number.is_some() && member.is_none() {
             return None;
         }
-        let record = &members.set.record;
+        let record = self
+            .inner
+            .probes
+            .record_for(&members.set, &slot.to_string());
         let phase = match member {
             None => ProvisioningPhase::Creating,
             Some(_) if cell.way != InstanceTransition::There => ProvisioningPhase::Creating,

@@ -32,6 +32,9 @@ pub(crate) struct SetNetwork<'a> {
     /// The port on which workers check their health.
     pub(crate) health_port: u16,
     pub(crate) daemon: DaemonUse,
+    /// The port and the health path that its instances have and the next release replaces.
+    pub(crate) former_port: Option<u16>,
+    pub(crate) former_path: Option<&'a str>,
 }
 
 /// What a fleet's keys say about the guest daemon. Whether it runs depends on the version.
@@ -193,6 +196,33 @@ fn other_port(balancer: &Value, pool: &str, served: u16) -> Option<FleetFinding>
     ))
 }
 
+/// The blocker for a pool whose rules all depend on what the next release gives up. A load balancer has
+/// one port and probe for all instances, so each replaced one would silently leave service.
+fn outdated_rules(balancer: &Value, pool: &str, set: &SetNetwork<'_>) -> Option<FleetFinding> {
+    let dependency = |rule: &Value| {
+        let probe = referenced_part(balancer, "probes", &rule["probe"]).unwrap_or(&Value::Null);
+        let ports = [instance_port(rule), probe["port"].as_u64()];
+        let port = set
+            .former_port
+            .filter(|port| ports.contains(&Some(u64::from(*port))));
+        let path = set.former_path.filter(|path| probe["requestPath"] == *path);
+        port.map(|port| format!("port {port}"))
+            .or_else(|| path.map(|path| format!("the path {path}")))
+    };
+    let rules = pools::rules_using_pool(balancer, "loadBalancingRules", pool);
+    let old = rules
+        .map(dependency)
+        .collect::<Option<Vec<String>>>()?
+        .pop()?;
+    let name = str_or_empty(&balancer["name"]);
+    Some(FleetFinding::blocker(
+        format!(
+            "load balancer {name} still uses {old} for all instances, so the new ones might get no traffic"
+        ),
+        "undo the change of `serve` or `health`, roll out a version that answers in both ways, change the load balancer's rule and probe, and then change the fleet",
+    ))
+}
+
 impl ReadinessChecks {
     /// Checks that a set's subnet, group and pools exist, and that their rules deliver traffic.
     pub(crate) async fn inbound(&self, set: &SetNetwork<'_>) -> Vec<FleetFinding> {
@@ -215,6 +245,7 @@ impl ReadinessChecks {
                 Some(owner) if !pools::is_gateway(pool) => {
                     findings.extend(wrong_region_finding(&owner, set.region, key));
                     findings.extend(unused_pool_warning(&owner, pool, key));
+                    findings.extend(outdated_rules(&owner, pool, set));
                     findings.extend(set.port.and_then(|port| other_port(&owner, pool, port)));
                     may_deliver |= groups.judge_pool(&owner, pool, &mut closed);
                 }

@@ -320,6 +320,7 @@ impl<'s> Town<'s> {
                 given: None,
                 identity: None,
                 settings: None,
+                release_spec: None,
             };
             let result = match verb {
                 "create" => provider.create(&target, image).await,

@@ -264,6 +264,7 @@ async fn roll(farm: &Farm<'_>, provider: &dyn FleetProvider, set: &SetSpec) {
         given: None,
         identity: None,
         settings: None,
+        release_spec: None,
     };
     again!(farm, provider.ensure_set("t-7-0.ensure", set)).expect("a set");
     for _ in 0..200 {

@@ -54,6 +54,7 @@ pub fn target(operation: &str, seen: Option<&InstanceObservation>) -> OperationT
         given: None,
         identity: None,
         settings: None,
+        release_spec: None,
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) fn target_of(id: &str, verb: &str) -> OperationTarget {
         given: None,
         identity: None,
         settings: None,
+        release_spec: None,
     }
 }
 

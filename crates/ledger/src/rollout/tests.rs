@@ -71,6 +71,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         on_failure: Default::default(),
         track: Default::default(),
         hook_history: Default::default(),
+        checks: Default::default(),
     }
 }
 

@@ -9,6 +9,7 @@ pub(super) mod execution;
 pub(super) mod fleet_secrets;
 pub(super) mod instance_access;
 pub(super) mod job;
+pub(super) mod profiles;
 pub(super) mod replacement;
 pub(super) mod revisions;
 pub(super) mod scaling;

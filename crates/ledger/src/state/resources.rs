@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use oast_model::feature::Feature;
-use oast_model::fleet::VersionRef;
+use oast_model::fleet::{AssignedChecks, VersionRef};
 use oast_model::ids::{RolloutId, RunId, Seq, TaskId};
 use oast_model::names::TeamName;
 use oast_model::pipeline::{OnFailure, RolloutGate, RolloutStrategy};
@@ -175,6 +175,9 @@ pub struct FleetRecord {
     /// What its hooks have done. Since cluster version 5.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hook_history: HookHistory,
+    /// The check of each instance on Azure, while they differ. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub checks: AssignedChecks,
 }
 
 /// A version that a whole fleet ran well.
@@ -205,6 +208,8 @@ impl FleetRecord {
             ("health check", health != desired_spec.health),
             ("drain timeout", now.drain != desired_spec.drain),
             ("served port", now.serve != desired_spec.serve),
+            ("metrics endpoint", now.metrics != desired_spec.metrics),
+            ("`local` value", now.local != desired_spec.local),
         ];
         let changed: Vec<&str> = changed
             .into_iter()
@@ -471,6 +476,7 @@ fn apply_fleet(
     let added = size.saturating_sub(fleet_record.map_or(0, FleetRecord::total));
     ledger.check_instance_quota(&spec.team, added)?;
     let name = spec.name.clone();
+    let keeps_profiles = ledger.has(Feature::InstanceProfiles);
     let remembers_hooks = ledger.has(Feature::MoveKinds);
     let revision = match ledger.fleets.get_mut(&name) {
         None => {
@@ -502,6 +508,7 @@ fn apply_fleet(
                 releases: FleetReleases::default(),
                 commands: FleetCommands::default(),
                 hook_history: Default::default(),
+                checks: Default::default(),
             };
             ledger.fleets.insert(name.clone(), record);
             1
@@ -520,6 +527,9 @@ fn apply_fleet(
             // Version 1 members have neither this field nor worker fleets.
             if before.spec.workers.is_some() {
                 before.overtime = before.overtime(cx.now);
+            }
+            if keeps_profiles {
+                before.keep_profile(&spec);
             }
             if remembers_hooks {
                 before

@@ -58,6 +58,17 @@ pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec,
     Ok(set)
 }
 
+pub(super) fn release_spec(
+    spec: Option<wire::ScaleSetSpec>,
+) -> Result<Option<Box<LocalSetSpec>>, InvalidSpec> {
+    if spec.is_none() {
+        return Ok(None);
+    }
+    let spec = set_spec(spec)?;
+    spec.validate()?;
+    Ok(Some(Box::new(spec)))
+}
+
 fn port_from_wire(field: &'static str, number: u32) -> Result<u16, InvalidSpec> {
     u16::try_from(number).map_err(|_| InvalidSpec::new(field, "must be between 1 and 65535"))
 }

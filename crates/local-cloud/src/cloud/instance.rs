@@ -20,7 +20,7 @@ use crate::guest::DAEMON_PORT;
 use crate::health::{self, HealthVerdict};
 use crate::record::{InstanceRecord, OperationKind};
 use crate::runtime::{BootMode, BootOptions};
-use crate::spec::LocalSetSpec;
+use crate::spec::{LocalHealthCheck, LocalSetSpec};
 use crate::view::{LocalInstanceView, LocalPhase};
 
 /// The capacity of the verdict queue. The health check waits when it is full.
@@ -31,6 +31,7 @@ pub(super) struct CloudInstance {
     pub(super) record: InstanceRecord,
     pub(super) backend: Arc<PoolBackend>,
     goals: watch::Sender<InstanceGoal>,
+    checks: watch::Sender<LocalHealthCheck>,
     direct: Option<SocketAddr>,
     daemon: Option<SocketAddr>,
     phase: LocalPhase,
@@ -110,7 +111,15 @@ impl CloudInstance {
         shared
             .tasks
             .spawn("instance", TaskPolicy::STATEFUL, driver.run());
-        spawn_check(shared, &record.set, &backend, set, &stop);
+        let checks = watch::Sender::new(
+            record
+                .spec
+                .as_deref()
+                .unwrap_or(&set.record.spec)
+                .health
+                .clone(),
+        );
+        spawn_check(shared, &record.set, &backend, checks.subscribe(), &stop);
         let daemon = bind_direct(None).await;
         let expose = |listener: Option<TcpListener>, port: Option<u16>| {
             let listener = listener?;
@@ -138,6 +147,7 @@ impl CloudInstance {
             record,
             backend,
             goals,
+            checks,
             direct,
             daemon,
             reason: String::new(),
@@ -184,6 +194,10 @@ impl CloudInstance {
                 Some(OperationKind::Create) | None => LocalPhase::Creating,
             };
             self.reason.clear();
+            let check = &self.record.spec.as_deref().unwrap_or(set).health;
+            if *self.checks.borrow() != *check {
+                self.checks.send_replace(check.clone());
+            }
             self.goals
                 .send_replace(instance_goal(shared, &self.record, set));
         }
@@ -320,6 +334,7 @@ fn instance_goal(
     record: &InstanceRecord,
     set: &LocalSetSpec,
 ) -> InstanceGoal {
+    let set = record.spec.as_deref().unwrap_or(set);
     // A forbidden target stays closed instead of failing the boot, so that repairs keep working.
     let mut connect = set.connect.clone();
     connect.retain(|port, target| {
@@ -362,13 +377,13 @@ fn spawn_check(
     shared: &CloudContext,
     set_name: &str,
     backend: &Arc<PoolBackend>,
-    set: &CloudSet,
+    checks: watch::Receiver<LocalHealthCheck>,
     stop: &CancellationToken,
 ) {
     let (tell, mut verdicts) = mpsc::channel(VERDICTS);
     let check = health::watch_backend_health(
         Arc::clone(backend),
-        set.checks.subscribe(),
+        checks,
         tell,
         shared.clock.clone(),
         stop.clone(),

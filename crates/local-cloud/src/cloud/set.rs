@@ -6,17 +6,16 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::balance::{BalancerSlot, LoadBalancers};
-use super::{CloudError, CloudInstance};
+use super::{CloudContext, CloudError, CloudInstance};
 use crate::balancer::BalancerCounts;
 use crate::record::SetRecord;
-use crate::spec::{LocalHealthCheck, LocalSetSpec, id_order};
+use crate::spec::{LocalSetSpec, id_order};
 use crate::view::SetView;
 
 #[derive(Debug)]
 pub(super) struct CloudSet {
     pub(super) record: SetRecord,
     pub(super) instances: BTreeMap<String, CloudInstance>,
-    pub(super) checks: watch::Sender<LocalHealthCheck>,
     /// The balancer, or why there is none. The reason is empty if the set needs none.
     pub(super) slot: Result<BalancerSlot, String>,
     views: watch::Sender<Arc<SetView>>,
@@ -33,7 +32,6 @@ impl CloudSet {
             instances: Vec::new(),
         };
         CloudSet {
-            checks: watch::Sender::new(record.spec.health.clone()),
             record,
             instances: BTreeMap::new(),
             slot,
@@ -76,6 +74,25 @@ impl CloudSet {
         !is_kept || spec.fleet != self.record.spec.fleet
     }
 
+    /// Lets the instances keep what they started with, before the set changes.
+    pub(super) async fn keep_instance_specs(
+        &mut self,
+        shared: &CloudContext,
+    ) -> Result<(), CloudError> {
+        for instance in self.instances.values_mut() {
+            if instance.record.spec.is_none() {
+                let mut record = instance.record.clone();
+                record.spec = Some(Box::new(self.record.spec.clone()));
+                let saved = record.clone();
+                shared
+                    .save(move |store| store.save_instance(&saved))
+                    .await?;
+                instance.record = record;
+            }
+        }
+        Ok(())
+    }
+
     /// Adopts a changed record and, if given, a new balancer share.
     pub(super) fn adopt(
         &mut self,
@@ -92,11 +109,6 @@ impl CloudSet {
         } else if record.spec.listen.is_none() {
             self.leave(balancers);
         }
-        self.checks.send_if_modified(|check| {
-            let changed = *check != record.spec.health;
-            check.clone_from(&record.spec.health);
-            changed
-        });
         self.record = record;
     }
 

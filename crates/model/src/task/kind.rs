@@ -371,7 +371,7 @@ pub enum WorkOrder {
     Batch {
         /// The order.
         order: BatchOrder,
-        /// The fleet as declared.
+        /// The fleet, with the profile of the release.
         fleet: Box<resource::FleetSpec>,
         /// The version to deploy; none for a restart.
         image: Option<DeployImage>,
@@ -392,6 +392,9 @@ pub enum WorkOrder {
         /// The instances whose evidence the worker stores before it changes them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failed: Option<Box<super::FailedInstances>>,
+        /// The check of each instance, where the provider cannot store it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        checks: Option<Box<crate::fleet::AssignedChecks>>,
     },
     /// Delete a version's copies from the gallery.
     Unpublish {

@@ -16,7 +16,7 @@ use oast_model::resource::ProviderKind;
 use oast_model::task::{BatchAction, BatchInstance};
 
 use super::{BatchContext, ChangeRefusal};
-use crate::fleets::fleet::{InstanceLocation, version_of};
+use crate::fleets::fleet::{InstanceLocation, cloud_set, is_other_content, set_spec, version_of};
 use crate::fleets::probe::{self, ProbeSubject};
 use crate::fleets::provider::{
     InstanceObservation, OperationTarget, ProviderHealth, ProvisioningPhase,
@@ -170,7 +170,13 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     }
 
     fn target(&self, verb: &str, if_match: Option<String>) -> OperationTarget {
+        let fleet = &self.work.batch.fleet;
+        let set = fleet
+            .sets
+            .iter()
+            .find(|set| cloud_set(fleet, set) == self.place.set);
         OperationTarget {
+            release_spec: set.map(|set| Box::new(set_spec(fleet, set, None))),
             operation_id: format!("{}.{}.{verb}", self.work.attempt.task, self.name),
             caller_token: self.work.attempt.lease.token.to_string(),
             set: self.place.set.clone(),
@@ -334,7 +340,13 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             Some(image) => {
                 let replaces = &self.work.batch.order.replaces;
                 let is_due = replaces.get(self.name) == Some(&observation.replaced)
-                    || self.outdated == Some(observation.replaced);
+                    || self.outdated == Some(observation.replaced)
+                    || self
+                        .work
+                        .batch
+                        .image
+                        .as_ref()
+                        .is_some_and(|wanted| is_other_content(&observation.image, wanted));
                 alive && observation.image.is_same_version(image) && !is_due
             }
             // Restart only stopped instances. A running one was already restarted, and restarting

@@ -71,6 +71,7 @@ impl CommandContext<'_> {
             given: None,
             identity: Some(identity),
             settings: None,
+            release_spec: None,
         };
         match existing_instance {
             None => drop(self.call(|| self.provider.create(&target, &image)).await?),

@@ -55,7 +55,7 @@ struct StreamContext {
 
 #[derive(Debug, Default)]
 struct StreamTable {
-    probes: GuestProbes,
+    probes: Option<GuestProbes>,
     streams: BTreeMap<InstanceName, InstanceStream>,
 }
 
@@ -150,7 +150,7 @@ impl StatusStreams {
         if watch.daemons.is_empty() {
             return;
         }
-        let probes = fleet_probes(&watch.fleet);
+        let probes = (!watch.keeps_probes).then(|| fleet_probes(&watch.fleet));
         if table.probes != probes {
             old.clear();
             table.probes = probes.clone();
@@ -161,7 +161,7 @@ impl StatusStreams {
                 true => LARGE_FLEET_INTERVAL_MS,
                 false => SMALL_FLEET_INTERVAL_MS,
             },
-            probes: Some(probes),
+            probes,
         };
         for (name, instance) in named_instances(&watch.fleet, observation) {
             if has_daemon(instance) {

@@ -86,6 +86,7 @@ impl ConformanceSuite<'_> {
             given: None,
             identity: Some(r#"{"oastGuest":{"authorities":[],"fleet":"conformance"}}"#.to_owned()),
             settings: None,
+            release_spec: None,
         }
     }
 

@@ -291,6 +291,7 @@ impl FleetProvider for LocalProvider {
             image: Some(wire_image(image)),
             held: target.held,
             identity: target.identity.clone().unwrap_or_default(),
+            release_spec: target.release_spec.as_deref().map(wire_spec),
         };
         let answer = self
             .client
@@ -313,6 +314,7 @@ impl FleetProvider for LocalProvider {
             image: Some(wire_image(image)),
             if_match: target.etag(),
             identity: target.identity.clone().unwrap_or_default(),
+            release_spec: target.release_spec.as_deref().map(wire_spec),
         };
         let answer = self
             .client

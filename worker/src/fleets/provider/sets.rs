@@ -1,14 +1,16 @@
 //! Describes a fleet's scale sets to its provider.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use oast_guest_protocol::{HEALTH_PATH, HEALTH_PORT};
 use oast_http::ProbeOptions;
+use oast_model::fleet::AssignedChecks;
 use oast_model::names::NAME_MAX;
 use oast_model::pipeline::RequestOptions;
 use oast_model::resource::{FleetSpec, HealthProbe, ScaleSet};
 
-use super::{HealthCheck, ImageRef, SetSpec};
+use super::{HealthCheck, ImageRef, InstanceChecks, SetSpec};
 
 /// The cloud's name of a fleet's set.
 pub fn cloud_set(fleet: &FleetSpec, set: &ScaleSet) -> String {
@@ -74,5 +76,27 @@ pub(crate) fn probe_options(keys: &RequestOptions) -> ProbeOptions {
         headers: keys.headers.clone(),
         https: keys.https,
         follow_redirects: keys.follow_redirects,
+    }
+}
+
+/// Translates the checks that the ledger has assigned.
+pub(crate) fn instance_checks(fleet: &FleetSpec, assigned: &AssignedChecks) -> InstanceChecks {
+    let mut specs = BTreeMap::new();
+    for (profile, names) in &assigned.groups {
+        let fleet = fleet.with_profile(profile.clone());
+        for set in &fleet.sets {
+            let spec = Arc::new(set_spec(&fleet, set, None));
+            let parts = names
+                .iter()
+                .filter_map(|name| name.as_str().rsplit_once('-'));
+            for (_, id) in parts.filter(|(of, _)| *of == set.name.as_str()) {
+                specs.insert((spec.name.clone(), id.to_owned()), spec.clone());
+            }
+        }
+    }
+    InstanceChecks {
+        fleet: fleet.name.to_string(),
+        as_of: assigned.as_of,
+        specs,
     }
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use oast_model::cleanup::route_of_copy;
 use oast_model::resource::check::UNIFORM_MAX;
 use oast_worker::fleets::provider::ImageRef;
 
@@ -439,7 +440,15 @@ impl<'m> TableDraft<'m> {
 
     fn is_model(&self, image: &ImageRef) -> bool {
         let model = self.table.images.first();
-        model.is_some_and(|model| model.is_same_version(image))
+        // A number that was issued again has another copy on the same route.
+        let is_other_copy = |model: &ImageRef| {
+            model
+                .copy
+                .as_ref()
+                .zip(image.copy.as_ref())
+                .is_some_and(|(old, new)| old != new && route_of_copy(old) == route_of_copy(new))
+        };
+        model.is_some_and(|model| model.is_same_version(image) && !is_other_copy(model))
     }
 
     /// Sets the model's image. Rejected while other VMs are moving to the previous image, because

@@ -11,7 +11,7 @@ use oast_azure::{AzureError, ErrorClass};
 use oast_worker::fleets::provider::ProvisioningPhase;
 use serde_json::Value;
 
-use super::super::health::ProbeTarget;
+use super::super::health::{HealthProbes, ProbeTarget};
 use super::super::inventory::ObservedSet;
 use super::super::log_agent::{AgentStatus, awaits_only_agent};
 use super::super::machine::failure_message;
@@ -175,16 +175,19 @@ impl SetMembers {
     }
 
     /// The VMs of the instances, as health probe targets.
-    pub(in crate::fleet) fn probe_targets(&self) -> impl Iterator<Item = ProbeTarget<'_>> {
-        let record = &self.set.record;
-        self.table.cells.values().filter_map(move |cell| {
+    pub(in crate::fleet) fn probe_targets<'a>(
+        &'a self,
+        probes: &'a HealthProbes,
+    ) -> impl Iterator<Item = ProbeTarget<'a>> {
+        self.table.cells.iter().filter_map(move |(slot, cell)| {
+            let record = probes.record_for(&self.set, &slot.to_string());
             let member = self.member(cell)?;
             Some(ProbeTarget {
                 name: self.name(&member.seen.id),
-                record,
                 at: member
                     .address
                     .map(|at| SocketAddr::new(at, record.health_port())),
+                record,
                 runs: member.is_running() && cell.way == InstanceTransition::There,
             })
         })

@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 
 use oast_model::bake::BakedContainer;
-use oast_model::fleet::VersionRef;
+use oast_model::feature::Feature;
+use oast_model::fleet::{DeployImage, ReleaseRef, VersionRef};
 use oast_model::pipeline::MAIN_SERVICE;
 use oast_model::reason::ReasonCode;
 use oast_model::resource::{FleetSpec, ServeSpec};
@@ -84,25 +85,54 @@ impl Ledger {
         to.into_iter().chain(&fleet.good).chain(from).collect()
     }
 
-    /// The fleet for a batch that deploys this version, or that deploys none.
+    /// Their images, by which a watcher recognizes other content under the same number.
+    pub fn contents_in_play(&self, fleet: &FleetRecord) -> Vec<DeployImage> {
+        let versions = BTreeSet::from_iter(self.versions_in_play(fleet)).into_iter();
+        let records = versions.filter_map(|version| self.versions.get(version));
+        records
+            .map(|record| DeployImage {
+                app: None,
+                ..record.deploy()
+            })
+            .collect()
+    }
+
+    /// The fleet for a batch that deploys this release, or that deploys none.
     pub(crate) fn fleet_of_batch(
         &self,
         fleet: &FleetRecord,
-        deployed: Option<&VersionRef>,
+        deployed: Option<&ReleaseRef>,
     ) -> FleetSpec {
         let in_play = self.versions_in_play(fleet);
-        let version = deployed.or_else(|| in_play.first().copied());
-        self.with_defaults(fleet, &Vec::from_iter(version))
+        let version = deployed
+            .map(|release| &release.version)
+            .or_else(|| in_play.first().copied());
+        let revision =
+            deployed.map_or_else(|| self.target_revision(fleet), |release| release.revision);
+        let mut spec = self.spec_of(fleet, revision);
+        if self.has(Feature::InstanceProfiles) {
+            spec.services
+                .clone_from(&self.revision(&spec.name, revision).services);
+        }
+        self.with_defaults(fleet, spec, &Vec::from_iter(version))
     }
 
-    /// The fleet for its watcher, which gives one health check to the daemons of all versions.
+    /// The fleet for its watcher, which examines and measures what the open or the next rollout brings.
     pub fn watched_fleet(&self, fleet: &FleetRecord) -> FleetSpec {
-        self.with_defaults(fleet, &self.versions_in_play(fleet))
+        let spec = match fleet.active.and_then(|id| self.rollouts.get(&id)) {
+            Some(rollout) => self.spec_of(fleet, rollout.settings.to),
+            None => fleet.spec.clone(),
+        };
+        self.with_defaults(fleet, spec, &self.versions_in_play(fleet))
     }
 
     /// Takes the port from the first of `versions`, and the health check from any of them.
-    fn with_defaults(&self, fleet: &FleetRecord, versions: &[&VersionRef]) -> FleetSpec {
-        let mut spec = fleet.spec.clone();
+    fn with_defaults(
+        &self,
+        fleet: &FleetRecord,
+        mut spec: FleetSpec,
+        versions: &[&VersionRef],
+    ) -> FleetSpec {
         if spec.listen.is_some()
             && spec.serve.is_none()
             && let Some(version) = versions.first()
@@ -110,7 +140,7 @@ impl Ledger {
         {
             spec.serve = Some(ServeSpec { port });
         }
-        // A scale set has one check for all instances, and one without a daemon could not pass it.
+        // Older workers give a set's instances one check, which one without a daemon could not pass.
         let in_play = self.versions_in_play(fleet);
         spec.health.of_containers = !spec.health.has_check()
             && versions.iter().any(|one| self.has_health_check(&spec, one))

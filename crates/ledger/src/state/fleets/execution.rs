@@ -301,7 +301,7 @@ impl Ledger {
         let (fleet, execution) = self.execution_of(task)?;
         let mut order = CommandOrder {
             task: CommandTask::clone(command),
-            fleet: fleet.spec.clone(),
+            fleet: self.spec_of(fleet, execution.release.revision),
             image: None,
             settings: None,
             timeout: execution.timeout,

@@ -15,7 +15,7 @@ use oast_model::names::{FleetName, InstanceName, SecretName};
 use oast_model::pipeline::AppSpec;
 use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::release::{ReleaseRef, ReleaseSettings, SettingChange, SettingsRevision};
-use oast_model::resource::{FleetSettings, SettingValue};
+use oast_model::resource::{FleetSettings, InstanceProfile, SettingValue};
 use oast_model::task::{BatchAction, BatchOrder, BatchOutput};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,9 @@ pub struct RevisionRecord {
     pub services: Vec<String>,
     /// The version of each secret that `settings` names.
     pub secrets: BTreeMap<SecretName, PinnedSecret>,
+    /// `None` for [`FleetReleases::first_profile`]. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile: Option<Box<InstanceProfile>>,
 }
 
 /// One version of a fleet's secret.
@@ -53,10 +56,20 @@ pub struct PinnedSecret {
 impl RevisionRecord {
     /// Whether both are equal apart from their secrets' versions.
     pub fn has_same_keys(&self, other: &RevisionRecord) -> bool {
+        self.has_same_settings(other) && self.profile == other.profile
+    }
+
+    /// Whether both have the same variables, files and services.
+    pub fn has_same_settings(&self, other: &RevisionRecord) -> bool {
         self.settings == other.settings && self.services == other.services
     }
 
-    /// What `new` changes.
+    /// Whether it has nothing that an instance must receive.
+    pub fn is_empty(&self) -> bool {
+        self.has_same_settings(&RevisionRecord::default())
+    }
+
+    /// What `new` changes, apart from the profile.
     pub fn changes_to(&self, new: &RevisionRecord) -> Vec<SettingChange> {
         let mut changes = Vec::new();
         let mut compare = |table: &str, old: &SettingsTable, new: &SettingsTable| {
@@ -125,6 +138,9 @@ pub struct FleetReleases {
     /// succeed. An instance without an entry has no settings.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     delivered: BTreeMap<InstanceName, Option<SettingsRevision>>,
+    /// The profile before its first change; `None` while that is the declared one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_profile: Option<Box<InstanceProfile>>,
 }
 
 impl FleetReleases {
@@ -306,6 +322,7 @@ impl Ledger {
             },
             services: Vec::new(),
             secrets: BTreeMap::new(),
+            profile: None,
         };
         let record = self.revisions.get(&(fleet.clone(), revision));
         record.unwrap_or(&EMPTY)
@@ -330,7 +347,7 @@ impl Ledger {
         let no_app = AppSpec::default();
         let app = match self.app_of(&release.version) {
             Some(app) => app,
-            None if release.revision.is_none() => return None,
+            None if self.revision(fleet, release.revision).is_empty() => return None,
             None => &no_app,
         };
         let record = self.revision(fleet, release.revision);

@@ -29,7 +29,7 @@ use super::moves::MoveKind;
 use super::rollout::{fail, finish, without_barring};
 use super::rollout_control::revocation_reason;
 use super::{hook, trial};
-use crate::state::fleets::{replacement, revisions};
+use crate::state::fleets::{profiles, replacement, revisions};
 use crate::state::images::replica;
 use crate::state::workers::lease;
 use crate::state::{
@@ -112,6 +112,7 @@ pub(crate) fn begin_batch(
         revision,
     };
     revisions::begin_delivery(ledger, &order);
+    profiles::assign_checks(ledger, cx, &order);
     let record = Task {
         id: task,
         owner,

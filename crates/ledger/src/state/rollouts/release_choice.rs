@@ -8,7 +8,8 @@
 //! repair, automatic rollback     the good release's        the good release's
 //! ```
 //!
-//! A new version leaves out settings and secret versions that have failed.
+//! A new version leaves out settings and secret versions that have failed. The profile goes with the
+//! plain settings, but a new version always gets the declared one, and a restart does unless it failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,6 +114,7 @@ impl<'a> Chooser<'a> {
         RevisionRecord {
             settings: plain.settings.clone(),
             services: plain.services.clone(),
+            profile: plain.profile.clone(),
             secrets,
         }
     }
@@ -147,15 +149,37 @@ impl<'a> Chooser<'a> {
 
     /// The declared settings for a version that is new here, or the good ones if those are blocked.
     fn for_new_version(&self) -> (RevisionRecord, Option<RolloutId>) {
-        let (content, avoids) = self.with_usable_secrets(&declared_settings(&self.fleet.spec));
+        let (content, avoids) = self.with_usable_secrets(&declared_settings(self.fleet));
         if let Some(blocked) = self.blocker(&content) {
-            let (fallback, _) = self.with_usable_secrets(self.good);
+            let (mut fallback, _) = self.with_usable_secrets(self.good);
+            fallback.profile.clone_from(&content.profile);
+            if fallback == content && content.profile != self.good.profile {
+                return (content, avoids);
+            }
             // A version that needs the blocked settings is probably what they were lacking.
             if self.check(&fallback).is_ok() {
                 return (fallback, Some(blocked.rollout));
             }
         }
         (content, avoids)
+    }
+
+    /// The good settings with the newest secret versions, and the declared profile unless that failed.
+    fn restarted(&self) -> RevisionRecord {
+        let (mut content, declared) = (
+            self.pinned(self.good, SecretAge::Newest),
+            self.fleet.declared_profile(),
+        );
+        let has_it = |blocked: &BlockedRevision| {
+            self.ledger
+                .revision(&self.fleet.spec.name, blocked.revision)
+                .profile
+                == declared
+        };
+        if !self.fleet.releases.blocked.iter().any(has_it) {
+            content.profile = declared;
+        }
+        content
     }
 
     /// The plain settings with which the version last ran, and the running secret versions.
@@ -165,7 +189,12 @@ impl<'a> Chooser<'a> {
                 .ledger
                 .revision(&self.fleet.spec.name, earlier.revision),
             None if self.takes_settings() => self.good,
-            None => return RevisionRecord::default(),
+            None => {
+                return RevisionRecord {
+                    profile: self.good.profile.clone(),
+                    ..RevisionRecord::default()
+                };
+            }
         };
         self.pinned(plain, SecretAge::Running)
     }
@@ -191,13 +220,13 @@ impl<'a> Chooser<'a> {
 
     /// Every reason why these settings do not fit the version.
     fn mismatches(&self, content: &RevisionRecord) -> Vec<SettingsMismatch> {
-        if !self.takes_settings() && *content != RevisionRecord::default() {
+        if !self.takes_settings() && !content.is_empty() {
             return vec![SettingsMismatch::NoApp];
         }
         let no_app = AppSpec::default();
         let app = match self.ledger.app_of(self.version) {
             Some(app) => app,
-            None if *content == RevisionRecord::default() => return Vec::new(),
+            None if content.is_empty() => return Vec::new(),
             None => &no_app,
         };
         let mut mismatches = Vec::new();
@@ -270,23 +299,23 @@ impl<'a> Chooser<'a> {
                 (self.restored(), None)
             }
             SettingsIntent::Declared => {
-                let (content, avoids) = self.with_usable_secrets(&declared_settings(&fleet.spec));
+                let (content, avoids) = self.with_usable_secrets(&declared_settings(fleet));
                 if let Some(blocked) = self.blocker(&content) {
                     return Err(SettingsMismatch::Blocked(blocked.rollout));
                 }
                 (content, avoids)
             }
             SettingsIntent::Retried => (
-                self.pinned(&declared_settings(&fleet.spec), SecretAge::Newest),
+                self.pinned(&declared_settings(fleet), SecretAge::Newest),
                 None,
             ),
-            SettingsIntent::Rotated => (self.pinned(self.good, SecretAge::Newest), None),
+            SettingsIntent::Rotated => (self.restarted(), None),
         };
         let to = self.number_of(&content);
         let summary = RolloutSettings {
             from: fleet.releases.good,
             to,
-            changes: self.good.changes_to(&content),
+            changes: fleet.changes_between(self.good, &content),
             is_restored: is_restored && self.ledger.has(Feature::Releases),
             avoids,
         };
@@ -306,8 +335,10 @@ impl<'a> Chooser<'a> {
 }
 
 /// A fleet's declared settings, without secret versions.
-fn declared_settings(spec: &FleetSpec) -> RevisionRecord {
+fn declared_settings(fleet: &FleetRecord) -> RevisionRecord {
+    let spec = &fleet.spec;
     RevisionRecord {
+        profile: fleet.declared_profile(),
         settings: spec.settings.clone(),
         services: spec.services.clone(),
         secrets: BTreeMap::new(),
@@ -410,7 +441,7 @@ impl Ledger {
             return BTreeSet::new();
         };
         let chooser = Chooser::new(self, fleet, version);
-        let plain = declared_settings(&fleet.spec);
+        let plain = declared_settings(fleet);
         let contents = [
             chooser.pinned(&plain, SecretAge::Newest),
             chooser.with_usable_secrets(&plain).0,
@@ -447,7 +478,7 @@ impl Ledger {
     pub fn unreleased_changes(&self, fleet: &FleetRecord) -> Vec<SettingChange> {
         let target = self.revision(&fleet.spec.name, self.target_revision(fleet));
         match fleet.target {
-            Some(_) => target.changes_to(&declared_settings(&fleet.spec)),
+            Some(_) => fleet.changes_between(target, &declared_settings(fleet)),
             None => Vec::new(),
         }
     }
@@ -463,6 +494,8 @@ impl Ledger {
         is_retry: bool,
     ) -> RolloutRequest {
         let is_behind = self.has_unreleased_settings(fleet)
+            || self.revision(&fleet.spec.name, fleet.releases.good).profile
+                != fleet.declared_profile()
             || !self.outdated_secrets(fleet).is_empty()
             || !self.outstanding_hooks(fleet).is_empty();
         if !is_rollback && is_behind && fleet.good.as_ref() == Some(&version) {
@@ -480,7 +513,7 @@ impl Ledger {
         request
     }
 
-    /// The request that rolls out the newest secret versions, if the good release lacks them.
+    /// The request that rolls out the newest secret versions and profile, if the good release lacks them.
     pub fn rotation_request(
         &self,
         fleet: &FleetRecord,
@@ -508,6 +541,9 @@ impl Ledger {
                 .hook_history
                 .redeclare(&before.spec.hooks, &spec.hooks);
         }
+        if self.has(Feature::InstanceProfiles) {
+            fleet.keep_profile(spec);
+        }
         fleet.spec = spec.clone();
         fleet
     }
@@ -516,7 +552,8 @@ impl Ledger {
     pub fn fleet_with_new_settings(&self, spec: &FleetSpec) -> Option<FleetRecord> {
         let before = self.fleets.get(&spec.name)?;
         let is_running = before.spec.team == spec.team && before.target.is_some();
-        let changes = !declared_settings(&before.spec).has_same_keys(&declared_settings(spec));
+        let changes =
+            (&before.spec.settings, &before.spec.services) != (&spec.settings, &spec.services);
         (is_running && changes).then(|| self.redeclared(before, spec))
     }
 
@@ -560,8 +597,9 @@ pub(super) fn record_choice(
         return RolloutSettings::keeping(fleet);
     };
     let fleet = ledger.fleets.get_mut(name).expect("found above");
+    let is_declared = declared_settings(fleet).has_same_settings(&content);
     let releases = &mut fleet.releases;
-    if summary.is_restored || declared_settings(&fleet.spec).has_same_keys(&content) {
+    if summary.is_restored || is_declared {
         // They are on their way, or they would undo a user's rollback.
         releases.pending = None;
     }

@@ -634,7 +634,13 @@ impl Ledger {
                 fleet: fleet.spec.name.clone(),
             });
         }
-        if let Some(problem) = self.health_mismatch(&fleet.spec, version) {
+        // A return brings its own port and check.
+        let has_profile =
+            fleet.releases.first_profile.is_some() && self.can_return_to(fleet, version);
+        if let Some(problem) = self
+            .health_mismatch(&fleet.spec, version)
+            .filter(|_| !has_profile)
+        {
             return Some(problem);
         }
         let wait = self.replica_wait(&fleet.spec, version);

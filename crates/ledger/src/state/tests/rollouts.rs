@@ -3,6 +3,7 @@
 mod back;
 mod moves;
 mod policy;
+mod profiles;
 pub(super) mod releases;
 mod rollbacks;
 mod script;

@@ -7,7 +7,7 @@ use oast_model::azure::guest::GuestNeeds;
 use oast_model::azure::route::PublishMode;
 use oast_model::bake::TrustScope;
 use oast_model::feature::Feature;
-use oast_model::fleet::{DeployImage, VersionRef};
+use oast_model::fleet::{AssignedChecks, DeployImage, VersionRef};
 use oast_model::ids::{LeaseToken, RunId};
 use oast_model::names::{ChannelName, ImageName, SecretName, TeamName, scoped};
 use oast_model::pipeline::{BootIn, BootTest, ImageCheck, Pipeline, TestSpec};
@@ -295,7 +295,13 @@ impl Ledger {
             .unwrap_or_default();
         Some(WorkOrder::Batch {
             order: order.clone(),
-            fleet: Box::new(self.fleet_of_batch(fleet, image.as_ref().map(|one| &one.version))),
+            fleet: Box::new(self.fleet_of_batch(fleet, order.release().as_ref())),
+            checks: fleet.spec.azure.as_ref().map(|_| {
+                Box::new(AssignedChecks {
+                    as_of: self.seq().as_u64(),
+                    ..fleet.checks.clone()
+                })
+            }),
             image,
             gates,
             healthy_deadline: fleet.strategy.healthy_deadline,

@@ -271,6 +271,9 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
             look,
             farm: None,
             daemons: app_versions(),
+            checks: Default::default(),
+            keeps_probes: false,
+            contents: Vec::new(),
         };
         observer.watch(vec![wire::ObserveFleet {
             fleet: "web-prod".to_owned(),
@@ -361,6 +364,9 @@ async fn many_streams_share_one_ticket_and_their_figures_are_published_on_reques
         look: 0,
         farm: None,
         daemons: app_versions(),
+        checks: Default::default(),
+        keeps_probes: false,
+        contents: Vec::new(),
     };
     let streams = StatusStreams::new(daemons, app.bench.farm.process.tasks.clone());
     streams.follow(&spec, &seen);

@@ -171,6 +171,7 @@ fn target(operation: &str, id: &str) -> OperationTarget {
         given: None,
         identity: None,
         settings: None,
+        release_spec: None,
     }
 }
 

@@ -1,0 +1,101 @@
+//! The profile of each release and instance: its port, checks and connections.
+//!
+//! A revision stores a profile only if that differs from the fleet's first. A fleet that never changes
+//! these keys therefore keeps its releases' names, and so does one from an earlier cluster version.
+
+use oast_model::feature::Feature;
+use oast_model::fleet::SettingsRevision;
+use oast_model::fleet::instances::instance_names;
+use oast_model::release::SettingChange;
+use oast_model::resource::{FleetSpec, InstanceProfile, ProviderKind};
+use oast_model::task::{BatchAction, BatchOrder};
+
+use crate::state::{ApplyContext, FleetRecord, Ledger, RevisionRecord};
+
+impl FleetRecord {
+    /// Keeps the profile of the releases so far, before this declaration replaces it.
+    pub(crate) fn keep_profile(&mut self, new: &FleetSpec) {
+        let has_releases = self.active.is_some() || self.last.is_some();
+        let old = self.spec.profile();
+        if has_releases && old != new.profile() {
+            self.releases
+                .first_profile
+                .get_or_insert_with(|| Box::new(old));
+        }
+    }
+
+    /// The declared profile, as a revision stores it.
+    pub(crate) fn declared_profile(&self) -> Option<Box<InstanceProfile>> {
+        let first = self.releases.first_profile.as_ref()?;
+        Some(Box::new(self.spec.profile())).filter(|declared| declared != first)
+    }
+
+    pub(crate) fn profile_in(&self, content: &RevisionRecord) -> InstanceProfile {
+        let stored = content
+            .profile
+            .as_ref()
+            .or(self.releases.first_profile.as_ref());
+        stored.map_or_else(|| self.spec.profile(), |profile| (**profile).clone())
+    }
+
+    /// The keys in which two revisions differ.
+    pub fn changes_between(
+        &self,
+        old: &RevisionRecord,
+        new: &RevisionRecord,
+    ) -> Vec<SettingChange> {
+        let mut changes = old.changes_to(new);
+        if old.profile != new.profile {
+            let keys = self.profile_in(old).changed_keys(&self.profile_in(new));
+            changes.extend(
+                keys.into_iter()
+                    .map(|key| SettingChange::Changed(key.to_owned())),
+            );
+        }
+        changes
+    }
+}
+
+impl Ledger {
+    /// The fleet's declaration with the profile of this revision.
+    pub(crate) fn spec_of(&self, fleet: &FleetRecord, revision: SettingsRevision) -> FleetSpec {
+        fleet
+            .spec
+            .with_profile(fleet.profile_in(self.revision(&fleet.spec.name, revision)))
+    }
+}
+
+/// Records the check that the instances of a new batch get on Azure.
+pub(crate) fn assign_checks(ledger: &mut Ledger, cx: &ApplyContext, order: &BatchOrder) {
+    let fleet = ledger.fleets.get(&order.fleet).expect("a batch's fleet");
+    let is_needed =
+        fleet.spec.provider == ProviderKind::Azure && ledger.has(Feature::InstanceProfiles);
+    let Some(good) = fleet.good_release().filter(|_| is_needed) else {
+        return;
+    };
+    let [old, new] = [Some(good), order.release()]
+        .map(|release| ledger.fleet_of_batch(fleet, release.as_ref()).profile());
+    let mut checks = fleet.checks.clone();
+    if old == new && checks.groups.iter().all(|(profile, _)| *profile == new) {
+        // Every batch writes its check to the sets.
+        checks.groups.clear();
+    } else {
+        if checks.groups.is_empty() {
+            checks.assign(instance_names(&fleet.spec).collect(), Some(old));
+        }
+        let names = order.instances.iter().cloned().collect();
+        match order.action {
+            BatchAction::Deploy(_) => checks.assign(names, Some(new)),
+            BatchAction::Remove => checks.assign(names, None),
+            BatchAction::Restart | BatchAction::Hold => {}
+        }
+    }
+    if checks != fleet.checks {
+        checks.as_of = cx.seq.as_u64();
+        ledger
+            .fleets
+            .get_mut(&order.fleet)
+            .expect("found above")
+            .checks = checks;
+    }
+}
