@@ -474,6 +474,7 @@ fn instances_to_proto(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v
     let extra = observation
         .instances
         .iter()
+        .chain(&observation.undeclared)
         .filter(|view| !desired_names.contains(&view.name))
         .map(|view| instance_to_proto(fleet, view));
     due.chain(extra).collect()

@@ -26,6 +26,7 @@ mod services;
 #[cfg(test)]
 mod tests;
 mod track;
+mod undeclared;
 mod unhealthy;
 mod waits;
 mod window;
@@ -43,6 +44,7 @@ pub use quota::{describe_shortage, early_deletions};
 pub use readiness::describe_obstacles;
 pub use remaining::{RemainingWork, remaining_work};
 pub use track::{StopState, TrackInput, TrackStop, approval_effect, rejection_effect, track_stops};
+pub use undeclared::describe_undeclared;
 pub use unhealthy::{ReplacementInput, UnhealthyInstances};
 pub use waits::{RolloutWait, WaitContext};
 pub use window::evaluate_window_gates;

@@ -295,5 +295,7 @@ features! {
         HealthyTime = "healthy-time",
         /// A release holds its ports, checks and connections.
         InstanceProfiles = "instance-profiles",
+        /// Instances that a fleet no longer declares are taken out of rotation.
+        UndeclaredSets = "undeclared-sets",
     }
 }

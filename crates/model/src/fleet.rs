@@ -221,6 +221,10 @@ pub struct ObservedFleet {
     /// names one of the instances that it is about.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_readings: Vec<GateReading>,
+    /// The instances of sets that the fleet owns and no longer declares. They are not among `instances`,
+    /// where they would be deleted as surplus.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undeclared: Vec<InstanceView>,
 }
 
 /// Identifies the settings that a watcher has examined.

@@ -29,15 +29,19 @@ use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::GuestRelease;
 use oast_model::fleet::{DaemonVersion, DeployImage};
+use oast_model::names::InstanceName;
 use oast_model::pipeline::{AppSpec, RolloutGate};
 use oast_model::release::ReleaseSettings;
 use oast_model::release::user_data::settings_document;
 use oast_model::resource::FleetSpec;
-use oast_model::task::{BatchOrder, BatchOutput, FailedInstances};
+use oast_model::task::{BatchAction, BatchOrder, BatchOutput, FailedInstances};
 use tokio::sync::watch;
 use tracing::debug;
 
-use crate::fleets::fleet::{cloud_set, image_ref, instance_location, set_spec, team_tags};
+use crate::fleets::fleet::{
+    InstanceLocation, cloud_set, image_ref, instance_location, set_spec, team_tags,
+    undeclared_instances,
+};
 use crate::fleets::guest::release::{for_fleet, release_message};
 use crate::fleets::guest::{FleetDaemons, GuestClient};
 use crate::fleets::provider::{
@@ -200,8 +204,10 @@ impl BatchContext<'_> {
         }
         let mut doing = Vec::new();
         for name in &self.batch.order.instances {
-            let Some(place) = instance_location(&self.batch.fleet, name) else {
-                return Err(AttemptError::failed(format!(
+            let Some(place) = instance_location(&self.batch.fleet, name)
+                .or_else(|| self.undeclared_location(name))
+            else {
+                return Err(AttemptError::errored(format!(
                     "fleet {} has no scale set for instance {name}",
                     self.batch.fleet.name
                 )));
@@ -224,6 +230,21 @@ impl BatchContext<'_> {
             self.executor.clock.sleep(REPAIR_PAUSE).await;
         }
         Ok(output)
+    }
+
+    /// The location of an instance that is to stand by because its set is no longer declared.
+    fn undeclared_location(&self, name: &InstanceName) -> Option<InstanceLocation> {
+        let seen = self.seen.borrow();
+        let seen = seen
+            .as_ref()
+            .filter(|_| self.batch.order.action == BatchAction::Hold)?;
+        let (_, found) = undeclared_instances(&self.batch.fleet, seen)
+            .into_iter()
+            .find(|(other, _)| other == name)?;
+        Some(InstanceLocation {
+            set: found.set.clone(),
+            id: found.id.clone(),
+        })
     }
 
     /// Gathers what instances with a daemon need, before any of them is drained.

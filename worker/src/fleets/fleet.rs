@@ -2,8 +2,8 @@
 //!
 //! The model names an instance `web-3`: the third of set `web`, unique within its fleet. A
 //! provider's set names are unique across the cloud, and each set has its own ids. Only this module
-//! and `provider::sets` translate between the two. A cloud's name is always computed from the fleet
-//! and never parsed.
+//! and `provider::sets` translate between the two. A cloud's name is computed from the fleet, and
+//! parsed only for a set that the fleet no longer declares.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,7 @@ use oast_model::fleet::{
 use oast_model::names::{ImageName, InstanceName, RegionName};
 use oast_model::resource::{FleetSpec, OrchestrationMode, ScaleSet};
 
+use crate::fleets::provider::sets::HASH_LETTERS;
 pub(crate) use crate::fleets::provider::sets::probe_options;
 pub use crate::fleets::provider::sets::{cloud_set, set_spec, team_tags};
 use crate::fleets::provider::{
@@ -127,8 +128,41 @@ pub fn named_instances<'s>(
     instances
 }
 
-/// Converts a provider's observation to the model's types. Sets and ids that the fleet does not
-/// declare are omitted.
+/// The instances of the fleet's other sets, except those of hooks and jobs. An adopted set that is no
+/// longer declared is its owner's again.
+pub(crate) fn undeclared_instances<'s>(
+    fleet: &FleetSpec,
+    observation: &'s FleetObservation,
+) -> Vec<(InstanceName, &'s InstanceObservation)> {
+    let mut instances = Vec::new();
+    if fleet.azure.as_ref().is_some_and(|azure| azure.adopt) {
+        return instances;
+    }
+    let prefix = format!("{}--", fleet.name.external());
+    for found in &observation.sets {
+        // A long name may have been cut within the fleet's part. It ends with a hash.
+        let hash = found
+            .name
+            .rsplit_once('-')
+            .filter(|(start, hash)| prefix.starts_with(start) && hash.len() == HASH_LETTERS);
+        let name = found
+            .name
+            .strip_prefix(&prefix)
+            .or_else(|| hash.map(|(_, hash)| hash));
+        let is_declared = fleet
+            .sets
+            .iter()
+            .any(|set| cloud_set(fleet, set) == found.name);
+        if let Some(set) = name.filter(|_| !is_declared) {
+            instances.extend(found.instances.iter().filter_map(|one| {
+                Some((InstanceName::new(format!("{set}-{}", one.id)).ok()?, one))
+            }));
+        }
+    }
+    instances
+}
+
+/// Converts a provider's observation to the model's types.
 pub fn to_observed_fleet(fleet: &FleetSpec, observation: &FleetObservation) -> ObservedFleet {
     let named_observations = named_instances(fleet, observation).into_iter();
     let mut instances: Vec<InstanceView> = named_observations
@@ -146,6 +180,10 @@ pub fn to_observed_fleet(fleet: &FleetSpec, observation: &FleetObservation) -> O
         instances,
         room: room.collect(),
         other_versions: other_versions(fleet, observation),
+        undeclared: undeclared_instances(fleet, observation)
+            .into_iter()
+            .map(|(name, one)| instance_view(name, one))
+            .collect(),
         ..ObservedFleet::default()
     }
 }

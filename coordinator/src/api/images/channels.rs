@@ -240,7 +240,7 @@ impl ImagesApi {
                 unseen.push(caller.name_of_fleet(fleet));
             }
             let instances = observation
-                .map(|observation| observation.instances)
+                .map(|observation| [observation.instances, observation.undeclared].concat())
                 .unwrap_or_default();
             let runs = instances.iter().filter(|instance| {
                 let version = instance.version.as_ref();

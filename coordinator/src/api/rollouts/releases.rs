@@ -146,6 +146,14 @@ pub(crate) fn settings_notes(
             )
         })
         .collect();
+    let owned = stored.filter(|fleet| {
+        fleet.good.is_some() && !spec.azure.as_ref().is_some_and(|azure| azure.adopt)
+    });
+    for set in owned.iter().flat_map(|fleet| &fleet.spec.sets) {
+        if set.count > 0 && spec.sets.iter().all(|kept| kept.name != set.name) {
+            notes.push(format!("Set {} leaves the load balancer once the others serve, and keeps its instances. To delete them, declare it with `count: 0`.", set.name));
+        }
+    }
     notes.extend(stored.and_then(|fleet| settings_delay_note(view, fleet, spec, hold)));
     if let Some(fleet) =
         stored.filter(|_| fleet_to_roll_out(view, desired_resource, hold).is_none())

@@ -341,6 +341,7 @@ fn decide(view: &Ledger, mut seen: ObservedFleet, since: Timestamp) -> [PlannerD
                 has_worker: true,
             }),
             rejection: None,
+            holds_undeclared: true,
         })
     })
 }

@@ -254,6 +254,7 @@ fn decide_next_step(
         revoked: fleet.good.as_ref().is_some_and(revoked),
         withdrawn: rollout.is_some_and(|rollout| revoked(&rollout.to)),
         policy_wait: view.policy_wait(fleet, now).as_ref(),
+        holds_undeclared: view.has(Feature::UndeclaredSets),
         version_2: view.has(Feature::RolloutSteering),
         replacement,
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use oast_model::fleet::instances::{instance_names, unavailable};
+use oast_model::fleet::instances::{has_set_of, instance_names, unavailable};
 use oast_model::fleet::{
     GateOutcome, GateReading, InstanceState, InstanceView, ObservedFleet, VersionRef,
 };
@@ -22,6 +22,7 @@ use super::quota::describe_shortage;
 use super::readiness::hold_back;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use super::services::{ServiceVerdict, health_fault, judge_services};
+use super::undeclared::hold_undeclared;
 use super::unhealthy::{HealthDecision, HealthSituation, ReplacementInput, replaced_in_batch};
 use super::waits::RolloutWait;
 use crate::state::{
@@ -64,6 +65,8 @@ pub struct PlannerInput<'a> {
     pub replacement: Option<ReplacementInput<'a>>,
     /// See [`crate::state::Ledger::earlier_rejection`].
     pub rejection: Option<&'a ReasonCode>,
+    /// The farm can take instances that a fleet does not declare out of rotation.
+    pub holds_undeclared: bool,
 }
 
 /// What to do next.
@@ -191,7 +194,7 @@ fn plan_queued(situation: &PlannerInput<'_>) -> PlannerDecision {
     }
 }
 
-fn wait_decision(reason: impl Into<String>) -> PlannerDecision {
+pub(super) fn wait_decision(reason: impl Into<String>) -> PlannerDecision {
     PlannerDecision::Wait {
         reason: reason.into(),
         until: None,
@@ -236,6 +239,18 @@ fn plan_rollout(
         };
     }
     if let Some(batch) = rollout.open_batch() {
+        if let Some(name) = batch
+            .instances
+            .iter()
+            .find(|name| goes_on && !has_set_of(&situation.fleet.spec, name))
+        {
+            let message = format!("the set of instance {name} was removed during its batch");
+            return PlannerDecision::GiveUp {
+                rollout: rollout.id,
+                reason: ReasonCode::FleetNotReady { message },
+                errored: true,
+            };
+        }
         if let Some(repair) = repair_during_rollout(situation, rollout, &batch.instances) {
             return repair;
         }
@@ -292,12 +307,12 @@ fn plan_rollout(
     };
     let conclude = |skipped| match replica {
         Some(replica) => wait_for_replica(situation, rollout, replica.reason()),
-        None => {
-            plan_hook(situation, rollout, HookTime::After).unwrap_or(PlannerDecision::Conclude {
+        None => hold_undeclared(situation, Some(&target_release))
+            .or_else(|| plan_hook(situation, rollout, HookTime::After))
+            .unwrap_or(PlannerDecision::Conclude {
                 rollout: rollout.id,
                 skipped,
-            })
-        }
+            }),
     };
     let Some(selector) = BatchSelector::of(&input) else {
         return conclude(Vec::new());
@@ -526,6 +541,7 @@ fn evaluate_batch(
     for name in evaluated_names {
         let instance = name.clone();
         match situation.seen.instance(name) {
+            _ if !has_set_of(&situation.fleet.spec, name) => {}
             None => return verdict(false, ReasonCode::InstanceGone { instance }),
             Some(seen) if seen.version.as_ref() != Some(&batch.version) => {
                 let version = batch.version.clone();
@@ -697,6 +713,9 @@ fn plan_repair(situation: &PlannerInput<'_>) -> PlannerDecision {
     if let Some(repair) = restore_instances(situation, good) {
         return repair;
     }
+    if let Some(hold @ PlannerDecision::Begin(_)) = hold_undeclared(situation, None) {
+        return hold;
+    }
     match replace_unhealthy(situation, good, |_| true) {
         Some(replacement @ PlannerDecision::Begin(_)) => replacement,
         waiting => match plan_drift_repair(situation, good) {
@@ -837,8 +856,9 @@ fn plan_removal(situation: &PlannerInput<'_>, least: u32) -> PlannerDecision {
         .filter(|observed_instances| observed_instances.available())
         .count();
     let mut free = serve.saturating_sub(least as usize);
-    let extra =
-        observed_instances.filter(|observed_instances| !own.contains(&observed_instances.name));
+    // The observation may be older than the removal of a set, which only a user deletes.
+    let extra = observed_instances
+        .filter(|view| !own.contains(&view.name) && has_set_of(&situation.fleet.spec, &view.name));
     let mut names = Vec::new();
     for extra in extra {
         if extra.available() {
@@ -855,7 +875,7 @@ fn plan_removal(situation: &PlannerInput<'_>, least: u32) -> PlannerDecision {
     }
 }
 
-fn repair_decision(
+pub(super) fn repair_decision(
     situation: &PlannerInput<'_>,
     instances: Vec<InstanceName>,
     action: BatchAction,

@@ -335,6 +335,7 @@ fn extra_instances_that_serve_alone_are_not_deleted() {
             version_2: true,
             replacement: None,
             rejection: None,
+            holds_undeclared: true,
         })
     };
     let removed = |in_repair: &[InstanceName]| match next(in_repair) {

@@ -6,7 +6,7 @@ use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
 
 use super::progress::of_rollout_phase;
 use super::{StatusLevel, StatusSummary};
-use crate::rollout::{describe_obstacles, instance_names};
+use crate::rollout::{describe_obstacles, describe_undeclared, instance_names};
 use crate::state::{BatchPhase, FleetRecord, Ledger, Rollout, RolloutPhase};
 
 /// Whether an instance serves, and if not, why.
@@ -124,6 +124,10 @@ pub fn of_fleet(
             .and_then(describe_obstacles)
             .map(|reason| StatusSummary::new("misconfigured", StatusLevel::Warning, reason)),
     );
+    let undeclared = observation.into_iter().flat_map(describe_undeclared);
+    conditions.extend(
+        undeclared.map(|reason| StatusSummary::new("drifted", StatusLevel::Warning, reason)),
+    );
     if let Some(frozen) = ledger.frozen(&fleet.spec.name)
         && conditions.iter().all(|other| other.state != "frozen")
     {
@@ -160,6 +164,7 @@ fn revoked_versions(
         Some(observation) => observation
             .instances
             .iter()
+            .chain(&observation.undeclared)
             .filter_map(|one| one.version.as_ref())
             .collect(),
         // Instances may run the stable version until a rollout has replaced all of them.

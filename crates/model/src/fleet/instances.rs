@@ -71,3 +71,19 @@ pub fn unavailable(fleet: &FleetSpec, observation: &ObservedFleet) -> Vec<Instan
         })
         .collect()
 }
+
+/// The name of an instance's set.
+pub fn set_of(instance: &InstanceName) -> &str {
+    instance
+        .as_str()
+        .rsplit_once('-')
+        .map_or("", |(set, _)| set)
+}
+
+/// Whether the fleet declares an instance's set.
+pub fn has_set_of(fleet: &FleetSpec, instance: &InstanceName) -> bool {
+    fleet
+        .sets
+        .iter()
+        .any(|set| set.name.as_str() == set_of(instance))
+}

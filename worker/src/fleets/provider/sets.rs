@@ -12,6 +12,9 @@ use oast_model::resource::{FleetSpec, HealthProbe, ScaleSet};
 
 use super::{HealthCheck, ImageRef, InstanceChecks, SetSpec};
 
+/// The length of the hash that ends a long name.
+pub(crate) const HASH_LETTERS: usize = 16;
+
 /// The cloud's name of a fleet's set.
 pub fn cloud_set(fleet: &FleetSpec, set: &ScaleSet) -> String {
     let name = format!("{}--{}", fleet.name.external(), set.name);
@@ -20,8 +23,8 @@ pub fn cloud_set(fleet: &FleetSpec, set: &ScaleSet) -> String {
     }
     // The hash distinguishes long names that are equal after truncation.
     let hash = blake3::hash(name.as_bytes()).to_hex();
-    let cut = name[..NAME_MAX - 17].trim_end_matches('-');
-    format!("{cut}-{}", &hash[..16])
+    let cut = name[..NAME_MAX - HASH_LETTERS - 1].trim_end_matches('-');
+    format!("{cut}-{}", &hash[..HASH_LETTERS])
 }
 
 /// A set's spec for its provider. `model` is the version that scale-out may use, which must be

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use oast_model::feature::{Feature, FeatureSet};
 use oast_model::fleet::VersionRef;
-use oast_model::fleet::instances::instance_names;
+use oast_model::fleet::instances::{has_set_of, instance_names};
 use oast_model::ids::TaskId;
 use oast_model::names::{FleetName, InstanceName};
 use oast_model::pipeline::OnFailure;
 use oast_model::principal::{AccessVerb, Principal};
-use oast_model::task::WorkOutput;
+use oast_model::task::{BatchAction, WorkOutput};
 use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
 use serde::{Deserialize, Serialize};
@@ -168,6 +168,15 @@ pub(crate) fn restart_instances(
 /// The features that a batch's worker needs for its replacements. An earlier worker only waits for
 /// such an instance, which is good enough for a rollout and must not hold up a rollback.
 pub(crate) fn worker_features(ledger: &Ledger, batch: &BeginBatch) -> FeatureSet {
+    let is_undeclared = |name: &InstanceName| {
+        ledger
+            .fleets
+            .get(&batch.fleet)
+            .is_some_and(|fleet| !has_set_of(&fleet.spec, name))
+    };
+    if batch.action == BatchAction::Hold && batch.instances.iter().any(is_undeclared) {
+        return FeatureSet::from_iter([Feature::UndeclaredSets]);
+    }
     let rollout = batch.rollout.and_then(|id| ledger.rollouts.get(&id));
     let is_purpose = rollout.is_none_or(|rollout| !rollout.pending_restarts().is_empty());
     match is_purpose && !batch.terms.replaces.is_empty() {

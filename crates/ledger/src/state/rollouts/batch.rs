@@ -143,6 +143,12 @@ fn revision_of_batch(ledger: &Ledger, fleet: &FleetRecord, begin: &BeginBatch) -
     }
 }
 
+/// Whether a batch is meant for instances that the fleet does not declare.
+fn retires_instances(ledger: &Ledger, begin: &BeginBatch) -> bool {
+    let holds = begin.action == BatchAction::Hold && begin.rollout.is_none();
+    begin.action == BatchAction::Remove || (holds && ledger.has(Feature::UndeclaredSets))
+}
+
 fn check_instances(
     ledger: &Ledger,
     fleet: &FleetRecord,
@@ -160,7 +166,7 @@ fn check_instances(
     }
     let busy = in_flight(ledger, fleet);
     for instance in &begin.instances {
-        if begin.action == BatchAction::Remove {
+        if retires_instances(ledger, begin) {
             if known_instances.contains(instance) {
                 return Err(CommandRejection::Forbidden(format!(
                     "instance `{instance}` belongs to fleet `{}`",
@@ -203,7 +209,7 @@ fn check_budget(
     fleet: &FleetRecord,
     begin: &BeginBatch,
 ) -> Result<(), CommandRejection> {
-    if begin.action == BatchAction::Remove {
+    if retires_instances(ledger, begin) {
         // These instances exceed the fleet's declared size.
         return Ok(());
     }
@@ -299,6 +305,7 @@ fn check_repair(
     }
     match &begin.action {
         BatchAction::Restart => Ok(()),
+        BatchAction::Hold if ledger.has(Feature::UndeclaredSets) => Ok(()),
         BatchAction::Remove if fleet.active.is_none() => Ok(()),
         // During a rollout, instances lost outside its batch are restored to the known good
         // version.
