@@ -171,6 +171,24 @@ impl MemberStore {
         self.fetch_pieces(request, to).await
     }
 
+    /// Downloads the list of a hosted commit's ancestors.
+    ///
+    /// # Errors
+    /// No member has it, or the file cannot be written.
+    pub async fn fetch_history(
+        &self,
+        repository: &str,
+        commit: &str,
+        to: Utf8PathBuf,
+    ) -> Result<(), RemoteStoreError> {
+        let request = wire::FetchCommitRequest {
+            repository: repository.to_owned(),
+            history_of: commit.to_owned(),
+            ..wire::FetchCommitRequest::default()
+        };
+        self.fetch_pieces(request, to).await
+    }
+
     /// Downloads a Git LFS object from a repository that the farm hosts. Its validity must be
     /// checked against its digest.
     ///

@@ -91,6 +91,16 @@ pub enum AttemptError {
 }
 
 impl AttemptError {
+    /// Its one sentence.
+    pub(crate) fn reason(&self) -> &str {
+        let (AttemptError::Failed { reason, .. }
+        | AttemptError::Errored { reason }
+        | AttemptError::Misconfigured { reason }
+        | AttemptError::NoFile { reason }
+        | AttemptError::Skipped { reason, .. }) = self;
+        reason
+    }
+
     /// A failure caused by the recipe.
     pub fn failed(reason: impl Into<String>) -> AttemptError {
         AttemptError::Failed {

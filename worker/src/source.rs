@@ -147,7 +147,14 @@ impl SourceExecutor {
         let usual = self.prometheus.as_ref();
         let note = |text| attempt.log.engine(0, text);
         let doubts = gates::find_concerns(usual, &pipeline, note).await;
-        Ok(source_output(tree, pipeline, commit, doubts, ineffective))
+        let history = match commit.is_some() && request.origin.pull_request().is_none() {
+            true => Box::pin(self.git.history(attempt, &request.origin, &request.access)).await,
+            false => None,
+        };
+        Ok(SourceOutput {
+            history,
+            ..source_output(tree, pipeline, commit, doubts, ineffective)
+        })
     }
 
     /// Paths that a checkout would have but the tree lacks.
@@ -383,5 +390,6 @@ fn source_output(
         author,
         doubts,
         ineffective,
+        history: None,
     }
 }

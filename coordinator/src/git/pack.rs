@@ -27,6 +27,8 @@ pub(crate) enum SourcePart<'a> {
     Commit { id: &'a str, have: &'a [String] },
     /// The LFS object with this id.
     LfsObject(&'a str),
+    /// The log of the commit with this id.
+    History(&'a str),
 }
 
 /// Passes a part of a repository to `take` piece by piece, until `take` returns false.
@@ -64,6 +66,16 @@ pub(crate) async fn stream_source_part<Taken: Future<Output = bool>>(
                 stream_commit_pack(folder, &place(folder, repository), id, have, take).await;
             packed.map_err(|error| error.to_string())
         }
+        (SourcePart::History(id), false) => {
+            stream_history(folder, &place(folder, repository), id, take).await
+        }
+        (SourcePart::History(id), true) => {
+            let workspace = repositories
+                .open(repository, view)
+                .await
+                .map_err(unavailable)?;
+            stream_history(folder, workspace.path().as_std_path(), id, take).await
+        }
         (SourcePart::LfsObject(oid), false) => {
             lfs::stream_object(folder, repository, oid, take).await
         }
@@ -91,6 +103,27 @@ pub(crate) async fn stream_source_part<Taken: Future<Output = bool>>(
         }
     };
     sent.map_err(missing)
+}
+
+async fn stream_history<Taken: Future<Output = bool>>(
+    folder: &Path,
+    place: &Path,
+    commit: &str,
+    take: impl Fn(Bytes) -> Taken,
+) -> Result<(), String> {
+    let mut command = git_command(folder);
+    command.arg("--git-dir").arg(place);
+    let arguments = oast_model::commits::log_arguments(commit);
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let log = run_for_output(command, arguments)
+        .await
+        .map_err(|error| error.to_string())?;
+    for piece in log.chunks(PIECE_BYTES) {
+        if !take(Bytes::copy_from_slice(piece)).await {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Packs a commit and its files, without its history and without the files of the commits in `have`.

@@ -172,6 +172,7 @@ mod tests {
                 author: None,
                 doubts: Vec::new(),
                 ineffective: Vec::new(),
+                history: None,
             };
             let read = AttemptOutcome::Succeeded(Box::new(WorkOutput::Source(Box::new(source))));
             self.says(worker, token, TaskReport::Finished(read));

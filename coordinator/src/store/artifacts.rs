@@ -479,6 +479,7 @@ impl Store for ArtifactService {
                     async move { to.send(Ok(piece)).await.is_ok() }
                 };
                 let part = match params.lfs_object.as_str() {
+                    "" if !params.history_of.is_empty() => SourcePart::History(&params.history_of),
                     "" => SourcePart::Commit {
                         id: &params.commit,
                         have: &params.have,

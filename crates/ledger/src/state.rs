@@ -317,6 +317,8 @@ pub struct Ledger {
     former_names: RecordTable<TeamName, former_names::FormerName>,
     /// The objects that came from another team, by kind and key.
     moved_objects: RecordTable<(ScopedKind, String), moved_objects::MovedObject>,
+    /// The recent commits of each Repository. Since cluster version 5.
+    commit_graphs: RecordTable<RepositoryName, oast_model::commits::CommitGraph>,
     /// Statuses and notifications, until some time after their delivery.
     outbox: RecordTable<OutboxKey, OutboxEntry>,
     /// The delivery state of the outbox's destinations.
@@ -412,7 +414,7 @@ macro_rules! each_table {
             leases workers layers images versions rollouts requests finished joins revoked removed reserved drained
             hosted shells image_claims secret_values deleted_secrets keyring vaults users deleted_teams revisions other_refs
             outbox destinations topics hosted_records hosted_refs lfs_objects cleanup_records sites usage
-            former_names moved_objects)
+            former_names moved_objects commit_graphs)
     };
     (@ $ledger:expr, $table:ident => $body:expr; $($name:ident)*) => {{
         $({
@@ -479,6 +481,7 @@ impl Ledger {
             usage: RecordTable::new(42),
             former_names: RecordTable::new(43),
             moved_objects: RecordTable::new(44),
+            commit_graphs: RecordTable::new(45),
             index: TaskIndex::default(),
             known: derived::DerivedIndexes::default(),
             digest: StateDigest::default(),
@@ -724,6 +727,7 @@ impl Ledger {
             .chain(self.usage.records())
             .chain(self.former_names.records())
             .chain(self.moved_objects.records())
+            .chain(self.commit_graphs.records())
     }
 }
 

@@ -297,5 +297,7 @@ features! {
         InstanceProfiles = "instance-profiles",
         /// Instances that a fleet no longer declares are taken out of rotation.
         UndeclaredSets = "undeclared-sets",
+        /// Repositories keep their recent commits, which order versions and name their authors.
+        CommitHistory = "commit-history",
     }
 }

@@ -26,6 +26,7 @@ pub mod budget;
 pub mod class;
 pub mod cleanup;
 pub mod codec;
+pub mod commits;
 pub mod container;
 pub mod document;
 pub mod excerpt;

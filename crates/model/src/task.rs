@@ -557,6 +557,9 @@ pub struct SourceOutput {
     /// One line for each value of the pipeline file that can never have an effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ineffective: Vec<String>,
+    /// The commit and its ancestors, if they could be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<crate::commits::CommitGraph>,
 }
 
 /// A problem with a rollout to a fleet. It does not apply to the fleet's first rollout.

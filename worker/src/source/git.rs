@@ -10,6 +10,7 @@
 
 mod address;
 mod files;
+mod history;
 mod lfs;
 mod order;
 mod process;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use oast_ledger::state::{FleetRecord, ImageVersion, Ledger, RolloutPhase, VersionSource};
+use oast_model::commits::CommitRelation;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::names::scoped;
@@ -462,7 +463,13 @@ impl DeploymentState {
             .as_ref()
             .and_then(|good| view.versions().get(good));
         let is_later = stable.is_some_and(|stable| {
-            stable.version.number > target_version.number && has_same_branch(stable, version)
+            match view.commit_relation(target_version, &stable.version) {
+                Some(relation) => matches!(relation, CommitRelation::Older | CommitRelation::Same),
+                None => {
+                    stable.version.number > target_version.number
+                        && has_same_branch(stable, version)
+                }
+            }
         });
         Some(match is_later {
             true => DeploymentState::Superseded,

@@ -92,6 +92,7 @@ pub(super) async fn finish_run(leader: &Member, run: &str, disk: &[u8], file: &s
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     let image = BakedImage {
         base: "debian-12".into(),

@@ -57,6 +57,7 @@ async fn read_source(member: &Member, run: &str) -> oast_model::ids::LeaseToken 
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     let token = lease(member, run).await;
     let read = WorkOutput::Source(Box::new(source));

@@ -212,6 +212,7 @@ async fn a_worker_reads_only_the_trees_and_layers_of_its_own_leases_and_shells()
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     let read = AttemptOutcome::Succeeded(Box::new(WorkOutput::Source(Box::new(source))));
     report(&member, token, TaskReport::Finished(read)).await;

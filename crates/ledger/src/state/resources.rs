@@ -645,6 +645,7 @@ pub(super) fn delete(
             ledger.check_access_to(who, AccessVerb::Manage, &team, not_found)?;
             release::retain_owner(ledger, &key);
             ledger.repositories.remove(&key);
+            ledger.commit_graphs.remove(&key);
             ledger.forget_moves(ScopedKind::Repository, name);
             let refs: Vec<_> = ledger
                 .refs

@@ -4,6 +4,7 @@
 //! A run starts in the command that records its commit, so a push is neither lost nor built twice. Only
 //! the default branch owns schedules and base triggers.
 
+pub(super) mod commit_order;
 pub(super) mod default_branch;
 pub(super) mod hosted;
 pub(super) mod other_refs;

@@ -72,6 +72,7 @@ struct World {
     /// What source tasks find doubtful.
     doubts: Vec<RolloutConcern>,
     author: Option<String>,
+    commit_graph: Option<oast_model::commits::CommitGraph>,
     /// The key and address of the layer that a bake reports.
     layer: (Digest, Digest),
     /// Who submits.
@@ -235,6 +236,7 @@ impl World {
             reaches: vec!["local"],
             doubts: Vec::new(),
             author: None,
+            commit_graph: None,
             layer: (Digest::of(b"key"), Digest::of(b"layer")),
             team: name("payments"),
             unhealthy: UnhealthyInstances::default(),
@@ -423,6 +425,7 @@ impl World {
                 },
                 subject: None,
                 author: self.author.clone(),
+                history: self.commit_graph.clone(),
                 doubts: self.doubts.clone(),
                 ineffective: Vec::new(),
             })),

@@ -238,6 +238,7 @@ impl Farm {
             author: None,
             doubts: Vec::new(),
             ineffective: Vec::new(),
+            history: None,
         }));
         self.report(
             token,

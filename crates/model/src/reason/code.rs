@@ -129,6 +129,14 @@ reason_codes! {
         => "{version} is superseded: fleet `{fleet}` has a newer request";
     "rejected_earlier" RejectedEarlier { version: VersionRef, fleet: FleetName }
         => "the earlier fleet `{fleet}` has rolled {version} back";
+    "older_commit" OlderCommit { version: VersionRef, current: VersionRef }
+        => "{version} has an older commit than {current}, or one that its branch has dropped";
+    "unordered_commit" UnorderedCommit { version: VersionRef, current: VersionRef }
+        => "it is unknown whether {version} has a newer commit than {current}";
+    "only_published" OnlyPublished { version: VersionRef, fleet: FleetName, cause: Box<EndReason> }
+        => "published, but not deployed: {cause}; to deploy it anyway, run `oast rollout start {fleet} {version}`";
+    "behind_hook" BehindHook { version: VersionRef, fleet: FleetName, hook: String }
+        => "{version} is older than the irreversible hook `{hook}`; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";
     "version_blocked" VersionBlocked { version: VersionRef, fleet: FleetName }
         => "{version} was rolled back on fleet `{fleet}` and is blocked there";

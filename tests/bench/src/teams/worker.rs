@@ -201,6 +201,7 @@ impl SimulatedWorker {
                     author: None,
                     doubts: Vec::new(),
                     ineffective: Vec::new(),
+                    history: None,
                 }))
             }
             WorkOrder::Bake { image, .. } => WorkOutput::Baked(baked(&image)),

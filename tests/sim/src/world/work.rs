@@ -366,6 +366,7 @@ impl World {
                     author: None,
                     doubts: Vec::new(),
                     ineffective: Vec::new(),
+                    history: None,
                 }))
             }
             WorkOrder::Test { .. } => WorkOutput::Tested(vec!["it boots".to_owned()]),

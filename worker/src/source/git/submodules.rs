@@ -160,11 +160,7 @@ impl GitFetcher {
 }
 
 fn unavailable_gap(path: String, error: &AttemptError) -> TreeGap {
-    let (AttemptError::Failed { reason, .. }
-    | AttemptError::Errored { reason }
-    | AttemptError::Misconfigured { reason }
-    | AttemptError::NoFile { reason }
-    | AttemptError::Skipped { reason, .. }) = error;
+    let reason = error.reason();
     TreeGap {
         path,
         why: format!("is a submodule that cannot be fetched: {reason}"),

@@ -267,3 +267,45 @@ async fn replaced_files_leave_the_cache_and_all_caches_stay_within_their_limit()
     upkeep::evict_caches(&bench.git.caches, &bench.git.turns, 1).unwrap();
     assert!(bench.cache().exists(), "the most recent one stays");
 }
+
+#[tokio::test]
+async fn a_history_has_ancestors_co_authors_and_mapped_addresses() {
+    for has_filters in ["true", "false"] {
+        let bench = Bench::new();
+        bench.call(&["config", "uploadpack.allowFilter", has_filters]);
+        let first = bench.fetch("one").await;
+        let message = "pair\n\nCo-authored-by: B <b@private.example>";
+        bench.call(&["commit", "--quiet", "--allow-empty", "-m", message]);
+        std::fs::write(
+            bench.remote().join(".mailmap"),
+            "<b@example.com> <b@private.example>\n",
+        )
+        .unwrap();
+        for (text, count) in [("two", 2), ("three", 3)] {
+            let commit = bench.fetch(text).await;
+            let origin = RunOrigin::Git {
+                url: bench.remote().into_string(),
+                branch: "main".to_owned(),
+                commit: commit.clone(),
+                before: None,
+                credentials: None,
+                reference: Default::default(),
+            };
+            let graph = bench
+                .git
+                .history(&bench.attempt, &origin, &RemoteAccess::default())
+                .await
+                .unwrap();
+            let added = graph.added(&commit, Some(&first));
+            assert_eq!(added.count(), count);
+            assert_eq!(
+                Vec::from_iter(added.authors()),
+                [
+                    "B <b@example.com>",
+                    "B <b@private.example>",
+                    "a <a@example.com>"
+                ]
+            );
+        }
+    }
+}

@@ -64,6 +64,7 @@ impl TestRollout {
             settings: Default::default(),
             hooks: Default::default(),
             kind: None,
+            authors: Default::default(),
         };
         TestRollout {
             seen: seen(&fleet, |_| false),

@@ -160,7 +160,16 @@ fn channel_to_move(ledger: &Ledger, id: RolloutId) -> Option<(ChannelName, Versi
     let left = rollout.from.as_ref().filter(|from| from.image == to.image);
     // The channel rolls back only from the version that this fleet left, so a slow fleet does not
     // undo the move of a faster one.
-    let is_behind = current < Some(to.number) || current == left.map(|left| left.number);
+    let is_older = |number: u32| {
+        ledger.is_older(
+            &VersionRef {
+                number,
+                ..to.clone()
+            },
+            to,
+        )
+    };
+    let is_behind = current.is_none_or(is_older) || current == left.map(|left| left.number);
     // A queued request without a run means that a user has moved the channel in the meantime.
     let is_redirected = fleet
         .requested

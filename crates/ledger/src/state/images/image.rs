@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::expiry;
 use crate::state::runs::revoke;
+use crate::state::sources::commit_order::CommitStanding;
 use crate::state::{
     ApplyContext, CommandRejection, ImageAudience, KeepRule, Ledger, ReplicaState, RescanState,
     Revocation, Run,
@@ -100,6 +101,9 @@ pub struct ImageVersion {
     /// The Git tag that it was built from, which also names it. Since [`Feature::Tags`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
+    /// The Repository that has its commit; None for an upload. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<RepositoryName>,
 }
 
 impl Ledger {
@@ -108,6 +112,13 @@ impl Ledger {
         let versions = self.versions_of(self.images.get(image)?);
         let tagged = versions.filter(|version| version.tag.as_deref() == Some(tag));
         tagged.max_by_key(|version| version.version.number)
+    }
+
+    /// Whether a user's name, or a commit's `Name <address>`, stands for this user.
+    pub(crate) fn is_author(&self, by: &str, who: &str) -> bool {
+        let (name, mail) = by.split_once(" <").unwrap_or((by, ""));
+        let mail = mail.trim_end_matches('>');
+        self.is_same_user(name, who) || (!mail.is_empty() && same_user(mail, who))
     }
 
     /// A version's `app`; `None` if it has none or does not exist.
@@ -166,11 +177,7 @@ pub struct BranchSource {
 impl ImageVersion {
     /// Whether this is the given user's own change, by name or by the commit's email address.
     pub fn is_by(&self, ledger: &Ledger, who: &str) -> bool {
-        self.made_by.iter().any(|by| {
-            let (name, mail) = by.split_once(" <").unwrap_or((by, ""));
-            let mail = mail.trim_end_matches('>');
-            ledger.is_same_user(name, who) || (!mail.is_empty() && same_user(mail, who))
-        })
+        self.made_by.iter().any(|by| ledger.is_author(by, who))
     }
 
     /// The data that an instance needs to run it.
@@ -263,6 +270,9 @@ pub(crate) fn publish_version(
         made_by,
         published: None,
         tag: run.origin.tag().map(str::to_owned),
+        repository: run.repository.clone().filter(|_| {
+            ledger.has(Feature::CommitHistory) && matches!(run.origin, RunOrigin::Git { .. })
+        }),
         replica,
         app: pipeline.app.clone(),
         rescan: RescanState::of(&pipeline.test, cx.now).filter(|_| ledger.has(Feature::Rescans)),
@@ -344,8 +354,13 @@ pub(crate) fn advance_channel(
         let image = version.image.clone();
         ledger.versions.get(&VersionRef { image, number })
     });
-    // A run that was started earlier and ends later must not move the channel back.
-    if current.is_some_and(|current| current.run > run) {
+    // Neither an older commit, nor a run that began earlier and ends later, moves the channel back.
+    let stays = |current: &ImageVersion| match ledger.standing_of(run, &current.version) {
+        CommitStanding::Ahead => false,
+        CommitStanding::Level => current.run > run,
+        CommitStanding::Behind | CommitStanding::Unordered => true,
+    };
+    if current.is_some_and(stays) {
         return;
     }
     let remembers = ledger.has(Feature::ChannelHistory);

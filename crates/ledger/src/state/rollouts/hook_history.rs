@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use oast_model::commits::CommitRelation;
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
@@ -91,7 +92,10 @@ impl Ledger {
             .and_then(Rollout::irreversible_hook)
             .into_iter()
             .chain(earlier);
-        hooks.find(|hook| self.is_older(to, &hook.version))
+        let is_rebuild = |hook: &IrreversibleHook| {
+            self.commit_relation(to, &hook.version) == Some(CommitRelation::Same)
+        };
+        hooks.find(|hook| self.is_older(to, &hook.version) && !is_rebuild(hook))
     }
 }
 

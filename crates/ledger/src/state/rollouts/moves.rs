@@ -104,13 +104,4 @@ impl Ledger {
         };
         returns && fleet.is_way_back(&request.version, settings, now)
     }
-
-    /// Whether a version is older than another.
-    pub fn is_older(&self, version: &VersionRef, other: &VersionRef) -> bool {
-        let records = self.versions.get(version).zip(self.versions.get(other));
-        match version.image == other.image {
-            true => version.number < other.number,
-            false => records.is_some_and(|(version, other)| version.run < other.run),
-        }
-    }
 }

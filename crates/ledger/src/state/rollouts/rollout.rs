@@ -164,6 +164,9 @@ pub struct Rollout {
     /// Its class; read it with [`Rollout::move_kind`]. Since cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<MoveKind>,
+    /// Who made the changes that it brings, if they may not approve it. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub authors: BTreeSet<String>,
 }
 
 impl Rollout {

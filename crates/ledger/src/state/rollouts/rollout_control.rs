@@ -297,6 +297,14 @@ fn own_change(ledger: &Ledger, open: &Rollout, who: &Principal) -> Option<String
         false if version.is_some_and(|version| version.is_by(ledger, &who.name)) => {
             "made this change"
         }
+        false
+            if open
+                .authors
+                .iter()
+                .any(|by| ledger.is_author(by, &who.name)) =>
+        {
+            "made a part of this change"
+        }
         false => return None,
     };
     // A pipeline cannot relax the gate of a fleet's policy.

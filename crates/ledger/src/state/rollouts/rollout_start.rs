@@ -9,9 +9,9 @@ use oast_model::codec;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
-use oast_model::ids::RolloutId;
+use oast_model::ids::{RolloutId, RunId};
 use oast_model::names::FleetName;
-use oast_model::pipeline::{OnFailure, RolloutStrategy};
+use oast_model::pipeline::{OnFailure, RolloutGate, RolloutStrategy};
 use oast_model::principal::{AccessVerb, Principal, PrincipalKind};
 use oast_model::reason::{EndReason, ReasonCode, released};
 use oast_model::resource::{FleetSpec, ProviderKind};
@@ -23,6 +23,7 @@ use super::policy::{self, PolicyVerdict, PolicyWait};
 use super::rollout_control::{OperatorStamp, revocation_reason};
 use super::{release_choice, rollback};
 use crate::state::runs::run;
+use crate::state::sources::commit_order::CommitStanding;
 use crate::state::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, Rollout,
     RolloutHooks, RolloutPhase, RolloutRequest, Run, RunStage, StageKind, StageState,
@@ -143,12 +144,10 @@ pub(crate) fn request_rollout(
     };
     let fleet = fleet.ok_or_else(not_found)?;
     check_not_barred(fleet, &rollout_request.version)?;
-    let newest = fleet
-        .requested
-        .as_ref()
-        .and_then(|requested| requested.run)
-        .max(fleet.target.as_ref().and_then(|target| target.run));
-    if rollout_request.run.is_some() && rollout_request.run < newest {
+    if rollout_request
+        .run
+        .is_some_and(|run| is_overtaken(ledger, fleet, run))
+    {
         let (version, fleet) = (rollout_request.version, name.clone());
         return Err(ReasonCode::RequestOvertaken { version, fleet }.into());
     }
@@ -157,6 +156,18 @@ pub(crate) fn request_rollout(
         .next()
     {
         return Err(problem.into());
+    }
+    if rollout_request.run.is_some()
+        && let Some(hook) = ledger.crossed_hook(fleet, &rollout_request.version)
+        && ledger.has(Feature::MoveKinds)
+    {
+        let (version, fleet, hook) = (rollout_request.version, name.clone(), hook.command);
+        return Err(ReasonCode::BehindHook {
+            version,
+            fleet,
+            hook,
+        }
+        .into());
     }
     let may_start = can_start_now(ledger, cx, fleet, &rollout_request)?;
     // The leader's repair is no newer wish than a request that waits for the policy.
@@ -173,6 +184,21 @@ pub(crate) fn request_rollout(
         replace_queued(ledger, cx, name, None);
     }
     Ok(Some(id))
+}
+
+/// Whether a later run has asked for the fleet, with a commit that is not older.
+pub(crate) fn is_overtaken(ledger: &Ledger, fleet: &FleetRecord, run: RunId) -> bool {
+    let queued = fleet
+        .requested
+        .as_ref()
+        .map(|queued| (queued.run, &queued.version));
+    let target = fleet
+        .target
+        .as_ref()
+        .map(|target| (target.run, &target.version));
+    queued.into_iter().chain(target).any(|(other, version)| {
+        other > Some(run) && ledger.standing_of(run, version) != CommitStanding::Ahead
+    })
 }
 
 /// Every way in which a request's version, gates and waves do not fit the fleet. A refusal stores the
@@ -205,9 +231,9 @@ fn unmeasured_version(
     rollout_request: &RolloutRequest,
 ) -> Option<String> {
     let own = fleet.policy().into_iter().flat_map(|policy| &policy.gates);
-    let is_compared = own.chain(&rollout_request.gates).any(
-        |gate| matches!(gate, oast_model::pipeline::RolloutGate::Compare(gate) if gate.is_built_in),
-    );
+    let is_compared = own
+        .chain(&rollout_request.gates)
+        .any(|gate| matches!(gate, RolloutGate::Compare(gate) if gate.is_built_in));
     (is_compared && rollout_request.run.is_some() && !ledger.has_daemon(&rollout_request.version)).then(|| {
         format!(
             "the gate `compare` of fleet `{}` measures services, but {} has none: add `app.services` to the pipeline, or give the gate `errors` and `requests`",
@@ -350,6 +376,14 @@ pub(crate) fn begin_rollout(
     let kind = ledger
         .has(Feature::MoveKinds)
         .then(|| ledger.move_of(fleet, &rollout_request));
+    let authors = match terms
+        .gates
+        .iter()
+        .any(|gate| matches!(gate, RolloutGate::Approval(gate) if gate.by_others))
+    {
+        true => ledger.authors_between(fleet.good.as_ref(), &rollout_request.version),
+        false => BTreeSet::new(),
+    };
     let settings = release_choice::record_choice(ledger, name, &rollout_request);
     let avoided = settings
         .avoids
@@ -414,6 +448,7 @@ pub(crate) fn begin_rollout(
         restarts: BTreeSet::new(),
         policy: terms.policy,
         urgent: false,
+        authors,
         kind,
         fault: None,
         replica,

@@ -1,6 +1,7 @@
 //! Tests of the domain `rollouts`.
 
 mod back;
+mod commits;
 mod moves;
 mod policy;
 mod profiles;

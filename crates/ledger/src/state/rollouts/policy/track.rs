@@ -219,7 +219,7 @@ impl Ledger {
         let preceding = self.preceding_fleet(&target.spec);
         let is_newer = |version: &VersionRef| {
             let good = target.good.as_ref();
-            good.is_none_or(|good| good.image != version.image || good.number < version.number)
+            good.is_none_or(|good| good.image != version.image || self.is_older(good, version))
         };
         let offers = self.fleets.iter().filter_map(|(name, fleet)| {
             let version = self.promotable(fleet)?;
@@ -232,7 +232,13 @@ impl Ledger {
             };
             (is_source && is_newer(version)).then_some((fleet, version))
         });
-        offers.max_by_key(|(_, version)| version.number)
+        offers.reduce(|best, next| {
+            if self.is_older(next.1, best.1) {
+                best
+            } else {
+                next
+            }
+        })
     }
 
     /// One warning for each fleet of the version's team on which it failed, except `target`.

@@ -27,7 +27,9 @@ use crate::state::images::{ancestry, image, replica};
 use crate::state::rollouts::rollout_start;
 use crate::state::runs::dependency;
 use crate::state::workers::lease;
-use crate::state::{ApplyContext, CommandRejection, Ledger, ReplicaState, RolloutRequest};
+use crate::state::{
+    ApplyContext, CommandRejection, FleetRecord, Ledger, ReplicaState, RolloutRequest,
+};
 
 pub(super) fn open_run(ledger: &mut Ledger, id: RunId) -> &mut Run {
     let run = ledger.runs.get_mut(&id);
@@ -178,6 +180,26 @@ fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &Fl
     let spec = rollouts.find(|spec| spec.fleet == *fleet);
     let spec = spec.expect("the stage was planned for a rollout of the pipeline");
     let version = run.version().expect("a rollout follows the publish stage");
+    // A push that a later one has overtaken ends as superseded.
+    let is_superseded = |record: &FleetRecord| {
+        run.origin.tag().is_none() && rollout_start::is_overtaken(ledger, record, id)
+    };
+    let record = ledger
+        .fleet_named_by(&run.team, fleet)
+        .filter(|record| !is_superseded(record));
+    if let Some(reason) = record.and_then(|record| ledger.reason_to_skip(id, version, record))
+        && let Some(position) = run
+            .stages
+            .iter()
+            .position(|stage| stage.kind == StageKind::Rollout(fleet.clone()))
+        && run.stores_stages
+    {
+        let stages = &mut open_run(ledger, id).stages;
+        stages[position].state = StageState::Skipped;
+        stages[position].reason = Some(reason.clone().into());
+        stage::skip_after(stages, &reason);
+        return start_ready_stages(ledger, cx, id, None);
+    }
     let request = pipeline_request(id, spec, version);
     if let Err(rejection) = rollout_start::request_rollout(ledger, cx, fleet, request.clone()) {
         crate::state::rollouts::policy::audit_refusal(ledger, cx, &request, &rejection);
@@ -311,7 +333,8 @@ pub(crate) fn end_rollout_stage(
         (Some(stage), Err(reason)) => {
             stage.state = StageState::Failed;
             stage.reason = Some(cx.stored(reason));
-            stage::skip_after(&mut run.stages, fleet);
+            let fleet = fleet.clone();
+            stage::skip_after(&mut run.stages, &ReasonCode::EarlierFleetFailed { fleet });
         }
         (None, result) => {
             let failure = result.err().map(|reason| reason.stable_text());
@@ -331,6 +354,20 @@ fn finish_run(ledger: &mut Ledger, cx: &ApplyContext, id: RunId) {
     }
     if let Some(reason) = failure_on_fleets(run) {
         return conclude(ledger, cx, id, EndStatus::Failed, reason, Vec::new());
+    }
+    let skipped = run.stages.iter().find_map(|stage| match &stage.reason {
+        Some(reason)
+            if matches!(
+                reason.code().as_deref(),
+                Some(ReasonCode::OnlyPublished { .. })
+            ) =>
+        {
+            Some(reason.clone())
+        }
+        _ => None,
+    });
+    if let Some(reason) = skipped {
+        return conclude(ledger, cx, id, EndStatus::Succeeded, reason, Vec::new());
     }
     let version = run.version().cloned();
     let mut failures = std::mem::take(&mut run.details).into_iter();

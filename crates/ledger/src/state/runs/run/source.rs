@@ -12,6 +12,7 @@ use oast_model::task::{EndStatus, RolloutConcern, RunOrigin, SourceOutput, StepP
 use super::progress::{open_run, start_ready_stages};
 use super::{Run, RunPhase, StageKind, StageOutput, conclude, stage};
 use crate::state::runs::dependency;
+use crate::state::sources::commit_order::{CommitStanding, record_history};
 use crate::state::sources::reference;
 use crate::state::sources::reference::BaseState;
 use crate::state::workers::sites;
@@ -83,7 +84,24 @@ pub(super) fn supersede_older_runs(ledger: &mut Ledger, cx: &ApplyContext, id: R
         group: concurrency.group,
     };
     let others = ledger.index.group(&key).map(|group| group.runs());
-    let others = others.unwrap_or_default();
+    let mut others = others.unwrap_or_default();
+    // A later run of an older commit deploys nothing, so it must not cancel the run that would.
+    others.retain(|other| {
+        let pair = ledger
+            .runs
+            .get(other.min(&id))
+            .zip(ledger.runs.get(other.max(&id)));
+        let standing = pair
+            .filter(|(earlier, later)| earlier.repository == later.repository)
+            .and_then(|(earlier, later)| {
+                ledger.standing_against(
+                    later,
+                    earlier.origin.commit()?,
+                    Some(earlier.origin.watched_ref()?),
+                )
+            });
+        standing != Some(CommitStanding::Behind)
+    });
     let superseded = |run: RunId| ReasonCode::RunSuperseded {
         run,
         group: key.group.to_string(),
@@ -105,6 +123,9 @@ pub(super) fn supersede_older_runs(ledger: &mut Ledger, cx: &ApplyContext, id: R
 }
 
 pub(super) fn source_done(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, source: SourceOutput) {
+    if let Some(history) = &source.history {
+        record_history(ledger, id, history);
+    }
     let run = ledger.runs.get(&id).expect("the caller holds an open run");
     let mut pipeline = source.pipeline;
     if ledger.has(Feature::DefaultBranches) && run.is_trigger_read() {

@@ -175,7 +175,7 @@ pub(super) fn ready_stages(stages: &[RunStage]) -> Vec<usize> {
 }
 
 /// Skips every stage that depends on the failed rollout to this fleet.
-pub(super) fn skip_after(stages: &mut [RunStage], fleet: &FleetName) {
+pub(super) fn skip_after(stages: &mut [RunStage], reason: &ReasonCode) {
     for position in 0..stages.len() {
         let is_lost = |before: &usize| {
             matches!(
@@ -185,9 +185,8 @@ pub(super) fn skip_after(stages: &mut [RunStage], fleet: &FleetName) {
         };
         let stage = &stages[position];
         if stage.state == StageState::Pending && stage.after.iter().any(is_lost) {
-            let fleet = fleet.clone();
             stages[position].state = StageState::Skipped;
-            stages[position].reason = Some(ReasonCode::EarlierFleetFailed { fleet }.into());
+            stages[position].reason = Some(reason.clone().into());
         }
     }
 }

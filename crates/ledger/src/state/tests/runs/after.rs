@@ -54,6 +54,7 @@ pub(crate) fn read(world: &mut World, run: RunId, file: &str) {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     world.end_task(token, WorkOutput::Source(Box::new(source)));
 }
@@ -451,6 +452,7 @@ fn a_value_without_effect_fails_only_a_pipeline_that_never_published() {
             author: None,
             doubts: Vec::new(),
             ineffective: vec![problem.clone()],
+            history: None,
         }))));
     for outcome in [skipped, read_fully] {
         for (version, published, fails) in [(3, false, true), (3, true, false), (2, false, false)] {

@@ -109,6 +109,7 @@ impl World {
             author: None,
             doubts: Vec::new(),
             ineffective: Vec::new(),
+            history: None,
         };
         self.end_task(token, WorkOutput::Source(Box::new(source)));
         self.lease(run)

@@ -61,6 +61,7 @@ pub(crate) fn baked(file: &str) -> AttemptOutcome {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     }))))
 }
 

@@ -320,6 +320,7 @@ fn gives(world: &mut World, origin: RunOrigin, secret: &str) -> bool {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     world.end_task(token, WorkOutput::Source(Box::new(source)));
     let token = world.lease(run);

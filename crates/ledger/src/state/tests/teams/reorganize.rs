@@ -454,6 +454,7 @@ fn the_old_team_builds_on_a_moved_image_only_once_it_is_shared() {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     world.end_task(token, WorkOutput::Source(Box::new(source)));
     let waiting = world.ledger.runs().get(&run).expect("open");

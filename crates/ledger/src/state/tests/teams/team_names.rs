@@ -72,6 +72,7 @@ fn report_pipeline(world: &mut World, team: &str, text: &str) -> RunId {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     world.end_task(token, WorkOutput::Source(Box::new(source)));
     run

@@ -103,6 +103,7 @@ fn baking(step: &str, image: &str) -> World {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     let outcome = AttemptOutcome::Succeeded(Box::new(WorkOutput::Source(Box::new(source))));
     world

@@ -115,6 +115,7 @@ fn read_pipeline(world: &mut World, keys: &str) -> RunId {
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
+        history: None,
     };
     let output = Box::new(WorkOutput::Source(Box::new(source)));
     let report = TaskReport::Finished(AttemptOutcome::Succeeded(output));

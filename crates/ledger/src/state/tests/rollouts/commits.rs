@@ -1,0 +1,114 @@
+//! Runs and approvals in the order of commits.
+
+use oast_model::commits::{CommitGraph, parse_log};
+use oast_model::task::RunRef;
+
+use super::script::*;
+use crate::state::tests::*;
+
+/// `c1` to `c3` follow each other, `fix` replaces `c2`, and `far` is unrelated.
+fn after_pushes(commits: &[&str]) -> World {
+    let log = "c3 c2\0mia\nc2 c1\0Bob <bob>\0Cy <cy>\nfix c1\0bob\nc1 \0dee\nfar \0dee";
+    let mut world = running(0);
+    world.commit_graph = Some(CommitGraph::of(&parse_log(log)));
+    commits.iter().for_each(|commit| deploy(&mut world, commit));
+    world
+}
+
+/// Starts a run as a tag does, or as the retry of a push does.
+fn submit(world: &mut World, commit: &str, is_tag: bool) {
+    let (branch, reference) = match is_tag {
+        true => (
+            "tag:v1",
+            RunRef::Tag {
+                name: "v1".to_owned(),
+                is_watched: true,
+            },
+        ),
+        false => ("main", RunRef::Branch),
+    };
+    let origin = RunOrigin::Git {
+        url: "http://127.0.0.1/git/web.git".to_owned(),
+        branch: branch.to_owned(),
+        commit: commit.to_owned(),
+        before: None,
+        credentials: None,
+        reference,
+    };
+    world.farm(Command::SubmitRun(SubmitRun {
+        repository: Some(name("web")),
+        origin,
+        ..submission(b"")
+    }));
+}
+
+/// The commits of the fleet and of its channel.
+fn current(world: &World) -> [&str; 2] {
+    let channel = world
+        .ledger
+        .channel(&name("web"), &name("candidate"))
+        .expect("published");
+    [serving(world)[0], channel].map(|number| {
+        let version = world.ledger.versions().get(&world.version(number));
+        version
+            .and_then(|version| version.commit.as_deref())
+            .expect("a commit")
+    })
+}
+
+#[test]
+fn a_tag_or_retry_that_is_not_newer_is_only_published() {
+    for (head, commit, is_tag) in [
+        ("c3", "c2", true),
+        ("c3", "c2", false),
+        ("fix", "c2", false),
+        ("c3", "far", true),
+    ] {
+        let mut world = after_pushes(&[head]);
+        submit(&mut world, commit, is_tag);
+        world.settle();
+        assert_eq!(current(&world), [head, head], "{commit}");
+        assert!(world.ledger.runs().is_empty());
+        move_to(&mut world, 2, false);
+        world.settle();
+        assert_eq!(current(&world)[0], commit, "a user may deploy it");
+    }
+}
+
+#[test]
+fn tags_that_are_pushed_together_end_on_the_newest_commit() {
+    for commits in [["c3", "c2"], ["c2", "c3"]] {
+        let mut world = after_pushes(&["c1"]);
+        commits
+            .iter()
+            .for_each(|commit| submit(&mut world, commit, true));
+        world.settle();
+        assert_eq!(current(&world), ["c3", "c3"]);
+    }
+}
+
+#[test]
+fn a_forced_push_deploys() {
+    for head in ["c1", "fix", "far"] {
+        assert_eq!(current(&after_pushes(&["c3", head])), [head, head]);
+    }
+}
+
+#[test]
+fn a_forced_push_crosses_no_irreversible_hook() {
+    let mut world = after_pushes(&["c1"]);
+    declare(&mut world, "hooks: { before: [drop] }");
+    deploy(&mut world, "c3");
+    deploy(&mut world, "c2");
+    assert_eq!(current(&world)[0], "c3");
+}
+
+#[test]
+fn no_author_of_an_added_commit_approves() {
+    let mut world = after_pushes(&["c1"]);
+    declare(&mut world, APPROVAL);
+    deploy(&mut world, "c3");
+    let accepted = ["mia", "bob", "cy", "dee"]
+        .map(|user| steer(&mut world, user, RolloutControl::Approve).is_ok());
+    assert_eq!(accepted, [false, false, false, true]);
+}
