@@ -594,6 +594,10 @@ fn first_rollout_note(view: &Ledger, desired_spec: &resource::FleetSpec) -> Opti
     }
     let record = view.images().get(image);
     let record = record.filter(|record| record.team == desired_spec.team)?;
+    // The note on its failed rollout says how to try that again.
+    if fleet.is_some_and(|fleet| fleet.last.is_some()) {
+        return None;
+    }
     let number = record.channels.get(&desired_spec.channel.channel)?;
     Some(format!(
         "Fleet {name} has no version yet. To roll out its channel's version: oast rollout start {name} {image}:{number}"

@@ -299,5 +299,7 @@ features! {
         UndeclaredSets = "undeclared-sets",
         /// Repositories keep their recent commits, which order versions and name their authors.
         CommitHistory = "commit-history",
+        /// Corrected settings replace a rollout that waits to begin, and their authors cannot approve them.
+        SettingsReview = "settings-review",
     }
 }

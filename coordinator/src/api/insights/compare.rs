@@ -267,6 +267,7 @@ fn compare_settings(
     let (Some(old_fleet), Some(new_fleet)) = (from.fleet, to.fleet) else {
         return Err("they belong to a fleet, and no fleet was named");
     };
+    let fleet = new_fleet;
     let (old_fleet, new_fleet) = (&old_fleet.spec.name, &new_fleet.spec.name);
     let old = view.revision(old_fleet, from.revision);
     let new = view.revision(new_fleet, to.revision);
@@ -276,7 +277,11 @@ fn compare_settings(
         }
     }
     // Each fleet numbers the versions of its own secrets.
-    let changes = old.changes_to(new).into_iter();
+    let changes = match old_fleet == new_fleet {
+        true => fleet.changes_between(old, new),
+        false => old.changes_to(new),
+    }
+    .into_iter();
     let changes = changes
         .filter(|change| old_fleet == new_fleet || !matches!(change, SettingChange::Rotated(..)));
     Ok(changes.map(|change| change.to_string()).collect())

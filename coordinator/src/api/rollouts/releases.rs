@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use oast_ledger::rollout::forecast;
 use oast_ledger::state::{
-    CommandRejection, FleetRecord, Ledger, RolloutRequest, RolloutSettings, SettingsIntent,
+    CommandRejection, FleetRecord, Ledger, RevisionRecord, RolloutRequest, RolloutSettings,
+    SettingsIntent,
 };
 use oast_model::release::SettingsMismatch;
 use oast_model::resource::{FleetSpec, Resource};
@@ -78,7 +79,7 @@ impl ApiCore {
         let findings = observation.findings_for(view.has_daemon(&request.version));
         let warnings = frozen.into_iter().chain(findings).collect();
         let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
-        Some(with_settings(plan, &settings))
+        Some(with_changes(plan, view, fleet, request))
     }
 }
 
@@ -111,13 +112,46 @@ pub(super) fn list_obstacles(obstacles: &[String]) -> String {
     }
 }
 
-/// Adds the changes of settings to a plan, below its first line.
-pub(super) fn with_settings(
-    mut plan: v1::RolloutPlan,
+/// The lines of a rollout's settings, with the old and new values.
+pub(super) fn describe_settings(
+    view: &Ledger,
+    fleet: &FleetRecord,
     settings: &RolloutSettings,
+    new: &RevisionRecord,
+) -> Vec<String> {
+    let mut lines = fleet.describe_values(view.revision(&fleet.spec.name, settings.from), new);
+    lines.extend(settings.describe().into_iter().skip(settings.changes.len()));
+    lines
+}
+
+/// Adds the commits, settings and skipped hooks to a plan, below its first line.
+pub(super) fn with_changes(
+    mut plan: v1::RolloutPlan,
+    view: &Ledger,
+    fleet: &FleetRecord,
+    request: &RolloutRequest,
 ) -> v1::RolloutPlan {
-    plan.settings = settings.describe();
-    let lines = plan.settings.iter().map(|line| format!("     {line}\n"));
+    let mut lines = Vec::from_iter(
+        fleet
+            .good
+            .as_ref()
+            .and_then(|good| view.describe_commits(good, &request.version)),
+    );
+    if let Ok(choice) = view.choose_settings(fleet, request) {
+        plan.settings = choice.summary.describe();
+        lines.extend(describe_settings(
+            view,
+            fleet,
+            &choice.summary,
+            &choice.content,
+        ));
+        lines.extend(fleet.describe_skipped_hooks(&view.hooks_for(
+            fleet,
+            request,
+            &choice.summary,
+        )));
+    }
+    let lines = lines.iter().map(|line| format!("     {line}\n"));
     let second_line = plan.text.find('\n').map_or(0, |end| end + 1);
     plan.text
         .insert_str(second_line, &lines.collect::<String>());
@@ -175,6 +209,23 @@ fn settings_delay_note(
 ) -> Option<String> {
     let name = &spec.name;
     let changed = view.fleet_with_new_settings(spec);
+    let is_edit = changed.is_some() || stored.spec.profile() != spec.profile();
+    if is_edit
+        && !hold
+        && let Some((old, _)) = view.correction_of(&view.redeclared(stored, spec))
+    {
+        return Some(format!(
+            "This replaces rollout {} of fleet {name}, which has not begun. Its approvals no longer count.",
+            old.id
+        ));
+    }
+    if let (None, Some((id, _))) = (&stored.target, stored.last)
+        && stored.good.is_none()
+    {
+        return Some(format!(
+            "Fleet {name} runs nothing, because {id} failed. To try again: oast rollout retry {name}"
+        ));
+    }
     if view
         .unreleased_changes(changed.as_ref().unwrap_or(stored))
         .is_empty()

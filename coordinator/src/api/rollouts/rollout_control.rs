@@ -224,7 +224,7 @@ impl FleetsApi {
         let routes = view.route_notes(&fleet.spec, &version, &sizes);
         let mut plan = plan_to_proto(plan, id, problem, warnings, routes);
         plan.lacks_secret = Some(view.lacks_secret(fleet, &request));
-        Ok(releases::with_settings(plan, &settings))
+        Ok(releases::with_changes(plan, &view, fleet, &request))
     }
 
     /// The newest rollout of this version to the fleet that was rolled back.
@@ -319,9 +319,10 @@ pub(super) fn plan_to_proto(
     plan: RolloutPlan,
     id: Option<PlanId>,
     problem: String,
-    warnings: Vec<String>,
+    mut warnings: Vec<String>,
     routes: Vec<String>,
 ) -> v1::RolloutPlan {
+    warnings.extend(plan.outage.map(|batch| format!("no instance serves during batch {batch}; `maxSurge: 1` with `maxUnavailable: 0` avoids that")));
     let mut text = plan.to_string();
     text.extend(routes.iter().map(|line| format!("image: {line}\n")));
     text.extend(warnings.iter().map(|line| format!("warning: {line}\n")));

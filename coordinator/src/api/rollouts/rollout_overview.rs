@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use oast_ledger::rollout::{
-    GateChart, TrackInput, TrackStop, approval_effect, gate_charts, rejection_effect,
-    remaining_work, track_stops,
+    GateChart, RolloutJudgment, TrackInput, TrackStop, approval_effect, gate_charts,
+    rejection_effect, remaining_work, track_stops,
 };
-use oast_ledger::state::{Rollout, RolloutPhase};
-use oast_model::fleet::GateOutcome;
+use oast_ledger::state::{FleetRecord, Rollout, RolloutPhase};
+use oast_model::fleet::{GateOutcome, ObservedFleet};
 use oast_model::ids::RolloutId;
 use oast_model::reason::FleetOutcome;
+use oast_model::time::Timestamp;
 use oast_proto::v1;
 use oast_proto::v1::fleets_client::FleetsClient;
 use tonic::Status;
 
+use super::releases::describe_settings;
 use crate::api::FleetsApi;
 use crate::api::auth::ApiCaller;
 use crate::api::runs::service::parse_required_field;
@@ -80,7 +82,16 @@ impl FleetsApi {
         };
         let can_return = old.is_none_or(|old| old.revoked.is_none());
         let charts = gate_charts(&rollout, observation.as_ref());
+        let content = view.revision(&rollout.fleet, rollout.settings.to);
+        let now = self.farm.clock().wall();
         Ok(v1::RolloutOverview {
+            settings: fleet
+                .map(|fleet| describe_settings(&view, fleet, &rollout.settings, content))
+                .unwrap_or_default(),
+            notes: fleet
+                .filter(|_| rollout.is_on_trial())
+                .map(|fleet| review_notes(&view, fleet, &rollout, observation.as_ref(), now))
+                .unwrap_or_default(),
             commit,
             changes,
             track: stops.into_iter().map(stop_to_proto).collect(),
@@ -130,6 +141,48 @@ impl FleetsApi {
         }
         (earlier, later)
     }
+}
+
+fn review_notes(
+    view: &FarmView,
+    fleet: &FleetRecord,
+    rollout: &Rollout,
+    observation: Option<&ObservedFleet>,
+    now: Timestamp,
+) -> Vec<String> {
+    let mut notes = Vec::from_iter(
+        match observation.and_then(|seen| view.judgment_of(rollout, seen)) {
+            None => Some("The state of its instances is unknown.".to_owned()),
+            Some(RolloutJudgment::Sound(1)) => {
+                Some("The instance that has passed is still healthy.".to_owned())
+            }
+            Some(RolloutJudgment::Sound(count @ 2..)) => Some(format!(
+                "The {count} instances that have passed are still healthy."
+            )),
+            Some(other) => other
+                .objection()
+                .map(|why| format!("It cannot continue now: {why}.")),
+        },
+    );
+    if rollout.approvals().len() < rollout.required_approvals() {
+        let commits = rollout
+            .from
+            .as_ref()
+            .and_then(|from| view.describe_commits(from, &rollout.to));
+        let hooks = rollout
+            .hooks
+            .list
+            .iter()
+            .filter(|hook| hook.is_irreversible);
+        let hooks = hooks.map(|hook| format!("runs the irreversible hook {}", hook.command));
+        let facts = commits
+            .into_iter()
+            .chain(hooks)
+            .chain(fleet.describe_skipped_hooks(&rollout.hooks.list));
+        notes.extend(facts.map(|fact| format!("It {fact}.")));
+        notes.extend(view.describe_approvers(rollout, now));
+    }
+    notes
 }
 
 fn stop_to_proto(stop: TrackStop) -> v1::TrackStop {

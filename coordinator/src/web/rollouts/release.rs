@@ -58,6 +58,11 @@ pub(super) fn review_section(rollout: &v1::Rollout, overview: &v1::RolloutOvervi
 
 fn changes_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
     let is_first = rollout.from.is_empty();
+    let settings = if overview.settings.is_empty() {
+        &rollout.settings
+    } else {
+        &overview.settings
+    };
     let has_new_version = rollout.from != rollout.to;
     let comparison = format!(
         "{}&fleet={}&from_revision={}&to_revision={}",
@@ -85,9 +90,10 @@ fn changes_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Mar
             }
             (None, None) => { p.quiet { "The version was deleted." } }
         }
-        @if !rollout.settings.is_empty() {
+        @for note in &overview.notes { p.quiet { (words::render_remark(note)) } }
+        @if !settings.is_empty() {
             h3 { "Settings" }
-            ul.commits { @for change in &rollout.settings { li { (change) } } }
+            ul.commits { @for change in settings { li { (change) } } }
         }
     }
 }

@@ -77,6 +77,8 @@ pub struct RolloutPlan {
     pub waits_for: Vec<String>,
     /// The hooks that run before and after the batches.
     pub hooks: Vec<RolloutHook>,
+    /// The number of the first batch that takes the last serving instances out of service.
+    pub outage: Option<usize>,
 }
 
 impl RolloutPlan {
@@ -137,6 +139,7 @@ pub fn forecast(
         at_most: Duration::ZERO,
         waits_for: Vec::new(),
         hooks: Vec::new(),
+        outage: None,
     };
     let Some(mut selector) = BatchSelector::of(&input) else {
         return Ok(plan);
@@ -164,6 +167,9 @@ pub fn forecast(
             plan.calls.create += instances.len() - there;
         }
         plan.calls.drain += serving;
+        if serving > 0 && serving == selector.all_serving() {
+            plan.outage.get_or_insert(plan.batches.len() + 1);
+        }
         let measured = measured.filter(|_| !back && matches!(choice.act, PlannedAction::Deploy));
         let observed = choice.soak.duration().max(measured.unwrap_or_default());
         plan.at_least += observed;

@@ -454,6 +454,11 @@ impl<'a> BatchSelector<'a> {
         members.filter(|place| self.members[**place].serves).count()
     }
 
+    /// The number of instances in service, with surge instances.
+    pub(super) fn all_serving(&self) -> usize {
+        self.members.len() - self.out + self.spares_serving() as usize
+    }
+
     /// The number of surge instances in service.
     pub(super) fn spares_serving(&self) -> u32 {
         let spares = self.spares.iter().filter(|spare| spare.serves);

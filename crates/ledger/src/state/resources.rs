@@ -21,11 +21,11 @@ use super::fleets::revisions::{self, FleetReleases};
 use super::fleets::scaling::{self, ScalingRecord};
 use super::fleets::teardown;
 use super::rollouts::policy::FleetTrackRecord;
-use super::rollouts::release_choice;
 use super::rollouts::rollout::{Rollout, RolloutPhase, RolloutRequest};
 use super::rollouts::rollout_control::OperatorStamp;
 use super::rollouts::rollout_start::{WAY_BACK, WELL_MAX};
 use super::rollouts::unreleased::UnreleasedLease;
+use super::rollouts::{correction, release_choice};
 use super::runs::dependency::FailedPush;
 use super::runs::input_version::RecordedPush;
 use super::sources::default_branch::TriggerOwnership;
@@ -421,10 +421,25 @@ pub(super) fn apply(
             if let Some(fleet) = changed.as_ref().filter(|_| !hold) {
                 ledger.declared_request(fleet, &who.name)?;
             }
+            let running = ledger
+                .fleets
+                .get(&spec.name)
+                .filter(|fleet| fleet.target.is_some());
+            let changes_release = changed.is_some()
+                || running.is_some_and(|fleet| fleet.spec.profile() != spec.profile());
+            let name = spec.name.clone();
             let reply = apply_fleet(ledger, cx, spec, &moved, &foreign)?;
+            let is_reviewed = changes_release && ledger.has(Feature::SettingsReview);
+            if is_reviewed {
+                let fleet = ledger.fleets.get_mut(&name).expect("it was just applied");
+                fleet.releases.edited_by.insert(who.name.clone());
+            }
             if let Some(fleet) = changed {
                 let requested_by = (!hold).then(|| who.name.clone());
                 release_choice::settings_applied(ledger, cx, &fleet.spec.name, requested_by);
+            }
+            if is_reviewed && !hold {
+                correction::replace_waiting_rollout(ledger, cx, &name, &who.name);
             }
             Ok(reply)
         }

@@ -4,6 +4,7 @@
 //! active rollout. The leader plans each batch, and `batch` checks it again against the current state.
 
 pub(super) mod batch;
+pub(super) mod correction;
 mod evidence;
 pub(super) mod fault;
 pub(super) mod hook;
@@ -11,6 +12,7 @@ pub(super) mod hook_history;
 pub(super) mod moves;
 pub(super) mod policy;
 pub(super) mod release_choice;
+mod review;
 pub(super) mod rollback;
 pub(super) mod rollout;
 pub(super) mod rollout_control;

@@ -150,6 +150,7 @@ impl RolloutOutcome {
             || (rollout.back && is_older);
         match rollout.phase {
             RolloutPhase::Succeeded if !rollout.restarts.is_empty() => None,
+            _ if rollout.was_corrected() => None,
             // A rollback to another version ended it and took over its instances.
             RolloutPhase::Failed if rollout.debt.is_empty() && from.is_some() => {
                 Some(RolloutOutcome::RolledBack)

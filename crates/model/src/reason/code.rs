@@ -137,6 +137,7 @@ reason_codes! {
         => "published, but not deployed: {cause}; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "behind_hook" BehindHook { version: VersionRef, fleet: FleetName, hook: String }
         => "{version} is older than the irreversible hook `{hook}`; to deploy it anyway, run `oast rollout start {fleet} {version}`";
+    "settings_corrected" SettingsCorrected { by: String } => "{by} corrected its settings before it began";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";
     "version_blocked" VersionBlocked { version: VersionRef, fleet: FleetName }
         => "{version} was rolled back on fleet `{fleet}` and is blocked there";

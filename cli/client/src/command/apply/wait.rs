@@ -19,8 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Where a fleet's declared settings are.
 #[derive(Debug, PartialEq, Eq)]
 enum SettingsProgress<'a> {
-    /// The fleet runs them, or has no release yet.
+    /// The fleet runs them, or has had no rollout yet.
     Done,
+    /// No instance serves them.
+    Down,
     /// This rollout brings them, or they are queued behind it.
     Behind(&'a str),
     /// Their rollout is about to start.
@@ -31,12 +33,22 @@ enum SettingsProgress<'a> {
 
 fn settings_progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
     let is_target = fleet.unreleased_settings.is_empty();
+    let has_failed = fleet.good.is_empty() && !fleet.last_rollout.is_empty() && fleet.total > 0;
+    let is_down = fleet
+        .status
+        .as_ref()
+        .is_some_and(|status| status.state == "down")
+        && fleet
+            .instances
+            .iter()
+            .all(|one| !["missing", "creating"].contains(&one.state.as_str()));
     let is_moving = is_target && fleet.target_revision != fleet.good_revision;
     match fleet.active_rollout.as_str() {
         "" if fleet.settings_queued => SettingsProgress::Starting,
         id if !id.is_empty() && (fleet.settings_queued || is_moving) => {
             SettingsProgress::Behind(id)
         }
+        "" if is_target && (has_failed || is_down) => SettingsProgress::Down,
         _ if is_target => SettingsProgress::Done,
         _ => SettingsProgress::Stuck,
     }
@@ -78,6 +90,18 @@ pub(super) async fn for_settings(
                     continue;
                 }
                 SettingsProgress::Done => failure,
+                SettingsProgress::Down => {
+                    let command = if fleet.good.is_empty() {
+                        "rollout retry"
+                    } else {
+                        "fleet show"
+                    };
+                    print_note(strip_control_sequences(&format!(
+                        "error: fleet {0} does not serve these settings: run `oast {command} {0}`",
+                        fleet.name
+                    )));
+                    Some(ProcessExit::Failed)
+                }
                 SettingsProgress::Stuck => {
                     print_note(strip_control_sequences(&format!(
                         "error: fleet {} has not rolled out its settings: {}",
@@ -121,5 +145,16 @@ mod tests {
             };
             assert_eq!(settings_progress(&fleet), expected, "{fleet:?}");
         }
+    }
+
+    #[test]
+    fn a_fleet_whose_first_rollout_failed_does_not_serve_its_settings() {
+        let mut fleet = v1::Fleet {
+            total: 1,
+            ..v1::Fleet::default()
+        };
+        assert_eq!(settings_progress(&fleet), SettingsProgress::Done);
+        fleet.last_rollout = "ro-1".to_owned();
+        assert_eq!(settings_progress(&fleet), SettingsProgress::Down);
     }
 }

@@ -141,6 +141,9 @@ pub struct FleetReleases {
     /// The profile before its first change; `None` while that is the declared one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_profile: Option<Box<InstanceProfile>>,
+    /// Who has changed the declared settings or profile since the fleet last ran them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) edited_by: BTreeSet<String>,
 }
 
 impl FleetReleases {
@@ -486,8 +489,15 @@ pub(crate) fn record_success(ledger: &mut Ledger, id: RolloutId) {
         // Otherwise the next version would bring back the settings that the user has rejected.
         block_revision(ledger, name, id, settings.to, settings.from);
     }
+    let is_declared = ledger
+        .fleets
+        .get(name)
+        .is_some_and(|fleet| ledger.unreleased_changes(fleet).is_empty());
     let fleet = ledger.fleets.get_mut(name).expect("a rollout's fleet");
     let releases = &mut fleet.releases;
+    if is_declared {
+        releases.edited_by.clear();
+    }
     releases.good = settings.to;
     releases.blocked.retain(|one| one.revision != settings.to);
     if !is_other {

@@ -209,6 +209,14 @@ impl Rollout {
         self.blames_version() && !(returns && self.fault.is_none())
     }
 
+    /// Whether it ended before it began, because its settings were corrected.
+    pub fn was_corrected(&self) -> bool {
+        matches!(
+            self.reason.as_ref().and_then(EndReason::code).as_deref(),
+            Some(ReasonCode::SettingsCorrected { .. })
+        )
+    }
+
     /// Whether aborting it blocks its version or its settings on the fleet.
     pub fn blocks_when_aborted(&self) -> bool {
         self.is_blamed() && self.old_release() != Some(self.new_release())
@@ -591,7 +599,10 @@ pub(crate) fn finish(
             }
             Ok(())
         }
-        RolloutPhase::RolledBack if rollout.hooks.has_begun() && rollout.batches.is_empty() => {
+        RolloutPhase::RolledBack
+            if (rollout.hooks.has_begun() || rollout.kind.is_some())
+                && rollout.batches.is_empty() =>
+        {
             let fleet = rollout.fleet.clone();
             Err(ReasonCode::FleetUnchanged { fleet, cause })
         }

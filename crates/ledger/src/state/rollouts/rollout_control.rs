@@ -285,7 +285,7 @@ pub(crate) fn apply_control(
 }
 
 /// Why this user's approval does not count; None if it does.
-fn own_change(ledger: &Ledger, open: &Rollout, who: &Principal) -> Option<String> {
+pub(super) fn own_change(ledger: &Ledger, open: &Rollout, who: &Principal) -> Option<String> {
     let by_others =
         |gate: &RolloutGate| matches!(gate, RolloutGate::Approval(approval) if approval.by_others);
     if !ledger.has(Feature::ApprovalByOthers) || !open.gates.iter().any(by_others) {

@@ -376,14 +376,6 @@ pub(crate) fn begin_rollout(
     let kind = ledger
         .has(Feature::MoveKinds)
         .then(|| ledger.move_of(fleet, &rollout_request));
-    let authors = match terms
-        .gates
-        .iter()
-        .any(|gate| matches!(gate, RolloutGate::Approval(gate) if gate.by_others))
-    {
-        true => ledger.authors_between(fleet.good.as_ref(), &rollout_request.version),
-        false => BTreeSet::new(),
-    };
     let settings = release_choice::record_choice(ledger, name, &rollout_request);
     let avoided = settings
         .avoids
@@ -393,6 +385,20 @@ pub(crate) fn begin_rollout(
         fleet_record.and_then(|fleet| ledger.replica_wait(&fleet.spec, &rollout_request.version));
     let back = fleet_record
         .is_some_and(|fleet| ledger.is_recent_return(fleet, &rollout_request, &settings, cx.now));
+    let mut authors = BTreeSet::new();
+    let is_reviewed = terms
+        .gates
+        .iter()
+        .any(|gate| matches!(gate, RolloutGate::Approval(gate) if gate.by_others));
+    if let Some(fleet) = fleet_record.filter(|_| is_reviewed) {
+        authors = ledger.authors_between(fleet.good.as_ref(), &rollout_request.version);
+        if !ledger
+            .revision(name, settings.from)
+            .has_same_keys(ledger.revision(name, settings.to))
+        {
+            authors.extend(fleet.releases.edited_by.iter().cloned());
+        }
+    }
     let hooks = fleet_record.map(|fleet| ledger.hooks_for(fleet, &rollout_request, &settings));
     let fleet = ledger
         .fleets

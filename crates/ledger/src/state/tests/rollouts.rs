@@ -6,6 +6,7 @@ mod moves;
 mod policy;
 mod profiles;
 pub(super) mod releases;
+mod review;
 mod rollbacks;
 mod script;
 pub(super) mod soaks;

@@ -38,7 +38,8 @@ pub async fn restart_fleet(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let fleet = super::fetch_fleet(&client, &args.fleet).await?;
-    if args.instances.is_empty() && !fleet.outdated_secrets.is_empty() && fleet.observed {
+    let may_change = !fleet.outdated_secrets.is_empty() || !fleet.unreleased_settings.is_empty();
+    if args.instances.is_empty() && may_change && fleet.observed {
         let request = v1::PlanRolloutRequest {
             fleet: args.fleet.clone(),
             version: fleet.good.clone(),
@@ -46,7 +47,9 @@ pub async fn restart_fleet(
             ..v1::PlanRolloutRequest::default()
         };
         // The restart itself reports why it cannot start.
-        if let Ok(plan) = request_plan(&client, request).await {
+        if let Ok(plan) = request_plan(&client, request).await
+            && !plan.settings.is_empty()
+        {
             print_note(strip_control_sequences(plan.text.trim_end()));
         }
     }

@@ -20,6 +20,10 @@ pub(super) struct ReviewedRollout {
     rollout: json::Rollout,
     commit: Option<json::Commit>,
     commits: Option<json::CommitRange>,
+    #[serde(rename = "settingValues", skip_serializing_if = "Vec::is_empty")]
+    setting_values: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
 }
 
 impl ReviewedRollout {
@@ -28,6 +32,8 @@ impl ReviewedRollout {
             rollout: json::Rollout::from(rollout),
             commit: overview.commit.map(json::Commit::from),
             commits: overview.changes.map(json::CommitRange::from),
+            setting_values: overview.settings,
+            notes: overview.notes,
         }
     }
 }
@@ -73,6 +79,19 @@ pub(super) fn format_review(rollout: &v1::Rollout, overview: &v1::RolloutOvervie
         if !commit.branch.is_empty() {
             let _ = writeln!(text, "Branch: {}", strip_control_sequences(&commit.branch));
         }
+    }
+    if !overview.settings.is_empty() {
+        text.push_str("\nSettings:\n");
+    }
+    for line in &overview.settings {
+        let _ = writeln!(text, "  {}", strip_control_sequences(line));
+    }
+    if !overview.notes.is_empty() {
+        let _ = writeln!(
+            text,
+            "\n{}",
+            strip_control_sequences(&overview.notes.join("\n"))
+        );
     }
     if !overview.approve_effect.is_empty() {
         let approve = strip_control_sequences(&overview.approve_effect);

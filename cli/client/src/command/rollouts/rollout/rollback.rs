@@ -99,10 +99,21 @@ pub async fn roll_back(
         )
         .await;
     }
-    if yes {
+    let active = &fleet.active_rollout;
+    let only_stops = !active.is_empty()
+        && version == fleet.good
+        && super::fetch_rollout(&client, active)
+            .await
+            .is_ok_and(|open| open.batches.is_empty());
+    if only_stops {
+        print_note(format!(
+            "Rollout {active} has changed no instance, so this only stops it, and fleet {name} keeps running {to}. To leave that release, roll back again."
+        ));
+    } else if yes {
         print_note(format!("Rolling {change}."));
     }
     let question = match fleet.active_rollout.as_str() {
+        active if only_stops => format!("Stop rollout {active}?"),
         active if active.is_empty() || now == to => format!("Roll {change}?"),
         active => format!("Stop rollout {active} and roll {change}?"),
     };
@@ -120,7 +131,13 @@ pub async fn roll_back(
         override_reason: String::new(),
         reason: args.reason.clone(),
     };
-    control::start_and_follow(&client, output, request, args.detach).await
+    let exit = control::start_and_follow(&client, output, request, args.detach).await?;
+    if exit == ProcessExit::Ok && !only_stops && fleet.frozen.is_none() && output.is_text() {
+        print_note(format!(
+            "The next run deploys again. To hold it until the fault is fixed: oast rollout freeze {name} --reason REASON"
+        ));
+    }
+    Ok(exit)
 }
 
 /// Names the irreversible hook that a rollback to this version crosses. Returns whether there is one.

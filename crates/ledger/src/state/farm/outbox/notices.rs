@@ -77,6 +77,7 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
     let topic = NoticeTopic::Pause(rollout.fleet.clone());
     set_condition(ledger, cx, topic, cause, pause);
     let (undone, restored, by) = match (standing, &rollout.from) {
+        _ if rollout.was_corrected() => return,
         (RolloutStanding::RolledBack, from) => (&rollout.to, from.clone(), None),
         // A user's rollback has taken over its instances, and is announced when it ends.
         (RolloutStanding::Failed, Some(_)) if rollout.debt.is_empty() && !rollout.is_repeat() => {
@@ -89,6 +90,15 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
         }
         _ => return,
     };
+    let is_unchanged = rollout.kind.is_some() && rollout.batches.is_empty();
+    let reason = reason.map(|cause| match is_unchanged {
+        true => ReasonCode::FleetUnchanged {
+            fleet: rollout.fleet.clone(),
+            cause: Box::new(cause),
+        }
+        .into(),
+        false => cause,
+    });
     let notice = TeamNotice {
         restored,
         by,
