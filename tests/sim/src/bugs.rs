@@ -101,10 +101,26 @@ pub enum Bug {
     ExcessRemoval,
     /// Instances that are added during a rollout get its version instead of the good one.
     UnprovenScaleOut,
+    /// A batch gives its health check to all instances.
+    SharedCheck,
+    /// A rollback keeps the declared port, checks and connections.
+    DeclaredRollback,
+    /// A batch that has passed is not judged again, as in cluster version 4.
+    UnjudgedCanary,
+    /// A rollout goes on after an earlier fleet's rollback, as in cluster version 4.
+    IgnoredRejection,
+    /// The latest run counts as the newest commit, as in cluster version 4.
+    OrderedByRun,
+    /// Only the last commit's author cannot approve, as in cluster version 4.
+    LastAuthorOnly,
+    /// An irreversible hook precedes the approval, as in cluster version 4.
+    HookBeforeApproval,
+    /// Observations leave out the sets that a fleet no longer declares.
+    HiddenSets,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 44] = [
+pub const ALL: [Bug; 52] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -149,6 +165,14 @@ pub const ALL: [Bug; 44] = [
     Bug::ExpiredNewest,
     Bug::ExcessRemoval,
     Bug::UnprovenScaleOut,
+    Bug::SharedCheck,
+    Bug::DeclaredRollback,
+    Bug::UnjudgedCanary,
+    Bug::IgnoredRejection,
+    Bug::OrderedByRun,
+    Bug::LastAuthorOnly,
+    Bug::HookBeforeApproval,
+    Bug::HiddenSets,
 ];
 
 impl Bug {
@@ -199,6 +223,14 @@ impl Bug {
             Bug::ExpiredNewest => "expired-newest",
             Bug::ExcessRemoval => "excess-removal",
             Bug::UnprovenScaleOut => "unproven-scale-out",
+            Bug::SharedCheck => "shared-check",
+            Bug::DeclaredRollback => "declared-rollback",
+            Bug::UnjudgedCanary => "unjudged-canary",
+            Bug::IgnoredRejection => "ignored-rejection",
+            Bug::OrderedByRun => "ordered-by-run",
+            Bug::LastAuthorOnly => "last-author-only",
+            Bug::HookBeforeApproval => "hook-before-approval",
+            Bug::HiddenSets => "hidden-sets",
         }
     }
 
@@ -206,6 +238,7 @@ impl Bug {
     /// skips seeds and never changes them.
     pub fn suits(self, plan: &Plan) -> bool {
         match self {
+            _ if self.broken_promise().is_some() != plan.has_user() => false,
             // Appears only when a call arrives after its lease has ended and after the next lease
             // holder's change.
             Bug::NoEtags => {
@@ -217,7 +250,7 @@ impl Bug {
                 plan.expires() && plan.starts_current()
             }
             Bug::UnfinishedReplica => plan.is_on_azure(),
-            Bug::RepeatedCommand => plan.runs_commands(),
+            Bug::HookBeforeApproval | Bug::RepeatedCommand => plan.runs_commands(),
             Bug::NewestSecrets | Bug::FleetlessSecrets => plan.has_releases(),
             Bug::UnsharedBase => plan.shares_images(),
             Bug::UnansweredDelivery => plan.has_outbox(),
@@ -241,8 +274,25 @@ impl Bug {
             Bug::ExpiredNewest => violation.contains("expired, although the image's rule"),
             Bug::ExcessRemoval => violation.contains("out of service after a removal"),
             Bug::UnprovenScaleOut => violation.contains("creates the added instance"),
-            _ => true,
+            _ => self
+                .broken_promise()
+                .is_none_or(|words| violation.contains(words)),
         }
+    }
+
+    /// The start of the violation, for a bug that breaks one of a rollout's promises.
+    const fn broken_promise(self) -> Option<&'static str> {
+        Some(match self {
+            Bug::SharedCheck => "promise 1",
+            Bug::DeclaredRollback => "promise 2",
+            Bug::UnjudgedCanary => "promise 3",
+            Bug::IgnoredRejection => "promise 4",
+            Bug::OrderedByRun => "promise 5",
+            Bug::LastAuthorOnly => "promise 6: the author",
+            Bug::HookBeforeApproval => "promise 6: an irreversible",
+            Bug::HiddenSets => "promise 7",
+            _ => return None,
+        })
     }
 
     /// Looks up a bug by name.
@@ -264,6 +314,19 @@ pub fn plant(bug: Option<Bug>) {
 /// Whether this bug is planted.
 pub fn planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
+}
+
+/// Whether the planted bug is one that the ledger's rules of cluster version 4 have.
+pub fn has_released_rules() -> bool {
+    [
+        Bug::UnjudgedCanary,
+        Bug::IgnoredRejection,
+        Bug::OrderedByRun,
+        Bug::LastAuthorOnly,
+        Bug::HookBeforeApproval,
+    ]
+    .into_iter()
+    .any(planted)
 }
 
 /// Sets the currently running member, for bugs that make members diverge. 0 means none.

@@ -12,6 +12,7 @@ pub mod leaders;
 pub mod leases;
 pub mod outbox;
 pub mod policies;
+pub mod promises;
 pub mod pull_requests;
 pub mod quotas;
 pub mod regions;
@@ -82,6 +83,8 @@ pub struct Checks {
     pub migrations: hosted::MigrationPhases,
     /// Registers are linearizable.
     pub registers: registers::Registers,
+    /// Rollouts keep their promises, whatever the user does.
+    pub promises: promises::Promises,
 }
 
 /// More about a command, for the trace.

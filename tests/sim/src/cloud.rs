@@ -6,11 +6,13 @@
 //! Accepted calls are recorded for the checkers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use oast_model::digest::Digest;
 use oast_model::fleet::{SettingsRevision, VersionRef};
 use oast_model::ids::{LeaseToken, TaskId};
 use oast_model::names::{FleetName, InstanceName};
+use oast_model::resource::{FleetSpec, InstanceProfile};
 
 use crate::bugs::{Bug, planted};
 use crate::plan::Guests;
@@ -22,6 +24,13 @@ const OPERATIONS_MAX: usize = 64;
 /// Time from a start to the first good health check.
 const HEALTHY_AFTER: Micros = 120 * MS;
 
+/// The same for a slow version.
+const SLOW_START: Micros = 1_800 * MS;
+/// Time from a start to a late failure, which is longer than a soak.
+const FAILS_AFTER: Micros = 2_500 * MS;
+/// The health path of [`Quality::Moved`].
+pub const NEW_PATH: &str = "/new";
+
 /// How an image behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quality {
@@ -31,21 +40,37 @@ pub enum Quality {
     Sick,
     /// It is healthy, but its gate fails.
     Shut,
+    /// It takes long to become healthy.
+    Slow,
+    /// It becomes unhealthy some time after each start.
+    Leaky,
+    /// Its gate fails some time after each start.
+    Fading,
+    /// It serves, and answers health checks at [`NEW_PATH`] instead of `/`.
+    Moved,
 }
 
 impl Quality {
+    /// Each quality with its name and its letter in a recipe.
+    pub const ALL: [(Quality, &str, char); 7] = [
+        (Quality::Good, "good", 'g'),
+        (Quality::Sick, "sick", 's'),
+        (Quality::Shut, "shut", 'c'),
+        (Quality::Slow, "slow", 'w'),
+        (Quality::Leaky, "leaky", 'l'),
+        (Quality::Fading, "fading", 'f'),
+        (Quality::Moved, "moved", 'm'),
+    ];
+
     /// The disk of an image of this quality.
     pub fn disk(self) -> Digest {
-        Digest::of(match self {
-            Quality::Good => b"good disk",
-            Quality::Sick => b"sick disk",
-            Quality::Shut => b"shut disk",
-        })
+        Digest::of(format!("{} disk", Quality::ALL[self as usize].1).as_bytes())
     }
 
     /// The quality of a disk.
     pub fn from_disk(disk: &Digest) -> Quality {
-        [Quality::Sick, Quality::Shut]
+        Quality::ALL
+            .map(|(quality, ..)| quality)
             .into_iter()
             .find(|quality| quality.disk() == *disk)
             .unwrap_or(Quality::Good)
@@ -131,6 +156,8 @@ struct Instance {
     etag: u64,
     version: VersionRef,
     quality: Quality,
+    /// The fleet as the batch that made it described it.
+    spec: Option<Rc<FleetSpec>>,
     /// Accepted once, and lost only with the root.
     release: Option<Delivery>,
     phase: Phase,
@@ -167,6 +194,8 @@ pub struct Seen {
     pub replaced: u32,
     /// The revision of the release that it has accepted.
     pub revision: Option<SettingsRevision>,
+    /// Its version has begun to fail by itself.
+    pub is_worn: bool,
 }
 
 impl Seen {
@@ -175,6 +204,9 @@ impl Seen {
         self.running && self.healthy && !self.draining
     }
 }
+
+/// See [`Cloud::content`].
+pub type Content = (VersionRef, String, InstanceProfile);
 
 /// The cloud.
 #[derive(Debug)]
@@ -187,6 +219,10 @@ pub struct Cloud {
     effects: Vec<Effect>,
     rng: Rng,
     guests: Guests,
+    /// The fleet in the order of each lease.
+    specs: BTreeMap<LeaseToken, Rc<FleetSpec>>,
+    /// No version fails late any more, so that fleets can converge.
+    pub is_cured: bool,
 }
 
 /// The name under which the cloud keeps a fleet's instances.
@@ -203,6 +239,8 @@ impl Cloud {
         Cloud {
             instances: BTreeMap::new(),
             made: 0,
+            specs: BTreeMap::new(),
+            is_cured: false,
             buried: BTreeSet::new(),
             effects: Vec::new(),
             rng,
@@ -232,12 +270,39 @@ impl Cloud {
         Some(instance.release.get_or_insert_with(|| release.clone()))
     }
 
+    /// Notes what the instances get that are made under a lease.
+    pub fn prepare(&mut self, token: LeaseToken, spec: &FleetSpec) {
+        let spec = Rc::new(spec.clone());
+        for ((fleet, _), instance) in &mut self.instances {
+            if planted(Bug::SharedCheck) && *fleet == spec.name {
+                instance.spec = Some(spec.clone());
+            }
+        }
+        self.specs.insert(token, spec);
+    }
+
+    /// What an instance runs, apart from secrets: its version, its `LEVEL` and its profile.
+    pub fn content(&self, fleet: &FleetName, name: &InstanceName) -> Option<Content> {
+        let instance = self.instances.get(&(cloud_name(fleet), name.clone()))?;
+        let level = instance.release.as_ref()?.env.get("LEVEL")?;
+        Some((
+            instance.version.clone(),
+            level.clone(),
+            instance.spec.as_ref()?.profile(),
+        ))
+    }
+
     /// The accepted calls, in order.
     pub fn effects(&self) -> &[Effect] {
         &self.effects
     }
 
-    fn view(guests: Guests, name: &InstanceName, instance: &Instance, now: Micros) -> Seen {
+    fn view(
+        (guests, is_cured): (Guests, bool),
+        name: &InstanceName,
+        instance: &Instance,
+        now: Micros,
+    ) -> Seen {
         let running_since = match instance.phase {
             Phase::Creating { until } if until <= now => Some(until),
             _ => None,
@@ -246,17 +311,37 @@ impl Cloud {
             Some(release) => !release.env.values().any(|value| value.ends_with(FATAL)),
             None => guests == Guests::Absent,
         };
+        let quality = instance.quality;
+        let start = if quality == Quality::Slow {
+            SLOW_START
+        } else {
+            HEALTHY_AFTER
+        };
+        let is_late = !is_cured && running_since.is_some_and(|since| since + FAILS_AFTER <= now);
+        let check = instance
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.health.http.as_ref());
+        let unknown_path = if quality == Quality::Moved {
+            "/"
+        } else {
+            NEW_PATH
+        };
+        let is_broken = quality == Quality::Sick || (quality == Quality::Leaky && is_late);
+        let is_shut = quality == Quality::Shut || (quality == Quality::Fading && is_late);
         let up = can_start
+            && !is_broken
             && !instance.is_hung
-            && running_since.is_some_and(|since| since + HEALTHY_AFTER <= now);
+            && running_since.is_some_and(|since| since + start <= now);
         Seen {
             name: name.clone(),
             etag: instance.etag,
             version: instance.version.clone(),
             creating: matches!(instance.phase, Phase::Creating { until } if until > now),
             running: running_since.is_some(),
-            healthy: up && instance.quality != Quality::Sick,
-            gate_open: up && instance.quality == Quality::Good,
+            healthy: up && check.is_none_or(|check| check.path != unknown_path),
+            gate_open: up && !is_shut,
+            is_worn: is_late && matches!(quality, Quality::Leaky | Quality::Fading),
             draining: instance.draining.is_some(),
             drained: instance.draining.is_some_and(|until| until <= now),
             replaced: instance.replaced,
@@ -269,14 +354,21 @@ impl Cloud {
         self.instances
             .iter()
             .filter(|((of, _), _)| *of == cloud_name(fleet))
-            .map(|((_, name), instance)| Cloud::view(self.guests, name, instance, now))
+            .map(|((_, name), instance)| {
+                Cloud::view((self.guests, self.is_cured), name, instance, now)
+            })
             .collect()
     }
 
     /// One instance as it is now.
     pub fn instance(&self, fleet: &FleetName, name: &InstanceName, now: Micros) -> Option<Seen> {
         let instance = self.instances.get(&(cloud_name(fleet), name.clone()))?;
-        Some(Cloud::view(self.guests, name, instance, now))
+        Some(Cloud::view(
+            (self.guests, self.is_cured),
+            name,
+            instance,
+            now,
+        ))
     }
 
     /// Executes a call.
@@ -300,19 +392,25 @@ impl Cloud {
                 version: version.clone(),
                 quality: *quality,
                 release: None,
+                spec: self.specs.get(&call.token).cloned(),
                 phase: Phase::Creating { until: boot },
                 is_hung: false,
                 draining: None,
                 replaced: 0,
                 operations: VecDeque::from([call.operation.clone()]),
             };
-            let seen = Cloud::view(self.guests, &call.instance, &instance, now);
+            let seen = Cloud::view((self.guests, self.is_cured), &call.instance, &instance, now);
             self.instances.insert(key, instance);
             self.record_effect(call, now);
             return Ok(seen);
         };
         if instance.operations.contains(&call.operation) {
-            return Ok(Cloud::view(self.guests, &call.instance, instance, now));
+            return Ok(Cloud::view(
+                (self.guests, self.is_cured),
+                &call.instance,
+                instance,
+                now,
+            ));
         }
         if matches!(call.verb, Verb::Create(..))
             || call.if_match.is_some_and(|etag| etag != instance.etag)
@@ -323,6 +421,7 @@ impl Cloud {
             Verb::Reimage(version, quality) => {
                 instance.version = version.clone();
                 instance.quality = *quality;
+                instance.spec = self.specs.get(&call.token).cloned();
                 instance.release = None;
                 instance.replaced += 1;
                 instance.phase = Phase::Creating { until: boot };
@@ -338,7 +437,7 @@ impl Cloud {
             instance.operations.pop_front();
         }
         instance.operations.push_back(call.operation.clone());
-        let seen = Cloud::view(self.guests, &call.instance, instance, now);
+        let seen = Cloud::view((self.guests, self.is_cured), &call.instance, instance, now);
         if call.verb == Verb::Delete
             && let Some(gone) = self.instances.remove(&key)
         {
@@ -386,7 +485,7 @@ impl Cloud {
             .instances
             .iter()
             .filter(|((fleet, name), instance)| {
-                of(fleet) && Cloud::view(self.guests, name, instance, now).running
+                of(fleet) && Cloud::view((self.guests, self.is_cured), name, instance, now).running
             })
             .map(|(key, _)| key.clone())
             .collect();

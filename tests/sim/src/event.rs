@@ -123,6 +123,8 @@ pub enum Event {
     Fault,
     /// A fault is repaired.
     FaultRepair(Box<FaultRepair>),
+    /// Customers send a request to every instance.
+    Visit,
     /// The healing phase starts.
     Heal,
     /// Check whether the world has converged.
@@ -170,6 +172,7 @@ pub fn trace_ids(event: &Event) -> (u64, u64) {
         Event::Decision { reconciler, .. } => (30, reconciler.map_or(0, |(member, _)| member)),
         Event::FaultRepair(_) => (21, 0),
         Event::Heal => (22, 0),
+        Event::Visit => (32, 0),
         Event::Check => (23, 0),
     }
 }

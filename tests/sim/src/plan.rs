@@ -100,12 +100,41 @@ impl Plan {
                 ..RaftOptions::default()
             },
         };
+        if plan.has_user() {
+            return plan.for_user();
+        }
         Plan {
             // Earlier cluster versions refuse the second team's resources.
             shares_names: plan.supports == VERSION && rng.chance(500),
             promotes: plan.supports == VERSION && rng.chance(400),
             ..plan
         }
+    }
+
+    /// Whether one user works on two fleets in every way, instead of many clients on everything.
+    pub fn has_user(&self) -> bool {
+        self.seed % 8 == 3
+    }
+
+    /// Nothing but the user and the versions disturbs such a farm, so that deadlines can be checked.
+    fn for_user(self) -> Plan {
+        Plan {
+            supports: VERSION,
+            shares_names: true,
+            promotes: true,
+            members: 3,
+            clients: 1,
+            heal_at: 120 * SECOND,
+            lost: 0,
+            doubled: 0,
+            late_calls: 0,
+            ..self
+        }
+    }
+
+    /// Whether its clients may use every feature.
+    fn is_mixed(&self) -> bool {
+        self.starts_current() && !self.has_user()
     }
 
     /// Whether the farm has the newest cluster version before its first resource is declared.
@@ -125,7 +154,7 @@ impl Plan {
 
     /// Whether one team builds on an image that the other shares now and then.
     pub fn shares_images(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("sharing").chance(400)
+        self.is_mixed() && Rng::new(self.seed).fork("sharing").chance(400)
     }
 
     /// Whether each team is renamed and gives its objects away.
@@ -133,7 +162,7 @@ impl Plan {
         // The checkers of these know teams by name.
         let is_plain = !self.promotes && !self.shares_images();
         let share = if self.is_on_azure() { 400 } else { 700 };
-        self.starts_current() && is_plain && Rng::new(self.seed).fork("reorganize").chance(share)
+        self.is_mixed() && is_plain && Rng::new(self.seed).fork("reorganize").chance(share)
     }
 
     /// Whether each team also keeps to one region. Azure fleets are all in the same one.
@@ -143,32 +172,32 @@ impl Plan {
 
     /// Whether the fleets are on Azure, where they roll out from fast copies.
     pub fn is_on_azure(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("azure").chance(400)
+        self.is_mixed() && Rng::new(self.seed).fork("azure").chance(400)
     }
 
     /// Whether repositories have pull requests.
     pub fn has_pull_requests(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("pulls").chance(400)
+        self.is_mixed() && Rng::new(self.seed).fork("pulls").chance(400)
     }
 
     /// Whether the fleets scale with their load.
     pub fn scales(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("scale").chance(500)
+        self.is_mixed() && Rng::new(self.seed).fork("scale").chance(500)
     }
 
     /// Whether repositories have statuses, and teams have notification rules.
     pub fn has_outbox(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("outbox").chance(500)
+        self.is_mixed() && Rng::new(self.seed).fork("outbox").chance(500)
     }
 
     /// Whether pipelines have `app`, and fleets have settings and secrets.
     pub fn has_releases(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("releases").chance(600)
+        self.has_user() || (self.is_mixed() && Rng::new(self.seed).fork("releases").chance(600))
     }
 
     /// Whether two further clients migrate the store and push to a hosted repository.
     pub fn migrates(&self) -> bool {
-        self.starts_current() && Rng::new(self.seed).fork("store").chance(500)
+        self.is_mixed() && Rng::new(self.seed).fork("store").chance(500)
     }
 
     /// How instances depend on their release, and whether they report it.

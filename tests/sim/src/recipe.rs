@@ -147,11 +147,7 @@ impl Recipe {
     /// Encodes the recipe as a string.
     pub fn text(&self) -> String {
         let flag = |on: bool| if on { 'y' } else { 'n' };
-        let quality = match self.quality {
-            Quality::Good => 'g',
-            Quality::Sick => 's',
-            Quality::Shut => 'c',
-        };
+        let quality = Quality::ALL[self.quality as usize].2;
         let mut text = format!("{}{}{quality}", self.steps, self.regions);
         let flags = [
             self.test,
@@ -175,11 +171,10 @@ impl Recipe {
         Some(Recipe {
             steps: number(0)? as usize,
             regions: number(1)? as usize,
-            quality: match chars.get(2)? {
-                's' => Quality::Sick,
-                'c' => Quality::Shut,
-                _ => Quality::Good,
-            },
+            quality: Quality::ALL
+                .iter()
+                .find(|one| chars.get(2) == Some(&one.2))?
+                .0,
             test: flag(3)?,
             rollout: flag(4)?,
             gate: flag(5)?,
@@ -217,11 +212,8 @@ impl Recipe {
 
     /// The quality of a bake's image, which its package list encodes.
     pub fn quality_of(bake: &BakeSpec) -> Quality {
-        match bake.packages.first().map(String::as_str) {
-            Some("sick") => Quality::Sick,
-            Some("shut") => Quality::Shut,
-            _ => Quality::Good,
-        }
+        let named = Quality::ALL.iter().find(|one| bake.packages == [one.1]);
+        named.map_or(Quality::Good, |one| one.0)
     }
 
     /// Whether its fleets roll out together, if its team has two.
@@ -273,11 +265,7 @@ impl Recipe {
     /// The pipeline that the source task finds, on a farm of cluster version 2 or not.
     pub fn pipeline(&self, plan: &Plan, team: &TeamName, version_2: bool) -> Pipeline {
         let number = team.as_str().trim_start_matches("team-");
-        let packages = match self.quality {
-            Quality::Good => "good",
-            Quality::Sick => "sick",
-            Quality::Shut => "shut",
-        };
+        let packages = Quality::ALL[self.quality as usize].1;
         let has_stages = plan.has_releases() && self.steps == 2 && self.gate;
         let step = |place: usize| BakeStep {
             name: Some(format!("step {place}")),

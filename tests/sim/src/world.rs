@@ -104,7 +104,10 @@ impl std::fmt::Debug for World {
 impl World {
     /// The world of a seed.
     pub fn new(seed: u64, text: bool) -> World {
-        let plan = Plan::from_seed(seed);
+        let mut plan = Plan::from_seed(seed);
+        if plan.has_user() && bugs::has_released_rules() {
+            plan.supports = 4;
+        }
         let root = Rng::new(seed);
         let mut clocks = root.fork("clocks");
         let members = (1..=plan.members)
@@ -178,7 +181,14 @@ impl World {
         for client in 0..self.clients.len() {
             self.wake_client_at(client, 100 * MS);
         }
-        self.queue.put(2 * SECOND, Event::Fault);
+        self.queue.put(
+            2 * SECOND,
+            if self.plan.has_user() {
+                Event::Visit
+            } else {
+                Event::Fault
+            },
+        );
         self.queue.put(self.plan.heal_at, Event::Heal);
         while !self.done
             && let Some((at, event)) = self.queue.take()
@@ -311,12 +321,25 @@ impl World {
             } => self.on_call_answered((worker, start), token, place, number, *answer),
             Event::Fault => self.on_fault(),
             Event::FaultRepair(repair_fault) => self.on_repair(*repair_fault),
+            Event::Visit => {
+                self.visit_fleets();
+                self.queue.put(self.now + CHECK, Event::Visit);
+            }
             Event::Heal => {
+                self.cloud.is_cured = true;
                 self.heal();
                 self.queue.put(self.now + CHECK, Event::Check);
             }
             Event::Check => self.on_check(),
         }
+    }
+
+    fn visit_fleets(&mut self) {
+        let wrong = self
+            .checks
+            .promises
+            .visit(self.oracle.ledger(), &self.cloud, self.now);
+        self.record_violation(wrong);
     }
 
     fn on_check(&mut self) {
@@ -355,6 +378,10 @@ impl World {
 
     /// Records a violation.
     pub fn violate(&mut self, what: String) {
+        // The released rules break several promises, and each has its own bug.
+        if self.plan.has_user() && World::planted().is_some_and(|bug| !bug.is_shown_by(&what)) {
+            return;
+        }
         self.trace.log(self.now, format_args!("VIOLATION: {what}"));
         let (seconds, micros) = (self.now / SECOND, self.now % SECOND);
         self.violations

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_ledger::state::{
-    AppliedCommand, Command, CommandRequest, CommandStart, HookTime, Ledger, RolloutControl,
-    RolloutPhase,
+    AppliedCommand, Command, CommandRequest, CommandStart, HookState, HookTime, Ledger,
+    RolloutControl, RolloutPhase,
 };
 use oast_model::ids::{ExecutionId, RolloutId};
 
@@ -68,8 +68,11 @@ impl Commands {
             } => {
                 let open = ledger.rollouts().get(rollout)?;
                 let next = open.hooks.next(HookTime::Before);
-                let (index, _) = next.or_else(|| open.hooks.next(HookTime::After))?;
-                self.hooks.remove(&(*rollout, index));
+                let (index, hook) = next.or_else(|| open.hooks.next(HookTime::After))?;
+                // The end of a pause repeats no hook that is still running.
+                if hook.state == HookState::Pending {
+                    self.hooks.remove(&(*rollout, index));
+                }
                 None
             }
             Command::BeginBatch(begin) => {

@@ -8,6 +8,7 @@ mod promotion;
 mod reorganizing;
 mod settings;
 mod store;
+mod user;
 
 use oast_ledger::state::{
     Command, CommandRejection, CommandReply, CommandRequest, Ledger, RolloutControl, RolloutPhase,
@@ -502,6 +503,15 @@ impl World {
         self.clients[client].count += 1;
         let id = format!("{client}-{}", self.clients[client].count);
         match dice {
+            _ if self.plan.has_user() => {
+                let (principal, command) = self.user_action(client)?;
+                let mut task =
+                    self.task(client, Some(id), TeamRole::Admin, command, Purpose::Other);
+                if let Question::Write(request) = &mut task.question {
+                    request.principal = principal;
+                }
+                Some(task)
+            }
             _ if client >= self.plan.clients => Some(self.store_task(client, id)),
             _ if self.plan.reorganizes() && (self.is_quiet() || dice < 5) => {
                 let command = self.reorganizing_command(client);

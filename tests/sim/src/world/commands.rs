@@ -184,7 +184,7 @@ impl World {
 
     /// Sometimes kills this worker or the leader. Returns whether the worker is about to die.
     fn disturb(&mut self, worker: usize, per_thousand: u64) -> bool {
-        if self.healing || !self.dice.chance(per_thousand) {
+        if self.healing || self.plan.has_user() || !self.dice.chance(per_thousand) {
             return false;
         }
         let at = self.now + self.dice.range(1, 30 * MS);

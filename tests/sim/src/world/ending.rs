@@ -3,6 +3,7 @@
 
 use oast_ledger::rollout::instance_names;
 use oast_model::feature::Feature;
+use oast_model::fleet::instances::has_set_of;
 use oast_model::task::{Task, TaskKind, TaskPhase};
 use oast_replication::store::state::StateStore as _;
 
@@ -120,7 +121,10 @@ fn fleets(world: &World) -> Wrong {
         }
         let own: Vec<_> = instance_names(&fleet.spec).collect();
         let mut seen = world.cloud.observe(name, world.now).into_iter();
-        let extra = seen.find(|seen| !own.contains(&seen.name));
+        // The instances of a removed set stay until a user deletes them.
+        let extra = seen.find(|seen| {
+            !own.contains(&seen.name) && (seen.serves() || has_set_of(&fleet.spec, &seen.name))
+        });
         if let Some(extra) = extra.filter(|_| ledger.has(Feature::RolloutSteering)) {
             return Some(format!("{name}/{} is one too many", extra.name));
         }

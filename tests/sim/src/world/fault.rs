@@ -460,7 +460,7 @@ impl World {
     /// Called when a worker has called the cloud. This is a good time for it to die, before or
     /// after the response, or to stall until another worker has its task.
     pub fn on_cloud_call_sent(&mut self, worker: usize) {
-        if self.healing {
+        if self.healing || self.plan.has_user() {
             return;
         }
         if self.dice.chance(30) {

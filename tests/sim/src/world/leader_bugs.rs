@@ -58,7 +58,13 @@ pub(super) fn alter_decision(ledger: &Ledger, command: &mut Command) {
 }
 
 /// Alters the order that a worker receives.
-pub(super) fn alter_order(work: &mut WorkOrder) {
+pub(super) fn alter_order(ledger: &Ledger, work: &mut WorkOrder) {
+    if planted(Bug::DeclaredRollback)
+        && let WorkOrder::Batch { fleet, .. } = work
+        && let Some(record) = ledger.fleets().get(&fleet.name)
+    {
+        **fleet = record.spec.clone();
+    }
     if planted(Bug::ExcessRemoval)
         && let WorkOrder::Batch { order, fleet, .. } = work
         && order.action == BatchAction::Remove

@@ -18,6 +18,7 @@ use oast_replication::store::log::LogStore as _;
 use raft::eraftpb::EntryType;
 
 use crate::checks::digests::Point;
+use crate::checks::promises::Outside;
 use crate::checks::{boundary, expiry, hosted, revoked, sharing};
 use crate::machine::SimMachine;
 use crate::member::Node;
@@ -258,6 +259,16 @@ impl World {
         let ledger = self.oracle.ledger();
         let wrong = self.checks.commands.applied(ledger, request, applied);
         self.record_violation(wrong);
+        if let Some(remote) = self.remotes.get(&0).filter(|_| self.plan.has_user()) {
+            let outside = Outside {
+                ledger: self.oracle.ledger(),
+                cloud: &self.cloud,
+                remote,
+                now,
+            };
+            let wrong = self.checks.promises.applied(&outside, request, applied);
+            self.record_violation(wrong);
+        }
         let wrong = self.checks.steps.applied(request, applied);
         self.record_violation(wrong);
         let wrong = self.checks.submissions.applied(request, applied);

@@ -7,6 +7,7 @@ use oast_model::azure::route::{FastCopies, PublishMode};
 use oast_model::bake::{BakedImage, CachedLayer};
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
+use oast_model::fleet::instances::has_set_of;
 use oast_model::fleet::{
     FleetWatch, GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet,
 };
@@ -59,7 +60,7 @@ pub fn with_secrets(ledger: &Ledger, mut assignment: TaskAssignment) -> TaskAssi
         });
         assignment.secrets.extend(value);
     }
-    super::leader_bugs::alter_order(&mut assignment.work);
+    super::leader_bugs::alter_order(ledger, &mut assignment.work);
     releases::add_secrets(ledger, &mut assignment);
     if planted(Bug::UnsharedBase) {
         super::sharing::ignore_grants(ledger, &mut assignment);
@@ -98,8 +99,13 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
                 .map(move |name| (gate, name.clone()))
         })
     });
-    let instances: Vec<InstanceView> = seen.iter().map(|seen| view(cloud, seen)).collect();
+    let (instances, mut undeclared): (Vec<InstanceView>, Vec<InstanceView>) = seen
+        .iter()
+        .map(|seen| view(cloud, seen))
+        .partition(|view| has_set_of(&watch.fleet, &view.name));
+    undeclared.retain(|_| !planted(Bug::HiddenSets));
     ObservedFleet {
+        undeclared,
         readings: readings.map(ask).collect(),
         earlier_readings: earlier
             .map(ask)
@@ -183,8 +189,10 @@ impl World {
                 image,
                 gates,
                 healthy_deadline,
+                fleet,
                 ..
             } => {
+                self.cloud.prepare(token, fleet);
                 let image = image
                     .as_ref()
                     .map(|image| (image.version.clone(), Quality::from_disk(&image.disk)));
@@ -359,14 +367,21 @@ impl World {
                         starts: Some(Box::new(StartConditions::of(&pipeline))),
                     };
                 }
+                let remote = self
+                    .remotes
+                    .get(&u64::from(assignment.team.as_str().ends_with('1')));
+                let (author, history) = origin
+                    .commit()
+                    .and_then(|commit| remote?.read(commit))
+                    .unzip();
                 WorkOutput::Source(Box::new(SourceOutput {
                     tree: Digest::of(recipe.text().as_bytes()),
                     pipeline,
                     subject: Some(recipe.text()),
-                    author: None,
+                    author,
                     doubts: Vec::new(),
                     ineffective: Vec::new(),
-                    history: None,
+                    history,
                 }))
             }
             WorkOrder::Test { .. } => WorkOutput::Tested(vec!["it boots".to_owned()]),

@@ -74,7 +74,11 @@ pub(super) fn submit_from_fork(submit: &mut SubmitRun, number: u64, recipe: Reci
     };
 }
 
-fn policy(rng: &mut Rng, first: FleetName, repositories: &[RepositoryName]) -> FleetPolicy {
+pub(super) fn policy(
+    rng: &mut Rng,
+    first: FleetName,
+    repositories: &[RepositoryName],
+) -> FleetPolicy {
     let after = rng.chance(500).then(|| PrecedingFleet {
         fleet: first,
         duration: TimeSpan::from_secs(rng.below(3)),

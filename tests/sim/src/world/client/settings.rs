@@ -26,7 +26,7 @@ pub(super) fn declared(plan: &Plan, level: &str) -> FleetSettings {
 }
 
 /// Sets a fleet's secret. Its ciphertext is the fleet's key and the value.
-fn set_secret(team: TeamName, fleet: FleetName, value: &str) -> Command {
+pub(super) fn set_secret(team: TeamName, fleet: FleetName, value: &str) -> Command {
     Command::StoreSecret(Box::new(StoreSecret {
         value: Ciphertext {
             key: "key".to_owned(),
