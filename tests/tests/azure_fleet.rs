@@ -15,6 +15,7 @@ use oast_tests::{debian, need};
 use serde_json::{Value, json};
 
 mod adoption;
+mod checks;
 pub(crate) mod cloud;
 mod example;
 mod log_errors;

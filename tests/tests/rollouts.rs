@@ -3,8 +3,9 @@
 //!
 //! [`many`]: twenty instances; good and bad versions, killed workers and leaders. [`races`]: what
 //! people and clouds do while a batch is under way. [`judged`]: a real Prometheus decides.
-//! [`promoted`]: the order of fleets, and their policies.
+//! [`promoted`]: the order of fleets, and their policies. [`edited`]: changes of a fleet's file.
 
+mod edited;
 mod judged;
 mod many;
 mod promoted;

@@ -332,6 +332,23 @@ async fn a_load_balancer_that_forwards_to_another_port_is_reported() {
 }
 
 #[tokio::test]
+async fn a_new_port_is_refused_until_the_load_balancer_has_it() {
+    let stage = Stage::new();
+    let site = TestSite::new(&stage, json!({})).await;
+    let group = put_group(&site, "web", &[("Allow", "Internet", "*")]).await;
+    let mut set = public_set(&site, Flexible, &json!({"networkSecurityGroup": group})).await;
+    set.service_port = 3000;
+    put_balancer(&site, 3000).await;
+    site.deploy(&site.worker, &set, &version(1), "first").await;
+    assert_blocked(
+        &examine(&site, &set).await[..1],
+        &["still uses port 3000", "answers in both ways"],
+    );
+    put_balancer(&site, 8080).await;
+    assert_eq!(examine(&site, &set).await, []);
+}
+
+#[tokio::test]
 async fn a_missing_join_action_is_reported_before_azure_rejects_the_instance() {
     let stage = Stage::new();
     let site = TestSite::new(&stage, json!({})).await;
