@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
 use oast_daemon::secret::Secret;
+use oast_ledger::rollout::describe_undeclared;
 use oast_ledger::state::{FleetRecord, Ledger, Run};
 use oast_model::fleet::ObservedFleet;
 use oast_model::ids::RunId;
@@ -118,5 +119,8 @@ pub(super) fn fleet_warnings(
     observation: &ObservedFleet,
 ) -> Vec<String> {
     let has_daemon = fleet.good.as_ref().is_none_or(|good| view.has_daemon(good));
-    observation.findings_for(has_daemon).collect()
+    observation
+        .findings_for(has_daemon)
+        .chain(describe_undeclared(observation))
+        .collect()
 }

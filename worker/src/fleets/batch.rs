@@ -207,10 +207,11 @@ impl BatchContext<'_> {
             let Some(place) = instance_location(&self.batch.fleet, name)
                 .or_else(|| self.undeclared_location(name))
             else {
-                return Err(AttemptError::errored(format!(
-                    "fleet {} has no scale set for instance {name}",
-                    self.batch.fleet.name
-                )));
+                // The leader decides what that means for the rollout.
+                self.attempt
+                    .log
+                    .engine(0, format!("{name}: its set was removed from the fleet"));
+                continue;
             };
             doing.push(InstanceReplacement::new(&self, name, place).run().boxed());
         }

@@ -242,7 +242,7 @@ fn plan_rollout(
         if let Some(name) = batch
             .instances
             .iter()
-            .find(|name| goes_on && !has_set_of(&situation.fleet.spec, name))
+            .find(|name| rollout.is_on_trial() && !has_set_of(&situation.fleet.spec, name))
         {
             let message = format!("the set of instance {name} was removed during its batch");
             return PlannerDecision::GiveUp {
@@ -541,7 +541,7 @@ fn evaluate_batch(
     for name in evaluated_names {
         let instance = name.clone();
         match situation.seen.instance(name) {
-            _ if !has_set_of(&situation.fleet.spec, name) => {}
+            _ if rollout.kind.is_some() && !has_set_of(&situation.fleet.spec, name) => {}
             None => return verdict(false, ReasonCode::InstanceGone { instance }),
             Some(seen) if seen.version.as_ref() != Some(&batch.version) => {
                 let version = batch.version.clone();

@@ -17,8 +17,12 @@ pub(super) fn hold_undeclared(
     release: Option<&ReleaseRef>,
 ) -> Option<PlannerDecision> {
     let PlannerInput { fleet, seen, .. } = *situation;
-    let is_due = release.is_some()
-        || (!seen.undeclared.is_empty() && unavailable(&fleet.spec, seen).is_empty());
+    let is_protected = |name: &InstanceName| {
+        seen.instance(name)
+            .is_some_and(|view| view.protected.is_some())
+    };
+    let is_due = (release.is_some() || !seen.undeclared.is_empty())
+        && unavailable(&fleet.spec, seen).iter().all(is_protected);
     if !is_due || !situation.holds_undeclared {
         return None;
     }

@@ -6,7 +6,7 @@ use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
 
 use super::progress::of_rollout_phase;
 use super::{StatusLevel, StatusSummary};
-use crate::rollout::{describe_obstacles, describe_undeclared, instance_names};
+use crate::rollout::{describe_obstacles, instance_names};
 use crate::state::{BatchPhase, FleetRecord, Ledger, Rollout, RolloutPhase};
 
 /// Whether an instance serves, and if not, why.
@@ -124,10 +124,13 @@ pub fn of_fleet(
             .and_then(describe_obstacles)
             .map(|reason| StatusSummary::new("misconfigured", StatusLevel::Warning, reason)),
     );
-    let undeclared = observation.into_iter().flat_map(describe_undeclared);
-    conditions.extend(
-        undeclared.map(|reason| StatusSummary::new("drifted", StatusLevel::Warning, reason)),
-    );
+    if observation.is_some_and(|observation| !observation.undeclared.is_empty()) {
+        conditions.push(StatusSummary::new(
+            "drifted",
+            StatusLevel::Warning,
+            "a removed set still has instances",
+        ));
+    }
     if let Some(frozen) = ledger.frozen(&fleet.spec.name)
         && conditions.iter().all(|other| other.state != "frozen")
     {

@@ -6,11 +6,12 @@
 use oast_model::feature::Feature;
 use oast_model::fleet::SettingsRevision;
 use oast_model::fleet::instances::instance_names;
+use oast_model::ids::RolloutId;
 use oast_model::release::SettingChange;
 use oast_model::resource::{FleetSpec, InstanceProfile, ProviderKind};
 use oast_model::task::{BatchAction, BatchOrder};
 
-use crate::state::{ApplyContext, FleetRecord, Ledger, RevisionRecord};
+use crate::state::{ApplyContext, FleetRecord, Ledger, RevisionRecord, RolloutPhase};
 
 impl FleetRecord {
     /// Keeps the profile of the releases so far, before this declaration replaces it.
@@ -18,6 +19,7 @@ impl FleetRecord {
         let has_releases = self.active.is_some() || self.last.is_some();
         let old = self.spec.profile();
         if has_releases && old != new.profile() {
+            self.releases.is_profile_undone = false;
             self.releases
                 .first_profile
                 .get_or_insert_with(|| Box::new(old));
@@ -63,6 +65,23 @@ impl Ledger {
             .spec
             .with_profile(fleet.profile_in(self.revision(&fleet.spec.name, revision)))
     }
+}
+
+/// Notes that an ending rollout takes the declared profile away again.
+pub(crate) fn record_undone(ledger: &mut Ledger, id: RolloutId, phase: RolloutPhase) {
+    let rollout = ledger.rollouts.get(&id).expect("an open rollout");
+    let left = match phase {
+        RolloutPhase::RolledBack if !rollout.batches.is_empty() => rollout.settings.to,
+        RolloutPhase::Succeeded if rollout.settings.is_restored => rollout.settings.from,
+        _ => return,
+    };
+    let left = ledger.revision(&rollout.fleet, left).profile.clone();
+    let fleet = ledger
+        .fleets
+        .get_mut(&rollout.fleet)
+        .expect("a rollout's fleet");
+    fleet.releases.is_profile_undone |=
+        fleet.releases.first_profile.is_some() && left == fleet.declared_profile();
 }
 
 /// Records the check that the instances of a new batch get on Azure.

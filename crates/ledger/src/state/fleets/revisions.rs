@@ -144,6 +144,9 @@ pub struct FleetReleases {
     /// Who has changed the declared settings or profile since the fleet last ran them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) edited_by: BTreeSet<String>,
+    /// A rollback has left the declared profile, which may not fit the good version.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_profile_undone: bool,
 }
 
 impl FleetReleases {

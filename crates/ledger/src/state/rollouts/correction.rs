@@ -60,7 +60,8 @@ pub(crate) fn replace_waiting_rollout(
         return;
     };
     let choice = ledger.choose_settings(fleet, &request);
-    let is_undone = !old.changes_version()
+    let is_undone = old.run.is_none()
+        && !old.changes_version()
         && choice.is_ok_and(|choice| choice.summary.to == fleet.releases.good);
     let (id, mut pauses) = (old.id, old.said.clone());
     pauses.retain(|said| matches!(said.what, RolloutControl::Pause | RolloutControl::Resume));

@@ -7,6 +7,7 @@ use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
 use oast_model::resource::FleetHooks;
+use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::rollout_start::WELL_MAX;
@@ -30,12 +31,16 @@ pub struct IrreversibleHook {
     pub command: String,
     /// The version for which it may have run.
     pub version: VersionRef,
+    /// When its rollout began.
+    since: Timestamp,
 }
 
 impl IrreversibleHook {
     /// The warning for a move to an older version. The reply to a channel move stores it.
     pub fn warning(&self, older: &VersionRef) -> String {
-        let IrreversibleHook { command, version } = self;
+        let IrreversibleHook {
+            command, version, ..
+        } = self;
         format!("hook `{command}` of {version} is irreversible, so {older} may no longer work")
     }
 }
@@ -62,6 +67,7 @@ impl Rollout {
         Some(IrreversibleHook {
             command: self.hooks.irreversible.as_ref().or(running)?.clone(),
             version: self.to.clone(),
+            since: self.began_at,
         })
     }
 
@@ -92,10 +98,22 @@ impl Ledger {
             .and_then(Rollout::irreversible_hook)
             .into_iter()
             .chain(earlier);
-        let is_rebuild = |hook: &IrreversibleHook| {
-            self.commit_relation(to, &hook.version) == Some(CommitRelation::Same)
-        };
-        hooks.find(|hook| self.is_older(to, &hook.version) && !is_rebuild(hook))
+        hooks.find(|hook| {
+            // A deleted image's numbers are issued again.
+            let is_earlier = |version: &VersionRef| {
+                self.versions
+                    .get(version)
+                    .is_some_and(|record| record.published_at <= hook.since)
+            };
+            match self
+                .commit_relation(to, &hook.version)
+                .filter(|_| is_earlier(&hook.version))
+            {
+                Some(CommitRelation::Older) => true,
+                Some(CommitRelation::Same | CommitRelation::Newer) => false,
+                _ => is_earlier(to) && self.is_older(to, &hook.version),
+            }
+        })
     }
 }
 
@@ -114,7 +132,12 @@ pub(super) fn record_hooks(ledger: &mut Ledger, id: RolloutId, phase: RolloutPha
         .irreversible
         .splice(..0, rollout.irreversible_hook());
     history.irreversible.truncate(WELL_MAX);
-    if let Some(running) = rollout.wanted().filter(|_| phase != RolloutPhase::Failed) {
+    let running = match phase {
+        RolloutPhase::Succeeded => Some(&rollout.to),
+        RolloutPhase::RolledBack => rollout.from.as_ref(),
+        _ => None,
+    };
+    if let Some(running) = running {
         history
             .irreversible
             .retain(|hook| !ledger.is_older(running, &hook.version));

@@ -120,6 +120,7 @@ impl<'a> Chooser<'a> {
     }
 
     fn blocker(&self, content: &RevisionRecord) -> Option<&'a BlockedRevision> {
+        let is_for_new_version = self.fleet.good.as_ref() != Some(self.version);
         let matches = |blocked: &&BlockedRevision| {
             let failed = self
                 .ledger
@@ -127,8 +128,12 @@ impl<'a> Chooser<'a> {
             let has_secret = |(name, version): (&SecretName, &u64)| {
                 content.secrets.get(name).map(|pinned| pinned.version) == Some(*version)
             };
-            (blocked.is_rotation || failed.has_same_keys(content))
-                && blocked.secrets.iter().all(has_secret)
+            // A push does not bring settings back only because the profile has changed since.
+            let is_same = failed.has_same_keys(content)
+                || (failed.has_same_settings(content)
+                    && !failed.has_same_settings(self.good)
+                    && is_for_new_version);
+            (blocked.is_rotation || is_same) && blocked.secrets.iter().all(has_secret)
         };
         let block = self.fleet.releases.blocked.iter().find(matches);
         block.filter(|_| content != self.good)
@@ -166,18 +171,9 @@ impl<'a> Chooser<'a> {
 
     /// The good settings with the newest secret versions, and the declared profile unless that failed.
     fn restarted(&self) -> RevisionRecord {
-        let (mut content, declared) = (
-            self.pinned(self.good, SecretAge::Newest),
-            self.fleet.declared_profile(),
-        );
-        let has_it = |blocked: &BlockedRevision| {
-            self.ledger
-                .revision(&self.fleet.spec.name, blocked.revision)
-                .profile
-                == declared
-        };
-        if !self.fleet.releases.blocked.iter().any(has_it) {
-            content.profile = declared;
+        let mut content = self.pinned(self.good, SecretAge::Newest);
+        if !self.fleet.releases.is_profile_undone {
+            content.profile = self.fleet.declared_profile();
         }
         content
     }

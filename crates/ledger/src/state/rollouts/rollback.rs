@@ -96,7 +96,11 @@ pub(super) fn redirect_rollout(
     let is_moving = active.phase != RolloutPhase::Paused && active.paused_by().is_none();
     let is_under_way = match active.phase {
         RolloutPhase::RollingBack => active.wanted() == Some(to),
-        _ => active.rollback && active.to == *to && is_moving,
+        _ => {
+            (active.rollback || active.kind == Some(MoveKind::Return))
+                && active.to == *to
+                && is_moving
+        }
     };
     if !is_under_way && ledger.rollout_to_abort(fleet, to).is_none() {
         return false;
@@ -135,6 +139,7 @@ pub(super) fn supersede_rollout(
     let stable = active.stable_version();
     let is_rejected = stable.is_some_and(|stable| revocation_reason(ledger, stable).is_none())
         && active.phase != RolloutPhase::RollingBack
+        && active.kind != Some(MoveKind::Return)
         && active.blames_version();
     if is_rejected && active.changes_only_settings() {
         revisions::block_failed(ledger, id);

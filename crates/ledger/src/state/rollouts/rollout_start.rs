@@ -157,18 +157,6 @@ pub(crate) fn request_rollout(
     {
         return Err(problem.into());
     }
-    if rollout_request.run.is_some()
-        && let Some(hook) = ledger.crossed_hook(fleet, &rollout_request.version)
-        && ledger.has(Feature::MoveKinds)
-    {
-        let (version, fleet, hook) = (rollout_request.version, name.clone(), hook.command);
-        return Err(ReasonCode::BehindHook {
-            version,
-            fleet,
-            hook,
-        }
-        .into());
-    }
     let may_start = can_start_now(ledger, cx, fleet, &rollout_request)?;
     // The leader's repair is no newer wish than a request that waits for the policy.
     let is_repair = rollout_request.run.is_none()
@@ -261,6 +249,25 @@ fn can_start_now(
 ) -> Result<bool, CommandRejection> {
     ledger.choose_settings(fleet, rollout_request)?;
     ledger.check_commands(fleet, rollout_request)?;
+    if let Some(run) = rollout_request
+        .run
+        .filter(|_| ledger.has(Feature::CommitHistory))
+    {
+        // The fleet may have moved, or run a hook, while the request was queued.
+        let version = rollout_request.version.clone();
+        if let Some(reason) = ledger.reason_to_skip(run, &version, fleet) {
+            return Err(reason.into());
+        }
+        if let Some(hook) = ledger.crossed_hook(fleet, &version) {
+            let (fleet, hook) = (fleet.spec.name.clone(), hook.command);
+            return Err(ReasonCode::BehindHook {
+                version,
+                fleet,
+                hook,
+            }
+            .into());
+        }
+    }
     // A command has one sequence number, so it can create only one rollout id. The leader starts
     // the other rollouts later.
     let is_id_taken =

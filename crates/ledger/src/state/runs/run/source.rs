@@ -100,7 +100,10 @@ pub(super) fn supersede_older_runs(ledger: &mut Ledger, cx: &ApplyContext, id: R
                     Some(earlier.origin.watched_ref()?),
                 )
             });
-        standing != Some(CommitStanding::Behind)
+        !matches!(
+            standing,
+            Some(CommitStanding::Behind | CommitStanding::Unordered)
+        )
     });
     let superseded = |run: RunId| ReasonCode::RunSuperseded {
         run,

@@ -112,3 +112,15 @@ fn no_author_of_an_added_commit_approves() {
         .map(|user| steer(&mut world, user, RolloutControl::Approve).is_ok());
     assert_eq!(accepted, [false, false, false, true]);
 }
+
+#[test]
+fn a_queued_forced_push_does_not_cross_a_hook_that_ran_meanwhile() {
+    let mut world = after_pushes(&["c1"]);
+    declare(&mut world, "hooks: { after: [drop] }");
+    freeze(&mut world, true);
+    deploy(&mut world, "c3");
+    deploy(&mut world, "c2");
+    freeze(&mut world, false);
+    world.settle();
+    assert_eq!(current(&world)[0], "c3");
+}

@@ -131,3 +131,17 @@ fn an_added_hook_runs_once_with_the_next_settings() {
         assert_eq!(world.commands.ran, ["migrate web:1+1 3"]);
     }
 }
+
+#[test]
+fn a_rollback_joins_a_return_that_is_under_way() {
+    for is_paused in [false, true] {
+        let mut world = running(2);
+        move_to(&mut world, 1, false);
+        if is_paused {
+            steer(&mut world, "ann", RolloutControl::Pause).expect("paused");
+        }
+        move_to(&mut world, 1, true);
+        world.settle();
+        assert_eq!(serving(&world), [1, 1, 1]);
+    }
+}

@@ -39,6 +39,8 @@ fn a_changed_port_comes_with_the_next_version_and_leaves_with_it() {
         assert_eq!(repaired(&world), "web:2+1 81");
         move_to(&mut world, 1, true);
         world.settle();
+        restart(&mut world);
+        world.settle();
         assert_eq!(repaired(&world), "web:1 80");
     }
 }
@@ -78,4 +80,25 @@ fn on_azure_only_the_canary_gets_the_new_check() {
             (prod(&world).spec.profile(), [name("a-0")].into())
         ]
     );
+}
+
+#[test]
+fn another_port_does_not_bring_back_settings_that_failed() {
+    let mut world = running(1);
+    declare(&mut world, "settings: { env: { FAULT: always } }");
+    world.settle();
+    move_port(&mut world);
+    deploy(&mut world, "c2");
+    assert_eq!(repaired(&world), "web:2+2 81");
+}
+
+#[test]
+fn a_set_that_is_renamed_during_a_restart_serves_until_its_successor_does() {
+    let mut world = running(1);
+    restart(&mut world);
+    edit(&mut world, |spec| spec.sets[0].name = name("b"));
+    while world.reconcile() || world.work() {
+        assert!(serving(&world).len() >= 3);
+    }
+    assert_eq!(world.seen.instances.len(), 6, "nothing is deleted");
 }
