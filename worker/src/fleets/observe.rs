@@ -46,7 +46,7 @@ use crate::gate_counter::GateCounter;
 use examination::Examiner;
 use figures::{FleetSampler, SAMPLE_INTERVAL};
 use log_errors::LogErrorGates;
-use measure::{GateHistory, GateQuery};
+use measure::GateQuery;
 
 /// Interval between gate evaluations of a soaking batch.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -219,7 +219,6 @@ impl FleetObserver {
                     examiner: examiner.clone(),
                     sampler,
                     streams: None,
-                    memory: GateHistory::new(began),
                     log_errors: LogErrorGates::new(began),
                     earlier: EarlierGates::new(began),
                 };
@@ -322,7 +321,6 @@ struct FleetWatcher {
     /// Present once the provider is known.
     streams: Option<StatusStreams>,
     /// The measurements for the current batch.
-    memory: GateHistory,
     log_errors: LogErrorGates,
     earlier: EarlierGates,
 }
@@ -349,6 +347,10 @@ impl FleetWatcher {
             provider.identify(farm);
         }
         provider.assign_checks(instance_checks(&self.spec.fleet, &self.spec.checks));
+        self.sampler.follow_probe(
+            self.spec.probe.as_ref(),
+            self.observer.inner.options.clock.monotonic(),
+        );
         let streams = self.observer.streams(&self.spec, &provider);
         self.streams = Some(streams.clone());
         let mut stream = provider.watch(&fleet_name);
@@ -366,7 +368,7 @@ impl FleetWatcher {
         let mut queries = queries.fuse();
         let (samples, mut next_sample) = (figures::is_needed(&self.spec), next_round);
         loop {
-            let probing = self.spec.probe.is_some() && observation.is_some();
+            let probing = self.spec.probe.is_some() && responds;
             let follows = responds && streams.count() > 0;
             tokio::select! {
                 // Biased: publish a change before starting the next round of probes.
@@ -435,7 +437,7 @@ impl FleetWatcher {
                 () = clock.sleep_until(next_round), if probing => {
                     let mut pause = PROBE_INTERVAL;
                     if let (Some(now), Some(probe)) = (observation.clone(), self.spec.probe.clone()) {
-                        // The watch is paused meanwhile; a round takes at most one timeout.
+                        // The watch is paused meanwhile. The gates' timeouts bound a round.
                         (readings, pause) = self.contained_round(&probe, &now).await;
                         self.publish_readings(&now, &readings);
                     }
@@ -496,7 +498,8 @@ impl FleetWatcher {
             Err(panic) => panic,
         };
         let now = self.observer.inner.options.clock.monotonic();
-        (self.memory, self.log_errors) = (GateHistory::new(now), LogErrorGates::new(now));
+        self.sampler.forget_gates();
+        self.log_errors = LogErrorGates::new(now);
         self.earlier = EarlierGates::new(now);
         let unknown = GateMeasurement::new(GateOutcome::Unknown, panic.to_string());
         let gates = probe.gates.iter().zip(0_u16..);
@@ -533,8 +536,7 @@ impl FleetWatcher {
         readings.extend(logged);
         let now = options.clock.monotonic();
         for (place, answer) in measured.into_iter().flatten() {
-            let gate = &probe.gates[usize::from(place)];
-            readings.push(self.memory.evaluate(place, gate, answer, now));
+            readings.push(self.sampler.evaluate(probe, place, answer, now));
         }
         // A built-in comparison is unknown for most of a healthy soak, which must raise no alert.
         let compared = self.sampler.readings(probe).into_iter();

@@ -2,7 +2,7 @@
 //!
 //! One bare repository per remote is cached until the next reboot, because git does not sync
 //! fetched data; [`upkeep`] limits the caches. Fetches are shallow: only the commit, plus the
-//! previous one for path filters.
+//! previous one for path filters. [`history`] reads its ancestors.
 //!
 //! Git ignores the host's user configuration, uses only allowed protocols and never prompts. It reads
 //! credentials from a file descriptor, so they never appear in arguments, in the environment or on

@@ -261,7 +261,7 @@ impl LeaderReconciler {
                         .and_then(|id| gate_probe(fleet, view.rollouts().get(&id)?)),
                     look: self.looks.number(name),
                     checks: fleet.checks.clone(),
-                    keeps_probes: fleet.releases.first_profile.is_some(),
+                    keeps_probes: view.keeps_probes(fleet),
                     contents: view.contents_in_play(fleet),
                     farm: view.farm().id.clone(),
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),

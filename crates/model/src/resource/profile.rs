@@ -61,6 +61,11 @@ impl InstanceProfile {
             .filter_map(|(key, differs)| differs.then_some(key))
             .collect()
     }
+
+    /// Whether its daemons lose nothing by the probes of another profile, which may add `metrics`.
+    pub fn accepts_probes_of(&self, other: &InstanceProfile) -> bool {
+        self.health == other.health && (self.metrics.is_none() || self.metrics == other.metrics)
+    }
 }
 
 impl FleetSpec {

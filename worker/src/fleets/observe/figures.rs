@@ -18,6 +18,7 @@ use oast_model::pipeline::RolloutGate;
 use oast_model::resource::{FleetSpec, ScalePolicy, ScaleQuery};
 
 use super::earlier::{earlier_instances, failure_of};
+use super::measure::{GateHistory, GateResult};
 use crate::fleets::probe::{InstanceSelection, MetricSample, PrometheusServer, QueryLanguage};
 
 /// The time between two samples.
@@ -48,6 +49,8 @@ struct SamplerState {
     warm: Option<InstanceSelection>,
     queried: Option<(ScaleQuery, QueriedLoad)>,
     next_query: Duration,
+    /// The state of the other measured gates, and their batch.
+    gates: Option<((RolloutId, u32), GateHistory)>,
 }
 
 #[derive(Debug, Default)]
@@ -120,6 +123,36 @@ impl FleetSampler {
         let reading =
             |(gate, trial): (&u16, &CanaryTrial)| Some(trial.result.clone()?.into_reading(*gate));
         state.trials.iter().filter_map(reading).collect()
+    }
+
+    /// Keeps what the gates have measured if a new watch is about the same batch.
+    pub(super) fn follow_probe(&self, probe: Option<&GateProbe>, now: Duration) {
+        let batch = probe
+            .filter(|probe| !probe.gates.is_empty())
+            .map(|probe| (probe.rollout, probe.batch));
+        let gates = &mut self.state().gates;
+        if gates.as_ref().map(|(batch, _)| *batch) != batch {
+            *gates = batch.map(|batch| (batch, GateHistory::new(now)));
+        }
+    }
+
+    /// Drops what a panic may have left half changed.
+    pub(super) fn forget_gates(&self) {
+        self.state().gates = None;
+    }
+
+    /// Turns the answer of a query or webhook into a reading.
+    pub(super) fn evaluate(
+        &self,
+        probe: &GateProbe,
+        place: u16,
+        answer: GateResult,
+        now: Duration,
+    ) -> GateReading {
+        let (batch, gates) = ((probe.rollout, probe.batch), &mut self.state().gates);
+        gates.take_if(|(other, _)| *other != batch);
+        let (_, history) = gates.get_or_insert_with(|| (batch, GateHistory::new(now)));
+        history.evaluate(place, &probe.gates[usize::from(place)], answer, now)
     }
 
     /// The built-in `compare` gate that the earlier batches fail.
@@ -206,7 +239,10 @@ impl SamplerState {
             (trial.evidence).add(gate, now, sample, &probe.instances, is_old);
             let earlier = earlier_instances(probe, sample.0);
             if self.earlier_failure.is_none() && !earlier.is_empty() {
-                let evidence = self.earlier.entry(place).or_default();
+                let evidence = self
+                    .earlier
+                    .entry(place)
+                    .or_insert_with(CanaryEvidence::after_passing);
                 evidence.add(gate, now, sample, &earlier, is_old);
                 self.earlier_failure =
                     failure_of(judge_canary(gate, evidence).into_reading(place), &earlier);

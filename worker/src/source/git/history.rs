@@ -70,7 +70,12 @@ impl GitFetcher {
             self.add_mapped_authors(&cache, order.commit, &mut commits)
                 .await
         });
-        mapping.await?;
+        if let Err(error) = mapping.await {
+            attempt.log.engine(
+                0,
+                format!("warning: cannot read .mailmap: {}", error.reason()),
+            );
+        }
         Ok(commits)
     }
 
@@ -146,10 +151,12 @@ impl CommitFetch<'_> {
 
     async fn fetch_ancestors(&self, commit: &str) -> Result<(), AttemptError> {
         let depth = format!("--depth={HISTORY_DEPTH}");
-        let options = [depth.as_str(), "--filter=tree:0"];
-        let fetched = match (self.fetch_once(&options, commit).await, self.full_ref) {
+        let mut options = vec![depth.as_str()];
+        // Git cannot name a remote after a path, as a filter requires.
+        options.extend((!self.url.starts_with('/')).then_some("--filter=tree:0"));
+        let fetched = match (self.fetch(&options, commit).await, self.full_ref) {
             (Err(error), Some(name)) if error.may_be_refused_commit() => {
-                self.fetch_once(&options, name).await
+                self.fetch(&options, name).await
             }
             (result, _) => result,
         };

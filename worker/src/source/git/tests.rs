@@ -270,7 +270,7 @@ async fn replaced_files_leave_the_cache_and_all_caches_stay_within_their_limit()
 
 #[tokio::test]
 async fn a_history_has_ancestors_co_authors_and_mapped_addresses() {
-    for has_filters in ["true", "false"] {
+    for (scheme, has_filters) in [("file://", "true"), ("file://", "false"), ("", "true")] {
         let bench = Bench::new();
         bench.call(&["config", "uploadpack.allowFilter", has_filters]);
         let first = bench.fetch("one").await;
@@ -284,13 +284,18 @@ async fn a_history_has_ancestors_co_authors_and_mapped_addresses() {
         for (text, count) in [("two", 2), ("three", 3)] {
             let commit = bench.fetch(text).await;
             let origin = RunOrigin::Git {
-                url: bench.remote().into_string(),
+                url: format!("{scheme}{}", bench.remote()),
                 branch: "main".to_owned(),
                 commit: commit.clone(),
                 before: None,
                 credentials: None,
                 reference: Default::default(),
             };
+            bench
+                .git
+                .commit(&bench.attempt, &origin, &RemoteAccess::default())
+                .await
+                .unwrap();
             let graph = bench
                 .git
                 .history(&bench.attempt, &origin, &RemoteAccess::default())

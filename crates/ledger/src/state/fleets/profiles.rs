@@ -59,6 +59,17 @@ impl FleetRecord {
 }
 
 impl Ledger {
+    /// Whether the watcher must leave the daemons' probes alone. Otherwise the old release gets a new
+    /// `metrics` too, so that the first comparison has a baseline.
+    pub fn keeps_probes(&self, fleet: &FleetRecord) -> bool {
+        let good = || fleet.profile_in(self.revision(&fleet.spec.name, fleet.releases.good));
+        let watched = || match fleet.active.and_then(|id| self.rollouts.get(&id)) {
+            Some(rollout) => fleet.profile_in(self.revision(&rollout.fleet, rollout.settings.to)),
+            None => fleet.spec.profile(),
+        };
+        fleet.releases.first_profile.is_some() && !good().accepts_probes_of(&watched())
+    }
+
     /// The fleet's declaration with the profile of this revision.
     pub(crate) fn spec_of(&self, fleet: &FleetRecord, revision: SettingsRevision) -> FleetSpec {
         fleet

@@ -120,9 +120,19 @@ pub struct CanaryEvidence {
     pub(super) memory_limit: u64,
     last_call: Option<Duration>,
     slices: Vec<TimeSlice>,
+    /// Earlier kills have been judged already.
+    has_passed: bool,
 }
 
 impl CanaryEvidence {
+    /// For instances that have passed the gate before.
+    pub fn after_passing() -> CanaryEvidence {
+        CanaryEvidence {
+            has_passed: true,
+            ..CanaryEvidence::default()
+        }
+    }
+
     /// Adds the increases at a monotonic time. `is_old` selects the instances of other releases, of
     /// which those that serve are the baseline.
     pub fn add(
@@ -166,7 +176,7 @@ impl CanaryEvidence {
                 side.add(&SideCounts::of(increase));
             }
         }
-        if is_first {
+        if is_first && !self.has_passed {
             // A killed child process does not restart its service, so nothing else has noticed it.
             let views = observation
                 .instances

@@ -102,3 +102,17 @@ fn a_set_that_is_renamed_during_a_restart_serves_until_its_successor_does() {
     }
     assert_eq!(world.seen.instances.len(), 6, "nothing is deleted");
 }
+
+#[test]
+fn running_daemons_get_added_metrics_but_no_changed_check() {
+    let mut world = running(1);
+    edit(&mut world, |spec| {
+        spec.metrics =
+            serde_json::from_str(r#"{"port": 80, "path": "/metrics"}"#).expect("an endpoint")
+    });
+    assert!(!world.ledger.keeps_probes(prod(&world)));
+    edit(&mut world, |spec| {
+        (spec.health.http, spec.health.command) = (None, Some("false".to_owned()))
+    });
+    assert!(world.ledger.keeps_probes(prod(&world)));
+}
