@@ -7,6 +7,7 @@ use oast_ledger::state::{
     CommandRejection, FleetRecord, Ledger, RevisionRecord, RolloutRequest, RolloutSettings,
     SettingsIntent,
 };
+use oast_model::feature::Feature;
 use oast_model::release::SettingsMismatch;
 use oast_model::resource::{FleetSpec, Resource};
 use oast_proto::v1;
@@ -180,6 +181,7 @@ pub(crate) fn settings_notes(
             )
         })
         .collect();
+    notes.extend(stored.and_then(|fleet| profile_note(view, fleet, spec)));
     let owned = stored.filter(|fleet| {
         fleet.good.is_some() && !spec.azure.as_ref().is_some_and(|azure| azure.adopt)
     });
@@ -199,6 +201,28 @@ pub(crate) fn settings_notes(
         }
     }
     notes
+}
+
+/// When a changed port, check or `local` reaches the instances, unless a rollout brings it anyway.
+fn profile_note(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec) -> Option<String> {
+    stored.good.as_ref()?;
+    let advice = format!("To update them: oast fleet restart {}", spec.name);
+    if !view.has(Feature::InstanceProfiles) {
+        return (stored.spec.local != spec.local).then(|| {
+            format!(
+                "Running instances keep their old `local` value, and a rollback keeps the new \
+                 value. {advice}"
+            )
+        });
+    }
+    let is_alone =
+        stored.spec.profile() != spec.profile() && view.fleet_with_new_settings(spec).is_none();
+    is_alone.then(|| {
+        format!(
+            "Running instances keep their `serve`, `health`, `metrics` and `local` until the next \
+             rollout. {advice}"
+        )
+    })
 }
 
 fn settings_delay_note(

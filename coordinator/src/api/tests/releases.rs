@@ -75,7 +75,8 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
 
     let tried = member.apply_as(ADMIN, &fleet("debug"), -1, true).await;
     let plan = tried.unwrap().plan.unwrap();
-    let start = "web-prod: web:1+1 -> web:1+2, 3 instances\n     changes env.LOG\n";
+    let start =
+        "web-prod: web:1+1 -> web:1+2, 3 instances\n     changes env.LOG: \"info\" -> \"debug\"\n";
     assert!(plan.text.starts_with(start), "{}", plan.text);
 
     let held = hold(&member, fleet("warn")).await;
@@ -105,12 +106,12 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_of_local_says_when_it_applies_and_that_a_rollback_keeps_it() {
+async fn a_change_of_local_says_when_it_applies() {
     let member = serving().await;
     let limited = format!("{}  local: {{ memory: 512MiB }}\n", fleet("info"));
     let notes = hold(&member, limited.clone()).await.settings_notes.concat();
     assert!(notes.contains("oast fleet restart web-prod"), "{notes}");
-    assert!(notes.contains("a rollback keeps the new value"), "{notes}");
+    assert!(notes.contains("until the next rollout"), "{notes}");
     let again = hold(&member, limited).await.settings_notes.concat();
     assert!(!again.contains("`local`"), "{again}");
 }
