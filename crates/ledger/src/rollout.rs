@@ -21,6 +21,7 @@ mod probe;
 mod quota;
 mod readiness;
 mod remaining;
+mod repair;
 mod selection;
 mod services;
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod fleets;
 mod images;
 mod obstacles;
 mod prune;
+mod reply;
 mod request;
 mod resources;
 mod rollouts;
@@ -51,10 +52,7 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::table::{RecordChange, RecordTable, StateDigest};
-pub use command::{
-    BatchTerms, BeginBatch, Command, CommandRejection, CommandReply, CommandRequest, HistoryRecord,
-    SubmitRun,
-};
+pub use command::{BatchTerms, BeginBatch, Command, CommandRequest, HistoryRecord, SubmitRun};
 pub use farm::audit::{AUDIT, AuditHead, NOTES_MAX};
 pub use farm::export::{EXPORT_HOLD, ExportChange, ExportProgress, ExportState};
 pub use farm::history::{PRUNE_MAX, PrunedRecord, ROLLOUT, RUN, TeamHistory};
@@ -88,6 +86,7 @@ pub use images::sharing::{AudienceChange, ImageAudience};
 pub use images::unpublish::PendingRemoval;
 pub use images::usage::UsageState;
 pub use prune::PruneTarget;
+pub use reply::{CommandRejection, CommandReply};
 pub use request::{REQUEST_MEMORY, REQUESTS_MAX, RememberedReply, RequestKey};
 pub use resources::{FleetRecord, FleetTarget, RanWell, RepositoryRecord, TeamRecord};
 pub use rollouts::fault::BatchFault;

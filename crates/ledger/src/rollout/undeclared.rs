@@ -8,7 +8,8 @@ use oast_model::fleet::{InstanceView, ObservedFleet, ReleaseRef};
 use oast_model::names::InstanceName;
 use oast_model::task::BatchAction;
 
-use super::plan::{PlannerDecision, PlannerInput, repair_decision, wait_decision};
+use super::plan::{PlannerDecision, PlannerInput, wait_decision};
+use super::repair::repair_decision;
 
 /// Takes the instances of removed sets out of rotation. A rollout that has brought `release` to all
 /// declared instances also takes out surplus ones with another release, before it may end.
