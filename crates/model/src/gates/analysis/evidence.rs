@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::period_of;
+use super::{PERIODS_IN_DOUBT, period_of};
 use crate::fleet::{FigureIncreases, InstanceFigures, InstanceView, ObservedFleet};
 use crate::names::InstanceName;
 use crate::pipeline::CompareGate;
@@ -107,7 +107,7 @@ struct TimeSlice {
 pub struct CanaryEvidence {
     /// The time for which the batch has reported.
     pub(super) elapsed: Duration,
-    /// Why the batch is not measured now.
+    /// Why the batch or the old release is not measured now.
     pub(super) silence: Option<String>,
     /// Why its requests are not counted now.
     pub(super) scrape_error: Option<String>,
@@ -146,10 +146,20 @@ impl CanaryEvidence {
         let new: Vec<&InstanceFigures> =
             batch.iter().filter_map(|one| increases.get(one)).collect();
         let old = observation.instances.iter();
-        let old = old.filter(|view| view.available() && is_old(view));
-        let old: Vec<&InstanceFigures> = old.filter_map(|view| increases.get(&view.name)).collect();
+        let serving: Vec<&InstanceView> = old
+            .filter(|view| view.available() && is_old(view))
+            .collect();
+        let old: Vec<&InstanceFigures> = serving
+            .iter()
+            .filter_map(|view| increases.get(&view.name))
+            .collect();
         self.sizes = [new.len(), old.len()];
         self.note_gaps(observation, increases, batch);
+        // A release without a daemon can never be measured, and must not hold up its successor.
+        if old.is_empty() && serving.iter().any(|view| view.guest.is_some()) {
+            self.silence
+                .get_or_insert_with(|| "no instance of the old release reports figures".to_owned());
+        }
         self.is_scraped = new.iter().all(|one| one.requests.is_some());
         let start = self.elapsed;
         let step = now.saturating_sub(self.last_call.replace(now).unwrap_or(now));
@@ -249,6 +259,13 @@ impl CanaryEvidence {
 
     pub(super) fn after_warmup(&self, period: Duration) -> [SideCounts; 2] {
         self.since(period / 4)
+    }
+
+    /// The sums of the last period or the last two slices, once the time for doubts is over. A late
+    /// fault would take long to show in the sums of the whole time.
+    pub(super) fn recent(&self, period: Duration) -> Option<[SideCounts; 2]> {
+        let span = period.max(self.elapsed / SLICES_PER_ELAPSED * 2);
+        (self.elapsed > period * PERIODS_IN_DOUBT).then(|| self.since(self.elapsed - span))
     }
 
     /// Whether old instances were measured for half the time after the warm-up.

@@ -7,6 +7,8 @@ use super::evidence::{CanaryEvidence, ErrorTally, SideCounts};
 
 /// Standard deviations by which a count may exceed the allowed one by chance.
 const DEVIATIONS: f64 = 3.0;
+/// The same for the recent counts, which get many chances during a long wait.
+const RECENT_DEVIATIONS: f64 = 6.0;
 /// Errors in fewer samples than this are no pattern.
 const BURSTS_MIN: u64 = 4;
 /// Fewer requests than this say nothing about how the traffic is split.
@@ -91,34 +93,53 @@ pub(super) fn judge_crashes(evidence: &CanaryEvidence, limits: &Thresholds) -> S
 }
 
 pub(super) fn judge_requests(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
-    let [new, old] = evidence.after_warmup(limits.period);
-    if !evidence.has_baseline(limits.period) || old.requests == 0 {
-        return SignalVerdict::Fine;
-    }
-    let share = new.requests as f64 / old.requests as f64;
-    let allowed = (share, limits.floor * new.requests as f64);
-    let why = "more requests fail than on the old release";
-    judge_excess_errors([new.failures, old.failures], allowed, limits, why)
+    judge_both_spans(evidence, limits, |[new, old], deviations| {
+        let floor = limits.floor * new.requests as f64;
+        if !old.has_requests && new.failures.bursts >= BURSTS_MIN && new.failures.sum as f64 > floor
+        {
+            return SignalVerdict::Doubt(
+                "requests fail, and those of the old release are not counted",
+            );
+        }
+        if old.requests == 0 {
+            return SignalVerdict::Fine;
+        }
+        let allowed = (new.requests as f64 / old.requests as f64, floor, deviations);
+        let why = "more requests fail than on the old release";
+        judge_excess_errors([new.failures, old.failures], allowed, limits, why)
+    })
 }
 
 pub(super) fn error_lines(evidence: &CanaryEvidence, limits: &Thresholds) -> SignalVerdict {
-    let [new, old] = evidence.after_warmup(limits.period);
+    judge_both_spans(evidence, limits, |[new, old], deviations| {
+        let allowed = (work_share(&new, &old), 0.0, deviations);
+        let why = "more errors are logged than on the old release";
+        judge_excess_errors([new.lines, old.lines], allowed, limits, why)
+    })
+}
+
+/// Applies a rule to the recent sums, and to those since the warm-up, each with its deviations.
+fn judge_both_spans(
+    evidence: &CanaryEvidence,
+    limits: &Thresholds,
+    rule: impl Fn([SideCounts; 2], f64) -> SignalVerdict,
+) -> SignalVerdict {
     if !evidence.has_baseline(limits.period) {
         return SignalVerdict::Fine;
     }
-    let why = "more errors are logged than on the old release";
-    judge_excess_errors(
-        [new.lines, old.lines],
-        (work_share(&new, &old), 0.0),
-        limits,
-        why,
-    )
+    match evidence
+        .recent(limits.period)
+        .map(|sums| rule(sums, RECENT_DEVIATIONS))
+    {
+        Some(worse @ SignalVerdict::Worse(_)) => worse,
+        _ => rule(evidence.after_warmup(limits.period), DEVIATIONS),
+    }
 }
 
 /// Compares errors as a Poisson process of bursts, ignoring the batch's largest.
 fn judge_excess_errors(
     [new, old]: [ErrorTally; 2],
-    (share, floor): (f64, f64),
+    (share, floor, deviations): (f64, f64, f64),
     limits: &Thresholds,
     why: &'static str,
 ) -> SignalVerdict {
@@ -129,7 +150,7 @@ fn judge_excess_errors(
     let burst = (count + old.sum as f64) / (new.bursts - 1 + old.bursts) as f64;
     // One burst is added, because a short time without any does not prove a rate of zero.
     let expected = (limits.ratio * (old.sum as f64 + burst) * share).max(floor);
-    if new.bursts >= BURSTS_MIN && count > expected + DEVIATIONS * (expected * burst).sqrt() {
+    if new.bursts >= BURSTS_MIN && count > expected + deviations * (expected * burst).sqrt() {
         SignalVerdict::Worse(why)
     } else if count > expected / limits.ratio && new.sum as f64 > expected && !limits.is_overdue {
         SignalVerdict::Doubt(why)

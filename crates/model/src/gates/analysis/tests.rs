@@ -102,6 +102,21 @@ fn advance(view: &mut InstanceView, second: Second) {
 /// The first result that is not unknown with its second, or else the one after 400 seconds.
 fn soak(
     keys: &str,
+    seen: ObservedFleet,
+    behave: impl FnMut(bool, u64) -> Second,
+) -> (GateOutcome, u64, GateReading) {
+    measure(
+        keys,
+        |outcome, time| outcome != GateOutcome::Unknown || time == 400,
+        seen,
+        behave,
+    )
+}
+
+/// The first result at which `is_over` holds, with its second.
+fn measure(
+    keys: &str,
+    is_over: fn(GateOutcome, u64) -> bool,
     mut seen: ObservedFleet,
     mut behave: impl FnMut(bool, u64) -> Second,
 ) -> (GateOutcome, u64, GateReading) {
@@ -111,7 +126,11 @@ fn soak(
     let mut time = 0;
     loop {
         for (place, view) in seen.instances.iter_mut().enumerate() {
-            if view.guest.is_some() {
+            if view
+                .guest
+                .as_ref()
+                .is_some_and(|guest| guest.figures.is_some())
+            {
                 advance(view, behave(place == 0, time));
             }
         }
@@ -121,7 +140,7 @@ fn soak(
         evidence.add(&gate, now, (&seen, &increases), &batch, is_old);
         let reading = judge_canary(&gate, &evidence).into_reading(0);
         let outcome = reading.outcome;
-        if outcome != GateOutcome::Unknown || time == 400 {
+        if is_over(outcome, time) {
             return (outcome, time, reading);
         }
         time += 1;
@@ -229,8 +248,8 @@ fn a_start_a_cold_cache_one_burst_and_little_traffic_pass() {
     );
 }
 
-#[test]
-fn equally_noisy_releases_fail_in_at_most_one_of_a_hundred_soaks() {
+/// In how many rounds a release does not pass against one that is equally noisy.
+fn false_alarms(rounds: u64, is_over: fn(GateOutcome, u64) -> bool) -> usize {
     // Pseudo-random, the same every time.
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
     let mut roll = |sides: u64| {
@@ -249,9 +268,25 @@ fn equally_noisy_releases_fail_in_at_most_one_of_a_hundred_soaks() {
             failures: u64::from(roll(rarity) == 0) * (1 + roll(3)),
             ..CALM
         };
-        soak("{}", fleet([1, 2, 9][(round % 3) as usize]), noise).0 != GateOutcome::Open
+        measure("{}", is_over, fleet([1, 2, 9][(round % 3) as usize]), noise).0 != GateOutcome::Open
     };
-    let failures = (0..300).filter(is_failure).count();
+    (0..rounds).filter(is_failure).count()
+}
+
+#[test]
+fn an_equally_noisy_release_lasts_through_a_long_wait() {
+    assert_eq!(
+        false_alarms(12, |outcome, time| outcome == GateOutcome::Shut
+            || time == 1_800),
+        0
+    );
+}
+
+#[test]
+fn equally_noisy_releases_fail_in_at_most_one_of_a_hundred_soaks() {
+    let failures = false_alarms(300, |outcome, time| {
+        outcome != GateOutcome::Unknown || time == 400
+    });
     assert!(failures <= 3, "{failures} of 300");
 }
 
@@ -386,4 +421,36 @@ fn a_counter_that_does_not_exist_yet_passes_only_while_the_old_release_is_quiet_
         assert_eq!(outcome, expected, "{reading:?}");
         assert!(reading.measured.contains("no counter"), "{reading:?}");
     }
+}
+
+#[test]
+fn a_canary_does_not_pass_against_an_old_release_that_is_not_measured() {
+    let mut silent = fleet(1);
+    silent.instances[1].guest = Some(GuestReport::default());
+    let mut uncounted = fleet(1);
+    figures(&mut uncounted.instances[1]).requests = None;
+    for seen in [silent, uncounted] {
+        let (outcome, _, reading) = soak("{}", seen, |is_new, _| Second {
+            failures: 20 * u64::from(is_new),
+            ..CALM
+        });
+        assert_eq!(outcome, GateOutcome::Unknown, "{reading:?}");
+    }
+}
+
+#[test]
+fn a_good_hour_does_not_hide_a_bad_minute() {
+    let is_over = |outcome: GateOutcome, time: u64| outcome == GateOutcome::Shut || time == 3_660;
+    let (outcome, time, reading) = measure("{}", is_over, fleet(2), |is_new, time| Second {
+        failures: if is_new && time > 3_600 {
+            10
+        } else {
+            u64::from(time % 3 == 0)
+        },
+        ..CALM
+    });
+    assert!(
+        outcome == GateOutcome::Shut && time > 3_600,
+        "{time}: {reading:?}"
+    );
 }
