@@ -21,7 +21,8 @@ use super::{
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl GitFetcher {
-    /// The history of a commit that was just fetched. The run goes on without it, with a warning.
+    /// The history of a commit that was just fetched. If that cannot be read, the commit stands alone
+    /// as in a shallow clone, so that its order is unknown and not taken from its run.
     pub async fn history(
         &self,
         attempt: &TaskAttempt,
@@ -39,7 +40,11 @@ impl GitFetcher {
                         error.reason()
                     ),
                 );
-                None
+                Some(CommitGraph::of(&[LoggedCommit {
+                    id: order.commit.to_owned(),
+                    parents: Vec::new(),
+                    authors: Vec::new(),
+                }]))
             }
         }
     }

@@ -314,3 +314,27 @@ async fn a_history_has_ancestors_co_authors_and_mapped_addresses() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_commit_whose_history_cannot_be_read_has_an_unknown_order() {
+    let bench = Bench::new();
+    let (first, commit) = (bench.fetch("one").await, bench.fetch("two").await);
+    let origin = RunOrigin::Git {
+        url: format!("file://{}-gone", bench.remote()),
+        branch: "main".to_owned(),
+        commit: commit.clone(),
+        before: None,
+        credentials: None,
+        reference: Default::default(),
+    };
+    let graph = bench
+        .git
+        .history(&bench.attempt, &origin, &RemoteAccess::default())
+        .await
+        .unwrap();
+    assert!(graph.contains(&commit));
+    assert_eq!(
+        graph.relation(&commit, &first),
+        oast_model::commits::CommitRelation::Unknown
+    );
+}
