@@ -24,6 +24,7 @@ mod remaining;
 mod repair;
 mod selection;
 mod services;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod track;

@@ -301,5 +301,7 @@ features! {
         CommitHistory = "commit-history",
         /// Corrected settings replace a rollout that waits to begin, and their authors cannot approve them.
         SettingsReview = "settings-review",
+        /// A run does not move a channel whose fleets all exclude its source.
+        ExcludedChannels = "excluded-channels",
     }
 }

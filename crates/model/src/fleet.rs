@@ -235,8 +235,11 @@ pub fn examination_key(fleet: &resource::FleetSpec) -> Digest {
 /// A conflict between a fleet's settings and its cloud, or a check that could not be made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetFinding {
-    /// Whether it keeps new rollouts from beginning. Rollbacks, restarts and repairs ignore it.
+    /// Whether it keeps new rollouts from beginning. Restarts and repairs ignore it.
     pub blocks: bool,
+    /// Whether it also stops a user's rollback, whose instances would get no traffic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_returns: bool,
     /// Whether it concerns only images with the guest daemon.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_with_daemon: bool,
@@ -262,6 +265,7 @@ impl FleetFinding {
             only_with_daemon: false,
             problem: problem.into(),
             fix: fix.into(),
+            blocks_returns: false,
         }
     }
 }

@@ -33,7 +33,7 @@ impl LeaderReconciler {
         let began = self.began.map_or(time, |(_, began)| began);
         let mut failed = std::mem::take(&mut self.failed_plans);
         failed.retain(|name| view.fleets().contains(name));
-        let timed = LazyCell::new(|| timed_fleets(view));
+        let required_times = LazyCell::new(|| view.required_times());
         self.unobserved
             .retain(|name, _| view.fleets().contains(name));
         self.outages.retain(|name, _| view.fleets().contains(name));
@@ -70,16 +70,21 @@ impl LeaderReconciler {
             if (is_stalled || is_observed)
                 && view.has(Feature::SoakInterruptions)
                 && let Some(rollout) = fleet.active.and_then(|id| view.rollouts().get(&id))
-                && let Some(command) = rollout.interruption_update(is_stalled)
+                && let Some(command) = rollout.interruption_update(is_stalled, time)
             {
                 self.propose(key, command);
                 continue;
             }
+            let required = required_times.get(name).copied().unwrap_or_default();
             if (is_dark || is_observed)
                 && view.has(Feature::HealthyTime)
-                && let Some(healthy) =
-                    health_change(view, fleet, self.term_state.observation(name), time)
-                && (healthy || timed.contains(name))
+                && let Some(healthy) = health_change(
+                    view,
+                    fleet,
+                    self.term_state.observation(name),
+                    required,
+                    time,
+                )
             {
                 let fleet = name.clone();
                 self.propose(key, Command::RecordHealth { fleet, healthy });
@@ -136,16 +141,6 @@ impl LeaderReconciler {
             has_worker,
         })
     }
-}
-
-/// The fleets for whose time another fleet waits.
-fn timed_fleets(view: &Ledger) -> BTreeSet<&FleetName> {
-    let followed = view.fleets().iter().filter_map(|(_, fleet)| {
-        let after = fleet.policy()?.after.as_ref()?;
-        view.preceding_fleet(&fleet.spec)
-            .filter(|_| !after.duration.duration().is_zero())
-    });
-    followed.map(|fleet| &fleet.spec.name).collect()
 }
 
 /// The fleet's note, the time of the next decision, and the command to propose.
@@ -254,6 +249,7 @@ fn decide_next_step(
         revoked: fleet.good.as_ref().is_some_and(revoked),
         withdrawn: rollout.is_some_and(|rollout| revoked(&rollout.to)),
         policy_wait: view.policy_wait(fleet, now).as_ref(),
+        awaits_findings: view.awaits_findings(fleet, observation),
         holds_undeclared: view.has(Feature::UndeclaredSets),
         version_2: view.has(Feature::RolloutSteering),
         replacement,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use oast_ledger::rollout::gate_probe;
 use oast_ledger::schedule::{assign_tasks, unsupported_leases};
 use oast_ledger::state::{Command, Ledger};
+use oast_model::feature::Feature;
 use oast_model::fleet::FleetWatch;
 use oast_model::ids::LeaseToken;
 use oast_model::names::{FleetName, WorkerName};
@@ -223,6 +224,11 @@ impl LeaderReconciler {
         for (name, fleet) in view.fleets().iter().filter(|(name, _)| due.contains(name)) {
             let provider = fleet.spec.provider.as_str();
             let features = view.fleet_features(fleet);
+            // An older watcher measures neither earlier batches nor an instance's own check.
+            let mut preferred = features;
+            if view.has(Feature::InstanceProfiles) {
+                preferred.insert(Feature::InstanceProfiles);
+            }
             let current = watchers.get(name).copied();
             if let Some(load) = current.and_then(|id| loads.get_mut(&id)) {
                 *load -= 1;
@@ -242,7 +248,7 @@ impl LeaderReconciler {
                 // few fleets, then the one that already watches it, then the longest connected one.
                 .min_by_key(|(id, connected)| {
                     let watches = current == Some(*id);
-                    let is_certain = connected.session.features.certainly_supports(features);
+                    let is_certain = connected.session.features.certainly_supports(preferred);
                     let is_leaving = connected.session.cordoned && !watches;
                     let load = match watches && fleet.active.is_some() {
                         // A handover would interrupt the measurements of the rollout's gates.

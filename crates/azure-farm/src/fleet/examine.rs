@@ -15,7 +15,7 @@ use super::inventory::{ObservedSet, SetSelector};
 use super::router::FleetRouter;
 use super::{ProviderInner, ProviderResult};
 use crate::readiness::access::{NeededAccess, OF_POOLS};
-use crate::readiness::inbound::{DaemonUse, GROUP_KEY, SetNetwork, pools_by_key};
+use crate::readiness::inbound::{DaemonUse, FormerEndpoint, GROUP_KEY, SetNetwork, pools_by_key};
 use crate::readiness::quota::InstanceDemand;
 
 /// A fleet is examined again after this many polling intervals, and at most this often.
@@ -127,12 +127,14 @@ impl FleetRouter {
                 .map(|found| &found.set.record);
             let path = fleet.health.http.as_ref().map(|http| http.path.as_str());
             let network = SetNetwork {
-                former_port: running
-                    .map(|record| record.port)
-                    .filter(|old| fleet.served_port().is_some_and(|new| new != *old)),
-                former_path: running
-                    .map(|record| record.health.path.as_str())
-                    .filter(|old| path.is_some_and(|new| new != *old)),
+                former: FormerEndpoint {
+                    port: running
+                        .map(|record| record.port)
+                        .filter(|old| fleet.served_port().is_some_and(|new| new != *old)),
+                    path: running
+                        .map(|record| record.health.path.as_str())
+                        .filter(|old| path.is_some_and(|new| new != *old)),
+                },
                 azure,
                 region,
                 group,

@@ -4,6 +4,8 @@
 //! balancer. A public Standard load balancer is closed unless a network security group admits the
 //! traffic, and the groups of the subnet and of the interface must both admit it.
 
+mod outdated;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -16,6 +18,8 @@ use serde_json::Value;
 
 use super::security_rules::{Traffic, TrafficSource, denying_rule};
 use super::{ReadinessChecks, array_or_empty, missing_resource_blocker};
+pub(crate) use outdated::FormerEndpoint;
+use outdated::outdated_rules;
 
 /// The key of the instances' own security group.
 pub(crate) const GROUP_KEY: &str = "`azure.networkSecurityGroup`";
@@ -32,9 +36,7 @@ pub(crate) struct SetNetwork<'a> {
     /// The port on which workers check their health.
     pub(crate) health_port: u16,
     pub(crate) daemon: DaemonUse,
-    /// The port and the health path that its instances have and the next release replaces.
-    pub(crate) former_port: Option<u16>,
-    pub(crate) former_path: Option<&'a str>,
+    pub(crate) former: FormerEndpoint<'a>,
 }
 
 /// What a fleet's keys say about the guest daemon. Whether it runs depends on the version.
@@ -196,33 +198,6 @@ fn other_port(balancer: &Value, pool: &str, served: u16) -> Option<FleetFinding>
     ))
 }
 
-/// The blocker for a pool whose rules all depend on what the next release gives up. A load balancer has
-/// one port and probe for all instances, so each replaced one would silently leave service.
-fn outdated_rules(balancer: &Value, pool: &str, set: &SetNetwork<'_>) -> Option<FleetFinding> {
-    let dependency = |rule: &Value| {
-        let probe = referenced_part(balancer, "probes", &rule["probe"]).unwrap_or(&Value::Null);
-        let ports = [instance_port(rule), probe["port"].as_u64()];
-        let port = set
-            .former_port
-            .filter(|port| ports.contains(&Some(u64::from(*port))));
-        let path = set.former_path.filter(|path| probe["requestPath"] == *path);
-        port.map(|port| format!("port {port}"))
-            .or_else(|| path.map(|path| format!("the path {path}")))
-    };
-    let rules = pools::rules_using_pool(balancer, "loadBalancingRules", pool);
-    let old = rules
-        .map(dependency)
-        .collect::<Option<Vec<String>>>()?
-        .pop()?;
-    let name = str_or_empty(&balancer["name"]);
-    Some(FleetFinding::blocker(
-        format!(
-            "load balancer {name} still uses {old} for all instances, so the new ones might get no traffic"
-        ),
-        "undo the change of `serve` or `health`, roll out a version that answers in both ways, change the load balancer's rule and probe, and then change the fleet",
-    ))
-}
-
 impl ReadinessChecks {
     /// Checks that a set's subnet, group and pools exist, and that their rules deliver traffic.
     pub(crate) async fn inbound(&self, set: &SetNetwork<'_>) -> Vec<FleetFinding> {
@@ -245,11 +220,15 @@ impl ReadinessChecks {
                 Some(owner) if !pools::is_gateway(pool) => {
                     findings.extend(wrong_region_finding(&owner, set.region, key));
                     findings.extend(unused_pool_warning(&owner, pool, key));
-                    findings.extend(outdated_rules(&owner, pool, set));
+                    findings.extend(outdated_rules(&owner, pool, set.former));
                     findings.extend(set.port.and_then(|port| other_port(&owner, pool, port)));
                     may_deliver |= groups.judge_pool(&owner, pool, &mut closed);
                 }
-                _ => may_deliver = true,
+                gateway => {
+                    findings
+                        .extend(gateway.and_then(|owner| outdated_rules(&owner, pool, set.former)));
+                    may_deliver = true;
+                }
             }
         }
         // A rule may be closed on purpose, such as one that only provides outbound addresses.
@@ -280,8 +259,7 @@ impl ReadinessChecks {
                 problem: format!(
                     "workers cannot reach the guest daemon, which starts the services of Linux instances, because {problem}"
                 ),
-                fix,
-            });
+                fix, blocks_returns: false });
         }
         findings
     }

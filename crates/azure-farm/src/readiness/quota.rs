@@ -144,6 +144,7 @@ impl RegionQuotas {
                 "the quota allows only {machines} of {desired_count} instances ({limit})"
             ),
             fix: "request a higher quota, or change `azure.size` or `count`".to_owned(),
+            blocks_returns: false,
         })
     }
 }

@@ -28,6 +28,8 @@ impl NoticeText {
     /// The words for a notice that stands for `replaced` earlier ones.
     pub fn of(notice: &TeamNotice, replaced: u32) -> NoticeText {
         let mut lines = Vec::from_iter(commit_line(notice));
+        let settings: Vec<String> = notice.settings.iter().map(ToString::to_string).collect();
+        lines.extend((!settings.is_empty()).then(|| format!("Settings: {}", settings.join(", "))));
         let is_users = notice.by.is_some() && notice.event != NotificationEvent::Rollback;
         let reason = notice.reason.as_ref().map(|reason| match reason {
             EndReason::Text(note) if is_users => note.clone(),
@@ -145,5 +147,19 @@ mod tests {
         };
         let text = NoticeText::of(&notice, 0);
         assert_eq!(text.lines, ["Reason: gate failed: 3 errors"]);
+    }
+
+    #[test]
+    fn a_request_for_approval_names_the_changed_settings() {
+        let notice = TeamNotice {
+            settings: vec![oast_model::release::SettingChange::Changed(
+                "env.URL".to_owned(),
+            )],
+            ..TeamNotice::new(NotificationEvent::Approval, "shop".parse().unwrap())
+        };
+        assert_eq!(
+            NoticeText::of(&notice, 0).lines,
+            ["Settings: changes env.URL"]
+        );
     }
 }

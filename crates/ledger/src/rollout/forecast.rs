@@ -79,6 +79,8 @@ pub struct RolloutPlan {
     pub hooks: Vec<RolloutHook>,
     /// The number of the first batch that takes the last serving instances out of service.
     pub outage: Option<usize>,
+    /// It needs no validation, so its first batch is no canary.
+    pub is_return: bool,
 }
 
 impl RolloutPlan {
@@ -140,6 +142,7 @@ pub fn forecast(
         waits_for: Vec::new(),
         hooks: Vec::new(),
         outage: None,
+        is_return: back,
     };
     let Some(mut selector) = BatchSelector::of(&input) else {
         return Ok(plan);
@@ -252,7 +255,7 @@ impl fmt::Display for RolloutPlan {
                 (PlannedAction::Prepare, _) => "prepare",
                 (PlannedAction::Admit, _) => "admit",
                 (PlannedAction::Hold, _) => "switch",
-                (_, BatchKind::Canary) => "canary",
+                (_, BatchKind::Canary) if !self.is_return => "canary",
                 _ => "batch",
             };
             let names = format_instance_names(&batch.instances);

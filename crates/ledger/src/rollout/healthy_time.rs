@@ -10,13 +10,19 @@ use crate::state::{FleetRecord, Ledger, Rollout};
 /// How long a service counts as unhealthy after its second exit, and after each further one.
 const EXIT_MEMORY: Duration = Duration::from_secs(10 * 60);
 
-/// Whether the fleet is healthy, if its record says otherwise. Without an observation it is not.
+/// Whether the fleet is healthy, if its record says otherwise or is old. Without an observation it is
+/// not. `required` is its entry in [`Ledger::required_times`].
 pub fn health_change(
     ledger: &Ledger,
     fleet: &FleetRecord,
     seen: Option<&ObservedFleet>,
+    required: Duration,
     now: Timestamp,
 ) -> Option<bool> {
+    let is_old = fleet.needs_confirmation(required, now);
+    if required.is_zero() && fleet.track.is_counting() && !is_old {
+        return None;
+    }
     let good = fleet.good_release()?;
     let since = fleet.running_since(&good.version)?;
     let active = fleet.active.and_then(|id| ledger.rollouts().get(&id));
@@ -34,5 +40,5 @@ pub fn health_change(
     };
     let instances = seen.map_or(&[][..], |seen| &seen.instances);
     let healthy = instances.iter().any(InstanceView::available) && !instances.iter().any(is_ill);
-    (healthy != fleet.track.is_counting()).then_some(healthy)
+    (healthy != fleet.track.is_counting() || (healthy && is_old)).then_some(healthy)
 }

@@ -23,6 +23,7 @@ use super::repair::{
 };
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use super::services::{ServiceVerdict, health_fault, judge_services};
+use super::standby::hold_failed;
 use super::undeclared::hold_undeclared;
 use super::unhealthy::{ReplacementInput, replaced_in_batch};
 use super::waits::RolloutWait;
@@ -68,6 +69,8 @@ pub struct PlannerInput<'a> {
     pub rejection: Option<&'a ReasonCode>,
     /// The farm can take instances that a fleet does not declare out of rotation.
     pub holds_undeclared: bool,
+    /// See [`crate::state::Ledger::awaits_findings`].
+    pub awaits_findings: bool,
 }
 
 /// What to do next.
@@ -268,13 +271,14 @@ fn plan_rollout(
         .or_else(|| running_hook(situation))
         .or(doubt)
     {
-        return repair_during_rollout(situation, rollout, &[])
+        return hold_failed(situation, rollout)
+            .or_else(|| repair_during_rollout(situation, rollout, &[]))
             .unwrap_or_else(|| wait_decision(reason));
     }
     let Some(target_release) = rollout.wanted_release() else {
         return wait_decision("there is no version to roll back to");
     };
-    if let Some(decision) = hold_back(rollout, situation.seen, situation.now) {
+    if let Some(decision) = hold_back(situation, rollout) {
         return decision;
     }
     if rollout.phase == RolloutPhase::Planned

@@ -281,7 +281,7 @@ pub(super) fn repair_decision(
     PlannerDecision::Begin(repair_batch(situation, instances, action))
 }
 
-fn repair_batch(
+pub(super) fn repair_batch(
     situation: &PlannerInput<'_>,
     instances: Vec<InstanceName>,
     action: BatchAction,

@@ -515,7 +515,7 @@ impl<'a> BatchSelector<'a> {
 
 /// The instances whose latest batch failed. They may run the version and serve, but a resumed rollout
 /// must evaluate them again, or resuming would skip the gate that failed.
-fn unproven_instances(rollout: &Rollout) -> BTreeSet<&InstanceName> {
+pub(super) fn unproven_instances(rollout: &Rollout) -> BTreeSet<&InstanceName> {
     let mut unproven = BTreeSet::new();
     if rollout.phase == RolloutPhase::RollingBack {
         return unproven;

@@ -336,6 +336,7 @@ fn extra_instances_that_serve_alone_are_not_deleted() {
             replacement: None,
             rejection: None,
             holds_undeclared: true,
+            awaits_findings: false,
         })
     };
     let removed = |in_repair: &[InstanceName]| match next(in_repair) {

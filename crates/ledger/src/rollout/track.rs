@@ -252,7 +252,11 @@ fn batch_spans(rollout: &Rollout, remaining: Option<&RemainingWork>) -> Vec<Batc
     let all = started.chain(ahead).zip(1..);
     all.map(|((kind, instances, state), number)| BatchSpan {
         numbers: (number, number),
-        kind,
+        kind: if rollout.back && kind == BatchKind::Canary {
+            BatchKind::Rolling
+        } else {
+            kind
+        },
         state,
         instances,
     })

@@ -565,11 +565,11 @@ pub enum Command {
         rollout: RolloutId,
         /// Its batch.
         batch: u32,
-        /// False ends the interruption, and starts the soak again.
+        /// False ends an interruption and starts the soak again, or else confirms the soak.
         ongoing: bool,
     },
-    /// A fleet that others follow with `after` has stopped or started being healthy. Members below
-    /// cluster version 5 never receive it.
+    /// A fleet that others follow with `after` has stopped or started being healthy, or still is.
+    /// Members below cluster version 5 never receive it.
     RecordHealth {
         /// The fleet.
         fleet: FleetName,

@@ -240,8 +240,9 @@ impl FleetRecord {
 impl FleetRecord {
     /// Records the rollout's target as the fleet's good version. A rollback rejects the version that
     /// it leaves, so no later rollback returns there. A manual move to a version that ran here before
-    /// the current one is a rollback even if it is not marked as one.
-    pub(super) fn settle_on(&mut self, rollout: &Rollout, now: Timestamp) {
+    /// the current one is a rollback even if it is not marked as one. `newer` lists the versions that
+    /// ran here and are newer than the target.
+    pub(super) fn settle_on(&mut self, rollout: &Rollout, newer: &[VersionRef], now: Timestamp) {
         let to = &rollout.to;
         let before = self.good.replace(to.clone());
         let is_target_entry = |well: &RanWell| well.version == *to && !well.passed;
@@ -256,8 +257,7 @@ impl FleetRecord {
             (None, Some(left)) if rollout.rollback => {
                 self.well.retain(|well| well.version != *to);
                 for well in &mut self.well {
-                    let newer = well.version.image == to.image && well.version.number > to.number;
-                    well.passed |= newer || well.version == left;
+                    well.passed |= newer.contains(&well.version) || well.version == left;
                 }
             }
             (None, Some(version)) => {
@@ -304,6 +304,20 @@ impl Ledger {
             there && !present && self.rollout_blocker(fleet, version).is_none()
         };
         candidates.find(usable).cloned()
+    }
+
+    /// The earlier good versions of a rollout's fleet that are newer than its target.
+    pub(super) fn newer_good_versions(&self, rollout: &Rollout) -> Vec<VersionRef> {
+        let well = self
+            .fleets
+            .get(&rollout.fleet)
+            .into_iter()
+            .flat_map(|fleet| &fleet.well);
+        well.map(|well| well.version.clone())
+            .filter(|version| {
+                version.image == rollout.to.image && self.is_older(&rollout.to, version)
+            })
+            .collect()
     }
 }
 
@@ -482,6 +496,16 @@ fn apply_fleet(
         return Err(CommandRejection::Forbidden(format!(
             "fleet `{}` runs {good}, which has no `app`: keep `health.http` or `health.tcp` until it runs a version with `app`",
             spec.name
+        )));
+    }
+    if let Some(old) = fleet_record.filter(|old| old.spec.provider != spec.provider)
+        && ledger.has(Feature::UndeclaredSets)
+        && (old.active.is_some() || old.has_tasks() || (old.last.is_some() && old.total() > 0))
+    {
+        return Err(CommandRejection::Forbidden(format!(
+            "fleet `{}` would leave its instances running with the provider `{}`: declare another fleet, or give its sets `count: 0` and wait until they are empty",
+            spec.name,
+            old.spec.provider.as_str()
         )));
     }
     if let Some(fleet_record) = fleet_record {

@@ -626,6 +626,7 @@ impl World {
                 rollout_control::revocation_reason(&self.ledger, &open.to).is_some()
             }),
             policy_wait: policy_wait.as_ref(),
+            awaits_findings: self.ledger.awaits_findings(&fleet, &seen),
             holds_undeclared: self.ledger.has(Feature::UndeclaredSets),
             version_2: self.ledger.has(Feature::RolloutSteering),
             replacement: self.ledger.has(Feature::InstanceReplacement).then_some(

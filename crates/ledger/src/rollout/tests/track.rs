@@ -95,6 +95,7 @@ impl TestRollout {
             interruption: None,
             route: None,
             passed_at: None,
+            confirmed_at: None,
         });
     }
 

@@ -4,14 +4,14 @@
 //! these keys therefore keeps its releases' names, and so does one from an earlier cluster version.
 
 use oast_model::feature::Feature;
-use oast_model::fleet::SettingsRevision;
 use oast_model::fleet::instances::instance_names;
+use oast_model::fleet::{ObservedFleet, SettingsRevision};
 use oast_model::ids::RolloutId;
 use oast_model::release::SettingChange;
 use oast_model::resource::{FleetSpec, InstanceProfile, ProviderKind};
 use oast_model::task::{BatchAction, BatchOrder};
 
-use crate::state::{ApplyContext, FleetRecord, Ledger, RevisionRecord, RolloutPhase};
+use crate::state::{ApplyContext, FleetRecord, Ledger, RevisionRecord, Rollout, RolloutPhase};
 
 impl FleetRecord {
     /// Keeps the profile of the releases so far, before this declaration replaces it.
@@ -75,6 +75,21 @@ impl Ledger {
         fleet
             .spec
             .with_profile(fleet.profile_in(self.revision(&fleet.spec.name, revision)))
+    }
+
+    /// Whether a rollout brings another port, check or connection.
+    pub(crate) fn changes_profile(&self, rollout: &Rollout) -> bool {
+        let [old, new] = [rollout.settings.from, rollout.settings.to]
+            .map(|revision| &self.revision(&rollout.fleet, revision).profile);
+        rollout.from.is_some() && old != new
+    }
+
+    /// Whether a rollout has yet to bring such a change, and the findings are about another profile.
+    pub fn awaits_findings(&self, fleet: &FleetRecord, seen: &ObservedFleet) -> bool {
+        let active = fleet.active.and_then(|id| self.rollouts.get(&id));
+        active.is_some_and(|open| open.batches.is_empty() && self.changes_profile(open))
+            && fleet.spec.provider == ProviderKind::Azure
+            && seen.awaits_examination(&self.watched_fleet(fleet))
     }
 }
 

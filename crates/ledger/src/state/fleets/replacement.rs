@@ -178,6 +178,12 @@ pub(crate) fn worker_features(ledger: &Ledger, batch: &BeginBatch) -> FeatureSet
         return FeatureSet::from_iter([Feature::UndeclaredSets]);
     }
     let rollout = batch.rollout.and_then(|id| ledger.rollouts.get(&id));
+    // An older worker would give the new check to the old instances too.
+    if rollout
+        .is_some_and(|open| open.phase != RolloutPhase::RollingBack && ledger.changes_profile(open))
+    {
+        return FeatureSet::from_iter([Feature::InstanceProfiles]);
+    }
     let is_purpose = rollout.is_none_or(|rollout| !rollout.pending_restarts().is_empty());
     match is_purpose && !batch.terms.replaces.is_empty() {
         true => FeatureSet::from_iter([Feature::InstanceReplacement]),

@@ -246,9 +246,7 @@ pub(crate) fn publish_version(
     };
     ledger.settle_image_claim(&record.name);
     ledger.images.insert(record.name.clone(), record);
-    if replica.is_none() {
-        advance_channel(ledger, run.id, &publish.channel, &version);
-    }
+    let is_complete = replica.is_none();
     let mut made_by = Vec::new();
     if ledger.has(Feature::ApprovalByOthers) {
         let started = Some(&run.started_by).filter(|who| *who != "farm");
@@ -285,6 +283,9 @@ pub(crate) fn publish_version(
         });
     }
     ledger.versions.insert(version.clone(), added);
+    if is_complete {
+        advance_channel(ledger, run.id, &publish.channel, &version);
+    }
     Ok(version)
 }
 
@@ -360,7 +361,7 @@ pub(crate) fn advance_channel(
         CommitStanding::Level => current.run > run,
         CommitStanding::Behind | CommitStanding::Unordered => true,
     };
-    if current.is_some_and(stays) {
+    if current.is_some_and(stays) || ledger.is_excluded_from(channel, version) {
         return;
     }
     let remembers = ledger.has(Feature::ChannelHistory);

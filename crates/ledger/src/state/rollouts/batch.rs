@@ -143,9 +143,21 @@ fn revision_of_batch(ledger: &Ledger, fleet: &FleetRecord, begin: &BeginBatch) -
     }
 }
 
+/// Whether a batch puts instances of a paused rollout on standby.
+fn holds_failed(ledger: &Ledger, begin: &BeginBatch) -> bool {
+    let active = ledger
+        .fleets
+        .get(&begin.fleet)
+        .and_then(|fleet| ledger.rollouts.get(&fleet.active?));
+    (begin.rollout, &begin.action) == (None, &BatchAction::Hold)
+        && active.is_some_and(|open| open.kind.is_some() && open.phase == RolloutPhase::Paused)
+}
+
 /// Whether a batch is meant for instances that the fleet does not declare.
 fn retires_instances(ledger: &Ledger, begin: &BeginBatch) -> bool {
-    let holds = begin.action == BatchAction::Hold && begin.rollout.is_none();
+    let holds = begin.action == BatchAction::Hold
+        && begin.rollout.is_none()
+        && !holds_failed(ledger, begin);
     begin.action == BatchAction::Remove || (holds && ledger.has(Feature::UndeclaredSets))
 }
 
@@ -155,7 +167,7 @@ fn check_instances(
     begin: &BeginBatch,
 ) -> Result<(), CommandRejection> {
     let mut known_instances: BTreeSet<InstanceName> = instance_names(&fleet.spec).collect();
-    if begin.rollout.is_some() {
+    if begin.rollout.is_some() || holds_failed(ledger, begin) {
         known_instances.extend(spare_names(&fleet.spec, &fleet.strategy));
     }
     let is_teardown = fleet.deleting && begin.action == BatchAction::Remove;
@@ -394,6 +406,7 @@ fn open_batch(
         interruption: None,
         route,
         passed_at: None,
+        confirmed_at: None,
     });
     rollout.changed = cx.seq;
     Ok(u32::try_from(rollout.batches.len() - 1).unwrap_or(u32::MAX))

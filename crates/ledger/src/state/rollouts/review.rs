@@ -156,4 +156,14 @@ impl Ledger {
         }
         lines
     }
+
+    /// The warning for a declared port, check or connection that no rollout is bringing.
+    pub fn describe_unreleased_profile(&self, fleet: &FleetRecord) -> Option<String> {
+        let good = fleet.good.as_ref().filter(|_| fleet.active.is_none())?;
+        let name = &fleet.spec.name;
+        let keys = fleet
+            .profile_in(self.revision(name, fleet.releases.good))
+            .changed_keys(&fleet.spec.profile());
+        (!keys.is_empty()).then(|| format!("its instances do not have the declared `{}`: push a version, correct the file, or run `oast rollout start {name} {good} --again`", keys.join("`, `")))
+    }
 }

@@ -276,6 +276,9 @@ pub struct RolloutBatch {
     /// When it passed. Since cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passed_at: Option<Timestamp>,
+    /// When the leader last confirmed its soak. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_at: Option<Timestamp>,
 }
 
 /// The phase of a batch.
@@ -559,6 +562,7 @@ pub(crate) fn finish(
         policy::record_success(ledger, id, cx.now);
         revisions::record_success(ledger, id);
     }
+    let newer = ledger.newer_good_versions(ledger.rollouts.get(&id).expect("an open rollout"));
     let rollout = ledger
         .rollouts
         .get_mut(&id)
@@ -581,7 +585,7 @@ pub(crate) fn finish(
     let result = match phase {
         RolloutPhase::Succeeded => {
             if fleet.good.as_ref() != Some(&rollout.to) && version >= 3 {
-                fleet.settle_on(rollout, cx.now);
+                fleet.settle_on(rollout, &newer, cx.now);
             } else if fleet.good.as_ref() != Some(&rollout.to) {
                 fleet.previous_good = fleet.good.take();
                 fleet.good = Some(rollout.to.clone());

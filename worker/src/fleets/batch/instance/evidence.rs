@@ -29,6 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EvidenceCause {
     Failed,
+    /// It failed an earlier batch, and stays on standby.
+    Held,
     RolledBack,
     Unhealthy,
 }
@@ -50,8 +52,11 @@ impl InstanceReplacement<'_, '_> {
         if order.action != BatchAction::Restart
             && failed.any(|all| all.instances.contains(self.name))
         {
-            self.record(&observation, EvidenceCause::RolledBack, None)
-                .await;
+            let cause = match order.action {
+                BatchAction::Hold => EvidenceCause::Held,
+                _ => EvidenceCause::RolledBack,
+            };
+            self.record(&observation, cause, None).await;
         } else if is_repair && (is_down || order.replaces.contains_key(self.name)) {
             self.record(&observation, EvidenceCause::Unhealthy, None)
                 .await;
@@ -94,7 +99,7 @@ impl InstanceReplacement<'_, '_> {
         let failed = batch
             .failed
             .as_deref()
-            .filter(|_| cause == EvidenceCause::RolledBack);
+            .filter(|_| matches!(cause, EvidenceCause::Held | EvidenceCause::RolledBack));
         let is_good = |good: &ReleaseRef| {
             good.version == release.version && revision.is_none_or(|_| *good == release)
         };
@@ -115,7 +120,7 @@ impl InstanceReplacement<'_, '_> {
             instance: self.name.to_string(),
             release: release.to_string(),
             cause: match cause {
-                EvidenceCause::Failed => "failed",
+                EvidenceCause::Failed | EvidenceCause::Held => "failed",
                 EvidenceCause::RolledBack => "rolled_back",
                 EvidenceCause::Unhealthy => "unhealthy",
             }

@@ -4,6 +4,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::names::{FleetName, RepositoryName, TeamName};
 use oast_model::reason::{EndReason, ReasonCode};
+use oast_model::release::SettingChange;
 use oast_model::resource::NotificationEvent;
 use oast_model::task::EndStatus;
 use serde::{Deserialize, Serialize};
@@ -176,6 +177,9 @@ pub struct TeamNotice {
     /// The condition ended before the notification was delivered.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_resolved: bool,
+    /// The first keys that a rollout changes. Values stay in the farm. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<SettingChange>,
 }
 
 impl TeamNotice {
@@ -198,6 +202,7 @@ impl TeamNotice {
             reason: None,
             details: Vec::new(),
             is_resolved: false,
+            settings: Vec::new(),
         }
     }
 }

@@ -22,6 +22,8 @@ use crate::state::rollouts::rollout_start::superseded_reason;
 
 use crate::state::{ApplyContext, Ledger, Rollout, Run};
 
+/// More changed keys than fit into a line of a message, which then ends with an ellipsis.
+const SETTINGS_MAX: usize = 40;
 /// How long a repository must stay unreachable before the team is told. The leader repeats a
 /// failed scan after a minute, and this leaves time for that result.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(80);
@@ -57,8 +59,17 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
         }
     };
     let reason = bounded_reason(rollout.reason.as_ref());
-    let approval = (standing == RolloutStanding::AwaitingApproval)
-        .then(|| about(ledger, NotificationEvent::Approval, &rollout.to));
+    let approval = (standing == RolloutStanding::AwaitingApproval).then(|| {
+        let changes = rollout
+            .settings
+            .changes
+            .iter()
+            .filter(|_| rollout.kind.is_some());
+        TeamNotice {
+            settings: changes.take(SETTINGS_MAX).cloned().collect(),
+            ..about(ledger, NotificationEvent::Approval, &rollout.to)
+        }
+    });
     set_condition(
         ledger,
         cx,

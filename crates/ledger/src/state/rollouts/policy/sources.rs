@@ -5,8 +5,9 @@
 //! with its Repository's default branch.
 
 use oast_model::admission::UnmetRule;
+use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
-use oast_model::names::RepositoryName;
+use oast_model::names::{ChannelName, RepositoryName};
 use oast_model::resource::{AcceptedSources, FleetPolicy, FleetSpec};
 use oast_model::task::includes_ref;
 
@@ -65,6 +66,30 @@ impl Ledger {
                 }
             })
         })
+    }
+
+    /// Whether fleets follow this channel, and the `sources` of each exclude the version.
+    pub(crate) fn is_excluded_from(&self, channel: &ChannelName, version: &VersionRef) -> bool {
+        let team = self.images.get(&version.image).map(|image| &image.team);
+        let follows = |spec: &&FleetSpec| {
+            Some(&spec.team) == team
+                && spec.channel.image == version.image
+                && spec.channel.channel == *channel
+        };
+        let excludes = |spec: &FleetSpec| {
+            let policy = spec
+                .rollout
+                .as_deref()
+                .filter(|policy| policy.sources.is_some());
+            policy.is_some_and(|policy| self.unmet_source(spec, policy, version).is_some())
+        };
+        let mut fleets = self
+            .fleets
+            .iter()
+            .map(|(_, fleet)| &fleet.spec)
+            .filter(follows)
+            .peekable();
+        self.has(Feature::ExcludedChannels) && fleets.peek().is_some() && fleets.all(excludes)
     }
 }
 

@@ -1,5 +1,6 @@
 //! What a fleet has learned about versions: how long each ran, and which it rejected.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use oast_model::feature::Feature;
@@ -11,6 +12,7 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::state::images::channel;
+use crate::state::rollouts::soak::{CONFIRM_INTERVAL, UNCONFIRMED_MAX};
 use crate::state::version::is_default;
 use crate::state::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Rollout, RolloutPhase,
@@ -31,12 +33,15 @@ pub struct FleetTrackRecord {
     /// Why the latest queued request was dropped, until the next request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped: Option<EndReason>,
-    /// Since when the fleet is not healthy. Since cluster version 5, as is the next field.
+    /// Since when the fleet is not healthy. Since cluster version 5, as are the next fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unhealthy_since: Option<Timestamp>,
     /// The milliseconds of earlier such times since `good_since`.
     #[serde(default, skip_serializing_if = "is_default")]
     unhealthy_millis: u64,
+    /// When the leader last found it healthy, for as long as a following fleet needs more time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    confirmed_at: Option<Timestamp>,
 }
 
 /// How a version's time as the good version of a fleet ended.
@@ -62,8 +67,11 @@ impl FleetTrackRecord {
 
     /// The part of the good version's time that does not count.
     pub(super) fn lost_time(&self, now: Timestamp) -> Duration {
+        let unwatched_since = self
+            .confirmed_at
+            .filter(|time| now.since(*time) > UNCONFIRMED_MAX);
         Duration::from_millis(self.unhealthy_millis)
-            + now.since(self.unhealthy_since.unwrap_or(now))
+            + now.since(self.unhealthy_since.or(unwatched_since).unwrap_or(now))
     }
 
     /// Whether it has a result for this version.
@@ -99,7 +107,11 @@ impl FleetTrackRecord {
             .since(since + self.lost_time(now))
             .max(earlier)
             .as_millis();
-        (self.unhealthy_since, self.unhealthy_millis) = (None, 0);
+        (
+            self.unhealthy_since,
+            self.unhealthy_millis,
+            self.confirmed_at,
+        ) = (None, 0, None);
         let millis = u64::try_from(millis).unwrap_or(u64::MAX);
         self.set_result(good, VersionResult::RanFor(millis));
     }
@@ -120,6 +132,20 @@ impl FleetRecord {
         current.max(self.track.longest_period(version))
     }
 
+    /// Whether the good version has run for less than this time.
+    fn is_proving(&self, required: Duration, now: Timestamp) -> bool {
+        let since = self.track.good_since;
+        since.is_some_and(|since| now.since(since + self.track.lost_time(now)) < required)
+    }
+
+    /// Whether the leader should confirm its health. `required` is its entry in [`Ledger::required_times`].
+    pub(crate) fn needs_confirmation(&self, required: Duration, now: Timestamp) -> bool {
+        match self.track.confirmed_at {
+            Some(time) => now.since(time) >= CONFIRM_INTERVAL,
+            None => self.is_proving(required, now),
+        }
+    }
+
     /// Stops counting time for the good version if the fleet has no instances left.
     pub(crate) fn stop_counting_if_empty(&mut self, now: Timestamp) {
         if let (Some(good), 0) = (&self.good, self.total()) {
@@ -135,13 +161,14 @@ impl FleetRecord {
     }
 }
 
-/// Stops or resumes counting the time of a fleet's good version.
+/// Stops, resumes or confirms the counted time of a fleet's good version.
 pub(crate) fn record_health(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
     healthy: bool,
 ) -> Result<CommandReply, CommandRejection> {
+    let required = ledger.required_times().remove(name).unwrap_or_default();
     let fleet = ledger
         .fleets
         .get_mut(name)
@@ -149,13 +176,19 @@ pub(crate) fn record_health(
             kind: "fleet".into(),
             name: name.to_string(),
         })?;
+    let is_known = fleet.track.is_counting() == healthy;
+    let is_due = !is_known || (healthy && fleet.needs_confirmation(required, cx.now));
+    let is_proving = healthy && fleet.is_proving(required, cx.now);
     let track = &mut fleet.track;
-    if track.good_since.is_none() || track.is_counting() == healthy {
+    if track.good_since.is_none() || !is_due {
         return Ok(CommandReply::Unchanged);
     }
     track.unhealthy_millis = u64::try_from(track.lost_time(cx.now).as_millis()).unwrap_or(u64::MAX);
     track.unhealthy_since = (!healthy).then_some(cx.now);
-    fleet.changed = cx.seq;
+    track.confirmed_at = is_proving.then_some(cx.now);
+    if !is_known {
+        fleet.changed = cx.seq;
+    }
     Ok(CommandReply::Done)
 }
 
@@ -190,6 +223,20 @@ pub(crate) fn record_success(ledger: &mut Ledger, id: RolloutId, now: Timestamp)
 }
 
 impl Ledger {
+    /// For each fleet that others follow with `after`, the longest time that one of them requires.
+    pub fn required_times(&self) -> BTreeMap<&FleetName, Duration> {
+        let mut times = BTreeMap::new();
+        for (_, fleet) in self.fleets.iter() {
+            if let Some(after) = fleet.policy().and_then(|policy| policy.after.as_ref())
+                && let Some(preceding) = self.preceding_fleet(&fleet.spec)
+            {
+                let longest = times.entry(&preceding.spec.name).or_default();
+                *longest = after.duration.duration().max(*longest);
+            }
+        }
+        times
+    }
+
     /// Whether a fleet has rolled this version back, or is doing so.
     pub fn has_rejected(&self, fleet: &FleetRecord, version: &VersionRef) -> bool {
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));

@@ -188,17 +188,9 @@ fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &Fl
         .fleet_named_by(&run.team, fleet)
         .filter(|record| !is_superseded(record));
     if let Some(reason) = record.and_then(|record| ledger.reason_to_skip(id, version, record))
-        && let Some(position) = run
-            .stages
-            .iter()
-            .position(|stage| stage.kind == StageKind::Rollout(fleet.clone()))
         && run.stores_stages
     {
-        let stages = &mut open_run(ledger, id).stages;
-        stages[position].state = StageState::Skipped;
-        stages[position].reason = Some(reason.clone().into());
-        stage::skip_after(stages, &reason);
-        return start_ready_stages(ledger, cx, id, None);
+        return end_rollout_stage(ledger, cx, id, fleet, Err(reason.into()));
     }
     let request = pipeline_request(id, spec, version);
     if let Err(rejection) = rollout_start::request_rollout(ledger, cx, fleet, request.clone()) {
@@ -328,7 +320,15 @@ pub(crate) fn end_rollout_stage(
         return;
     };
     run.changed = cx.seq;
+    let can_skip = run.stores_stages;
     match (run.stage_of(fleet), result) {
+        (Some(stage), Err(EndReason::Code(reason @ ReasonCode::OnlyPublished { .. })))
+            if can_skip =>
+        {
+            stage.state = StageState::Skipped;
+            stage.reason = Some(reason.clone().into());
+            stage::skip_after(&mut run.stages, &reason);
+        }
         (Some(stage), Ok(())) => stage.state = StageState::Succeeded(StageOutput::Nothing),
         (Some(stage), Err(reason)) => {
             stage.state = StageState::Failed;

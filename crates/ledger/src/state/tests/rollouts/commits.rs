@@ -1,7 +1,7 @@
 //! Runs and approvals in the order of commits.
 
 use oast_model::commits::{CommitGraph, parse_log};
-use oast_model::task::RunRef;
+use oast_model::task::{EndStatus, RunRef};
 
 use super::script::*;
 use crate::state::tests::*;
@@ -122,5 +122,38 @@ fn a_queued_forced_push_does_not_cross_a_hook_that_ran_meanwhile() {
     deploy(&mut world, "c2");
     freeze(&mut world, false);
     world.settle();
+    assert_eq!(current(&world)[0], "c3");
+}
+
+#[test]
+fn a_channel_stays_if_all_its_fleets_exclude_the_branch() {
+    let mut world = after_pushes(&["c1"]);
+    declare(&mut world, "rollout: { sources: { branches: [release] } }");
+    deploy(&mut world, "c2");
+    assert_eq!(current(&world), ["c1", "c1"]);
+}
+
+#[test]
+fn a_queued_run_that_turns_out_older_is_only_published() {
+    let mut world = after_pushes(&["c3"]);
+    freeze(&mut world, true);
+    deploy(&mut world, "c1");
+    submit(&mut world, "c1", true);
+    world.settle();
+    let run = prod(&world)
+        .requested
+        .as_ref()
+        .and_then(|it| it.run)
+        .expect("it is queued");
+    world.farm(Command::AbortRollout {
+        rollout: open(&world).id,
+        reason: "by mistake".into(),
+        errored: false,
+    });
+    world.settle();
+    assert_eq!(
+        runs::stages::ended_run(&world, run).ending,
+        Some(EndStatus::Succeeded)
+    );
     assert_eq!(current(&world)[0], "c3");
 }

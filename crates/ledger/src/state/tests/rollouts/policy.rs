@@ -962,8 +962,33 @@ fn after_counts_only_healthy_time() {
         ));
     }
     world.farm(health(true));
-    world.now += 5 * MINUTE;
+    watch_trial(&mut world, 5);
     assert!(world.start_queued_on(LIVE).is_err());
-    world.now += MINUTE;
+    watch_trial(&mut world, 1);
     world.start_queued_on(LIVE).expect("ten healthy minutes");
+}
+
+/// Lets time pass under a leader that finds the first fleet healthy.
+fn watch_trial(world: &mut World, minutes: u32) {
+    for _ in 0..2 * minutes {
+        world.now += MINUTE / 2;
+        world.farm(Command::RecordHealth {
+            fleet: name(TRIAL),
+            healthy: true,
+        });
+    }
+}
+
+#[test]
+fn after_counts_no_time_without_a_leader() {
+    let mut world = farm(&[TRIAL, LIVE], "after: { fleet: trial, for: 10m }");
+    world.publish_commit("c1");
+    world.conclude_on(TRIAL);
+    watch_trial(&mut world, 4);
+    world.now += 60 * MINUTE;
+    assert!(world.start_queued_on(LIVE).is_err());
+    watch_trial(&mut world, 6);
+    assert!(world.start_queued_on(LIVE).is_err());
+    watch_trial(&mut world, 1);
+    world.start_queued_on(LIVE).expect("ten watched minutes");
 }

@@ -1,5 +1,7 @@
 //! Ports, checks and connections as part of a release.
 
+use oast_model::fleet::FleetFinding;
+
 use super::script::*;
 use crate::state::tests::*;
 
@@ -30,6 +32,8 @@ fn a_changed_port_comes_with_the_next_version_and_leaves_with_it() {
         deploy(&mut world, "c1");
         move_port(&mut world);
         assert!(!world.reconcile(), "the change alone replaces nothing");
+        let warning = world.ledger.describe_unreleased_profile(prod(&world));
+        assert!(warning.is_some_and(|text| text.contains("`serve`")));
         assert_eq!(repaired(&world), "web:1 80");
         assert_eq!(
             world.ledger.unreleased_changes(prod(&world))[0].to_string(),
@@ -115,4 +119,62 @@ fn running_daemons_get_added_metrics_but_no_changed_check() {
         (spec.health.http, spec.health.command) = (None, Some("false".to_owned()))
     });
     assert!(world.ledger.keeps_probes(prod(&world)));
+}
+
+#[test]
+fn a_fleet_changes_its_provider_only_without_instances() {
+    let mut world = running(1);
+    let switch = |world: &mut World| {
+        let spec = resource::FleetSpec {
+            provider: ProviderKind::Azure,
+            ..prod(world).spec.clone()
+        };
+        let (resource, expected) = (Box::new(Resource::Fleet(spec)), None);
+        act(world, "ann", Command::ApplyResource { resource, expected })
+    };
+    let refusal = switch(&mut world).expect_err("nobody would see the old instances");
+    assert!(refusal.to_string().contains("`count: 0`"), "{refusal}");
+    edit(&mut world, |spec| spec.sets[0].count = 0);
+    world.settle();
+    switch(&mut world).expect("nothing is left");
+}
+
+#[test]
+fn a_worker_that_shares_checks_gets_no_batch_that_changes_one() {
+    let mut world = running(1);
+    move_port(&mut world);
+    restart(&mut world);
+    world.reconcile();
+    let task = world
+        .ledger
+        .tasks()
+        .get(&open(&world).batches[0].task)
+        .expect("the canary");
+    assert!(
+        world
+            .ledger
+            .required_features(task)
+            .contains(Feature::InstanceProfiles)
+    );
+}
+
+#[test]
+fn a_rollback_stops_only_if_the_load_balancer_would_not_reach_its_instances() {
+    for (has_moved, blocks_returns, expected) in
+        [(true, true, 2), (true, false, 1), (false, true, 1)]
+    {
+        let mut world = running(1);
+        if has_moved {
+            move_port(&mut world);
+        }
+        deploy(&mut world, "c2");
+        world.seen.findings = vec![FleetFinding {
+            blocks_returns,
+            ..FleetFinding::blocker("it uses port 81", "change it")
+        }];
+        move_to(&mut world, 1, true);
+        world.settle();
+        assert_eq!(serving(&world), [expected; 3]);
+        assert!(prod(&world).active.is_none() && prod(&world).barred.is_empty());
+    }
 }

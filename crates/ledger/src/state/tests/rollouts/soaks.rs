@@ -96,3 +96,16 @@ fn only_the_leader_interrupts_a_soak_and_a_repetition_changes_nothing() {
     let late = world.ask(Principal::farm(), None, interruption(rollout, true));
     assert!(matches!(late, Err(CommandRejection::WrongState(_))));
 }
+
+#[test]
+fn a_soak_starts_again_after_a_time_without_a_leader() {
+    for (pause, restarts) in [(Duration::from_secs(25), false), (HOUR, true)] {
+        let mut world = served(5);
+        let rollout = soak_canary(&mut world);
+        let start = |world: &World| open_batch(world).and_then(RolloutBatch::soak_start);
+        let before = start(&world);
+        world.now += pause;
+        world.farm(interruption(rollout, false));
+        assert_eq!(start(&world) > before, restarts);
+    }
+}

@@ -134,8 +134,16 @@ fn the_watcher_measures_a_batch_until_the_rollout_ends() {
 #[test]
 fn a_fleet_is_not_healthy_for_ten_minutes_after_a_second_exit() {
     let mut world = running(1);
-    let change =
-        |world: &World| health_change(&world.ledger, prod(world), Some(&world.seen), world.now);
+    world.now += Duration::from_secs(1);
+    let change = |world: &World| {
+        health_change(
+            &world.ledger,
+            prod(world),
+            Some(&world.seen),
+            Duration::from_millis(1),
+            world.now,
+        )
+    };
     exit_once(&mut world);
     assert_eq!(change(&world), None);
     canary(&mut world)
@@ -149,4 +157,45 @@ fn a_fleet_is_not_healthy_for_ten_minutes_after_a_second_exit() {
     assert_eq!(change(&world), None);
     canary(&mut world).healthy = false;
     assert_eq!(change(&world), Some(false));
+}
+
+#[test]
+fn a_failed_canary_stands_by_while_its_rollout_is_paused() {
+    let mut world = awaiting_approval("pause");
+    world.seen.readings = reading(GateOutcome::Shut);
+    world.settle();
+    assert_eq!(serving(&world), [1, 1]);
+    assert_eq!(
+        canary(&mut world).version.as_ref().map(|it| it.number),
+        Some(2)
+    );
+}
+
+#[test]
+fn a_failed_canary_keeps_serving_if_the_budget_is_used_up() {
+    let mut world = awaiting_approval("pause");
+    let old = world
+        .seen
+        .instances
+        .iter_mut()
+        .find(|view| view.name.as_str() == "a-1");
+    old.expect("it exists").healthy = false;
+    world.seen.readings = reading(GateOutcome::Shut);
+    world.settle();
+    assert_eq!(serving(&world), [1, 2]);
+}
+
+#[test]
+fn an_unhealthy_canary_stops_consuming_while_its_rollout_is_paused() {
+    let mut world = awaiting_approval("pause");
+    exit_once(&mut world);
+    (canary(&mut world).healthy, canary(&mut world).in_rotation) = (false, false);
+    assert!(world.reconcile() && world.reconcile());
+    let task = world.ledger.tasks().get(&prod(&world).repairs[0]);
+    let order = task.and_then(|task| task.kind.batch()).expect("a batch");
+    assert_eq!(order.action, BatchAction::Hold);
+    assert!(
+        world.ledger.failed_instances(prod(&world), order).is_some(),
+        "it stores evidence"
+    );
 }

@@ -1,0 +1,68 @@
+//! Puts the instances of a failed batch on standby while their rollout is paused. They stay for
+//! inspection, but answer no users and consume no queue.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+
+use oast_model::fleet::instances::{instance_names, spare_names};
+use oast_model::fleet::{GuestReport, InstanceState, InstanceView};
+use oast_model::names::InstanceName;
+use oast_model::task::BatchAction;
+
+use super::plan::{PlannerDecision, PlannerInput};
+use super::repair::repair_batch;
+use super::selection::unproven_instances;
+use crate::state::{BatchFault, MoveKind, Rollout, RolloutPhase};
+
+/// The batch that does so, as far as the budget allows and another instance serves.
+pub(super) fn hold_failed(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+) -> Option<PlannerDecision> {
+    let PlannerInput { fleet, seen, .. } = *situation;
+    let is_due = rollout.phase == RolloutPhase::Paused
+        && rollout.kind == Some(MoveKind::Forward)
+        && matches!(rollout.fault, Some(BatchFault::GateFailed | BatchFault::Unhealthy))
+        // After an irreversible hook, the other instances are no better.
+        && !rollout.has_outdated_old_version()
+        && situation.in_repair.is_empty();
+    let total = NonZeroU32::new(fleet.total()).filter(|_| is_due)?;
+    let (unproven, release) = (unproven_instances(rollout), rollout.new_release());
+    let spares = spare_names(&fleet.spec, &rollout.strategy);
+    let own: BTreeSet<InstanceName> = instance_names(&fleet.spec)
+        .chain(spares.iter().cloned())
+        .collect();
+    let (failed, others): (Vec<&InstanceView>, Vec<&InstanceView>) = seen
+        .instances
+        .iter()
+        .filter(|view| own.contains(&view.name) && view.state == InstanceState::Running)
+        .partition(|view| {
+            unproven.contains(&view.name) && fleet.runs(view, &release) && view.protected.is_none()
+        });
+    let remaining: Vec<&InstanceView> =
+        others.into_iter().filter(|view| view.available()).collect();
+    let least = total
+        .get()
+        .saturating_sub(rollout.strategy.max_unavailable.of(total));
+    let runs_services = |report: &GuestReport| {
+        !report.standby && report.unreachable.is_none() && !report.services.is_empty()
+    };
+    let is_held = |view: &&InstanceView| match view.available() {
+        true => remaining.len() >= least as usize,
+        false => view.guest.as_ref().is_some_and(runs_services),
+    };
+    let names: Vec<InstanceName> = failed
+        .into_iter()
+        .filter(is_held)
+        .map(|view| view.name.clone())
+        .collect();
+    if names.is_empty() || remaining.is_empty() {
+        return None;
+    }
+    let mut batch = repair_batch(situation, names, BatchAction::Hold);
+    batch.terms.spare = remaining
+        .iter()
+        .map(|view| u32::from(spares.contains(&view.name)))
+        .sum();
+    Some(PlannerDecision::Begin(batch))
+}
