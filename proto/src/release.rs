@@ -1,4 +1,4 @@
-//! The names of releases, from the versions and settings revisions in the API's messages.
+//! The names of releases and batches, from the fields of the API's messages.
 
 use crate::v1;
 
@@ -33,6 +33,24 @@ impl v1::Rollout {
     pub fn batch_release(&self, batch: &v1::Batch) -> String {
         release_name(&batch.version, self.batch_revision(batch))
     }
+
+    /// Its phase or a batch's kind for people. A return has no canary, whatever the API calls it.
+    pub fn shown_stage<'a>(&self, word: &'a str) -> &'a str {
+        if self.back && word == "canary" {
+            "rolling"
+        } else {
+            word
+        }
+    }
+
+    /// A batch's phase for people. One that was called off has not failed, and a rollback does not soak.
+    pub fn shown_phase<'a>(&self, batch: &'a v1::Batch) -> &'a str {
+        match (batch.phase.as_str(), batch.reason_code.as_str()) {
+            ("failed", "aborted" | "rollback_requested") => "cancelled",
+            ("soaking", _) if self.back || batch.kind == "rollback" => "running",
+            (phase, _) => phase,
+        }
+    }
 }
 
 impl v1::Instance {
@@ -60,6 +78,30 @@ mod tests {
                 ..v1::Batch::default()
             };
             assert_eq!(rollout.batch_release(&batch), release);
+        }
+    }
+
+    #[test]
+    fn an_abort_fails_no_batch_and_a_return_has_neither_canary_nor_soak() {
+        for (back, phase, code, shown) in [
+            (false, "failed", "aborted", ["canary", "cancelled"]),
+            (false, "failed", "gate_failed", ["canary", "failed"]),
+            (false, "soaking", "", ["canary", "soaking"]),
+            (true, "soaking", "", ["rolling", "running"]),
+        ] {
+            let rollout = v1::Rollout {
+                back,
+                ..Default::default()
+            };
+            let batch = v1::Batch {
+                phase: phase.into(),
+                reason_code: code.into(),
+                ..Default::default()
+            };
+            assert_eq!(
+                [rollout.shown_stage("canary"), rollout.shown_phase(&batch)],
+                shown
+            );
         }
     }
 }

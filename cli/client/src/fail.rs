@@ -7,6 +7,7 @@ use std::io::{self, Write};
 
 use oast_daemon::exit::ProcessExit;
 use oast_model::reason::released;
+use oast_proto::fault::error_fact;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
@@ -137,10 +138,6 @@ fn error_output(err: &anyhow::Error) -> Option<ErrorOutput> {
         message: format!("{err:#}"),
         hint: None,
     })
-}
-
-fn error_fact(status: &Status, name: &str) -> Option<String> {
-    status.get_details_error_info()?.metadata.remove(name)
 }
 
 fn missing_kind(status: &Status) -> Option<String> {

@@ -112,6 +112,7 @@ shapes! {
     ReleaseComparison {
         from: Option<ComparedRelease>, to: Option<ComparedRelease>, commits: Option<CommitRange>,
         commits_note: String, settings: Vec<String>, settings_note: String,
+        setting_values: Vec<String>,
         packages: Vec<PackageDifference>, package_count: u32, packages_note: String,
         files: Vec<FileDifference>, file_count: u32, files_note: String,
     }

@@ -294,9 +294,14 @@ pub fn confirm_action(question: &str, yes: bool) -> anyhow::Result<bool> {
     Ok(yes)
 }
 
+/// Whether a person can answer a question.
+pub fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Asks a question whose default is no. None without a terminal.
 pub fn ask_yes_no(question: &str) -> io::Result<Option<bool>> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !can_ask() {
         return Ok(None);
     }
     let mut err = anstream::stderr().lock();

@@ -535,7 +535,11 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
         Resource::Repository(_) => return Vec::new(),
     };
     let fleet = view.fleets().get(&desired_resource.name);
-    let later = fleet.and_then(|fleet| fleet.deferred_changes(desired_resource));
+    // Changed settings bring the other keys with them, and have their own note.
+    let has_rollout = view.fleet_with_new_settings(desired_resource).is_some();
+    let later = fleet
+        .filter(|_| !has_rollout)
+        .and_then(|fleet| fleet.deferred_changes(desired_resource));
     let older =
         |gate: &RolloutGate| matches!(gate, RolloutGate::Approval(approval) if !approval.by_others);
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));

@@ -4,6 +4,7 @@ use oast_attest::key::VerifyingKey;
 use oast_model::audit::AuditRecord;
 use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal, TeamRole, authorize_access};
+use oast_proto::fault::error_fact;
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -112,11 +113,18 @@ impl ApiCore {
         let principal = &caller.principal;
         let CallTarget { object, team } = caller.target().take().unwrap_or_default();
         let hidden = authorize_access(principal, AccessVerb::View, team.as_ref()).err();
+        let is_barred = || {
+            matches!(
+                error_fact(status, "code").as_deref(),
+                Some("version_blocked" | "version_revoked" | "base_revoked" | "layer_revoked")
+            )
+        };
         let (team, refused) = match (status.code(), hidden) {
             (Code::PermissionDenied, _) => {
                 let team = principal.own_team().cloned().or(team);
                 (team, status.message().to_owned())
             }
+            (Code::FailedPrecondition, None) if is_barred() => (team, status.message().to_owned()),
             // In the owner's log: in the caller's, it would reveal that the object exists.
             (Code::NotFound, Some(denied)) if team.is_some() => (team, denied.to_string()),
             _ => return,

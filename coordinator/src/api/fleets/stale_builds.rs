@@ -27,6 +27,9 @@ impl ResourcesApi {
     pub(crate) async fn warn_of_stale_builds(&self, view: &Ledger, fleets: &mut [v1::Resource]) {
         for resource in fleets {
             let fleet = view.fleets().get(resource.name.as_str());
+            resource
+                .warnings
+                .extend(fleet.and_then(|fleet| view.describe_unreleased_profile(fleet)));
             let Some(version) = fleet.and_then(|fleet| view.versions().get(fleet.good.as_ref()?))
             else {
                 continue;

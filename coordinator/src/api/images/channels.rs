@@ -30,6 +30,11 @@ impl ImagesApi {
         let view = self.farm.read().await?;
         sharing::refuse_guest(&view, &request.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;
+        if request.ask_first
+            && let Some(question) = crossed_hooks(&view, caller, &image, &channel, request.number)
+        {
+            return Ok(question);
+        }
         let command = Command::MoveChannel {
             image: image.clone(),
             channel: channel.clone(),
@@ -38,6 +43,7 @@ impl ImagesApi {
         };
         match self.write(caller, id, command).await?.answer {
             CommandReply::Moved { version, fleets } => Ok(v1::MoveChannelResponse {
+                needs_confirmation: false,
                 warnings: view.rejection_warnings(&version, None),
                 version: version.to_string(),
                 fleets,
@@ -47,6 +53,7 @@ impl ImagesApi {
                 let text = format!("{image}@{channel}");
                 let version = &service::resolve_image_version(&view, &text, caller)?.version;
                 Ok(v1::MoveChannelResponse {
+                    needs_confirmation: false,
                     warnings: view.rejection_warnings(version, None),
                     version: version.to_string(),
                     fleets: Vec::new(),
@@ -280,5 +287,42 @@ fn rollback_target<'v>(
         let record = view.versions().get(version);
         let usable = record.is_some_and(|record| record.revoked.is_none());
         usable && !versions.contains(version) && !fleet.barred.contains(version)
+    })
+}
+
+/// The response that names the irreversible hooks which a move would cross, if there are any.
+fn crossed_hooks(
+    view: &Ledger,
+    caller: &ApiCaller,
+    image: &ImageName,
+    channel: &ChannelName,
+    number: u32,
+) -> Option<v1::MoveChannelResponse> {
+    let record = view
+        .images()
+        .get(image)
+        .filter(|record| caller.can_view(&record.team))?;
+    let number = Some(number)
+        .filter(|number| *number > 0)
+        .or_else(|| record.before.get(channel).copied());
+    let number = number.filter(|number| record.channels.get(channel) != Some(number))?;
+    let version = VersionRef {
+        image: image.clone(),
+        number,
+    };
+    let warnings = view.fleets().iter().filter_map(|(name, fleet)| {
+        let followed = &fleet.spec.channel;
+        let follows = fleet.spec.team == record.team
+            && followed.image == *image
+            && followed.channel == *channel;
+        let hook = follows.then(|| view.crossed_hook(fleet, &version))??;
+        Some(format!("{name}: {}", hook.warning(&version)))
+    });
+    let warnings: Vec<String> = warnings.collect();
+    (!warnings.is_empty()).then(|| v1::MoveChannelResponse {
+        version: version.to_string(),
+        fleets: Vec::new(),
+        warnings,
+        needs_confirmation: true,
     })
 }

@@ -75,7 +75,7 @@ impl InsightsApi {
             Err(why) => comparison.commits_note = not_compared("Commits", why),
         }
         match compare_settings(&view, from, to) {
-            Ok(settings) => comparison.settings = settings,
+            Ok(lines) => [comparison.settings, comparison.setting_values] = lines,
             Err(why) => comparison.settings_note = not_compared("Settings", why),
         }
         match packages {
@@ -259,11 +259,12 @@ pub(super) fn ends_with_version_number(name: &str) -> bool {
     number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
+/// The changes without and with their values.
 fn compare_settings(
     view: &Ledger,
     from: ResolvedRelease<'_>,
     to: ResolvedRelease<'_>,
-) -> Result<Vec<String>, &'static str> {
+) -> Result<[Vec<String>; 2], &'static str> {
     let (Some(old_fleet), Some(new_fleet)) = (from.fleet, to.fleet) else {
         return Err("they belong to a fleet, and no fleet was named");
     };
@@ -276,15 +277,17 @@ fn compare_settings(
             return Err("that revision does not exist in the fleet, or is no longer kept");
         }
     }
-    // Each fleet numbers the versions of its own secrets.
-    let changes = match old_fleet == new_fleet {
-        true => fleet.changes_between(old, new),
-        false => old.changes_to(new),
+    // Each fleet numbers the versions of its own secrets, and stores profiles relative to its first.
+    let mut old = old.clone();
+    if old_fleet != new_fleet {
+        old.secrets.clone_from(&new.secrets);
+        old.profile.clone_from(&new.profile);
     }
-    .into_iter();
-    let changes = changes
-        .filter(|change| old_fleet == new_fleet || !matches!(change, SettingChange::Rotated(..)));
-    Ok(changes.map(|change| change.to_string()).collect())
+    let changes = fleet.changes_between(&old, new);
+    Ok([
+        changes.iter().map(SettingChange::to_string).collect(),
+        fleet.describe_values(&old, new),
+    ])
 }
 
 /// Name, architecture and version of each package.

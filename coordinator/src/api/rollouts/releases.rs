@@ -181,7 +181,7 @@ pub(crate) fn settings_notes(
             )
         })
         .collect();
-    notes.extend(stored.and_then(|fleet| profile_note(view, fleet, spec)));
+    notes.extend(stored.and_then(|fleet| local_note(view, fleet, spec)));
     let owned = stored.filter(|fleet| {
         fleet.good.is_some() && !spec.azure.as_ref().is_some_and(|azure| azure.adopt)
     });
@@ -203,26 +203,11 @@ pub(crate) fn settings_notes(
     notes
 }
 
-/// When a changed port, check or `local` reaches the instances, unless a rollout brings it anyway.
-fn profile_note(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec) -> Option<String> {
-    stored.good.as_ref()?;
-    let advice = format!("To update them: oast fleet restart {}", spec.name);
-    if !view.has(Feature::InstanceProfiles) {
-        return (stored.spec.local != spec.local).then(|| {
-            format!(
-                "Running instances keep their old `local` value, and a rollback keeps the new \
-                 value. {advice}"
-            )
-        });
-    }
-    let is_alone =
-        stored.spec.profile() != spec.profile() && view.fleet_with_new_settings(spec).is_none();
-    is_alone.then(|| {
-        format!(
-            "Running instances keep their `serve`, `health`, `metrics` and `local` until the next \
-             rollout. {advice}"
-        )
-    })
+/// Below cluster version 5, `local` is not part of a release.
+fn local_note(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec) -> Option<String> {
+    let is_changed = stored.good.is_some() && stored.spec.local != spec.local;
+    (is_changed && !view.has(Feature::InstanceProfiles))
+        .then(|| "A rollback keeps the new `local` value.".to_owned())
 }
 
 fn settings_delay_note(
@@ -281,12 +266,13 @@ fn settings_delay_note(
     )
 }
 
-/// The warning for each version to which a rollback would cross an irreversible hook.
+/// The warning for each version to which a rollback or retry would cross an irreversible hook.
 pub(crate) fn rollback_warnings(view: &Ledger, fleet: &FleetRecord) -> HashMap<String, String> {
     let versions = fleet
         .good
         .iter()
-        .chain(fleet.well.iter().map(|well| &well.version));
+        .chain(fleet.well.iter().map(|well| &well.version))
+        .chain(&fleet.barred);
     versions
         .filter_map(|to| Some((to.to_string(), view.crossed_hook(fleet, to)?.warning(to))))
         .collect()

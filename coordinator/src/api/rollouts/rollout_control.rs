@@ -5,7 +5,7 @@ use oast_ledger::rollout::{
 };
 use oast_ledger::state::{
     BatchKind, ByHand, Command, CommandRejection, FleetRecord, Ledger, MoveKind, OperatorStamp,
-    PlanId, PolicyVerdict, RolloutControl, RolloutPhase, RolloutRequest, RolloutSettings,
+    PlanId, PolicyVerdict, Rollout, RolloutControl, RolloutPhase, RolloutRequest, RolloutSettings,
     SettingsIntent,
 };
 use oast_model::feature::Feature;
@@ -143,9 +143,15 @@ impl FleetsApi {
         let now = self.farm.clock().wall();
         let (by, is_rollback) = (&caller.principal.name, params.version.is_empty());
         let rotation = view.rotation_request(fleet, by).filter(|_| params.rotation);
+        let aborted = view
+            .rollout_to_abort(fleet, &version)
+            .filter(|_| is_rollback);
+        let aborted = aborted.and_then(|id| view.rollouts().get(&id));
         let mut request = match rotation {
             Some(rotation) => rotation,
-            None if params.rotation => fleet.manual_request(version.clone(), by),
+            None if params.rotation || aborted.is_some() => {
+                fleet.manual_request(version.clone(), by)
+            }
             None => view.user_request(fleet, version.clone(), by, is_rollback, params.again),
         };
         if params.override_policy {
@@ -161,14 +167,14 @@ impl FleetsApi {
             Ok(chosen) => chosen.summary,
             Err(_) => RolloutSettings::keeping(fleet),
         };
-        let back = view.is_recent_return(fleet, &request, &settings, now);
+        let back = aborted.is_some() || view.is_recent_return(fleet, &request, &settings, now);
         let kind = view.move_of(fleet, &request);
         let plan =
             forecast(&preview, &observation, &settings.to.of(&version), back).map_err(|why| {
                 let message = format!("this rollout would be unable to finish: {why}");
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             })?;
-        let plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
+        let mut plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
         let wrong = check(&plan, &preview, &observation);
         if !wrong.is_empty() {
             // Never use a plan that violates the planner's own rules.
@@ -178,6 +184,7 @@ impl FleetsApi {
             );
             return Err(status::with_reason(Code::Internal, "PLAN", message));
         }
+        plan.from = aborted.map(Rollout::new_release).or(plan.from);
         let id = PlanId::of(&view, fleet, &version);
         // A rollback begins whatever the examination of the fleet found.
         let is_rollback = kind == MoveKind::Return || params.version.is_empty();
@@ -186,6 +193,7 @@ impl FleetsApi {
             false => None,
         };
         let blocker = match view.policy_verdict(fleet, &request, now) {
+            _ if aborted.is_some() => String::new(),
             PolicyVerdict::Admit => start_blocker(&view, fleet, &request, before, params.again),
             _ if is_revoked(&view, &version) => {
                 start_blocker(&view, fleet, &request, before, params.again)

@@ -84,8 +84,18 @@ impl FleetsApi {
         let charts = gate_charts(&rollout, observation.as_ref());
         let content = view.revision(&rollout.fleet, rollout.settings.to);
         let now = self.farm.clock().wall();
+        // After its end, the revisions may be gone, or those of another fleet with that name.
+        let remembers = |fleet: &&FleetRecord| {
+            let old = view.revision(&rollout.fleet, rollout.settings.from);
+            let is_same = fleet.changes_between(old, content) == rollout.settings.changes;
+            is_open
+                || (is_same && fleet.spec.team == rollout.team && caller.can_view(&fleet.spec.team))
+        };
         Ok(v1::RolloutOverview {
-            settings: fleet
+            settings: view
+                .fleets()
+                .get(&rollout.fleet)
+                .filter(remembers)
                 .map(|fleet| describe_settings(&view, fleet, &rollout.settings, content))
                 .unwrap_or_default(),
             notes: fleet

@@ -109,10 +109,10 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
 async fn a_change_of_local_says_when_it_applies() {
     let member = serving().await;
     let limited = format!("{}  local: {{ memory: 512MiB }}\n", fleet("info"));
-    let notes = hold(&member, limited.clone()).await.settings_notes.concat();
+    let notes = hold(&member, limited.clone()).await.notes.concat();
     assert!(notes.contains("oast fleet restart web-prod"), "{notes}");
-    assert!(notes.contains("until the next rollout"), "{notes}");
-    let again = hold(&member, limited).await.settings_notes.concat();
+    assert!(notes.contains("with its next rollout"), "{notes}");
+    let again = hold(&member, limited).await.notes.concat();
     assert!(!again.contains("`local`"), "{again}");
 }
 
@@ -256,4 +256,68 @@ async fn a_trial_refuses_to_prune_a_fleet_until_its_count_is_zero() {
         assert!(refusals.iter().all(|it| it.contains("still has instances")));
     }
     assert_eq!(revision(), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_plan_of_a_rollback_during_a_rollout_is_that_of_its_abort() {
+    let member = serving().await;
+    member.apply(&fleet("debug")).await.unwrap();
+    let request = v1::PlanRolloutRequest {
+        fleet: "web-prod".into(),
+        ..Default::default()
+    };
+    let plan = member
+        .fleets(ADMIN)
+        .plan_rollout(request)
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        (plan.from_revision, plan.to_revision, plan.problem.as_str()),
+        (2, 1, "")
+    );
+    assert!(
+        !plan.text.contains("soak") && !plan.text.contains("canary"),
+        "{}",
+        plan.text
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ended_rollout_still_shows_its_values() {
+    let member = serving().await;
+    let rollout = shown(&member).await.last_rollout;
+    let overview = member
+        .fleets(ADMIN)
+        .get_rollout_overview(v1::GetRolloutOverviewRequest { rollout })
+        .await;
+    let lines = overview.unwrap().into_inner().settings.join("\n");
+    assert!(
+        lines.contains("env.LOG: \"info\"") && !lines.contains(VALUE),
+        "{lines}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_refusal_of_a_revoked_version_is_audited() {
+    let member = serving().await;
+    let request = v1::RevokeVersionRequest {
+        version: "web:1".into(),
+        reason: "a flaw".into(),
+        ..Default::default()
+    };
+    member.images(ADMIN).revoke_version(request).await.unwrap();
+    let operator = member.token("deployer", "operator", "payments").await;
+    let request = v1::BeginRolloutRequest {
+        fleet: "web-prod".into(),
+        version: "web:1".into(),
+        ..Default::default()
+    };
+    member
+        .fleets(&operator)
+        .begin_rollout(request)
+        .await
+        .unwrap_err();
+    let record = super::audited::recorded(&member, "deployer", "called Fleets.BeginRollout").await;
+    assert!(record.refused.contains("was revoked"), "{record:?}");
 }

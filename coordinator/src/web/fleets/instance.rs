@@ -157,8 +157,8 @@ fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
             thead { tr { th { "Release" } th { "Result" } th { "Rollout" } th { "Started" } } }
             tbody { @for (rollout, batch) in batches { tr {
                 th scope="row" { (words::release_link(&batch.version, rollout.batch_revision(batch))) }
-                td { (words::phase_label(&batch.phase)) }
-                td { a href={ "/rollouts/" (rollout.id) } { (rollout.id) } " " span.quiet { (batch.kind) } }
+                td { (words::phase_label(rollout.shown_phase(batch))) }
+                td { a href={ "/rollouts/" (rollout.id) } { (rollout.id) } " " span.quiet { (rollout.shown_stage(&batch.kind)) } }
                 td { (words::past_time(batch.began_at_ms)) }
             } } }
         }

@@ -124,7 +124,7 @@ fn section_heading(title: &str, count: usize, note: &str) -> Markup {
 }
 
 fn setting_section(comparison: &v1::ReleaseComparison) -> Markup {
-    let settings = &comparison.settings;
+    let settings = &comparison.setting_values;
     html! {
         (section_heading("Settings", settings.len(), &comparison.settings_note))
         @if !settings.is_empty() { ul.card { @for setting in settings { li { (setting) } } } }

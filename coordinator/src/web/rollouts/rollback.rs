@@ -132,6 +132,7 @@ fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Markup {
             } }
         }
         @if !fleet.active_rollout.is_empty() { p.note { "This stops rollout " (fleet.active_rollout) "." } }
+        @if fleet.frozen.is_none() { p.note { "The next run deploys again, unless you freeze the fleet." } }
     }
 }
 

@@ -284,12 +284,13 @@ fn batches_section(rollout: &v1::Rollout) -> Markup {
         h2 { "Batches" }
         @if rollout.batches.is_empty() { p.empty { "None have started." } }
         ol.batches { @for (place, batch) in rollout.batches.iter().enumerate() {
-            li.(words::phase_symbol_and_class(&batch.phase).1) { (batch_item(place + 1, batch, rollout.batch_revision(batch), &rollout.gates)) }
+            li.(words::phase_symbol_and_class(rollout.shown_phase(batch)).1) { (batch_item(place + 1, batch, rollout)) }
         } }
     }
 }
 
-fn batch_item(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> Markup {
+fn batch_item(number: usize, batch: &v1::Batch, rollout: &v1::Rollout) -> Markup {
+    let (revision, gates) = (rollout.batch_revision(batch), &rollout.gates);
     let gate = |reading: &v1::GateReading| {
         let gate_spec = gates.get(usize::try_from(reading.gate).unwrap_or(usize::MAX));
         let key = gate_spec.map_or_else(String::new, |key| format!(" ({key})"));
@@ -299,8 +300,8 @@ fn batch_item(number: usize, batch: &v1::Batch, revision: u64, gates: &[String])
     let more = batch.instances.len().saturating_sub(NAMED);
     html! {
         div.title {
-            h3 { (number) ". " (batch.kind) }
-            (words::phase_label(&batch.phase))
+            h3 { (number) ". " (rollout.shown_stage(&batch.kind)) }
+            (words::phase_label(rollout.shown_phase(batch)))
             (words::release_link(&batch.version, revision))
             span.count { (words::past_time(batch.began_at_ms)) }
         }
@@ -368,7 +369,7 @@ mod tests {
             }],
             ..v1::Batch::default()
         };
-        let text = batch_item(1, &batch, 0, &[]).into_string();
+        let text = batch_item(1, &batch, &v1::Rollout::default()).into_string();
         for part in ["gate 1 at a-0", "✖", "failed", "status 500", "and 2 more"] {
             assert!(text.contains(part), "{part} in {text}");
         }

@@ -263,7 +263,7 @@ fn rollout_row(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
         bars.push(WaterfallBar {
             from: batch.began_at_ms,
             to: ended_at_ms.filter(|at| *at > 0).unwrap_or(over),
-            class: words::phase_symbol_and_class(&batch.phase).1,
+            class: words::phase_symbol_and_class(rollout.shown_phase(batch)).1,
         });
     }
     WaterfallRow {

@@ -435,6 +435,8 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
     }
     let rows = fleet.instances.iter().map(|instance| {
         let health = match (instance.healthy, instance.in_rotation) {
+            _ if instance.state == "creating" => "starting",
+            _ if instance.state == "missing" => "-",
             (true, true) => "healthy",
             (true, false) => "healthy, drained",
             (false, true) => "unhealthy",

@@ -89,7 +89,11 @@ fn render_comparison(comparison: &v1::ReleaseComparison) -> String {
         Some(range) => text.push_str(&format_commit_range(range)),
         None => add_part(&mut text, "Commits", &[], 0, &comparison.commits_note),
     }
-    let settings = &comparison.settings;
+    // Older members send no values.
+    let settings = match comparison.setting_values.is_empty() {
+        true => &comparison.settings,
+        false => &comparison.setting_values,
+    };
     let packages: Vec<String> = comparison.packages.iter().map(package_line).collect();
     let files: Vec<String> = comparison.files.iter().map(file_line).collect();
     let (package_count, file_count) = (comparison.package_count, comparison.file_count);

@@ -246,7 +246,13 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 if *web {
                     return show_page(connect, output, &comparison_path(&rollout));
                 }
-                for change in &rollout.settings {
+                let values = review::fetch_overview(&client, &rollout).await?.settings;
+                let changes = if values.is_empty() {
+                    &rollout.settings
+                } else {
+                    &values
+                };
+                for change in changes {
                     print_note(format!("settings: {}", strip_control_sequences(change)));
                 }
                 let between =
@@ -576,7 +582,9 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
         ("Fleet", rollout.fleet.clone()),
         (
             "Status",
-            state_or_phase(rollout.status.as_ref(), &rollout.phase).replace('_', " "),
+            rollout
+                .shown_stage(state_or_phase(rollout.status.as_ref(), &rollout.phase))
+                .replace('_', " "),
         ),
         ("Waiting", format_waiting(rollout.waiting.as_ref())),
         ("Reason", rollout.reason.clone()),
@@ -620,8 +628,8 @@ pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
         let _ = writeln!(
             text,
             "{}  {}: {} to {}",
-            format_phase(&batch.phase),
-            batch_label(index, batch),
+            format_phase(rollout.shown_phase(batch)),
+            batch_label(rollout, index, batch),
             strip_control_sequences(&batch.instances.join(", ")),
             rollout.batch_release(batch)
         );

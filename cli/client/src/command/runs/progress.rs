@@ -167,7 +167,7 @@ impl ProgressPrinter {
                     print_note(format!("  {} {what}", gate_label(rollout, reading)));
                 }
             }
-            if self.changed(&key, &batch.phase) {
+            if self.changed(&key, rollout.shown_phase(batch)) {
                 let reason = if batch.reason.is_empty() {
                     String::new()
                 } else {
@@ -175,8 +175,8 @@ impl ProgressPrinter {
                 };
                 print_note(format!(
                     "  {}  {}: {} to {}{reason}",
-                    format_phase(&batch.phase),
-                    batch_label(place, batch),
+                    format_phase(rollout.shown_phase(batch)),
+                    batch_label(rollout, place, batch),
                     format_count(batch.instances.len(), "instance"),
                     rollout.batch_release(batch)
                 ));
@@ -197,7 +197,7 @@ impl ProgressPrinter {
             let way = way_forward(&waiting);
             print_note(format!("  {} {waits}{way}", rollout.fleet));
         }
-        if self.changed(id, &rollout.phase) {
+        if self.changed(id, rollout.shown_stage(&rollout.phase)) {
             let reason = if rollout.reason.is_empty() {
                 String::new()
             } else {
@@ -212,7 +212,7 @@ impl ProgressPrinter {
             } else {
                 print_note(format!(
                     "rollout {id} {}{reason}",
-                    format_phase(&rollout.phase)
+                    format_phase(rollout.shown_stage(&rollout.phase))
                 ));
             }
             for debt in &rollout.debt {
@@ -299,8 +299,8 @@ pub fn describe_hook(hook: &v1::RolloutHook) -> String {
 }
 
 /// A batch by its number, with its kind unless it is an ordinary one: `batch 1 (canary)`.
-pub fn batch_label(index: usize, batch: &v1::Batch) -> String {
-    match batch.kind.as_str() {
+pub fn batch_label(rollout: &v1::Rollout, index: usize, batch: &v1::Batch) -> String {
+    match rollout.shown_stage(&batch.kind) {
         "rolling" => format!("batch {}", index + 1),
         kind => format!("batch {} ({})", index + 1, strip_control_sequences(kind)),
     }

@@ -14,7 +14,7 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    DECLINED, OutputArgs, confirm_action, format_count, format_table, print_note,
+    DECLINED, OutputArgs, can_ask, confirm_action, format_count, format_table, print_note,
     strip_control_sequences,
 };
 
@@ -105,18 +105,30 @@ pub struct VersionArgs {
 async fn move_channel(
     client: &FarmClient,
     output: OutputArgs,
-    request: v1::MoveChannelRequest,
+    mut request: v1::MoveChannelRequest,
 ) -> anyhow::Result<ProcessExit> {
     let place = format!("{}@{}", request.image, request.channel);
-    let moved = client
-        .call(|member| {
-            let request = request.clone();
-            async move { member.images().move_channel(request).await }
-        })
-        .await?;
-    for warning in &moved.warnings {
-        print_note(format!("warning: {}", strip_control_sequences(warning)));
-    }
+    let moved = loop {
+        let moved = client
+            .call(|member| {
+                let request = request.clone();
+                async move { member.images().move_channel(request).await }
+            })
+            .await?;
+        for warning in &moved.warnings {
+            print_note(format!("warning: {}", strip_control_sequences(warning)));
+        }
+        if !moved.needs_confirmation {
+            break moved;
+        }
+        if !confirm_action(
+            &format!("Point {place} to {} anyway?", moved.version),
+            false,
+        )? {
+            return Ok(DECLINED);
+        }
+        request.ask_first = false;
+    };
     let mut text = format!("{place} points to {}\n", moved.version);
     for line in &moved.fleets {
         let _ = writeln!(text, "  {}", strip_control_sequences(line));
@@ -136,6 +148,7 @@ pub async fn promote_version(args: &PromoteImageArgs) -> anyhow::Result<ProcessE
         channel: args.channel.clone(),
         number: number.parse().unwrap_or(0),
         pinned: args.pin,
+        ask_first: can_ask(),
     };
     move_channel(&client, args.output, request).await
 }
@@ -155,6 +168,7 @@ pub async fn revert_channel(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
         channel: channel.to_owned(),
         number: 0,
         pinned: args.pin,
+        ask_first: can_ask(),
     };
     move_channel(&client, args.output, request).await
 }
@@ -194,6 +208,7 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
     }
     text.push_str(&render_affected_fleets(&fleets));
     output_of(args.output, &version, revoked, text)?;
+    let mut exit = ProcessExit::Ok;
     for fleet in &fleets {
         if !fleet.other_team.is_empty() {
             print_note(format!(
@@ -239,19 +254,21 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
                 async move { member.fleets().begin_rollout(request).await }
             })
             .await;
-        match begin_result {
-            Ok(_) => print_note(format!(
-                "{} is rolling back to {}",
-                fleet.fleet, fleet.back_to
-            )),
-            Err(status) => print_note(format!(
+        if let Err(status) = begin_result {
+            print_note(format!(
                 "The rollback of {} was not accepted: {}",
                 fleet.fleet,
                 status.message()
-            )),
+            ));
+            exit = ProcessExit::Failed;
+        } else {
+            print_note(format!(
+                "{} is rolling back to {}",
+                fleet.fleet, fleet.back_to
+            ));
         }
     }
-    Ok(ProcessExit::Ok)
+    Ok(exit)
 }
 
 fn output_of(

@@ -5,6 +5,7 @@ use oast_daemon::random;
 use oast_proto::v1;
 
 use super::mistakes::check_version;
+use super::rollback::warn_of_irreversible_hook;
 use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
 use crate::command::fleets::fleet::fetch_fleet as get_fleet;
@@ -13,7 +14,7 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    DECLINED, OutputArgs, confirm_action, inline_text, print_note, refusal_text,
+    DECLINED, OutputArgs, can_ask, confirm_action, inline_text, print_note, refusal_text,
     strip_control_sequences,
 };
 
@@ -220,9 +221,10 @@ pub async fn show_rollout_plan(
 }
 
 /// Like `terraform plan`, exits with 2 if the plan has changes and a detailed exit code was
-/// requested.
+/// requested, and with 1 if it cannot be applied.
 fn exit_of_plan(detailed: bool, plan: &v1::RolloutPlan) -> ProcessExit {
     match detailed && !plan.batches.is_empty() {
+        _ if !plan.problem.is_empty() => ProcessExit::Failed,
         true => ProcessExit::Changes,
         false => ProcessExit::Ok,
     }
@@ -269,10 +271,12 @@ pub async fn start_rollout(
 /// Prints the warnings of a plan that is not shown. The rollout needs no plan, so this neither
 /// fails nor waits for the fleet to be observed.
 pub(super) async fn warn_of_rejections(client: &FarmClient, request: v1::PlanRolloutRequest) {
-    let fleet = get_fleet(client, &request.fleet).await;
-    if fleet.is_ok_and(|fleet| fleet.observed)
-        && let Ok(plan) = request_plan(client, request).await
-    {
+    let Ok(fleet) = get_fleet(client, &request.fleet).await else {
+        return;
+    };
+    if !fleet.observed {
+        warn_of_irreversible_hook(&fleet, &request.version);
+    } else if let Ok(plan) = request_plan(client, request).await {
         for warning in &plan.warnings {
             print_note(format!("warning: {}", inline_text(warning)));
         }
@@ -385,6 +389,12 @@ pub async fn retry_rollout(
         );
         return Err(CliError::failed(message).hint(hint).into());
     }
+    let question = format!("Roll out {} anyway?", before.to);
+    if warn_of_irreversible_hook(&get_fleet(&client, &before.fleet).await?, &before.to)
+        && !confirm_action(&question, !can_ask())?
+    {
+        return Ok(DECLINED);
+    }
     let request = v1::BeginRolloutRequest {
         request_id: random::request_id(),
         fleet: before.fleet,
@@ -418,7 +428,7 @@ pub async fn unfreeze_rollouts(
     set_frozen(connect, output, fleet, None).await
 }
 
-async fn set_frozen(
+pub(super) async fn set_frozen(
     connect: &ConnectArgs,
     output: OutputArgs,
     fleet: String,
@@ -469,5 +479,10 @@ mod tests {
         let code = |detailed, plan| exit_of_plan(detailed, plan).code();
         assert_eq!([code(true, &something), code(true, &nothing)], [2, 0]);
         assert_eq!(code(false, &something), 0);
+        let blocked = v1::RolloutPlan {
+            problem: "frozen".to_owned(),
+            ..something.clone()
+        };
+        assert_eq!([code(true, &blocked), code(false, &blocked)], [1, 1]);
     }
 }

@@ -161,7 +161,7 @@ fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> S
         "{} {}: {from} -> {to}  {}  {}\n{track}\n",
         strip_control_sequences(&rollout.fleet),
         rollout.id,
-        format_phase(state_or_phase(rollout.status.as_ref(), &rollout.phase)),
+        format_phase(rollout.shown_stage(state_or_phase(rollout.status.as_ref(), &rollout.phase))),
         format_elapsed(rollout.began_at_ms, rollout.ended_at_ms),
     );
     let Some(fleet) = fleet else {
@@ -200,8 +200,8 @@ fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> S
             text,
             "\nbatch {} ({}): {}",
             rollout.batches.len(),
-            strip_control_sequences(&batch.kind),
-            format_phase(&batch.phase)
+            strip_control_sequences(rollout.shown_stage(&batch.kind)),
+            format_phase(rollout.shown_phase(batch))
         );
         for reading in batch.readings.iter().filter(|r| r.outcome != "open") {
             let _ = writeln!(

@@ -8,7 +8,9 @@ use super::{control, mistakes};
 use crate::command::fleets::fleet::fetch_fleet as get_fleet;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{DECLINED, OutputArgs, confirm_action, format_count, inline_text, print_note};
+use crate::output::{
+    DECLINED, OutputArgs, ask_yes_no, confirm_action, format_count, inline_text, print_note,
+};
 
 /// Arguments of `oast rollout rollback`.
 #[derive(Debug, clap::Args)]
@@ -133,6 +135,16 @@ pub async fn roll_back(
     };
     let exit = control::start_and_follow(&client, output, request, args.detach).await?;
     if exit == ProcessExit::Ok && !only_stops && fleet.frozen.is_none() && output.is_text() {
+        let question =
+            format!("The next run deploys again. Freeze fleet {name} until the fault is fixed?");
+        if !yes && ask_yes_no(&question)? == Some(true) {
+            let reason = format!("rolled back from {now}");
+            control::set_frozen(connect, output, name.to_owned(), Some(&reason)).await?;
+            print_note(format!(
+                "Abort a waiting rollout that lacks the fix before you run: oast rollout unfreeze {name}"
+            ));
+            return Ok(exit);
+        }
         print_note(format!(
             "The next run deploys again. To hold it until the fault is fixed: oast rollout freeze {name} --reason REASON"
         ));
