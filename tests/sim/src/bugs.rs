@@ -117,10 +117,12 @@ pub enum Bug {
     HookBeforeApproval,
     /// Observations leave out the sets that a fleet no longer declares.
     HiddenSets,
+    /// Only a rollout takes the instances of a removed set out of rotation.
+    ServingRemovedSet,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 52] = [
+pub const ALL: [Bug; 53] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -173,6 +175,7 @@ pub const ALL: [Bug; 52] = [
     Bug::LastAuthorOnly,
     Bug::HookBeforeApproval,
     Bug::HiddenSets,
+    Bug::ServingRemovedSet,
 ];
 
 impl Bug {
@@ -231,6 +234,7 @@ impl Bug {
             Bug::LastAuthorOnly => "last-author-only",
             Bug::HookBeforeApproval => "hook-before-approval",
             Bug::HiddenSets => "hidden-sets",
+            Bug::ServingRemovedSet => "serving-removed-set",
         }
     }
 
@@ -280,7 +284,7 @@ impl Bug {
         }
     }
 
-    /// The start of the violation, for a bug that breaks one of a rollout's promises.
+    /// Words of the violation, for a bug that breaks one of a rollout's promises.
     const fn broken_promise(self) -> Option<&'static str> {
         Some(match self {
             Bug::SharedCheck => "promise 1",
@@ -291,6 +295,7 @@ impl Bug {
             Bug::LastAuthorOnly => "promise 6: the author",
             Bug::HookBeforeApproval => "promise 6: an irreversible",
             Bug::HiddenSets => "promise 7",
+            Bug::ServingRemovedSet => "is one too many",
             _ => return None,
         })
     }
