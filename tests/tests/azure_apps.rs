@@ -79,7 +79,7 @@ async fn play(test: &str, orchestration: &str) -> Result<()> {
         steps: format!(
             "    - run: install -d -m 700 /etc/oast/instance && echo 127.0.0.1:{METADATA_PORT} > /etc/oast/instance/metadata\n"
         ),
-        listen: None,
+        ..ShopSite::default()
     };
     let shop = Shop::new(&farm, &database, site)?;
     let played = async {

@@ -8,6 +8,7 @@ mod containers;
 mod dates;
 mod diagnosis;
 mod hooks;
+mod promises;
 mod residue;
 pub(crate) mod shop;
 mod stopping;
@@ -23,6 +24,7 @@ use oast_tests::documents::TEAM;
 use oast_tests::farm::{Farm, Plan};
 use oast_tests::need;
 use oast_tests::ports::Ports;
+use serde_json::json;
 
 use shop::{Shop, ShopSite};
 
@@ -50,10 +52,8 @@ async fn a_service_with_a_database_is_deployed_changed_broken_and_scaled() -> Re
     let database = DatabaseServer::postgres(ports.at(0))?;
     let farm = start_farm(&oast, ports.at(0)).await?;
     let site = ShopSite {
-        provider: format!(
-            "provider: local\n  local: {{ connect: {{ 5432: \"{}\" }}, memory: 256MiB }}",
-            ports.at(0)
-        ),
+        provider: "provider: local".to_owned(),
+        local: json!({"connect": {"5432": ports.at(0)}, "memory": "256MiB"}),
         listen: Some([ports.at(1), ports.at(2)]),
         ..ShopSite::default()
     };

@@ -1,6 +1,6 @@
 """A small service with a database: `web`, `queue`, `migrate` and `prune`.
 
-The variable FAULT makes `web` misbehave: `crash`, `errors` or `leak`.
+The variable FAULT makes `web` misbehave: `crash`, `errors`, `leak` or `slow`. HEALTH moves its health path.
 """
 
 import collections
@@ -65,6 +65,7 @@ def queue():
 class Shop(BaseHTTPRequestHandler):
     answers = collections.Counter()
     leaked = []
+    failing = None
 
     def do_GET(self):
         path, _, query = self.path.partition("?")
@@ -77,6 +78,12 @@ class Shop(BaseHTTPRequestHandler):
         self.wfile.write(body.encode())
 
     def answer(self, path, query):
+        if path == "/fail":
+            Shop.failing = query
+        if path == Shop.failing:
+            return 500, "on request"
+        if path in ("/healthz", "/ready") and path != os.environ.get("HEALTH", "/healthz"):
+            return 404, "moved"
         if path == "/metrics":
             lines = (f'http_requests_total{{code="{code}"}} {self.answers[code]}\n' for code in (200, 500))
             return 200, "# TYPE http_requests_total counter\n" + "".join(lines)
@@ -112,6 +119,8 @@ def leak():
 def web():
     if FAULT == "crash":
         sys.exit("shop: the price list is missing")
+    if FAULT == "slow":
+        time.sleep(3)
     if FAULT == "leak":
         threading.Thread(target=leak, daemon=True).start()
     ThreadingHTTPServer.request_queue_size = 128

@@ -39,6 +39,8 @@ pub struct ShopSite {
     pub steps: String,
     /// The load balancers of staging and production, if the test can reach them.
     pub listen: Option<[SocketAddr; 2]>,
+    /// The fleets' `local`, if the story may change it.
+    pub local: Value,
 }
 
 pub struct Shop<'a> {
@@ -78,8 +80,9 @@ rollout: [{{ fleet: {STAGING} }}, {{ fleet: {PRODUCTION} }}, {{ fleet: {QUEUE} }
     )
 }
 
-fn first_keys(fleet: &str, listen: Option<SocketAddr>) -> Value {
+fn first_keys(fleet: &str, listen: Option<SocketAddr>, local: &Value) -> Value {
     let mut keys = json!({
+        "local": local,
         "settings": {"env": {"DATABASE_URL": {"secret": "db"}, "TITLE": fleet}},
         "rollout": {"strategy": {"canary": 1, "batch": "100%", "maxUnavailable": 2, "soak": "1s"}},
         "services": [if fleet == QUEUE { "queue" } else { "web" }],
@@ -108,7 +111,8 @@ impl<'a> Shop<'a> {
         copy.commit("the first version", &files)?;
         let listen = |place: usize| site.listen.and_then(|all| all.get(place).copied());
         let fleets = FLEETS.into_iter().enumerate();
-        let keys = fleets.map(|(place, fleet)| (fleet, first_keys(fleet, listen(place))));
+        let keys =
+            fleets.map(|(place, fleet)| (fleet, first_keys(fleet, listen(place), &site.local)));
         Ok(Shop {
             farm,
             database,

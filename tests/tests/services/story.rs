@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 use super::shop::{FLEETS, PRODUCTION, QUEUE, STAGING, Shop, expect};
-use super::{diagnosis, residue};
+use super::{diagnosis, promises, residue};
 
 /// Every password contains this.
 pub const SECRET_MARK: &str = "Zq7vXk2pLw";
 const AWKWARD: &str = " two\nlines, \"quoted\" 'twice', $HOME ${HOME} %h \\n # ü ";
-const TITLE: &str = "Autumn sale";
+pub(super) const TITLE: &str = "Autumn sale";
 
 pub async fn play(shop: &Shop<'_>) -> Result<()> {
     macro_rules! acts {
@@ -37,6 +37,8 @@ pub async fn play(shop: &Shop<'_>) -> Result<()> {
         crash_at_start,
         intermittent_errors,
         leak,
+        promises::changed_release_keys,
+        promises::late_failure,
         queue_worker,
         job,
         scale_out,
@@ -91,7 +93,7 @@ async fn failed_migration(shop: &Shop<'_>) -> Result<()> {
 }
 
 /// Requests to production's load balancer, if there is one.
-fn clients(shop: &Shop<'_>) -> Option<Traffic> {
+pub(super) fn clients(shop: &Shop<'_>) -> Option<Traffic> {
     let [_, production] = shop.site.listen?;
     Some(Traffic::begin(&production.to_string(), "/", 24))
 }
