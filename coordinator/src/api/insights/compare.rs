@@ -130,7 +130,9 @@ impl InsightsApi {
             .commits
             .commits_between(view, caller, from, to, commits::PATIENCE);
         let range = range.await;
-        range.ok_or("they are still loading, or a run is no longer in the history")
+        range.ok_or(
+            "they are still loading, their order is unknown, or a run is no longer in the history",
+        )
     }
 
     async fn compare_package_lists(

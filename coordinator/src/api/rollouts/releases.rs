@@ -258,6 +258,9 @@ fn settings_delay_note(
                 format!("Fleet {name} is not running its declared settings: {rejection}")
             }
             Err(_) => format!("The settings of fleet {name} are held until its next version."),
+            Ok(_) if view.redeclared(stored, spec).releases.is_profile_undone => format!(
+                "A rollback of fleet {name} has undone the declared port, check or `local`, which may not fit {version}. Correct the file, or push a version that fits it."
+            ),
             Ok(_) => format!(
                 "The settings of fleet {name} are held until its next version. To roll them out \
                  now: oast rollout start {name} {version}"

@@ -311,10 +311,10 @@ fn start_blocker(
         );
     }
     // A rollback interrupts the active rollout.
-    if let Some(open) = fleet
-        .active
-        .filter(|_| request.settings != SettingsIntent::Restored)
-    {
+    if let Some(open) = fleet.active.filter(|_| {
+        request.settings != SettingsIntent::Restored
+            && view.rollout_to_fix(fleet, version).is_none()
+    }) {
         return format!("rollout {open} is in progress");
     }
     let frozen = view

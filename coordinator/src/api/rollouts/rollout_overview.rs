@@ -190,6 +190,11 @@ fn review_notes(
             .chain(hooks)
             .chain(fleet.describe_skipped_hooks(&rollout.hooks.list));
         notes.extend(facts.map(|fact| format!("It {fact}.")));
+        notes.extend(
+            view.approval_warnings(fleet, rollout)
+                .iter()
+                .map(|text| format!("Warning: {text}.")),
+        );
         notes.extend(view.describe_approvers(rollout, now));
     }
     notes

@@ -54,8 +54,11 @@ impl ApiCore {
             if fleet.requested.as_ref()?.run != Some(run.id) {
                 return None;
             }
-            let wait = match fleet.active {
-                Some(before) => format!("waiting for {before} to end"),
+            let version = &fleet.requested.as_ref()?.version;
+let wait = match fleet.active {
+                Some(before) if view.rollout_to_fix(fleet, version).is_some() => {
+format!("waiting for {before}, which has failed; to replace it, run `oast rollout start {} {version}`", fleet.spec.name) }
+Some(before) => format!("waiting for {before} to end"),
                 None => view
                     .policy_wait(fleet, self.farm.clock().wall())?
                     .to_string(),

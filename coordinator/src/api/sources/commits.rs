@@ -1,7 +1,7 @@
 //! The commit of a version, and the commits between two versions.
 //!
 //! Git lists the commits of a hosted repository. Members have no copy of other repositories, so
-//! those ranges consist of the commits that started runs, and are marked as incomplete.
+//! those ranges list the commits that started runs. The ledger's graph says on which side each is.
 //!
 //! Pages ask many times a second, so results are cached. A range loads in a task of its own, and a
 //! page that cannot wait for it shows it at its next refresh.
@@ -13,6 +13,7 @@ use std::time::Duration;
 use oast_daemon::clock::with_timeout;
 use oast_daemon::task::TaskPolicy;
 use oast_ledger::state::{ImageVersion, Run};
+use oast_model::commits::{CommitGraph, CommitRelation};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
 use oast_model::names::{FleetName, PipelineName, RepositoryName, TeamName};
@@ -195,7 +196,7 @@ impl CommitsApi {
     }
 
     /// The commits between two versions that the caller may see. `None` if one of their runs is
-    /// unavailable, or if the range is still loading after `patience`.
+    /// unavailable, if their order is unknown, or if the range is still loading after `patience`.
     pub(crate) async fn commits_between(
         &self,
         view: &FarmView,
@@ -220,7 +221,7 @@ impl CommitsApi {
         let mut result = self.range_result(from, to, repository);
         let loaded = async move {
             let range = result.wait_for(Option::is_some).await.ok()?;
-            Option::clone(&range)
+            Option::clone(&range).filter(|range| *range != v1::CommitRange::default())
         };
         with_timeout(&**self.farm.clock(), patience, loaded)
             .await
@@ -283,6 +284,10 @@ impl CommitsApi {
             }
         }
         let is_forward = from.id < to.id;
+        let ends = [from.commit.clone(), to.commit.clone()];
+        let source = to.repository.clone().filter(|name| {
+            from.repository.as_ref() == Some(name) && from.remote.is_some() && to.remote.is_some()
+        });
         let (older, newer) = if is_forward { (from, to) } else { (to, from) };
         let (api, last) = (self.clone(), newer.commit.clone());
         let listing = self.archive.read("list-pushes", move |archive| {
@@ -290,6 +295,11 @@ impl CommitsApi {
         });
         // The archive reports its own failures, and the range is a lower bound anyway.
         let commits = listing.await.unwrap_or_else(|_| vec![last]);
+        let view = self.farm.view();
+        let graph = source.and_then(|name| view.commit_graph(&name));
+        if let Some(graph) = graph.filter(|graph| ends.iter().any(|end| graph.contains(&end.id))) {
+            return range_in_graph(graph, &ends, commits);
+        }
         match is_forward {
             true => range_of(commits, Vec::new(), false),
             false => range_of(Vec::new(), commits, false),
@@ -338,6 +348,34 @@ impl CommitsApi {
             commits.extend(commit);
         }
         Ok(commits)
+    }
+}
+
+/// Sorts the commits of runs into the sides of a range. Empty and incomplete if the order is unknown.
+fn range_in_graph(
+    graph: &CommitGraph,
+    [old, new]: &[v1::Commit; 2],
+    mut commits: Vec<v1::Commit>,
+) -> v1::CommitRange {
+    if graph.relation(&new.id, &old.id) == CommitRelation::Unknown {
+        return v1::CommitRange::default();
+    }
+    commits.retain(|commit| commit.id != old.id && commit.id != new.id);
+    let [(added, added_count), (removed, removed_count)] =
+        [(new, old), (old, new)].map(|(head, base)| {
+            let side = graph.added(&head.id, Some(&base.id));
+            let listed = std::iter::once(head)
+                .chain(&commits)
+                .filter(|commit| side.contains(&commit.id));
+            (Vec::from_iter(listed.cloned()), side.count())
+        });
+    let complete = (added.len(), removed.len()) == (added_count, removed_count);
+    let [added_count, removed_count] =
+        [added_count, removed_count].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+    v1::CommitRange {
+        added_count,
+        removed_count,
+        ..range_of(added, removed, complete)
     }
 }
 
@@ -392,6 +430,36 @@ mod tests {
             ("commit:0123456789ab", Some("main"), false),
         ] {
             assert_eq!(is_notable_branch(branch, default), is_named, "{branch}");
+        }
+    }
+
+    #[test]
+    fn a_forced_push_removes_commits_whatever_the_order_of_the_runs() {
+        let log = "c3 c2\0\nc2 c1\0\nfix c1\0\nc1 \0\nfar \0";
+        let graph = CommitGraph::of(&oast_model::commits::parse_log(log));
+        let commit = |id: &str| v1::Commit {
+            id: id.into(),
+            ..Default::default()
+        };
+        let ids = |side: &[v1::Commit]| String::from_iter(side.iter().map(|one| one.id.as_str()));
+        for (new, expected) in [
+            ("c2", "+0  -1 c3"),
+            ("fix", "+1 fix -2 c3"),
+            ("far", "+0  -0 "),
+        ] {
+            let range = range_in_graph(
+                &graph,
+                &["c3", new].map(commit),
+                vec![commit(new), commit("c1")],
+            );
+            let shown = format!(
+                "+{} {} -{} {}",
+                range.added_count,
+                ids(&range.added),
+                range.removed_count,
+                ids(&range.removed)
+            );
+            assert_eq!((shown.as_str(), range.complete), (expected, new == "c2"));
         }
     }
 }

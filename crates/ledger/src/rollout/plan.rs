@@ -23,7 +23,7 @@ use super::repair::{
 };
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use super::services::{ServiceVerdict, health_fault, judge_services};
-use super::standby::hold_failed;
+use super::standby::plan_pause;
 use super::undeclared::hold_undeclared;
 use super::unhealthy::{ReplacementInput, replaced_in_batch};
 use super::waits::RolloutWait;
@@ -271,7 +271,7 @@ fn plan_rollout(
         .or_else(|| running_hook(situation))
         .or(doubt)
     {
-        return hold_failed(situation, rollout)
+        return plan_pause(situation, rollout)
             .or_else(|| repair_during_rollout(situation, rollout, &[]))
             .unwrap_or_else(|| wait_decision(reason));
     }
@@ -443,7 +443,7 @@ pub(super) fn saw_last_batch(observation: &ObservedFleet, rollout: &Rollout) -> 
 /// Checks whether user actions or windows block the next batch. Nothing blocks a rollback.
 fn blocking_reason(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<String> {
     let waits = RolloutWait::between(rollout, situation.frozen, situation.windows)?;
-    Some(waits.advice(&rollout.fleet))
+    Some(waits.advice(rollout))
 }
 
 /// Waits for a running batch, up to its deadline.

@@ -10,22 +10,46 @@ use oast_model::names::InstanceName;
 use oast_model::task::BatchAction;
 
 use super::plan::{PlannerDecision, PlannerInput};
-use super::repair::repair_batch;
+use super::repair::{is_left_drained, repair_batch, repair_decision};
 use super::selection::unproven_instances;
 use crate::state::{BatchFault, MoveKind, Rollout, RolloutPhase};
 
-/// The batch that does so, as far as the budget allows and another instance serves.
-pub(super) fn hold_failed(
+/// The next batch of a paused rollout, if it needs one.
+pub(super) fn plan_pause(
     situation: &PlannerInput<'_>,
     rollout: &Rollout,
 ) -> Option<PlannerDecision> {
-    let PlannerInput { fleet, seen, .. } = *situation;
     let is_due = rollout.phase == RolloutPhase::Paused
-        && rollout.kind == Some(MoveKind::Forward)
-        && matches!(rollout.fault, Some(BatchFault::GateFailed | BatchFault::Unhealthy))
-        // After an irreversible hook, the other instances are no better.
-        && !rollout.has_outdated_old_version()
-        && situation.in_repair.is_empty();
+&& rollout.kind == Some(MoveKind::Forward)
+// After an irreversible hook, the old instances are no better.
+&& !rollout.has_outdated_old_version()
+&& situation.in_repair.is_empty();
+    is_due.then(|| admit_drained(situation, rollout).or_else(|| hold_failed(situation, rollout)))?
+}
+
+/// Returns the old instances to service that an interrupted batch has drained.
+fn admit_drained(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<PlannerDecision> {
+    let PlannerInput { fleet, seen, .. } = *situation;
+    let good = fleet
+        .good_release()
+        .filter(|good| !rollout.strategy.blue_green && *good != rollout.new_release())?;
+    let unproven = unproven_instances(rollout);
+    let is_drained =
+        |view: &InstanceView| is_left_drained(view, &good.version) && fleet.runs(view, &good);
+    let names: Vec<InstanceName> = instance_names(&fleet.spec)
+        .filter(|name| unproven.contains(name) && seen.instance(name).is_some_and(is_drained))
+        .collect();
+    (!names.is_empty())
+        .then(|| repair_decision(situation, names, BatchAction::Deploy(good.version)))
+}
+
+/// Puts the failed instances on standby, as far as the budget allows and another instance serves.
+fn hold_failed(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<PlannerDecision> {
+    let PlannerInput { fleet, seen, .. } = *situation;
+    let is_due = matches!(
+        rollout.fault,
+        Some(BatchFault::GateFailed | BatchFault::Unhealthy)
+    );
     let total = NonZeroU32::new(fleet.total()).filter(|_| is_due)?;
     let (unproven, release) = (unproven_instances(rollout), rollout.new_release());
     let spares = spare_names(&fleet.spec, &rollout.strategy);

@@ -341,7 +341,11 @@ pub fn rejection_effect(rollout: &Rollout, can_return: bool) -> String {
         true => format!("{effect} and blocks {release} on {}.", rollout.fleet),
         false => format!("{effect}."),
     };
-    match rollout.irreversible_hook().zip(rollout.from.as_ref()) {
+    match rollout
+        .irreversible_hook()
+        .or_else(|| rollout.hooks.inherited.clone())
+        .zip(rollout.from.as_ref())
+    {
         Some((hook, from)) if rollout.changes_version() => {
             format!("{effect} Warning: {}.", hook.warning(from))
         }

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use oast_model::fleet::{GateOutcome, GateReading, ObservedFleet};
-use oast_model::names::FleetName;
 use oast_model::pipeline::RolloutGate;
 use oast_model::time::Timestamp;
 
@@ -176,8 +175,12 @@ impl RolloutWait {
     }
 
     /// The command that unblocks the rollout; empty if only waiting helps.
-    pub fn unblock_command(&self, fleet: &FleetName) -> String {
+    pub fn unblock_command(&self, rollout: &Rollout) -> String {
+        let fleet = &rollout.fleet;
         match self {
+            RolloutWait::Failure(_) if rollout.is_called_off() => {
+                format!("oast rollout abort {fleet}")
+            }
             RolloutWait::Failure(_) | RolloutWait::Held(_) => {
                 format!("oast rollout resume {fleet}")
             }
@@ -194,11 +197,21 @@ impl RolloutWait {
     }
 
     /// A one-sentence explanation with the fix.
-    pub(super) fn advice(&self, fleet: &FleetName) -> String {
-        let way = self.unblock_command(fleet);
+    pub(super) fn advice(&self, rollout: &Rollout) -> String {
+        let way = self.unblock_command(rollout);
         match self {
             RolloutWait::Failure(_) => {
-                format!("{self}: use `{way}` to retry, or `abort` to roll back")
+                let effect = match rollout.is_called_off() {
+                    true => "to roll back",
+                    false => "to retry, or `abort` to roll back",
+                };
+                let fix = rollout.awaits_fix().then(|| {
+                    format!(
+                        "; `oast rollout start {} VERSION` replaces it with a fix",
+                        rollout.fleet
+                    )
+                });
+                format!("{self}: use `{way}` {effect}{}", fix.unwrap_or_default())
             }
             RolloutWait::Held(_) => format!("{self}; run `{way}` to continue"),
             RolloutWait::Approval { .. } => format!("{self}; to approve, run `{way}`"),

@@ -224,6 +224,7 @@ fn instance_conditions(
     let serving = observation
         .instances
         .iter()
+        .chain(&observation.undeclared)
         .filter(|one| one.available())
         .count();
     let total = usize::try_from(fleet.total()).unwrap_or(usize::MAX);
@@ -254,7 +255,11 @@ fn count_instances(
 ) -> BTreeMap<InstanceCondition, u32> {
     let existing: BTreeSet<_> = observation.instances.iter().map(|one| &one.name).collect();
     let missing = instance_names(&fleet.spec).filter(|name| !existing.contains(name));
-    let conditions = observation.instances.iter().map(InstanceCondition::of);
+    let conditions = observation
+        .instances
+        .iter()
+        .chain(&observation.undeclared)
+        .map(InstanceCondition::of);
     let mut counts = BTreeMap::new();
     for condition in conditions.chain(missing.map(|_| InstanceCondition::Missing)) {
         *counts.entry(condition).or_default() += 1;

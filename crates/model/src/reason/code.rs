@@ -136,8 +136,9 @@ reason_codes! {
     "only_published" OnlyPublished { version: VersionRef, fleet: FleetName, cause: Box<EndReason> }
         => "published, but not deployed: {cause}; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "behind_hook" BehindHook { version: VersionRef, fleet: FleetName, hook: String }
-        => "{version} is older than the irreversible hook `{hook}`; to deploy it anyway, run `oast rollout start {fleet} {version}`";
+        => "{version} lacks the commit for which the irreversible hook `{hook}` ran; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "settings_corrected" SettingsCorrected { by: String } => "{by} corrected its settings before it began";
+    "replaced_by_fix" ReplacedByFix { version: VersionRef, by: String } => "{by} started {version} in its place";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";
     "version_blocked" VersionBlocked { version: VersionRef, fleet: FleetName }
         => "{version} was rolled back on fleet `{fleet}` and is blocked there";

@@ -16,6 +16,9 @@ use crate::output::{print_note, strip_control_sequences};
 /// How often a fleet is read while the leader has yet to start a queued rollout.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long instances may take to start outside a rollout, which has deadlines of its own.
+const START_MAX: Duration = Duration::from_secs(10 * 60);
+
 /// Where a fleet's declared settings are.
 #[derive(Debug, PartialEq, Eq)]
 enum SettingsProgress<'a> {
@@ -23,6 +26,8 @@ enum SettingsProgress<'a> {
     Done,
     /// No instance serves them.
     Down,
+    /// They are released, and declared instances have yet to serve them.
+    Growing,
     /// This rollout brings them, or they are queued behind it.
     Behind(&'a str),
     /// Their rollout is about to start.
@@ -37,17 +42,22 @@ fn settings_progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
     let is_down = fleet
         .status
         .as_ref()
-        .is_some_and(|status| status.state == "down")
-        && fleet
-            .instances
-            .iter()
-            .all(|one| !["missing", "creating"].contains(&one.state.as_str()));
-    let is_moving = is_target && fleet.target_revision != fleet.good_revision;
+        .is_some_and(|status| status.state == "down");
+    // The declared instances come first. Until one of them serves, a removed set may stand in.
+    let declared = || fleet.instances.iter().take(fleet.total as usize);
+    let is_growing = !fleet.good.is_empty()
+        && fleet.total > 0
+        && (declared()
+            .any(|one| ["missing", "creating", "drained"].contains(&one.condition.as_str()))
+            || !(is_down || declared().any(|one| one.healthy)));
+    let is_first = fleet.good.is_empty() && fleet.total > 0;
+    let is_moving = is_target && (is_first || fleet.target_revision != fleet.good_revision);
     match fleet.active_rollout.as_str() {
         "" if fleet.settings_queued => SettingsProgress::Starting,
         id if !id.is_empty() && (fleet.settings_queued || is_moving) => {
             SettingsProgress::Behind(id)
         }
+        "" if is_target && is_growing => SettingsProgress::Growing,
         "" if is_target && (has_failed || is_down) => SettingsProgress::Down,
         _ if is_target => SettingsProgress::Done,
         _ => SettingsProgress::Stuck,
@@ -64,6 +74,7 @@ pub(super) async fn for_settings(
     for answer in applied.iter().filter(|answer| answer.kind == kind) {
         let mut next = Some(answer.rollout.clone()).filter(|id| !id.is_empty());
         let mut followed = String::new();
+        let mut growing_since = None;
         loop {
             let mut failure = None;
             if let Some(id) = next.take() {
@@ -88,6 +99,25 @@ pub(super) async fn for_settings(
                 SettingsProgress::Behind(_) | SettingsProgress::Starting => {
                     SystemClock.sleep(POLL_INTERVAL).await;
                     continue;
+                }
+                SettingsProgress::Growing => {
+                    let now = SystemClock.monotonic();
+                    let since = *growing_since.get_or_insert_with(|| {
+                        print_note(strip_control_sequences(&format!(
+                            "Waiting for the instances of fleet {}.",
+                            fleet.name
+                        )));
+                        now
+                    });
+                    if now < since + START_MAX {
+                        SystemClock.sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                    print_note(strip_control_sequences(&format!(
+                        "error: not all instances of fleet {0} serve: run `oast fleet show {0}`",
+                        fleet.name
+                    )));
+                    Some(ProcessExit::Failed)
                 }
                 SettingsProgress::Done => failure,
                 SettingsProgress::Down => {
@@ -156,5 +186,28 @@ mod tests {
         assert_eq!(settings_progress(&fleet), SettingsProgress::Done);
         fleet.last_rollout = "ro-1".to_owned();
         assert_eq!(settings_progress(&fleet), SettingsProgress::Down);
+    }
+
+    #[test]
+    fn a_renamed_set_is_applied_when_its_own_instances_serve() {
+        let instance = |condition: &str| v1::Instance {
+            condition: condition.into(),
+            healthy: ["serving", "drained"].contains(&condition),
+            ..Default::default()
+        };
+        for new in ["missing", "creating", "unhealthy", "drained", "serving"] {
+            let fleet = v1::Fleet {
+                good: "web:1".into(),
+                total: 1,
+                instances: [new, "serving"].map(instance).into(),
+                ..Default::default()
+            };
+            let expected = if new == "serving" {
+                SettingsProgress::Done
+            } else {
+                SettingsProgress::Growing
+            };
+            assert_eq!(settings_progress(&fleet), expected, "{new}");
+        }
     }
 }

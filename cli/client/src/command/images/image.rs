@@ -412,7 +412,7 @@ pub async fn list_images(
             if hidden > 0 {
                 let _ = writeln!(
                     text,
-                    "and {} more; add --all to show them",
+                    "and {}; add --all to show them",
                     format_count(hidden, "older version")
                 );
             }

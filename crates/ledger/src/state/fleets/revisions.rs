@@ -144,9 +144,12 @@ pub struct FleetReleases {
     /// Who has changed the declared settings or profile since the fleet last ran them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) edited_by: BTreeSet<String>,
+    /// Who made the changes that followed each of `earlier`. A rollback makes those unreleased again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier_editors: Vec<(ReleaseRef, BTreeSet<String>)>,
     /// A rollback has left the declared profile, which may not fit the good version.
     #[serde(skip_serializing_if = "is_default")]
-    pub(crate) is_profile_undone: bool,
+    pub is_profile_undone: bool,
 }
 
 impl FleetReleases {
@@ -498,9 +501,10 @@ pub(crate) fn record_success(ledger: &mut Ledger, id: RolloutId) {
         .is_some_and(|fleet| ledger.unreleased_changes(fleet).is_empty());
     let fleet = ledger.fleets.get_mut(name).expect("a rollout's fleet");
     let releases = &mut fleet.releases;
-    if is_declared {
-        releases.edited_by.clear();
-    }
+    let editors = match is_declared {
+        true => std::mem::take(&mut releases.edited_by),
+        false => BTreeSet::new(),
+    };
     releases.good = settings.to;
     releases.blocked.retain(|one| one.revision != settings.to);
     if !is_other {
@@ -509,11 +513,26 @@ pub(crate) fn record_success(ledger: &mut Ledger, id: RolloutId) {
     let earlier = &mut releases.earlier;
     let position = earlier.iter().position(|one| one.version == rollout.to);
     if let Some(place) = position.filter(|_| settings.is_restored) {
-        earlier.drain(..=place);
+        let undone: Vec<ReleaseRef> = earlier.drain(..=place).collect();
+        let entries = releases
+            .earlier_editors
+            .iter()
+            .filter(|(release, _)| !is_declared && undone.contains(release));
+        releases
+            .edited_by
+            .extend(entries.flat_map(|(_, names)| names).cloned());
     } else {
         earlier.splice(..0, rollout.old_release());
         earlier.truncate(EARLIER_MAX);
+        let entry = rollout
+            .old_release()
+            .zip(Some(editors).filter(|names| !names.is_empty()));
+        releases.earlier_editors.splice(..0, entry);
     }
+    releases
+        .earlier_editors
+        .retain(|(release, _)| earlier.contains(release));
+    releases.earlier_editors.truncate(EARLIER_MAX);
 }
 
 /// Deletes the revisions and secret values that a fleet no longer needs, or all of a removed fleet.

@@ -25,7 +25,10 @@ impl Ledger {
                 .iter()
                 .any(|gate| matches!(gate, RolloutGate::Window(_)));
         let is_untouched = old.is_on_trial() && old.batches.is_empty() && !old.hooks.has_begun();
-        if !(waits && is_untouched && self.has(Feature::SettingsReview)) || old.rollback {
+        if !(waits && is_untouched && self.has(Feature::SettingsReview))
+            || old.rollback
+            || old.has_outdated_old_version()
+        {
             return None;
         }
         let request = RolloutRequest {

@@ -21,6 +21,7 @@ use oast_model::task::{
 use oast_model::units::TimeSpan;
 use serde::{Deserialize, Serialize};
 
+use super::hook_history::IrreversibleHook;
 use super::rollout::{fail, finish, pause, roll_back, without_barring};
 use super::rollout_control::revocation_reason;
 use super::{batch, fault};
@@ -108,6 +109,9 @@ pub struct RolloutHooks {
     /// The first irreversible command that may have run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub irreversible: Option<String>,
+    /// The irreversible hook of the rollout that this one replaced. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<IrreversibleHook>,
 }
 
 impl RolloutHooks {
@@ -138,6 +142,13 @@ impl RolloutHooks {
         if let Some(hook) = self.list.iter_mut().find(|hook| hook.is_unsettled()) {
             hook.state = state;
         }
+    }
+
+    /// The irreversible command that may have run since the fleet's good version.
+    pub fn barrier(&self) -> Option<&String> {
+        self.irreversible
+            .as_ref()
+            .or_else(|| self.inherited.as_ref().map(|hook| &hook.command))
     }
 }
 
@@ -374,7 +385,7 @@ pub(crate) fn apply_hook_end(
     let Some(rollout) = ledger.rollouts.get_mut(&id) else {
         return;
     };
-    let follows_irreversible = rollout.hooks.irreversible.is_some();
+    let follows_irreversible = rollout.hooks.barrier().is_some();
     let Some(hook) = record_end(rollout, execution, end.clone()) else {
         return;
     };
@@ -475,7 +486,7 @@ pub(super) fn pause_if_irreversible(
         hook.is_irreversible && hook.execution.is_some_and(started)
     };
     let running = hooks.active().filter(is_running).map(|hook| &hook.command);
-    let Some(command) = hooks.irreversible.as_ref().or(running) else {
+    let Some(command) = hooks.barrier().or(running) else {
         return false;
     };
     let (cause, hook) = (Box::new(reason.clone()), command.clone());

@@ -73,7 +73,14 @@ impl Rollout {
 
     /// Whether only a user may give an instance the previous version.
     pub fn has_outdated_old_version(&self) -> bool {
-        self.kind.is_some() && self.changes_version() && self.hooks.irreversible.is_some()
+        self.kind.is_some() && self.changes_version() && self.hooks.barrier().is_some()
+    }
+
+    /// Whether it has failed and cannot safely roll back, so that a user may start a fix in its place.
+    pub fn awaits_fix(&self) -> bool {
+        self.phase == RolloutPhase::Paused
+            && self.has_outdated_old_version()
+            && self.hooks.active().is_none()
     }
 }
 
@@ -90,6 +97,25 @@ impl Ledger {
         added.difference(done).filter(exists).collect()
     }
 
+    /// The active rollout, if starting this version replaces it.
+    pub fn rollout_to_fix(&self, fleet: &FleetRecord, version: &VersionRef) -> Option<RolloutId> {
+        let active = self.rollouts.get(&fleet.active?)?;
+        (active.awaits_fix()
+            && active.to != *version
+            && self.crossed_hook(fleet, version).is_none())
+        .then_some(active.id)
+    }
+
+    /// The hook of an unfinished rollout that the good version lacks and this one has.
+    pub(super) fn inherited_hook(
+        &self,
+        fleet: &FleetRecord,
+        to: &VersionRef,
+    ) -> Option<IrreversibleHook> {
+        self.crossed_hook(fleet, fleet.good.as_ref()?)
+            .filter(|hook| !self.lacks_hook(to, hook))
+    }
+
     /// The latest irreversible hook that a move to this version would cross.
     pub fn crossed_hook(&self, fleet: &FleetRecord, to: &VersionRef) -> Option<IrreversibleHook> {
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));
@@ -98,22 +124,25 @@ impl Ledger {
             .and_then(Rollout::irreversible_hook)
             .into_iter()
             .chain(earlier);
-        hooks.find(|hook| {
-            // A deleted image's numbers are issued again.
-            let is_earlier = |version: &VersionRef| {
-                self.versions
-                    .get(version)
-                    .is_some_and(|record| record.published_at <= hook.since)
-            };
-            match self
-                .commit_relation(to, &hook.version)
-                .filter(|_| is_earlier(&hook.version))
-            {
-                Some(CommitRelation::Older) => true,
-                Some(CommitRelation::Same | CommitRelation::Newer) => false,
-                _ => is_earlier(to) && self.is_older(to, &hook.version),
-            }
-        })
+        hooks.find(|hook| self.lacks_hook(to, hook))
+    }
+
+    /// Whether a version lacks the commit for which a hook ran.
+    fn lacks_hook(&self, to: &VersionRef, hook: &IrreversibleHook) -> bool {
+        // A deleted image's numbers are issued again.
+        let is_earlier = |version: &VersionRef| {
+            self.versions
+                .get(version)
+                .is_some_and(|record| record.published_at <= hook.since)
+        };
+        match self
+            .commit_relation(to, &hook.version)
+            .filter(|_| is_earlier(&hook.version))
+        {
+            Some(CommitRelation::Older | CommitRelation::Diverged) => true,
+            Some(CommitRelation::Same | CommitRelation::Newer) => false,
+            _ => is_earlier(to) && self.is_older(to, &hook.version),
+        }
     }
 }
 
@@ -138,9 +167,9 @@ pub(super) fn record_hooks(ledger: &mut Ledger, id: RolloutId, phase: RolloutPha
         _ => None,
     };
     if let Some(running) = running {
-        history
-            .irreversible
-            .retain(|hook| !ledger.is_older(running, &hook.version));
+        history.irreversible.retain(|hook| {
+            !ledger.is_older(running, &hook.version) && !ledger.lacks_hook(running, hook)
+        });
     }
     if phase == RolloutPhase::Succeeded {
         if rollout.changes_version() {

@@ -119,13 +119,26 @@ impl Ledger {
                 true => author.clone(),
                 false => format!("{author} (no known operator)"),
             };
-        let mut authors: Vec<String> = rollout
+        // Whoever pushed a commit is often its author too.
+        let is_repeated = |name: &String| {
+            !name.contains('<')
+                && rollout
+                    .authors
+                    .iter()
+                    .any(|other| other.contains('<') && self.is_author(other, name))
+        };
+        let distinct: Vec<&String> = rollout
             .authors
             .iter()
+            .filter(|name| !is_repeated(name))
+            .collect();
+        let mut authors: Vec<String> = distinct
+            .iter()
+            .copied()
             .take(AUTHORS_SHOWN)
             .map(describe)
             .collect();
-        if let more @ 1.. = rollout.authors.len() - authors.len() {
+        if let more @ 1.. = distinct.len() - authors.len() {
             authors.push(format!("{more} more"));
         }
         let mut lines = Vec::from_iter(
@@ -159,11 +172,45 @@ impl Ledger {
 
     /// The warning for a declared port, check or connection that no rollout is bringing.
     pub fn describe_unreleased_profile(&self, fleet: &FleetRecord) -> Option<String> {
-        let good = fleet.good.as_ref().filter(|_| fleet.active.is_none())?;
+        fleet.good.as_ref().filter(|_| fleet.active.is_none())?;
         let name = &fleet.spec.name;
         let keys = fleet
             .profile_in(self.revision(name, fleet.releases.good))
             .changed_keys(&fleet.spec.profile());
-        (!keys.is_empty()).then(|| format!("its instances do not have the declared `{}`: push a version, correct the file, or run `oast rollout start {name} {good} --again`", keys.join("`, `")))
+        let step = match fleet.releases.is_profile_undone {
+            true => "correct the file".to_owned(),
+            false => format!("run `oast fleet restart {name}`"),
+        };
+        let keys = keys.join("`, `");
+        (!keys.is_empty())
+            .then(|| format!("its instances lack the declared `{keys}`: push a version, or {step}"))
+    }
+
+    /// What should make an approver think twice, although it stops nothing.
+    pub fn approval_warnings(&self, fleet: &FleetRecord, rollout: &Rollout) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if rollout.changes_version() {
+            warnings = self.rejection_warnings(&rollout.to, Some(fleet));
+            warnings.extend(
+                self.crossed_hook(fleet, &rollout.to)
+                    .map(|hook| hook.warning(&rollout.to)),
+            );
+            warnings.extend(
+                self.is_dropped(&rollout.to)
+                    .then(|| "a forced push has taken its commit off the branch".to_owned()),
+            );
+        }
+        let later: Vec<String> = self
+            .unreleased_changes(fleet)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        if !later.is_empty() {
+            warnings.push(format!(
+                "it does not bring the fleet's current file, which {}",
+                later.join(", ")
+            ));
+        }
+        warnings
     }
 }

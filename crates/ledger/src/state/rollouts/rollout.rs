@@ -508,6 +508,13 @@ pub(crate) fn abort(
         pause(ledger, cx, id, reason);
         return Ok(CommandReply::Done);
     }
+    // A rollout that pauses was not aborted.
+    if who.kind == PrincipalKind::Farm
+        && rollout.kind.is_some()
+        && hook::pause_if_irreversible(ledger, cx, id, &reason)
+    {
+        return Ok(CommandReply::Done);
+    }
     let reason = EndReason::from(match reason {
         EndReason::Text(note) => ReasonCode::Aborted {
             by: ledger.remark_of(who, &note),

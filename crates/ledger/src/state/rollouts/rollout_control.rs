@@ -257,6 +257,9 @@ pub(crate) fn apply_control(
         )));
     }
     let continues = matches!(what, RolloutControl::Resume | RolloutControl::SkipHook);
+    if continues && let Some(reason) = ledger.standing_rejection(open) {
+        return Err(reason.into());
+    }
     if continues && let Some(problem) = revocation_reason(ledger, &open.to) {
         return Err(CommandRejection::WrongState(problem.to_string()));
     }

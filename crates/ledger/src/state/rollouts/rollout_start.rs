@@ -406,6 +406,8 @@ pub(crate) fn begin_rollout(
             authors.extend(fleet.releases.edited_by.iter().cloned());
         }
     }
+    let inherited =
+        fleet_record.and_then(|fleet| ledger.inherited_hook(fleet, &rollout_request.version));
     let hooks = fleet_record.map(|fleet| ledger.hooks_for(fleet, &rollout_request, &settings));
     let fleet = ledger
         .fleets
@@ -468,6 +470,7 @@ pub(crate) fn begin_rollout(
         settings,
         hooks: RolloutHooks {
             list: hooks.unwrap_or_default(),
+            inherited,
             ..RolloutHooks::default()
         },
     };
@@ -597,7 +600,10 @@ pub(crate) fn begin_manual(
         )));
     }
     let active = fleet.active;
-    if active.is_some() && !interrupts {
+    let fixed = ledger
+        .rollout_to_fix(fleet, &version)
+        .filter(|_| !interrupts && who.kind != PrincipalKind::Farm);
+    if active.is_some() && !interrupts && fixed.is_none() {
         return Err(CommandRejection::WrongState(format!(
             "fleet `{name}` has an open rollout: abort it first"
         )));
@@ -610,7 +616,13 @@ pub(crate) fn begin_manual(
             "plan {plan} is out of date: {moved}; plan again"
         )));
     }
-    let reason = cx.stored(rollback::rollback_reason(who, &version, &by_hand.reason));
+    let reason = cx.stored(match fixed {
+        Some(_) => ReasonCode::ReplacedByFix {
+            version: version.clone(),
+            by: who.name.clone(),
+        },
+        None => rollback::rollback_reason(who, &version, &by_hand.reason),
+    });
     if let Some(id) = active
         && rollback::redirect_rollout(ledger, cx, id, &version, &reason)
     {
@@ -644,6 +656,14 @@ pub(crate) fn begin_manual(
             .good
             .as_ref()
             .is_none_or(|good| !ledger.is_older(&version, good));
+    // The run of a queued fix keeps its request, and so goes on to its other fleets.
+    let is_queued = fixed.is_some()
+        && rollout_request.overridden.is_none()
+        && fleet.requested.as_ref().is_some_and(|queued| {
+            queued.version == version
+                && queued.run.is_some()
+                && can_start_now(ledger, cx, fleet, queued).is_ok()
+        });
     if by_hand.again && fleet.barred.contains(&version) {
         if let Some(problem) = ledger.rollout_blocker(fleet, &version) {
             return Err(problem.into());
@@ -651,7 +671,10 @@ pub(crate) fn begin_manual(
         let fleet = ledger.fleets.get_mut(name).expect("found above");
         fleet.barred.remove(&version);
     }
-    let mut rollout_id = request_rollout(ledger, cx, name, rollout_request)?;
+    let mut rollout_id = match is_queued {
+        true => None,
+        false => request_rollout(ledger, cx, name, rollout_request)?,
+    };
     if let Some(id) = active {
         rollback::supersede_rollout(ledger, cx, id, &reason);
         rollout_id = ledger.fleets.get(name).and_then(|fleet| fleet.active);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use oast_model::ids::RolloutId;
 use oast_model::names::InstanceName;
-use oast_model::reason::ReasonCode;
+use oast_model::reason::{EndReason, ReasonCode};
 
 use super::batch::BatchVerdict;
 use super::{fault, rollout};
@@ -37,6 +37,24 @@ impl Rollout {
         }
         passed
     }
+
+    /// Whether it stopped because its version was rejected elsewhere or revoked, which no retry changes.
+    pub(crate) fn is_called_off(&self) -> bool {
+        fn is_final(reason: &EndReason) -> bool {
+            match reason.code().as_deref() {
+                Some(ReasonCode::HookIrreversible { cause, .. }) => is_final(cause),
+                code => matches!(
+                    code,
+                    Some(
+                        ReasonCode::RejectedEarlier { .. }
+                            | ReasonCode::ExcludedByPolicy { .. }
+                            | ReasonCode::VersionWithdrawn { .. }
+                    )
+                ),
+            }
+        }
+        self.reason.as_ref().is_some_and(is_final)
+    }
 }
 
 impl Ledger {
@@ -66,6 +84,15 @@ impl Ledger {
             version: rollout.to.clone(),
             fleet: fleet.spec.name.bare(),
         })
+    }
+
+    /// The rejection that would stop a paused rollout again as soon as it is resumed.
+    pub(super) fn standing_rejection(&self, rollout: &Rollout) -> Option<ReasonCode> {
+        let is_paused = rollout.phase == RolloutPhase::Paused && rollout.kind.is_some();
+        self.earlier_rejection(&is_paused.then(|| Rollout {
+            phase: rollout.phase_between(),
+            ..rollout.clone()
+        })?)
     }
 }
 

@@ -64,6 +64,11 @@ impl ImageVersion {
 }
 
 impl Ledger {
+    /// The recent commits of a Repository.
+    pub fn commit_graph(&self, name: &RepositoryName) -> Option<&CommitGraph> {
+        self.commit_graphs.get(name)
+    }
+
     /// The graph and the commits of two versions of one Repository.
     fn commits_of(
         &self,
@@ -219,5 +224,19 @@ impl Ledger {
             .filter(is_added)
             .flat_map(|one| one.made_by.clone());
         makers.chain(added.authors()).collect()
+    }
+
+    /// Whether a forced push has taken a version's commit off its branch.
+    pub(crate) fn is_dropped(&self, version: &VersionRef) -> bool {
+        let to_head = self.versions.get(version).and_then(|record| {
+            let name = record.repository.as_ref()?;
+            let (commit, branch) = record.place_in(name)?;
+            let head = self.refs.get(&(name.clone(), branch?.to_owned()))?;
+            Some(self.commit_graphs.get(name)?.relation(commit, &head.commit))
+        });
+        matches!(
+            to_head,
+            Some(CommitRelation::Newer | CommitRelation::Diverged)
+        )
     }
 }

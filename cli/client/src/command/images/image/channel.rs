@@ -177,7 +177,10 @@ pub async fn revert_channel(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
 pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let version = fetch_version_summary(&client, &args.version).await?.version;
-    let question = format!("Revoke {version}, and block new builds and rollouts from it?");
+    let question = match args.rollback {
+        true => format!("Revoke {version}, and roll back the fleets that run it?"),
+        false => format!("Revoke {version}, and block new builds and rollouts from it?"),
+    };
     if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }

@@ -111,7 +111,7 @@ fn run_table(runs: &[json::Run]) -> String {
 /// What a run is waiting for, or why it did not succeed.
 pub fn run_note(run: &json::Run) -> &str {
     match (run.waiting.as_str(), run.phase.as_str()) {
-        ("", "succeeded") => "",
+        ("", "succeeded") if run.reason_code != "only_published" => "",
         ("", _) => &run.reason,
         (waiting, _) => waiting,
     }

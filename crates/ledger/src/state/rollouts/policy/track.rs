@@ -203,8 +203,18 @@ pub(crate) fn record_success(ledger: &mut Ledger, id: RolloutId, now: Timestamp)
     if rollout.is_restart() {
         return;
     }
-    let fleet = ledger.fleets.get_mut(&rollout.fleet);
-    let fleet = fleet.expect("a rollout's fleet is not removed");
+    let fleet = ledger
+        .fleets
+        .get(&rollout.fleet)
+        .expect("a rollout's fleet is not removed");
+    let mut results = fleet.track.results.clone();
+    for (version, result) in &mut results {
+        if ledger.passes_over(fleet, rollout, version) {
+            *result = VersionResult::Rejected;
+        }
+    }
+    let fleet = ledger.fleets.get_mut(&rollout.fleet).expect("found above");
+    fleet.track.results = results;
     let to = &rollout.to;
     if let Some(left) = fleet.good.clone().filter(|good| good != to) {
         fleet.track.end_period(&left, now);
@@ -237,12 +247,24 @@ impl Ledger {
         times
     }
 
+    /// Whether a rollout takes its fleet back to before an earlier good version.
+    fn passes_over(&self, fleet: &FleetRecord, rollout: &Rollout, version: &VersionRef) -> bool {
+        let place =
+            |version: &VersionRef| fleet.well.iter().position(|well| well.version == *version);
+        let ran_later = || match place(version).zip(place(&rollout.to)) {
+            Some((own, target)) => own < target,
+            None => fleet.track.knows(version) && self.is_older(&rollout.to, version),
+        };
+        rollout.kind.is_some() && fleet.is_left_by_rollback(rollout) && ran_later()
+    }
+
     /// Whether a fleet has rolled this version back, or is doing so.
     pub fn has_rejected(&self, fleet: &FleetRecord, version: &VersionRef) -> bool {
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));
         let is_leaving = fleet.good.as_ref() == Some(version)
             && active.is_some_and(|active| fleet.is_left_by_rollback(active));
         is_leaving
+            || active.is_some_and(|active| self.passes_over(fleet, active, version))
             || fleet.barred.contains(version)
             || fleet.track.result_of(version) == Some(VersionResult::Rejected)
     }
@@ -309,6 +331,38 @@ impl Ledger {
             (active.to == *version && active.phase == RolloutPhase::Paused)
                 .then(|| format!("{version} failed on fleet `{name}`, where its rollout is paused"))
         });
-        warnings.collect()
+        warnings.chain(self.rebuild_warnings(version)).collect()
+    }
+
+    /// One warning for each fleet that rejected another build of a version's commit.
+    fn rebuild_warnings(&self, version: &VersionRef) -> Vec<String> {
+        let record = self
+            .versions
+            .get(version)
+            .filter(|record| record.repository.is_some());
+        let Some((record, image)) = record.zip(self.images.get(&version.image)) else {
+            return Vec::new();
+        };
+        let twins: Vec<&VersionRef> = self
+            .versions_of(image)
+            .filter(|other| {
+                other.repository == record.repository
+                    && other.commit == record.commit
+                    && other.version != *version
+            })
+            .map(|other| &other.version)
+            .collect();
+        let fleets = self
+            .fleets
+            .iter()
+            .filter(|(_, fleet)| fleet.spec.team == record.team);
+        fleets
+            .filter_map(|(name, fleet)| {
+                let twin = twins.iter().find(|twin| self.has_rejected(fleet, twin))?;
+                Some(format!(
+                    "fleet `{name}` rolled back {twin}, which has the same commit"
+                ))
+            })
+            .collect()
     }
 }

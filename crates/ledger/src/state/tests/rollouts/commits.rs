@@ -99,8 +99,16 @@ fn a_forced_push_crosses_no_irreversible_hook() {
     let mut world = after_pushes(&["c1"]);
     declare(&mut world, "hooks: { before: [drop] }");
     deploy(&mut world, "c3");
-    deploy(&mut world, "c2");
-    assert_eq!(current(&world)[0], "c3");
+    for head in ["c2", "fix"] {
+        deploy(&mut world, head);
+        assert_eq!(current(&world)[0], "c3", "{head}");
+    }
+    move_to(&mut world, 4, false);
+    world.settle();
+    assert_eq!(
+        world.ledger.crossed_hook(prod(&world), &world.version(4)),
+        None
+    );
 }
 
 #[test]
@@ -156,4 +164,27 @@ fn a_queued_run_that_turns_out_older_is_only_published() {
         Some(EndStatus::Succeeded)
     );
     assert_eq!(current(&world)[0], "c3");
+}
+
+#[test]
+fn an_approver_is_warned_of_a_rejected_commit_a_dropped_one_and_later_settings() {
+    let mut world = after_pushes(&["c1", "c2"]);
+    move_to(&mut world, 1, true);
+    world.settle();
+    declare(&mut world, APPROVAL);
+    submit(&mut world, "c2", false);
+    world.settle();
+    deploy(&mut world, "fix");
+    declare(
+        &mut world,
+        &format!("{APPROVAL}, settings: {{ env: {{ URL: new }} }}"),
+    );
+    assert_eq!(
+        world.ledger.approval_warnings(prod(&world), open(&world)),
+        [
+            "fleet `web-prod` rolled back web:2, which has the same commit",
+            "a forced push has taken its commit off the branch",
+            "it does not bring the fleet's current file, which adds env.URL"
+        ]
+    );
 }

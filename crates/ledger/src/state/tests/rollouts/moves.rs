@@ -145,3 +145,42 @@ fn a_rollback_joins_a_return_that_is_under_way() {
         assert_eq!(serving(&world), [1, 1, 1]);
     }
 }
+
+#[test]
+fn a_rollback_rejects_every_version_that_it_passes_over() {
+    let mut world = running(4);
+    move_to(&mut world, 2, true);
+    for _ in ["while it runs", "afterwards"] {
+        let rejected = [1, 2, 3, 4].map(|number| {
+            world
+                .ledger
+                .has_rejected(prod(&world), &world.version(number))
+        });
+        assert_eq!(rejected, [false, false, true, true]);
+        world.settle();
+    }
+}
+
+#[test]
+fn a_fix_replaces_a_rollout_that_failed_after_an_irreversible_hook_and_does_not_cross_it() {
+    let mut world = running(1);
+    declare(&mut world, "hooks: { before: [drop] }");
+    world.bad = Some(world.version(2));
+    deploy(&mut world, "c2");
+    declare(&mut world, "hooks: {}");
+    world.bad = Some(world.version(3));
+    deploy(&mut world, "c3");
+    move_to(&mut world, 3, false);
+    world.settle();
+    assert_eq!(
+        (open(&world).phase, open(&world).to.number),
+        (RolloutPhase::Paused, 3)
+    );
+    assert!(rejection_effect(open(&world), true).contains("`drop` of web:2 is irreversible"));
+    let run = world.push("c4");
+    world.settle();
+    move_to(&mut world, 4, false);
+    assert_eq!(open(&world).run, Some(run));
+    world.settle();
+    assert_eq!(serving(&world), [4, 4, 4]);
+}

@@ -930,6 +930,18 @@ fn a_version_that_an_earlier_fleet_rolls_back_goes_no_further_than_the_canary() 
             .expect("approved");
         world.settle();
         assert_eq!(world.stable_number(), Some(1), "{keys}");
+        if !rolls_back {
+            let refusal = world
+                .steer_live(user(TeamRole::Admin), RolloutControl::Resume)
+                .expect_err("it would pause again");
+            assert!(refusal.to_string().contains("has rolled web:2 back"));
+            assert!(
+                world
+                    .waits
+                    .as_ref()
+                    .is_some_and(|text| !text.contains("resume"))
+            );
+        }
         assert_eq!(
             world.runs_everywhere(&world.version(1)),
             rolls_back,

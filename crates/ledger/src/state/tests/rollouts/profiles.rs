@@ -178,3 +178,12 @@ fn a_rollback_stops_only_if_the_load_balancer_would_not_reach_its_instances() {
         assert!(prod(&world).active.is_none() && prod(&world).barred.is_empty());
     }
 }
+
+#[test]
+fn a_fleet_whose_renamed_set_still_serves_is_not_down() {
+    let mut world = running(1);
+    edit(&mut world, |spec| spec.sets[0].name = name("b"));
+    world.seen.undeclared = std::mem::take(&mut world.seen.instances);
+    let status = crate::status::of_fleet(&world.ledger, prod(&world), Some(&world.seen), None);
+    assert_eq!((status.summary.state, status.serving()), ("drifted", 3));
+}

@@ -74,3 +74,26 @@ fn too_few_approvers_are_told_the_override() {
         "{lines:?}"
     );
 }
+
+#[test]
+fn the_author_of_a_setting_that_was_rolled_back_does_not_approve_its_return() {
+    let mut world = running(1);
+    let settings = "settings: { env: { URL: new } }";
+    freeze(&mut world, true);
+    deploy(&mut world, "c2");
+    declare(&mut world, settings);
+    freeze(&mut world, false);
+    world.settle();
+    move_to(&mut world, 1, true);
+    world.settle();
+    declare(&mut world, &format!("{APPROVAL}, {settings}"));
+    for (commit, is_accepted) in [("c3", false), ("c4", true)] {
+        deploy(&mut world, commit);
+        assert_eq!(
+            steer(&mut world, "ann", RolloutControl::Approve).is_ok(),
+            is_accepted
+        );
+        steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+        world.settle();
+    }
+}

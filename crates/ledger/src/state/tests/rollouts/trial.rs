@@ -199,3 +199,20 @@ fn an_unhealthy_canary_stops_consuming_while_its_rollout_is_paused() {
         "it stores evidence"
     );
 }
+
+#[test]
+fn an_old_instance_that_an_interrupted_batch_drained_serves_again_during_the_pause() {
+    let mut world = awaiting_approval("pause");
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    world.reconcile();
+    let next = world
+        .seen
+        .instances
+        .iter_mut()
+        .find(|view| view.name.as_str() == "a-1");
+    next.expect("it exists").in_rotation = false;
+    canary(&mut world).healthy = false;
+    world.reconcile();
+    world.settle();
+    assert_eq!(serving(&world), [1, 1]);
+}
