@@ -251,10 +251,17 @@ impl Promises {
             .filter_map(|seen| outside.cloud.content(&rollout.fleet, &seen.name));
         let content = serving.into_iter().chain(worn).next()?;
         let is_new = !ran.contains(&content);
-        ran.push(content);
         if rollout.rollback && rollout.changes_version() && is_first_fleet(rollout) {
-            self.rejected.extend(rollout.from.clone());
+            let last_time = ran.iter().rposition(|content| content.0 == rollout.to);
+            let passed_over = last_time.map_or(&[][..], |place| &ran[place + 1..]);
+            self.rejected.extend(
+                passed_over
+                    .iter()
+                    .map(|content| content.0.clone())
+                    .chain(rollout.from.clone()),
+            );
         }
+        ran.push(content);
         (rollout.settings.is_restored && is_new).then(|| {
             format!(
                 "promise 2: the rollback {id} brought {:?}, which never ran",

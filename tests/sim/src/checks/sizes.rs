@@ -124,7 +124,7 @@ impl KnownFleet {
         let record = ledger.versions().get(good);
         let active = fleet.active.and_then(|id| ledger.rollouts().get(&id));
         let is_usable = record.is_some_and(|record| record.revoked.is_none())
-            && active.is_none_or(|rollout| rollout.hooks.irreversible.is_none());
+            && active.is_none_or(|rollout| rollout.hooks.barrier().is_none());
         let is_other = matches!(&begin.action, BatchAction::Deploy(version) if version != good);
         let deadline = fleet
             .strategy

@@ -29,7 +29,7 @@ struct Desk<'a> {
 type Action = fn(&mut Desk<'_>) -> Option<Command>;
 
 /// Each action with its RPC and its weight.
-const ACTIONS: [(&str, usize, Action); 15] = [
+const ACTIONS: [(&str, usize, Action); 16] = [
     ("git push", 8, push),
     ("ApplyResource", 8, |desk| {
         Some(edits::edit(desk.rng, &desk.fleet.spec))
@@ -39,6 +39,7 @@ const ACTIONS: [(&str, usize, Action); 15] = [
     ("SteerRollout", 40, steer),
     ("BeginRollout", 5, begin),
     ("BeginRollout", 12, reject),
+    ("BeginRollout", 10, fix),
     ("Freeze", 10, freeze),
     ("AbortRollout", 10, abort),
     ("MoveChannel", 1, |desk| {
@@ -195,16 +196,35 @@ fn begin(desk: &mut Desk<'_>) -> Option<Command> {
     })
 }
 
-/// Rolls the first fleet back while its version is on the way to the second.
+/// Rolls the first fleet back to before the version that is on the way to the second.
 fn reject(desk: &mut Desk<'_>) -> Option<Command> {
     let ledger = desk.oracle.ledger();
     let open = ledger
         .rollouts()
         .get(&ledger.fleets().get("prod")?.active?)?;
-    let is_shared = ledger.fleets().get("web")?.good.as_ref() == Some(&open.to);
-    (is_shared && open.run.is_some()).then(|| Command::BeginRollout {
+    let first = ledger.fleets().get("web")?;
+    let versions = first
+        .good
+        .iter()
+        .chain(first.well.iter().map(|well| &well.version));
+    let before = versions.skip_while(|version| **version != open.to).nth(1)?;
+    open.run.map(|_| Command::BeginRollout {
         fleet: name("web"),
-        version: None,
+        version: Some(before.clone()),
+        by_hand: ByHand {
+            rollback: true,
+            ..ByHand::default()
+        },
+    })
+}
+
+/// Starts the queued version in place of a rollout that has failed.
+fn fix(desk: &mut Desk<'_>) -> Option<Command> {
+    let open = desk.oracle.ledger().rollouts().get(&desk.fleet.active?)?;
+    let queued = desk.fleet.requested.as_ref()?;
+    (open.phase == RolloutPhase::Paused).then(|| Command::BeginRollout {
+        fleet: open.fleet.clone(),
+        version: Some(queued.version.clone()),
         by_hand: ByHand::default(),
     })
 }
