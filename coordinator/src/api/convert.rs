@@ -518,7 +518,7 @@ pub(super) fn wait_to_proto(rollout: &Rollout, wait: &RolloutWait) -> v1::Waitin
     v1::Waiting {
         kind: wait.kind().to_owned(),
         text: wait.to_string(),
-        way: wait.unblock_command(rollout),
+        way: wait.unblock_command(rollout, false),
         until_ms: match wait {
             RolloutWait::Soak(end) => end.as_millis(),
             _ => 0,

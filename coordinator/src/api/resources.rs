@@ -104,6 +104,15 @@ impl Resources for ResourcesApi {
             ..v1::ApplyResourceResponse::default()
         };
         response.notes.extend(renamed);
+        if let (Some(Resource::Fleet(old)), Resource::Fleet(new)) = (old, &desired_resource)
+            && old.provider != new.provider
+        {
+            if let Some(leader) = self.leader_channel(&caller)? {
+                let request = self.forwarded_request(params, &caller)?;
+                return ResourcesClient::new(leader).apply_resource(request).await;
+            }
+            self.check_no_instances(old)?;
+        }
         let rolling = releases::fleet_to_roll_out(&view, &desired_resource, params.hold);
         if params.validate_only {
             if let Some(fleet) = &rolling {

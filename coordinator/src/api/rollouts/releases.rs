@@ -43,6 +43,23 @@ impl ResourcesApi {
         let request = request.filter(|_| fleet.active.is_none());
         Ok(request.and_then(|request| self.forecast_settings(view, fleet, &request)))
     }
+
+    /// Refuses another provider while the old one has instances. The ledger knows only the declared ones.
+    pub(crate) fn check_no_instances(&self, fleet: &FleetSpec) -> Result<(), Status> {
+        let seen = self.live_state.observation(&fleet.name).unwrap_or_default();
+        let Some(instance) = seen.instances.iter().chain(&seen.undeclared).next() else {
+            return Ok(());
+        };
+        let message = format!(
+            "fleet `{}` cannot change its provider while it has the instance {}: declare another fleet, or give each set `count: 0` and wait until it is empty",
+            fleet.name, instance.name
+        );
+        Err(status::with_reason(
+            Code::FailedPrecondition,
+            "FORBIDDEN",
+            message,
+        ))
+    }
 }
 
 impl ApiCore {

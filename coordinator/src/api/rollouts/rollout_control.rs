@@ -147,8 +147,11 @@ impl FleetsApi {
             .rollout_to_abort(fleet, &version)
             .filter(|_| is_rollback);
         let aborted = aborted.and_then(|id| view.rollouts().get(&id));
-        let mut request = match rotation {
-            Some(rotation) => rotation,
+        let queued = view
+            .queued_fix(fleet, &version)
+            .filter(|_| !params.override_policy);
+        let mut request = match rotation.or_else(|| queued.cloned()) {
+            Some(request) => request,
             None if params.rotation || aborted.is_some() => {
                 fleet.manual_request(version.clone(), by)
             }
@@ -186,7 +189,7 @@ impl FleetsApi {
         }
         plan.from = aborted.map(Rollout::new_release).or(plan.from);
         let id = PlanId::of(&view, fleet, &version);
-        // A rollback begins whatever the examination of the fleet found.
+        // The findings are about the declaration. A rollback is examined when it has begun.
         let is_rollback = kind == MoveKind::Return || params.version.is_empty();
         let before = match fleet.barred.contains(&version) {
             true => self.last_rolled_back(&name, &version).await?,
@@ -224,6 +227,12 @@ impl FleetsApi {
             warnings.push(format!(
                 "{version} was rejected or rolled back on this fleet before"
             ));
+        }
+        if kind == MoveKind::Return && fleet.spec.azure.is_some() && settings.changes_endpoint() {
+            warnings.push(
+                "it is refused while a load balancer uses the port or path that it replaces"
+                    .to_owned(),
+            );
         }
         let findings = observation.findings_for(view.has_daemon(&version));
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));

@@ -27,6 +27,7 @@ async fn conclude(member: &Member) {
         rollout: active_rollout(member).await.parse().unwrap(),
         debt: Vec::new(),
         skipped: Vec::new(),
+        generation: None,
     };
     member.lead(conclude).await;
 }

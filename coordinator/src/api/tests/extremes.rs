@@ -218,6 +218,7 @@ async fn roll_out(team: &str, fleet: &str, pipeline: &str) {
             rollout,
             debt: Vec::new(),
             skipped: Vec::new(),
+            generation: None,
         })
         .await;
     examine(&member, &seen).await;

@@ -114,6 +114,7 @@ async fn a_page_offers_a_promotion_only_if_it_would_start_and_deleting_its_sourc
         rollout: *view.rollouts().keys().next().unwrap(),
         debt: Vec::new(),
         skipped: Vec::new(),
+        generation: None,
     };
     member.lead(conclude).await;
 

@@ -60,6 +60,7 @@ async fn serving() -> Member {
         rollout: shown(&member).await.active_rollout.parse().unwrap(),
         debt: Vec::new(),
         skipped: Vec::new(),
+        generation: None,
     };
     member.lead(conclude).await;
     *member.eye.seen.lock().unwrap() = Some(ObservedFleet::default());

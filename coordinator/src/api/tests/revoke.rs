@@ -120,6 +120,7 @@ async fn a_rollback_during_a_rollout_returns_to_the_stable_version_at_every_clus
             rollout: *view.rollouts().keys().next().unwrap(),
             debt: Vec::new(),
             skipped: Vec::new(),
+            generation: None,
         };
         member.lead(conclude).await;
         super::group::publish(&member, 'b', b"second disk").await;

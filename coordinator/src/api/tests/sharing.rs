@@ -91,6 +91,7 @@ impl Teams {
             rollout: *view.rollouts().keys().next().unwrap(),
             debt: Vec::new(),
             skipped: Vec::new(),
+            generation: None,
         };
         self.member.lead(conclude).await;
         let instance = InstanceView {

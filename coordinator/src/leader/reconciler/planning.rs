@@ -181,6 +181,7 @@ fn proposal_for(
                 rollout,
                 debt: Vec::new(),
                 skipped,
+                generation: view.has(Feature::MoveKinds).then_some(fleet.generation),
             };
             (None, None, Some(command))
         }

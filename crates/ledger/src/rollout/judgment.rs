@@ -14,7 +14,7 @@ use oast_model::time::Timestamp;
 use super::plan::pending_gate;
 use super::probe::probed_batch;
 use super::services::{ServiceVerdict, health_fault, judge_services};
-use crate::state::{BatchPhase, FleetRecord, Ledger, Rollout};
+use crate::state::{BatchPhase, FleetRecord, Ledger, Rollout, RolloutPhase};
 
 /// What a rollout is judged by.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,10 @@ pub fn judge_rollout(input: &JudgmentInput<'_>) -> RolloutJudgment {
         seen,
         ..
     } = *input;
-    if let Some(reason) = input.rejection {
+    if let Some(reason) = input
+        .rejection
+        .filter(|_| rollout.phase != RolloutPhase::Paused)
+    {
         return RolloutJudgment::Rejected(reason.clone());
     }
     if !rollout.is_on_trial() {

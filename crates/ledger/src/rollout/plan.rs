@@ -443,7 +443,10 @@ pub(super) fn saw_last_batch(observation: &ObservedFleet, rollout: &Rollout) -> 
 /// Checks whether user actions or windows block the next batch. Nothing blocks a rollback.
 fn blocking_reason(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<String> {
     let waits = RolloutWait::between(rollout, situation.frozen, situation.windows)?;
-    Some(waits.advice(rollout))
+    Some(waits.advice(
+        rollout,
+        situation.withdrawn || situation.rejection.is_some(),
+    ))
 }
 
 /// Waits for a running batch, up to its deadline.

@@ -5,7 +5,6 @@
 
 use oast_model::fleet::{FleetFinding, ObservedFleet};
 use oast_model::reason::ReasonCode;
-use oast_model::release::SettingChange;
 use oast_model::units::TimeSpan;
 
 use super::{PlannerDecision, PlannerInput};
@@ -39,10 +38,9 @@ fn is_subject(rollout: &Rollout) -> bool {
 
 /// The findings that keep a rollout from beginning.
 pub(super) fn obstacles_of(rollout: &Rollout, observation: &ObservedFleet) -> Option<String> {
-    let moves_traffic = |change: &SettingChange| matches!(change, SettingChange::Changed(key) if key == "serve" || key == "health");
     match is_new(rollout) {
         true if is_subject(rollout) => describe_obstacles(observation),
-        true if rollout.settings.changes.iter().any(moves_traffic) => {
+        true if rollout.settings.changes_endpoint() => {
             describe_findings(observation, |finding| finding.blocks_returns)
         }
         _ => None,

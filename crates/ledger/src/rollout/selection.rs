@@ -244,7 +244,7 @@ impl<'a> BatchSelector<'a> {
                 _ => NextBatch::Blocked("an instance is being repaired".into()),
             };
         };
-        if self.switches {
+        if self.switches && !self.needs_outdated_spares() {
             return NextBatch::Batch(self.switch());
         }
         let wave = self.members[*first].wave;
@@ -296,6 +296,19 @@ impl<'a> BatchSelector<'a> {
             members,
             spares: Vec::new(),
         })
+    }
+
+    /// Whether an interrupted switch has left the traffic to surge instances with another release. The
+    /// idle members then go first, because preparing those instances would take the fleet down.
+    fn needs_outdated_spares(&self) -> bool {
+        self.out
+            > self
+                .strategy
+                .max_unavailable
+                .of(self.total)
+                .min(self.total.get() - 1) as usize
+            && self.spares.iter().any(|spare| spare.serves && !spare.ready)
+            && self.queue.iter().any(|place| !self.members[*place].serves)
     }
 
     /// How many serving instances may be taken out of service now.
@@ -411,7 +424,7 @@ impl<'a> BatchSelector<'a> {
     /// Continues as if the open batch, which has these instances, had passed.
     pub(super) fn assume_finished(&mut self, instances: &[InstanceName], is_running: bool) {
         let names: BTreeSet<&InstanceName> = instances.iter().collect();
-        let choice = if self.switches {
+        let choice = if self.switches && !self.needs_outdated_spares() {
             // The steps of a switch follow from the instances' states, which show a finished one.
             if !is_running || self.queue.is_empty() {
                 return;

@@ -175,10 +175,10 @@ impl RolloutWait {
     }
 
     /// The command that unblocks the rollout; empty if only waiting helps.
-    pub fn unblock_command(&self, rollout: &Rollout) -> String {
+    pub fn unblock_command(&self, rollout: &Rollout, is_called_off: bool) -> String {
         let fleet = &rollout.fleet;
         match self {
-            RolloutWait::Failure(_) if rollout.is_called_off() => {
+            RolloutWait::Failure(_) if is_called_off => {
                 format!("oast rollout abort {fleet}")
             }
             RolloutWait::Failure(_) | RolloutWait::Held(_) => {
@@ -197,11 +197,11 @@ impl RolloutWait {
     }
 
     /// A one-sentence explanation with the fix.
-    pub(super) fn advice(&self, rollout: &Rollout) -> String {
-        let way = self.unblock_command(rollout);
+    pub(super) fn advice(&self, rollout: &Rollout, is_called_off: bool) -> String {
+        let way = self.unblock_command(rollout, is_called_off);
         match self {
             RolloutWait::Failure(_) => {
-                let effect = match rollout.is_called_off() {
+                let effect = match is_called_off {
                     true => "to roll back",
                     false => "to retry, or `abort` to roll back",
                 };

@@ -200,6 +200,9 @@ pub enum Command {
         /// Instances that are protected and were left as they are.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         skipped: Vec<InstanceName>,
+        /// The fleet's generation for which this was planned. Since cluster version 5.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        generation: Option<u64>,
     },
     /// Starts a rollout by hand.
     BeginRollout {

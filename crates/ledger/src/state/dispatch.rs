@@ -247,9 +247,10 @@ impl Ledger {
                 rollout,
                 debt,
                 skipped,
+                generation,
             } => {
                 self.require_leader(who)?;
-                rollout::conclude(self, cx, rollout, debt, skipped)
+                rollout::conclude(self, cx, rollout, debt, skipped, generation)
             }
             Command::BeginRollout {
                 fleet,

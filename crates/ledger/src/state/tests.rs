@@ -663,6 +663,7 @@ impl World {
                 rollout,
                 debt: Vec::new(),
                 skipped,
+                generation: None,
             },
             PlannerDecision::GiveUp {
                 rollout,

@@ -1,6 +1,7 @@
 //! `oast apply --wait`: succeeds only when each fleet runs its declared settings, whether this apply
 //! or an earlier one has stored them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use oast_daemon::clock::{Clock, SystemClock};
@@ -36,7 +37,11 @@ enum SettingsProgress<'a> {
     Stuck,
 }
 
-fn settings_progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
+/// `starting` collects the instances that were seen on their way into service.
+fn settings_progress<'f>(
+    fleet: &'f v1::Fleet,
+    starting: &mut BTreeSet<String>,
+) -> SettingsProgress<'f> {
     let is_target = fleet.unreleased_settings.is_empty();
     let has_failed = fleet.good.is_empty() && !fleet.last_rollout.is_empty() && fleet.total > 0;
     let is_down = fleet
@@ -45,10 +50,12 @@ fn settings_progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
         .is_some_and(|status| status.state == "down");
     // The declared instances come first. Until one of them serves, a removed set may stand in.
     let declared = || fleet.instances.iter().take(fleet.total as usize);
+    let is_starting =
+        |one: &&v1::Instance| ["missing", "creating", "drained"].contains(&one.condition.as_str());
+    starting.extend(declared().filter(is_starting).map(|one| one.name.clone()));
     let is_growing = !fleet.good.is_empty()
         && fleet.total > 0
-        && (declared()
-            .any(|one| ["missing", "creating", "drained"].contains(&one.condition.as_str()))
+        && (declared().any(|one| starting.contains(&one.name) && one.condition != "serving")
             || !(is_down || declared().any(|one| one.healthy)));
     let is_first = fleet.good.is_empty() && fleet.total > 0;
     let is_moving = is_target && (is_first || fleet.target_revision != fleet.good_revision);
@@ -74,7 +81,7 @@ pub(super) async fn for_settings(
     for answer in applied.iter().filter(|answer| answer.kind == kind) {
         let mut next = Some(answer.rollout.clone()).filter(|id| !id.is_empty());
         let mut followed = String::new();
-        let mut growing_since = None;
+        let (mut starting, mut growing_since) = (BTreeSet::new(), None);
         loop {
             let mut failure = None;
             if let Some(id) = next.take() {
@@ -90,7 +97,7 @@ pub(super) async fn for_settings(
             }
             let fleet = crate::command::fleets::fleet::fetch_fleet(client, &answer.name).await?;
             // Settings that are queued behind another rollout still start if that one has failed.
-            let exit = match settings_progress(&fleet) {
+            let exit = match settings_progress(&fleet, &mut starting) {
                 _ if followed == answer.rollout && !followed.is_empty() => failure,
                 SettingsProgress::Behind(id) if id != followed => {
                     next = Some(id.to_owned());
@@ -173,7 +180,11 @@ mod tests {
                 settings_queued: is_queued,
                 ..v1::Fleet::default()
             };
-            assert_eq!(settings_progress(&fleet), expected, "{fleet:?}");
+            assert_eq!(
+                settings_progress(&fleet, &mut BTreeSet::new()),
+                expected,
+                "{fleet:?}"
+            );
         }
     }
 
@@ -183,13 +194,20 @@ mod tests {
             total: 1,
             ..v1::Fleet::default()
         };
-        assert_eq!(settings_progress(&fleet), SettingsProgress::Done);
+        assert_eq!(
+            settings_progress(&fleet, &mut BTreeSet::new()),
+            SettingsProgress::Done
+        );
         fleet.last_rollout = "ro-1".to_owned();
-        assert_eq!(settings_progress(&fleet), SettingsProgress::Down);
+        assert_eq!(
+            settings_progress(&fleet, &mut BTreeSet::new()),
+            SettingsProgress::Down
+        );
     }
 
     #[test]
-    fn a_renamed_set_is_applied_when_its_own_instances_serve() {
+    fn a_larger_set_is_applied_when_its_new_instances_serve() {
+        let mut starting = BTreeSet::new();
         let instance = |condition: &str| v1::Instance {
             condition: condition.into(),
             healthy: ["serving", "drained"].contains(&condition),
@@ -198,7 +216,7 @@ mod tests {
         for new in ["missing", "creating", "unhealthy", "drained", "serving"] {
             let fleet = v1::Fleet {
                 good: "web:1".into(),
-                total: 1,
+                total: 2,
                 instances: [new, "serving"].map(instance).into(),
                 ..Default::default()
             };
@@ -207,7 +225,7 @@ mod tests {
             } else {
                 SettingsProgress::Growing
             };
-            assert_eq!(settings_progress(&fleet), expected, "{new}");
+            assert_eq!(settings_progress(&fleet, &mut starting), expected, "{new}");
         }
     }
 }

@@ -284,6 +284,11 @@ impl RolloutSettings {
         let changes = self.changes.iter().map(ToString::to_string);
         changes.chain(avoided).collect()
     }
+
+    /// Whether the port or the health check changes.
+    pub fn changes_endpoint(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, SettingChange::Changed(key) if key == "serve" || key == "health"))
+    }
 }
 
 impl Rollout {

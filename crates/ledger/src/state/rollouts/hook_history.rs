@@ -11,7 +11,7 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::rollout_start::WELL_MAX;
-use crate::state::{FleetRecord, Ledger, Rollout, RolloutPhase};
+use crate::state::{FleetRecord, Ledger, Rollout, RolloutPhase, RolloutRequest};
 
 /// Since cluster version 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,18 +102,36 @@ impl Ledger {
         let active = self.rollouts.get(&fleet.active?)?;
         (active.awaits_fix()
             && active.to != *version
-            && self.crossed_hook(fleet, version).is_none())
+            && !self.is_older(version, &active.to)
+            && !self.can_return_to(fleet, version))
         .then_some(active.id)
     }
 
-    /// The hook of an unfinished rollout that the good version lacks and this one has.
+    /// The request of a run that waits with this fix. It starts in place of the user's, so that the run
+    /// goes on to its other fleets.
+    pub fn queued_fix<'f>(
+        &self,
+        fleet: &'f FleetRecord,
+        version: &VersionRef,
+    ) -> Option<&'f RolloutRequest> {
+        self.rollout_to_fix(fleet, version)?;
+        let queued = fleet
+            .requested
+            .as_ref()
+            .filter(|queued| queued.version == *version)?;
+        let may_deploy = self.reason_to_skip(queued.run?, version, fleet).is_none()
+            && self.crossed_hook(fleet, version).is_none();
+        may_deploy.then_some(queued)
+    }
+
+    /// The hook of an unfinished rollout that the good version lacks, unless this move goes back too.
     pub(super) fn inherited_hook(
         &self,
         fleet: &FleetRecord,
         to: &VersionRef,
     ) -> Option<IrreversibleHook> {
         self.crossed_hook(fleet, fleet.good.as_ref()?)
-            .filter(|hook| !self.lacks_hook(to, hook))
+            .filter(|hook| !self.is_older(to, &hook.version) && !self.can_return_to(fleet, to))
     }
 
     /// The latest irreversible hook that a move to this version would cross.

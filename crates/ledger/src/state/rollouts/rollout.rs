@@ -437,6 +437,7 @@ pub(crate) fn conclude(
     id: RolloutId,
     debt: Vec<String>,
     skipped: Vec<InstanceName>,
+    generation: Option<u64>,
 ) -> Result<CommandReply, CommandRejection> {
     let not_found = || CommandRejection::NotFound {
         kind: "open rollout".into(),
@@ -445,6 +446,18 @@ pub(crate) fn conclude(
     hook::check_done(ledger, id, hook::HookTime::After)?;
     super::trial::check_not_rejected(ledger, id)?;
     let rollout = ledger.rollouts.get_mut(&id).ok_or_else(not_found)?;
+    // A success that a rollback has overtaken would end that rollback before it restores anything.
+    if generation.is_some()
+        && generation
+            != ledger
+                .fleets
+                .get(&rollout.fleet)
+                .map(|fleet| fleet.generation)
+    {
+        return Err(CommandRejection::WrongState(format!(
+            "the fleet of rollout {id} has changed since its end was planned"
+        )));
+    }
     if rollout.open_batch().is_some() {
         return Err(CommandRejection::WrongState(format!(
             "rollout {id} has an open batch"

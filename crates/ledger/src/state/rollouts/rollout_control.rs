@@ -257,7 +257,10 @@ pub(crate) fn apply_control(
         )));
     }
     let continues = matches!(what, RolloutControl::Resume | RolloutControl::SkipHook);
-    if continues && let Some(reason) = ledger.standing_rejection(open) {
+    if continues
+        && open.phase == RolloutPhase::Paused
+        && let Some(reason) = ledger.earlier_rejection(open)
+    {
         return Err(reason.into());
     }
     if continues && let Some(problem) = revocation_reason(ledger, &open.to) {

@@ -656,14 +656,9 @@ pub(crate) fn begin_manual(
             .good
             .as_ref()
             .is_none_or(|good| !ledger.is_older(&version, good));
-    // The run of a queued fix keeps its request, and so goes on to its other fleets.
     let is_queued = fixed.is_some()
         && rollout_request.overridden.is_none()
-        && fleet.requested.as_ref().is_some_and(|queued| {
-            queued.version == version
-                && queued.run.is_some()
-                && can_start_now(ledger, cx, fleet, queued).is_ok()
-        });
+        && ledger.queued_fix(fleet, &version).is_some();
     if by_hand.again && fleet.barred.contains(&version) {
         if let Some(problem) = ledger.rollout_blocker(fleet, &version) {
             return Err(problem.into());

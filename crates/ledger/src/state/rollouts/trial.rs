@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use oast_model::ids::RolloutId;
 use oast_model::names::InstanceName;
-use oast_model::reason::{EndReason, ReasonCode};
+use oast_model::reason::ReasonCode;
 
 use super::batch::BatchVerdict;
+use super::rollout_control::revocation_reason;
 use super::{fault, rollout};
 use crate::state::{
     ApplyContext, BatchFault, BatchKind, BatchPhase, CommandRejection, Ledger, MoveKind, PolicyUse,
@@ -37,24 +38,6 @@ impl Rollout {
         }
         passed
     }
-
-    /// Whether it stopped because its version was rejected elsewhere or revoked, which no retry changes.
-    pub(crate) fn is_called_off(&self) -> bool {
-        fn is_final(reason: &EndReason) -> bool {
-            match reason.code().as_deref() {
-                Some(ReasonCode::HookIrreversible { cause, .. }) => is_final(cause),
-                code => matches!(
-                    code,
-                    Some(
-                        ReasonCode::RejectedEarlier { .. }
-                            | ReasonCode::ExcludedByPolicy { .. }
-                            | ReasonCode::VersionWithdrawn { .. }
-                    )
-                ),
-            }
-        }
-        self.reason.as_ref().is_some_and(is_final)
-    }
 }
 
 impl Ledger {
@@ -64,7 +47,9 @@ impl Ledger {
         if let Some(objection) = self.withdrawn_proof(rollout).map(Box::new) {
             return Some(ReasonCode::ExcludedByPolicy { objection });
         }
-        if !rollout.is_on_trial() || !rollout.changes_version() {
+        let is_paused =
+            rollout.kind == Some(MoveKind::Forward) && rollout.phase == RolloutPhase::Paused;
+        if !(rollout.is_on_trial() || is_paused) || !rollout.changes_version() {
             return None;
         }
         let mut earlier = match rollout.policy {
@@ -86,13 +71,9 @@ impl Ledger {
         })
     }
 
-    /// The rejection that would stop a paused rollout again as soon as it is resumed.
-    pub(super) fn standing_rejection(&self, rollout: &Rollout) -> Option<ReasonCode> {
-        let is_paused = rollout.phase == RolloutPhase::Paused && rollout.kind.is_some();
-        self.earlier_rejection(&is_paused.then(|| Rollout {
-            phase: rollout.phase_between(),
-            ..rollout.clone()
-        })?)
+    /// Whether its version was rejected by an earlier fleet or revoked, so that it cannot be resumed.
+    pub fn is_called_off(&self, rollout: &Rollout) -> bool {
+        self.earlier_rejection(rollout).is_some() || revocation_reason(self, &rollout.to).is_some()
     }
 }
 

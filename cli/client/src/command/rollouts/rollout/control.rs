@@ -310,7 +310,10 @@ pub async fn start_and_follow(
     if is_rollback && exit == ProcessExit::Failed {
         // A rollback that interrupts a rollout succeeds when that one has rolled back.
         let final_rollout = fetch_rollout(client, &id).await?;
-        if final_rollout.phase == "rolled_back" && final_rollout.from == fleet.target {
+        if final_rollout.phase == "rolled_back"
+            && (final_rollout.from, final_rollout.from_revision)
+                == (fleet.target, fleet.target_revision)
+        {
             return Ok(ProcessExit::Ok);
         }
     }

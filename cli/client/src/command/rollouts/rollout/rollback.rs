@@ -104,7 +104,9 @@ pub async fn roll_back(
     let active = &fleet.active_rollout;
     let only_stops = !active.is_empty()
         && version == fleet.good
-        && super::fetch_rollout(&client, active)
+        // A rollout that this one replaced may have changed some.
+&& fleet.instances.iter().all(|one| one.version.is_empty() || one.version == fleet.good)
+&& super::fetch_rollout(&client, active)
             .await
             .is_ok_and(|open| open.batches.is_empty());
     if only_stops {

@@ -134,6 +134,7 @@ fn small_batches_use_the_fast_copy_and_the_run_waits_for_the_full_replica() {
             rollout: the_fleet(&world).active.expect("a rollout"),
             debt: Vec::new(),
             skipped: Vec::new(),
+            generation: None,
         };
         assert!(world.ask(Principal::farm(), None, conclude).is_err());
 

@@ -188,3 +188,16 @@ fn an_approver_is_warned_of_a_rejected_commit_a_dropped_one_and_later_settings()
         ]
     );
 }
+
+#[test]
+fn an_amended_commit_can_be_the_fix_after_an_irreversible_hook() {
+    let mut world = after_pushes(&["c1"]);
+    declare(&mut world, "hooks: { before: [drop] }");
+    world.bad = Some(world.version(2));
+    deploy(&mut world, "c2");
+    deploy(&mut world, "fix");
+    move_to(&mut world, 3, false);
+    assert!(open(&world).has_outdated_old_version());
+    world.settle();
+    assert_eq!(serving(&world), [3, 3, 3]);
+}

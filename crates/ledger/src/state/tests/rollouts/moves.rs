@@ -184,3 +184,50 @@ fn a_fix_replaces_a_rollout_that_failed_after_an_irreversible_hook_and_does_not_
     world.settle();
     assert_eq!(serving(&world), [4, 4, 4]);
 }
+
+#[test]
+fn an_end_that_was_planned_before_a_rollback_does_not_end_the_rollback() {
+    let mut world = running(1);
+    world.push("c2");
+    while serving(&world) != [2, 2, 2] || open(&world).open_batch().is_some() {
+        assert!(world.work() || world.reconcile());
+    }
+    let end = Command::ConcludeRollout {
+        rollout: open(&world).id,
+        debt: Vec::new(),
+        skipped: Vec::new(),
+        generation: Some(prod(&world).generation),
+    };
+    move_to(&mut world, 1, true);
+    world
+        .ask(Principal::farm(), None, end)
+        .expect_err("nothing is restored yet");
+    world.settle();
+    assert_eq!(serving(&world), [1, 1, 1]);
+}
+
+#[test]
+fn a_fix_leaves_the_only_serving_side_of_a_switch_in_service() {
+    let mut world = running(1);
+    declare(
+        &mut world,
+        "hooks: { before: [drop] }, rollout: { strategy: { blueGreen: true } }",
+    );
+    world.push("c2");
+    while serving(&world) != [2, 2, 2] {
+        assert!(world.work() || world.reconcile());
+    }
+    let rollout = open(&world).id;
+    world.farm(Command::AbortRollout {
+        rollout,
+        reason: "too slow".into(),
+        errored: true,
+    });
+    assert!(open(&world).awaits_fix());
+    deploy(&mut world, "c3");
+    move_to(&mut world, 3, false);
+    while world.work() || world.reconcile() {
+        assert!(serving(&world).len() >= 2);
+    }
+    assert_eq!(serving(&world), [3, 3, 3]);
+}

@@ -143,6 +143,7 @@ impl World {
             rollout,
             debt: Vec::new(),
             skipped: Vec::new(),
+            generation: None,
         });
     }
 
