@@ -120,7 +120,7 @@ pub(super) async fn late_failure(shop: &Shop<'_>) -> Result<()> {
         );
         shop.until_rows(CONSUMERS, "0").await?;
         http::get(&canary, "/fail")?;
-        until("a canary on standby, with evidence", RUN, async || {
+        until("a canary on standby, with evidence", RUN / 5, async || {
             let all = shop.farm.fleet(PRODUCTION).await?.instances;
             let shown = shop.oast(&format!("rollout show {}", paused.id))?;
             let is_held = all[0].condition == "drained" && shown.starts_with("Instance ");

@@ -161,7 +161,8 @@ impl EvidenceQuery {
                 let last = own.last().copied().unwrap_or(u64::MAX);
                 let end = tokens.partition_point(|token| *token <= last);
                 tokens.truncate(end + LATER_BATCHES);
-                tokens.retain(|token| *token > last || own.contains(token));
+                // A repair between its batches may have put a failed instance on standby.
+                tokens.retain(|token| own.first().is_some_and(|first| token >= first));
             }
             None => tokens.reverse(),
         }
@@ -225,8 +226,9 @@ impl EvidenceQuery {
             return true;
         };
         match one.cause.as_str() {
-            "rolled_back" => one.rollout == *id && !earlier.iter().any(is_known),
-            _ => own.contains(&token),
+            cause if cause != "rolled_back" && own.contains(&token) => true,
+            "failed" | "rolled_back" => one.rollout == *id && !earlier.iter().any(is_known),
+            _ => false,
         }
     }
 }
