@@ -156,11 +156,16 @@ impl BackendPool {
     fn choose(&self, tried: &[Arc<PoolBackend>]) -> Option<ConnectionGuard> {
         let backends = self.backends.read().unwrap_or_else(PoisonError::into_inner);
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let count = backends.len();
         loop {
-            let best = (0..count)
-                .map(|n| &backends[(turn + n) % count])
-                .filter(|b| b.takes_connections() && !tried.iter().any(|t| Arc::ptr_eq(t, b)))
+            // Only these take turns. Otherwise one would get those of every drained backend before it.
+            let eligible = backends
+                .iter()
+                .filter(|b| b.takes_connections() && !tried.iter().any(|t| Arc::ptr_eq(t, b)));
+            let first = turn.checked_rem(eligible.clone().count())?;
+            let best = eligible
+                .clone()
+                .skip(first)
+                .chain(eligible.take(first))
                 .min_by_key(|b| b.active())?;
             let entered = best.enter();
             // A drain may have started in the meantime and seen no connections.

@@ -788,6 +788,9 @@ impl LocalCloud {
         let Some(instance) = set.instances.remove(&identity.id) else {
             return Ok(());
         };
+        if let Ok(slot) = &set.slot {
+            slot.pool.remove(&instance.backend);
+        }
         instance.close();
         // Record the operation IDs before removing the instance, so that a retry in between does
         // not re-create it.

@@ -475,3 +475,19 @@ async fn an_instance_with_a_full_backlog_stays_healthy_and_gets_the_request_late
     let (body, _) = tokio::join!(once(set.address), serving);
     assert_eq!(body.as_deref(), Ok("late"));
 }
+
+#[test]
+fn drained_backends_leave_equal_shares_to_the_others() {
+    let pool = BackendPool::new(SystemClock::shared());
+    let backends = [false, false, true, true].map(|is_drained| {
+        let backend = PoolBackend::new("any", is_drained);
+        backend.attach(Arc::new(AddressDial(([127, 0, 0, 1], 9).into())), 0, 1);
+        backend.set_health(1, BackendHealth::Healthy);
+        pool.add(backend.clone());
+        backend
+    });
+    for _ in 0..40 {
+        pool.choose(&[]).unwrap().count();
+    }
+    assert_eq!(backends.map(|one| one.accepted()), [20, 20, 0, 0]);
+}
