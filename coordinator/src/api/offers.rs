@@ -52,6 +52,11 @@ impl ApiCore {
         };
         let command = match waiting.kind.as_str() {
             "approval" => steer(RolloutControl::Approve),
+            "failure" if view.is_called_off(rollout) => Command::AbortRollout {
+                rollout: rollout.id,
+                reason: Default::default(),
+                errored: false,
+            },
             "held" | "failure" => steer(RolloutControl::Resume),
             "soak" => steer(RolloutControl::Promote),
             "frozen" => Command::Freeze {

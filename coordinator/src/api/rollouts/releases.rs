@@ -169,6 +169,11 @@ pub(super) fn with_changes(
             &choice.summary,
         )));
     }
+    with_lines(plan, &lines)
+}
+
+/// Adds lines to a plan, below its first.
+pub(super) fn with_lines(mut plan: v1::RolloutPlan, lines: &[String]) -> v1::RolloutPlan {
     let lines = lines.iter().map(|line| format!("     {line}\n"));
     let second_line = plan.text.find('\n').map_or(0, |end| end + 1);
     plan.text

@@ -218,7 +218,10 @@ impl FleetsApi {
             ));
         }
         let problem = releases::list_obstacles(&all_obstacles);
-        let mut warnings = view.rejection_warnings(&version, Some(fleet));
+        let mut warnings = match fleet.good.as_ref() == Some(&version) && is_rollback {
+            true => Vec::new(),
+            false => view.rejection_warnings(&version, Some(fleet)),
+        };
         warnings.extend(
             view.crossed_hook(fleet, &version)
                 .map(|hook| hook.warning(&version)),
@@ -240,6 +243,11 @@ impl FleetsApi {
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);
         let mut plan = plan_to_proto(plan, id, problem, warnings, routes);
+        if let Some(RolloutSettings { from, to, .. }) = aborted.map(|open| &open.settings) {
+            let lines =
+                fleet.describe_values(view.revision(&name, *to), view.revision(&name, *from));
+            plan = releases::with_lines(plan, &lines);
+        }
         plan.lacks_secret = Some(view.lacks_secret(fleet, &request));
         Ok(releases::with_changes(plan, &view, fleet, &request))
     }

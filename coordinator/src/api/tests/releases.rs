@@ -277,6 +277,7 @@ async fn the_plan_of_a_rollback_during_a_rollout_is_that_of_its_abort() {
         (plan.from_revision, plan.to_revision, plan.problem.as_str()),
         (2, 1, "")
     );
+    assert!(plan.text.contains(r#""debug" -> "info""#), "{}", plan.text);
     assert!(
         !plan.text.contains("soak") && !plan.text.contains("canary"),
         "{}",

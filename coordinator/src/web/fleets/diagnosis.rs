@@ -210,7 +210,7 @@ fn evidence_headline(one: &v1::InstanceEvidence) -> Markup {
     html! {
         b { (instance_link(&one.fleet, &one.instance)) } " " (release_link(&one.release)) " "
         @match one.cause.as_str() {
-            "rolled_back" => { "was replaced after its batch failed" }
+            "rolled_back" => { "was replaced after its batch failed or was aborted" }
             "unhealthy" => { "was replaced because it was unhealthy" }
             _ => { "failed" }
         }

@@ -79,8 +79,6 @@ pub struct RolloutPlan {
     pub hooks: Vec<RolloutHook>,
     /// The number of the first batch that takes the last serving instances out of service.
     pub outage: Option<usize>,
-    /// It needs no validation, so its first batch is no canary.
-    pub is_return: bool,
 }
 
 impl RolloutPlan {
@@ -142,7 +140,6 @@ pub fn forecast(
         waits_for: Vec::new(),
         hooks: Vec::new(),
         outage: None,
-        is_return: back,
     };
     let Some(mut selector) = BatchSelector::of(&input) else {
         return Ok(plan);
@@ -152,6 +149,12 @@ pub fn forecast(
         .iter()
         .map(|view| &view.name)
         .collect();
+    // An instance on standby that has the release is only admitted.
+    let is_ready = |name: &&InstanceName| {
+        back && observation
+            .instance(name)
+            .is_some_and(|view| view.healthy && fleet.runs(view, to))
+    };
     let per_batch =
         fleet.strategy.healthy_deadline.duration() + fleet.spec.drain.timeout.duration();
     let measured = fleet.gates.iter().filter_map(measuring_time).max();
@@ -166,7 +169,7 @@ pub fn forecast(
         if matches!(choice.act, PlannedAction::Deploy | PlannedAction::Prepare) {
             let there = instances.iter().filter(|name| exist.contains(*name));
             let there = there.count();
-            plan.calls.reimage += there;
+            plan.calls.reimage += there - instances.iter().filter(is_ready).count();
             plan.calls.create += instances.len() - there;
         }
         plan.calls.drain += serving;
@@ -255,7 +258,7 @@ impl fmt::Display for RolloutPlan {
                 (PlannedAction::Prepare, _) => "prepare",
                 (PlannedAction::Admit, _) => "admit",
                 (PlannedAction::Hold, _) => "switch",
-                (_, BatchKind::Canary) if !self.is_return => "canary",
+                (_, BatchKind::Canary) => "canary",
                 _ => "batch",
             };
             let names = format_instance_names(&batch.instances);

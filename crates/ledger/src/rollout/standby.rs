@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use oast_model::fleet::instances::{instance_names, spare_names};
-use oast_model::fleet::{GuestReport, InstanceState, InstanceView};
+use oast_model::fleet::{GateOutcome, GuestReport, InstanceState, InstanceView};
 use oast_model::names::InstanceName;
 use oast_model::task::BatchAction;
 
@@ -56,37 +56,54 @@ fn hold_failed(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<Planne
     let own: BTreeSet<InstanceName> = instance_names(&fleet.spec)
         .chain(spares.iter().cloned())
         .collect();
-    let (failed, others): (Vec<&InstanceView>, Vec<&InstanceView>) = seen
-        .instances
-        .iter()
-        .filter(|view| own.contains(&view.name) && view.state == InstanceState::Running)
-        .partition(|view| {
-            unproven.contains(&view.name) && fleet.runs(view, &release) && view.protected.is_none()
-        });
-    let remaining: Vec<&InstanceView> =
-        others.into_iter().filter(|view| view.available()).collect();
+    let running = || {
+        seen.instances
+            .iter()
+            .filter(|view| own.contains(&view.name) && view.state == InstanceState::Running)
+    };
+    let serving = running().filter(|view| view.available()).count();
     let least = total
         .get()
         .saturating_sub(rollout.strategy.max_unavailable.of(total));
+    let (mut in_service, mut others): (Vec<&InstanceView>, Vec<&InstanceView>) = running()
+        .filter(|view| {
+            unproven.contains(&view.name) && fleet.runs(view, &release) && view.protected.is_none()
+        })
+        .partition(|view| view.available());
+    in_service.sort_by_cached_key(|view| rank_of_blame(rollout, view));
+    in_service.truncate(serving.saturating_sub(least.max(1) as usize));
     let runs_services = |report: &GuestReport| {
         !report.standby && report.unreachable.is_none() && !report.services.is_empty()
     };
-    let is_held = |view: &&InstanceView| match view.available() {
-        true => remaining.len() >= least as usize,
-        false => view.guest.as_ref().is_some_and(runs_services),
-    };
-    let names: Vec<InstanceName> = failed
-        .into_iter()
-        .filter(is_held)
+    others.retain(|view| serving > 0 && view.guest.as_ref().is_some_and(runs_services));
+    let names: Vec<InstanceName> = in_service
+        .iter()
+        .chain(&others)
         .map(|view| view.name.clone())
         .collect();
-    if names.is_empty() || remaining.is_empty() {
-        return None;
-    }
-    let mut batch = repair_batch(situation, names, BatchAction::Hold);
-    batch.terms.spare = remaining
+    let stands_in = |view: &InstanceView| {
+        view.available() && spares.contains(&view.name) && !names.contains(&view.name)
+    };
+    let spare = running().map(|view| u32::from(stands_in(view))).sum();
+    (!names.is_empty()).then(|| {
+        let mut batch = repair_batch(situation, names, BatchAction::Hold);
+        batch.terms.spare = spare;
+        PlannerDecision::Begin(batch)
+    })
+}
+
+/// Lowest for an instance that failed itself, and then by batch: a late failure also ends the open one.
+fn rank_of_blame(rollout: &Rollout, view: &InstanceView) -> (bool, Option<usize>) {
+    let place = rollout
+        .batches
         .iter()
-        .map(|view| u32::from(spares.contains(&view.name)))
-        .sum();
-    Some(PlannerDecision::Begin(batch))
+        .rposition(|batch| batch.instances.contains(&view.name));
+    let mut readings = place
+        .iter()
+        .flat_map(|place| &rollout.batches[*place].readings);
+    let mut services = view.guest.iter().flat_map(|report| &report.services);
+    let has_failed = readings
+        .any(|one| one.outcome == GateOutcome::Shut && one.instance.as_ref() == Some(&view.name))
+        || services.any(|service| service.restarts > 0);
+    (!has_failed, place)
 }

@@ -333,6 +333,9 @@ pub fn rejection_effect(rollout: &Rollout, can_return: bool) -> String {
     let changed = changed.collect::<BTreeSet<_>>().len();
     let (release, instances) = (rollout.new_release(), count_instances(changed));
     let effect = match (changed, rollout.old_release().filter(|_| can_return)) {
+        (_, Some(old)) if rollout.hooks.inherited.is_some() => {
+            format!("Rolls the instances of this rollout and of the one before back to {old}")
+        }
         (0, _) => "Ends the rollout without changing any instances".to_owned(),
         (_, Some(old)) => format!("Rolls {instances} back to {old}"),
         (_, None) => format!("Ends the rollout, leaves {instances} on {release}"),

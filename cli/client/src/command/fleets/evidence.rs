@@ -137,7 +137,7 @@ pub fn evidence_excerpt(all: &[v1::InstanceEvidence]) -> String {
 
 fn format_evidence(evidence: &v1::InstanceEvidence, lines: usize) -> String {
     let what = match evidence.cause.as_str() {
-        "rolled_back" => "was replaced after its batch failed",
+        "rolled_back" => "was replaced after its batch failed or was aborted",
         "unhealthy" => "was replaced because it was unhealthy",
         _ => "failed",
     };

@@ -208,6 +208,14 @@ pub(crate) fn apply_control(
     if skips && open.policy == PolicyUse::Enforced {
         ledger.check_access(who, AccessVerb::Override, Some(&open.team))?;
     }
+    if open.phase == RolloutPhase::RollingBack
+        && open.kind.is_some()
+        && what != RolloutControl::Pause
+    {
+        return Err(CommandRejection::WrongState(format!(
+            "rollout {id} is already rolling back"
+        )));
+    }
     if open.phase == RolloutPhase::RollingBack {
         return Err(CommandRejection::WrongState(format!(
             // Stored text: replicas of all versions must produce the same bytes.

@@ -666,6 +666,11 @@ pub(crate) fn begin_manual(
         let fleet = ledger.fleets.get_mut(name).expect("found above");
         fleet.barred.remove(&version);
     }
+    if is_queued
+        && let Some(queued) = &mut ledger.fleets.get_mut(name).expect("found above").requested
+    {
+        queued.requested_by.clone_from(&who.name);
+    }
     let mut rollout_id = match is_queued {
         true => None,
         false => request_rollout(ledger, cx, name, rollout_request)?,

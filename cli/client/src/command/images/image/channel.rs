@@ -14,8 +14,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    DECLINED, OutputArgs, can_ask, confirm_action, format_count, format_table, print_note,
-    strip_control_sequences,
+    DECLINED, OutputArgs, ask_yes_no, can_ask, confirm_action, format_count, format_table,
+    print_note, strip_control_sequences,
 };
 
 /// Arguments of `oast image promote`.
@@ -237,8 +237,14 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
         let record = fetch_fleet(&client, &fleet.fleet).await;
         let question = format!("Roll fleet {} back anyway?", fleet.fleet);
         if record.is_ok_and(|record| warn_of_irreversible_hook(&record, &fleet.back_to))
-            && !confirm_action(&question, args.yes)?
+            && !args.yes
+            && ask_yes_no(&question)? != Some(true)
         {
+            print_note(format!(
+                "Fleet {} keeps running the revoked version.",
+                fleet.fleet
+            ));
+            exit = DECLINED;
             continue;
         }
         let request = v1::BeginRolloutRequest {

@@ -140,7 +140,10 @@ pub async fn roll_back(
         let question =
             format!("The next run deploys again. Freeze fleet {name} until the fault is fixed?");
         if !yes && ask_yes_no(&question)? == Some(true) {
-            let reason = format!("rolled back from {now}");
+            let reason = match args.reason.trim() {
+                "" => format!("rolled back from {now}"),
+                reason => reason.to_owned(),
+            };
             control::set_frozen(connect, output, name.to_owned(), Some(&reason)).await?;
             print_note(format!(
                 "Abort a waiting rollout that lacks the fix before you run: oast rollout unfreeze {name}"

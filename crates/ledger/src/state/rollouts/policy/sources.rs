@@ -11,7 +11,7 @@ use oast_model::names::{ChannelName, RepositoryName};
 use oast_model::resource::{AcceptedSources, FleetPolicy, FleetSpec};
 use oast_model::task::includes_ref;
 
-use crate::state::{BranchSource, Ledger, VersionSource};
+use crate::state::{BranchSource, FleetRecord, Ledger, VersionSource};
 
 impl Ledger {
     /// The Repositories whose versions a fleet with `sources` accepts: those that it lists, or else
@@ -68,25 +68,28 @@ impl Ledger {
         })
     }
 
-    /// Whether fleets follow this channel, and the `sources` of each exclude the version.
+    /// Whether fleets follow this channel, and each excludes the version by `sources` or an
+    /// irreversible hook.
     pub(crate) fn is_excluded_from(&self, channel: &ChannelName, version: &VersionRef) -> bool {
         let team = self.images.get(&version.image).map(|image| &image.team);
-        let follows = |spec: &&FleetSpec| {
+        let follows = |FleetRecord { spec, .. }: &&FleetRecord| {
             Some(&spec.team) == team
                 && spec.channel.image == version.image
                 && spec.channel.channel == *channel
         };
-        let excludes = |spec: &FleetSpec| {
+        let excludes = |fleet: &FleetRecord| {
+            let spec = &fleet.spec;
             let policy = spec
                 .rollout
                 .as_deref()
                 .filter(|policy| policy.sources.is_some());
             policy.is_some_and(|policy| self.unmet_source(spec, policy, version).is_some())
+                || self.crossed_hook(fleet, version).is_some()
         };
         let mut fleets = self
             .fleets
             .iter()
-            .map(|(_, fleet)| &fleet.spec)
+            .map(|(_, fleet)| fleet)
             .filter(follows)
             .peekable();
         self.has(Feature::ExcludedChannels) && fleets.peek().is_some() && fleets.all(excludes)

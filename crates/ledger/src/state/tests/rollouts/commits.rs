@@ -101,7 +101,7 @@ fn a_forced_push_crosses_no_irreversible_hook() {
     deploy(&mut world, "c3");
     for head in ["c2", "fix"] {
         deploy(&mut world, head);
-        assert_eq!(current(&world)[0], "c3", "{head}");
+        assert_eq!(current(&world), ["c3", "c3"], "{head}");
     }
     move_to(&mut world, 4, false);
     world.settle();

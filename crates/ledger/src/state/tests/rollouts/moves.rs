@@ -181,6 +181,8 @@ fn a_fix_replaces_a_rollout_that_failed_after_an_irreversible_hook_and_does_not_
     world.settle();
     move_to(&mut world, 4, false);
     assert_eq!(open(&world).run, Some(run));
+    assert_eq!(open(&world).requested_by, "ann");
+    assert!(rejection_effect(open(&world), true).contains("back to web:1"));
     world.settle();
     assert_eq!(serving(&world), [4, 4, 4]);
 }

@@ -216,3 +216,14 @@ fn an_old_instance_that_an_interrupted_batch_drained_serves_again_during_the_pau
     world.settle();
     assert_eq!(serving(&world), [1, 1]);
 }
+
+#[test]
+fn the_budget_goes_to_the_canary_that_fails_while_a_later_batch_soaks() {
+    let mut world = awaiting_approval("pause");
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    assert!(world.reconcile() && world.work());
+    world.seen.earlier_readings = reading(GateOutcome::Shut);
+    world.settle();
+    assert_eq!(serving(&world), [1, 2]);
+    assert!(!canary(&mut world).in_rotation);
+}
