@@ -288,16 +288,18 @@ impl CommitsApi {
         let source = to.repository.clone().filter(|name| {
             from.repository.as_ref() == Some(name) && from.remote.is_some() && to.remote.is_some()
         });
+        let view = self.farm.view();
+        let graph = source.and_then(|name| view.commit_graph(&name));
+        let graph = graph.filter(|graph| ends.iter().any(|end| graph.contains(&end.id)));
+        let of_any_ref = graph.is_some();
         let (older, newer) = if is_forward { (from, to) } else { (to, from) };
         let (api, last) = (self.clone(), newer.commit.clone());
         let listing = self.archive.read("list-pushes", move |archive| {
-            api.pushes_between(archive, &older, &newer)
+            api.pushes_between(archive, &older, &newer, of_any_ref)
         });
         // The archive reports its own failures, and the range is a lower bound anyway.
         let commits = listing.await.unwrap_or_else(|_| vec![last]);
-        let view = self.farm.view();
-        let graph = source.and_then(|name| view.commit_graph(&name));
-        if let Some(graph) = graph.filter(|graph| ends.iter().any(|end| graph.contains(&end.id))) {
+        if let Some(graph) = graph {
             return range_in_graph(graph, &ends, commits);
         }
         match is_forward {
@@ -306,18 +308,20 @@ impl CommitsApi {
         }
     }
 
-    /// The commits of the runs after `older` and up to `newer` on their branch, newest first. Blocks.
+    /// The commits of the runs after `older` and up to `newer`, newest first. Without `of_any_ref`,
+    /// only those on their branch. Blocks.
     fn pushes_between(
         &self,
         archive: &HistoryArchive,
         older: &BuildFacts,
         newer: &BuildFacts,
+        of_any_ref: bool,
     ) -> Result<Vec<v1::Commit>, ArchiveError> {
         let mut commits = vec![newer.commit.clone()];
         let (Some(repository), Some((_, branch))) = (&newer.repository, &newer.remote) else {
             return Ok(commits);
         };
-        if older.remote != newer.remote {
+        if older.remote != newer.remote && !of_any_ref {
             return Ok(commits);
         }
         let query = ArchiveQuery {
@@ -330,7 +334,9 @@ impl CommitsApi {
         let view = self.farm.view();
         let team = view.current_team(&newer.team);
         let finished = archive.list(&query, |run: &RunSummary| {
-            run.team == *team && run.repository == repository.as_str() && run.branch == *branch
+            run.team == *team
+                && run.repository == repository.as_str()
+                && (of_any_ref || run.branch == *branch)
         })?;
         let mut ids: BTreeSet<RunId> = finished.ids.into_iter().map(RunId).collect();
         let open = view.runs().iter_from(older.id).map(|(id, _)| *id);
@@ -340,7 +346,13 @@ impl CommitsApi {
                 Some(open) => Some(BuildFacts::of(open)),
                 None => archive.run(id)?.map(|one| BuildFacts::of(&one.run)),
             };
-            let facts = facts.filter(|facts| facts.team == *team && facts.remote == newer.remote);
+            let is_related = |facts: &BuildFacts| {
+                facts.remote == newer.remote
+                    || (of_any_ref
+                        && facts.remote.is_some()
+                        && facts.repository == newer.repository)
+            };
+            let facts = facts.filter(|facts| facts.team == *team && is_related(facts));
             // A commit can have several runs.
             let commit = facts.map(|facts| facts.commit).filter(|commit| {
                 commit.id != older.commit.id && commits.iter().all(|other| other.id != commit.id)

@@ -20,10 +20,8 @@ pub(super) fn plan_pause(
     rollout: &Rollout,
 ) -> Option<PlannerDecision> {
     let is_due = rollout.phase == RolloutPhase::Paused
-&& rollout.kind == Some(MoveKind::Forward)
-// After an irreversible hook, the old instances are no better.
-&& !rollout.has_outdated_old_version()
-&& situation.in_repair.is_empty();
+        && rollout.kind == Some(MoveKind::Forward)
+        && situation.in_repair.is_empty();
     is_due.then(|| admit_drained(situation, rollout).or_else(|| hold_failed(situation, rollout)))?
 }
 
@@ -46,10 +44,12 @@ fn admit_drained(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<Plan
 /// Puts the failed instances on standby, as far as the budget allows and another instance serves.
 fn hold_failed(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<PlannerDecision> {
     let PlannerInput { fleet, seen, .. } = *situation;
-    let is_due = matches!(
-        rollout.fault,
-        Some(BatchFault::GateFailed | BatchFault::Unhealthy)
-    );
+    // After an irreversible hook, the old instances are no better.
+    let is_due = !rollout.has_outdated_old_version()
+        && matches!(
+            rollout.fault,
+            Some(BatchFault::GateFailed | BatchFault::Unhealthy)
+        );
     let total = NonZeroU32::new(fleet.total()).filter(|_| is_due)?;
     let (unproven, release) = (unproven_instances(rollout), rollout.new_release());
     let spares = spare_names(&fleet.spec, &rollout.strategy);

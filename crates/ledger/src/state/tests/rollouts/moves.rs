@@ -233,3 +233,26 @@ fn a_fix_leaves_the_only_serving_side_of_a_switch_in_service() {
     }
     assert_eq!(serving(&world), [3, 3, 3]);
 }
+
+#[test]
+fn a_pause_after_an_irreversible_hook_leaves_no_untouched_instance_drained() {
+    let mut world = running(1);
+    declare(&mut world, "hooks: { before: [drop] }");
+    world.push("c2");
+    while prod(&world).active.is_none() || open(&world).batches.len() < 2 {
+        assert!(world.work() || world.reconcile());
+    }
+    let next = world
+        .seen
+        .instances
+        .iter_mut()
+        .find(|view| view.name.as_str() == "a-1");
+    next.expect("it exists").in_rotation = false;
+    world.farm(Command::AbortRollout {
+        rollout: open(&world).id,
+        reason: "too slow".into(),
+        errored: true,
+    });
+    world.settle();
+    assert_eq!(serving(&world), [1, 1, 2]);
+}
