@@ -117,7 +117,7 @@ pub enum Bug {
     HookBeforeApproval,
     /// Observations leave out the sets that a fleet no longer declares.
     HiddenSets,
-    /// Only a rollout takes the instances of a removed set out of rotation.
+    /// The same, which the check of convergence must find too.
     ServingRemovedSet,
 }
 

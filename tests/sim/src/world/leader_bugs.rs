@@ -55,16 +55,6 @@ pub(super) fn alter_decision(ledger: &Ledger, command: &mut Command) {
         begin.rollout = Some(id);
         begin.action = BatchAction::Deploy(version.clone());
     }
-    if planted(Bug::ServingRemovedSet)
-        && let Command::BeginBatch(begin) = command
-        && begin.action == BatchAction::Hold
-        && ledger
-            .fleets()
-            .get(&begin.fleet)
-            .is_some_and(|fleet| fleet.active.is_none())
-    {
-        begin.instances.clear();
-    }
 }
 
 /// Alters the order that a worker receives.

@@ -103,7 +103,7 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
         .iter()
         .map(|seen| view(cloud, seen))
         .partition(|view| has_set_of(&watch.fleet, &view.name));
-    undeclared.retain(|_| !planted(Bug::HiddenSets));
+    undeclared.retain(|_| !planted(Bug::HiddenSets) && !planted(Bug::ServingRemovedSet));
     ObservedFleet {
         undeclared,
         readings: readings.map(ask).collect(),
