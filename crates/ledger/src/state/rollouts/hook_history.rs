@@ -124,7 +124,7 @@ impl Ledger {
         may_deploy.then_some(queued)
     }
 
-    /// The hook of an unfinished rollout that the good version lacks, unless this move goes back too.
+    /// The hook of an unfinished rollout that the good version lacks, unless this move rolls back too.
     pub(super) fn inherited_hook(
         &self,
         fleet: &FleetRecord,

@@ -119,7 +119,7 @@ impl Ledger {
                 true => author.clone(),
                 false => format!("{author} (no known operator)"),
             };
-        // Whoever pushed a commit is often its author too.
+        // The user who pushed a commit is often its author too.
         let is_repeated = |name: &String| {
             !name.contains('<')
                 && rollout
