@@ -1,5 +1,6 @@
 //! Plans the batches that belong to no rollout: lost, unhealthy, drifted and surplus instances.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use oast_model::fleet::instances::{has_set_of, instance_names, unavailable};
@@ -17,6 +18,25 @@ use crate::state::{BatchTerms, BeginBatch, Rollout, RolloutPhase};
 pub(super) fn is_left_drained(instance_view: &InstanceView, good: &VersionRef) -> bool {
     let well = instance_view.state == InstanceState::Running && instance_view.healthy;
     well && !instance_view.in_rotation && instance_view.version.as_ref() == Some(good)
+}
+
+/// The declared instances that match and are not under repair, in the fleet's order.
+fn declared_where(
+    situation: &PlannerInput<'_>,
+    matches: impl Fn(&InstanceView) -> bool,
+) -> Vec<InstanceName> {
+    let found: BTreeSet<&InstanceName> = situation
+        .seen
+        .instances
+        .iter()
+        .filter(|view| matches(view) && !situation.in_repair.contains(&view.name))
+        .map(|view| &view.name)
+        .collect();
+    // Building the names is the costly part, and usually none is needed.
+    instance_names(&situation.fleet.spec)
+        .filter(|name| found.contains(name))
+        .take(found.len())
+        .collect()
 }
 
 /// Instances that are missing, stopped or without a release, with the action that restores them.
@@ -90,8 +110,7 @@ pub(super) fn create_added_instances(
         .instances
         .iter()
         .map(|observed_instances| &observed_instances.name);
-    let known_instances: std::collections::BTreeSet<_> =
-        observed_instances.chain(situation.in_repair).collect();
+    let known_instances: BTreeSet<_> = observed_instances.chain(situation.in_repair).collect();
     let names = instance_names(&situation.fleet.spec);
     let missing: Vec<InstanceName> = names
         .filter(|name| !known_instances.contains(name))
@@ -151,15 +170,10 @@ fn replace_unhealthy(
 
 /// Restores missing, stopped or drained instances; `None` if there are none.
 fn restore_instances(situation: &PlannerInput<'_>, good: &VersionRef) -> Option<PlannerDecision> {
-    let fleet = situation.fleet;
     // A cancelled batch drained it, or a drain call arrived late. Nothing else would return it to
     // service.
-    let drained = instance_names(&fleet.spec)
-        .filter(|name| !situation.in_repair.contains(name))
-        .filter(|name| {
-            let instance_view = situation.seen.instance(name);
-            instance_view.is_some_and(|instance_view| is_left_drained(instance_view, good))
-        })
+    let drained = declared_where(situation, |view| is_left_drained(view, good))
+        .into_iter()
         .map(|name| (name, BatchAction::Deploy(good.clone())));
     let broken: Vec<(InstanceName, BatchAction)> =
         lost_instances(situation, good).chain(drained).collect();
@@ -177,18 +191,9 @@ fn restore_instances(situation: &PlannerInput<'_>, good: &VersionRef) -> Option<
 /// rollback, or from changes outside the farm.
 fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> PlannerDecision {
     let fleet = situation.fleet;
-    let foreign = |name: &InstanceName| {
-        let instance_view = situation.seen.instance(name);
-        let other = |instance_view: &InstanceView| {
-            let runs =
-                instance_view.state == InstanceState::Running && instance_view.protected.is_none();
-            runs && fleet.has_drifted(instance_view)
-        };
-        instance_view.is_some_and(other) && !situation.in_repair.contains(name)
-    };
-    let mut foreign: Vec<InstanceName> = instance_names(&fleet.spec)
-        .filter(|name| foreign(name))
-        .collect();
+    let mut foreign = declared_where(situation, |view| {
+        view.state == InstanceState::Running && view.protected.is_none() && fleet.has_drifted(view)
+    });
     let Some(total) = NonZeroU32::new(fleet.total()) else {
         return plan_removal(situation, 0);
     };
@@ -243,8 +248,7 @@ fn plan_removal(situation: &PlannerInput<'_>, least: u32) -> PlannerDecision {
     if !situation.version_2 {
         return PlannerDecision::Rest;
     }
-    let own: std::collections::BTreeSet<InstanceName> =
-        instance_names(&situation.fleet.spec).collect();
+    let own: BTreeSet<InstanceName> = instance_names(&situation.fleet.spec).collect();
     // Instances that other work is deleting or replacing may still serve, but not for long.
     let observed_instances = situation.seen.instances.iter();
     let observed_instances = observed_instances
@@ -290,7 +294,7 @@ pub(super) fn repair_batch(
     let mut terms = BatchTerms::default();
     if let BatchAction::Deploy(good) = &action {
         let good = fleet.releases.good.of(good);
-        let instance_names: std::collections::BTreeSet<&InstanceName> = instances.iter().collect();
+        let instance_names: BTreeSet<&InstanceName> = instances.iter().collect();
         let is_outdated = |view: &&InstanceView| {
             let is_free = instance_names.contains(&view.name) && view.protected.is_none();
             is_free && fleet.releases.has_other_settings(view, &good)
