@@ -139,6 +139,7 @@ impl FleetRouter {
                 region,
                 group,
                 port: fleet.served_port(),
+                health_path: path,
                 health_port: match fleet.probe() {
                     HealthProbe::Http(_) => fleet.instance_port().unwrap_or(HEALTH_PORT),
                     HealthProbe::Tcp(port) => port,

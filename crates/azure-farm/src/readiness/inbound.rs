@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::security_rules::{Traffic, TrafficSource, denying_rule};
 use super::{ReadinessChecks, array_or_empty, missing_resource_blocker};
 pub(crate) use outdated::FormerEndpoint;
-use outdated::outdated_rules;
+use outdated::probe_finding;
 
 /// The key of the instances' own security group.
 pub(crate) const GROUP_KEY: &str = "`azure.networkSecurityGroup`";
@@ -35,6 +35,8 @@ pub(crate) struct SetNetwork<'a> {
     pub(crate) port: Option<u16>,
     /// The port on which workers check their health.
     pub(crate) health_port: u16,
+    /// The path of their HTTP check.
+    pub(crate) health_path: Option<&'a str>,
     pub(crate) daemon: DaemonUse,
     pub(crate) former: FormerEndpoint<'a>,
 }
@@ -220,13 +222,14 @@ impl ReadinessChecks {
                 Some(owner) if !pools::is_gateway(pool) => {
                     findings.extend(wrong_region_finding(&owner, set.region, key));
                     findings.extend(unused_pool_warning(&owner, pool, key));
-                    findings.extend(outdated_rules(&owner, pool, set.former));
+                    findings.extend(probe_finding(&owner, pool, set.former, set.health_path));
                     findings.extend(set.port.and_then(|port| other_port(&owner, pool, port)));
                     may_deliver |= groups.judge_pool(&owner, pool, &mut closed);
                 }
                 gateway => {
-                    findings
-                        .extend(gateway.and_then(|owner| outdated_rules(&owner, pool, set.former)));
+                    findings.extend(gateway.and_then(|owner| {
+                        probe_finding(&owner, pool, set.former, set.health_path)
+                    }));
                     may_deliver = true;
                 }
             }

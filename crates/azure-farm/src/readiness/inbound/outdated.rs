@@ -39,11 +39,13 @@ fn gateway_settings<'g>(gateway: &'g Value, pool: &'g str) -> Vec<&'g Value> {
     found
 }
 
-/// The blocker for a pool whose rules all depend on the former endpoint.
-pub(super) fn outdated_rules(
+/// The blocker for a pool whose rules all depend on the former endpoint, or else the warning that none
+/// of them probes the `checked` path.
+pub(super) fn probe_finding(
     owner: &Value,
     pool: &str,
     former: FormerEndpoint<'_>,
+    checked: Option<&str>,
 ) -> Option<FleetFinding> {
     let (noun, path_key, rules) = match pools::is_gateway(pool) {
         true => ("Application Gateway", "path", gateway_settings(owner, pool)),
@@ -67,12 +69,32 @@ pub(super) fn outdated_rules(
         port.map(|port| format!("port {port}"))
             .or_else(|| path.map(|path| format!("the path {path}")))
     };
-    let old = rules
-        .into_iter()
-        .map(dependency)
-        .collect::<Option<Vec<String>>>()?
-        .pop()?;
     let name = str_or_empty(&owner["name"]);
+    let Some(mut old) = rules
+        .iter()
+        .copied()
+        .map(dependency)
+        .collect::<Option<Vec<String>>>()
+    else {
+        let checked = checked?;
+        let other = |rule: &Value| {
+            referenced_part(owner, "probes", &rule["probe"])?[path_key]
+                .as_str()
+                .filter(|path| *path != checked)
+        };
+        let probed = rules
+            .into_iter()
+            .map(other)
+            .collect::<Option<Vec<&str>>>()?
+            .pop()?;
+        return Some(FleetFinding::warning(
+            format!(
+                "{noun} {name} probes {probed}, but the fleet checks {checked}, so a version that does not answer there gets no traffic"
+            ),
+            "use the same path for the probe and `health.http`, also before a rollback",
+        ));
+    };
+    let old = old.pop()?;
     let problem = format!(
         "{noun} {name} still uses {old} for all instances, so the new ones might get no traffic"
     );
@@ -110,10 +132,18 @@ mod tests {
             }});
             let blocks = [(Some(80), None), (None, Some("/up")), (Some(81), Some("/"))].map(
                 |(port, path)| {
-                    outdated_rules(&gateway, pool, FormerEndpoint { port, path }).is_some()
+                    probe_finding(&gateway, pool, FormerEndpoint { port, path }, None).is_some()
                 },
             );
             assert_eq!(blocks, [true, true, false], "{gateway}");
+            let unchanged = FormerEndpoint {
+                port: None,
+                path: None,
+            };
+            let found = ["/up", "/"].map(|path| {
+                probe_finding(&gateway, pool, unchanged, Some(path)).map(|one| one.blocks)
+            });
+            assert_eq!(found, [None, Some(false)], "{gateway}");
         }
     }
 }
