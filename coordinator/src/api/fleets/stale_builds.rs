@@ -10,7 +10,7 @@ use oast_disk::layer::LayerRecord;
 use oast_ledger::state::Ledger;
 use oast_proto::v1;
 
-use self::upgrade_steps::upgrade_steps;
+use self::upgrade_steps::{is_old_build, rollout_steps, upgrade_steps};
 use crate::api::ResourcesApi;
 
 mod upgrade_steps;
@@ -53,7 +53,14 @@ impl ResourcesApi {
                     version.version.number
                 ));
             }
-            let steps = upgrade_steps(&parts, version.app.as_deref());
+            let mut steps = upgrade_steps(&parts, version.app.as_deref());
+            if let Some(fleet) = fleet.filter(|_| is_old_build(&parts)) {
+                let own = fleet.spec.rollout.iter().flat_map(|policy| &policy.gates);
+                steps.extend(rollout_steps(
+                    &Vec::from_iter(own.chain(&fleet.gates)),
+                    version.app.as_deref(),
+                ));
+            }
             let image = version.version.image.bare();
             resource.warnings.extend(steps.iter().map(|step| {
                 format!("a worker before 0.3.0 built the deployed version of {image}; {step}")

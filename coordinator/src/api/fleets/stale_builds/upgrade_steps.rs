@@ -1,7 +1,7 @@
 //! Selects those of the changelog's required actions for 0.3.0 that concern a deployed version.
 
 use oast_disk::layer::LayerRecord;
-use oast_model::pipeline::AppSpec;
+use oast_model::pipeline::{AppSpec, RolloutGate};
 
 use super::KeyParts;
 
@@ -18,12 +18,63 @@ const MACHINE: &str = "in the next one, a Packer template's base gets the vendor
 const JAVA: &str = "steps now get no MAVEN_OPTS or GRADLE_OPTS: behind a company proxy that does not \
     tunnel your repository's port, pass `-Dhttp.proxyHost=127.0.0.1 -Dhttp.proxyPort=3128`";
 
+const APPROVAL: &str = "no author of an added commit or changed setting can approve the next one: \
+    keep another operator";
+const GATES: &str = "webhook and query gates are now asked until a rollout ends: make sure that they \
+    keep passing";
+const IRREVERSIBLE: &str = "a run now fails if it lacks the commit for which an irreversible hook \
+    ran: deploy such a version with `oast rollout start`";
+const COMMANDS: &str = "a tag or retry of an older commit now only publishes, and `oast rollout \
+    plan` exits with 1 if the rollout cannot start: check the scripts that deploy it";
+
+/// The steps for a fleet with these gates, whose version is an old build.
+pub(super) fn rollout_steps(gates: &[&RolloutGate], app: Option<&AppSpec>) -> Vec<&'static str> {
+    let is_asked = |gate: &&RolloutGate| {
+        matches!(
+            gate,
+            RolloutGate::Webhook(_) | RolloutGate::Prometheus(_) | RolloutGate::LogAnalytics(_)
+        )
+    };
+    let steps = [
+        (true, COMMANDS),
+        (
+            gates
+                .iter()
+                .any(|gate| matches!(gate, RolloutGate::Approval(_))),
+            APPROVAL,
+        ),
+        (gates.iter().any(is_asked), GATES),
+        (
+            app.is_some_and(|app| app.commands.values().any(|one| one.irreversible)),
+            IRREVERSIBLE,
+        ),
+    ];
+    steps
+        .into_iter()
+        .filter_map(|(applies, step)| applies.then_some(step))
+        .collect()
+}
+
+/// Whether these layers show that a worker before 0.3.0 built them.
+pub(super) fn is_old_build(layers: &[KeyParts]) -> bool {
+    let is_dated = |parts: &KeyParts| parts.contains_key(LayerRecord::DATES_PART);
+    !layers.iter().any(is_dated)
+        && layers
+            .iter()
+            .any(|parts| parts.contains_key("step.copy") || has_old_boot(parts))
+}
+
+fn has_old_boot(parts: &KeyParts) -> bool {
+    parts
+        .get("booted system")
+        .is_some_and(|version| version == "1")
+}
+
 /// The steps for a version with these layers; none once a newer worker has built it.
 pub(super) fn upgrade_steps(layers: &[KeyParts], app: Option<&AppSpec>) -> Vec<&'static str> {
     let has_part = |name: &str| layers.iter().any(|parts| parts.contains_key(name));
     let values = |name: &'static str| layers.iter().filter_map(move |parts| parts.get(name));
-    let has_old_boot = values("booted system").any(|version| version == "1");
-    if has_part(LayerRecord::DATES_PART) || !(has_part("step.copy") || has_old_boot) {
+    if !is_old_build(layers) {
         return Vec::new();
     }
     let services = || app.into_iter().flat_map(|app| app.services.values());
@@ -43,7 +94,7 @@ pub(super) fn upgrade_steps(layers: &[KeyParts], app: Option<&AppSpec>) -> Vec<&
         (has_unit("nginx") && has_unit("-fpm"), HTACCESS),
         (has_commands, APP),
         (has_part("step.container"), DOCKERFILE),
-        (has_old_boot, MACHINE),
+        (layers.iter().any(has_old_boot), MACHINE),
         (builds_java, JAVA),
     ];
     let steps = steps.into_iter();
@@ -93,5 +144,22 @@ mod tests {
             let steps = upgrade_steps(&[layer.collect()], pipeline.app.as_deref());
             assert_eq!(steps, expected, "{parts}");
         }
+    }
+
+    #[test]
+    fn a_fleet_gets_the_steps_of_its_gates_and_hooks() {
+        let text = "apiVersion: oast/v1\nname: web\nteam: demo\nbake: { from: debian-12 }\n\
+        app: { services: { web: { command: serve } }, commands: { drop: { command: drop, irreversible: true } } }\n\
+        publish: { image: web, channel: stable }\n\
+        rollout: [{ fleet: prod, gates: [{ approval: {} }, { webhook: { url: 'https://example.com' } }] }]";
+        let pipeline = parse_pipeline("oast.yaml", text)
+            .into_result()
+            .expect("a pipeline");
+        let gates = Vec::from_iter(&pipeline.rollout[0].gates);
+        assert_eq!(
+            rollout_steps(&gates, pipeline.app.as_deref()),
+            [COMMANDS, APPROVAL, GATES, IRREVERSIBLE]
+        );
+        assert_eq!(rollout_steps(&[], None), [COMMANDS]);
     }
 }
