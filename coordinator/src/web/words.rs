@@ -120,6 +120,11 @@ pub(super) fn render_remark(text: &str) -> Markup {
     with_code(text, link_ids)
 }
 
+/// A user's text as it was typed, with its line breaks.
+pub(super) fn render_typed(text: &str) -> Markup {
+    html! { @for line in text.split_inclusive('\n') { (line) @if line.ends_with('\n') { br; } } }
+}
+
 fn with_code(text: &str, render_words: fn(&str) -> Markup) -> Markup {
     let parts: Vec<&str> = text.split('`').collect();
     // A delimiter that is unmatched on its line, or opens inside a word, is an ordinary character.
@@ -347,6 +352,7 @@ mod tests {
         ] {
             assert_eq!(render_message(typed).into_string(), typed);
         }
+        assert_eq!(render_typed("<a>\n`b`").into_string(), "&lt;a&gt;\n<br>`b`");
         assert_eq!(render_message("one\ntwo").into_string(), "one\n<br>two");
         assert_eq!(render_message("`one\ntwo`").into_string(), "`one\n<br>two`");
     }

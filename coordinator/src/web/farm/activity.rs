@@ -90,7 +90,7 @@ fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
                 div.what {
                     (released::describe_audited_action(&record.what, &record.object))
                     @if denied { p.reason { "Denied: " (record.refused) } }
-                    @if !record.reason.is_empty() { p.reason { (record.reason) } }
+                    @if !record.reason.is_empty() { p.reason { (words::render_typed(&record.reason)) } }
                 }
             }
         } }

@@ -189,7 +189,8 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
                     @if cell.since_ms > 0 { (words::past_time(cell.since_ms)) }
                 }
             }
-            @if let Some(details) = rollback { p.reason { "Rolled back to " (details) } }
+            @if let Some(details) = rollback { p.reason { "Rolled back to " (words::render_typed(details)) } }
+            @if let Some(frozen) = &fleet.frozen { p.reason { "Frozen by " (frozen.by) ": " (words::render_typed(&frozen.reason)) } }
             @if !fleet.active_rollout.is_empty() {
                 a.incoming href={ "/rollouts/" (fleet.active_rollout) } {
                     @match &cell.incoming_commit {

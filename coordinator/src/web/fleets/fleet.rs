@@ -188,7 +188,7 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
             dt { "Team" } dd { (fleet.team) }
         }
         @if let Some(frozen) = &fleet.frozen {
-            p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batches will start." }
+            p.note { "❄ Frozen by " (frozen.by) ": " (words::render_typed(&frozen.reason)) ". No new batches will start." }
         }
         @if !fleet.requested.is_empty() { p.quiet { "Next: " (fleet.requested) } }
         @if !fleet.dropped.is_empty() { p.note { "Request dropped: " (words::render_message(&fleet.dropped)) } }

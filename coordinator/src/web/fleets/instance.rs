@@ -119,11 +119,17 @@ fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rol
     let newest = batches_of(&instance.name, rollouts).into_iter().next();
     let readings = newest.into_iter().flat_map(|(_, batch)| &batch.readings);
     let readings = readings.filter(|reading| reading.instance == instance.name);
+    let result = match instance.healthy {
+        // Its services may be stopped.
+        true if instance.condition == "drained" => "drained",
+        true => "passed",
+        false => "failed",
+    };
     html! {
         h2 { "Health" }
         ul.troubled {
             li {
-                (words::phase_label(if instance.healthy { "passed" } else { "failed" })) " "
+                (words::phase_label(result)) " "
                 (words::render_message(&check)) span.quiet { ", every " (spec.interval.to_string()) }
             }
             @for reading in readings {

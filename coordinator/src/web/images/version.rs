@@ -123,7 +123,7 @@ fn version_header(
         p.crumb { a href="/images" { "Images" } " / " a href={ "/images/" (name) } { (name) } " / " (number) }
         h1 { (name) " " (number) }
         @if let Some(revoked) = &version.revoked {
-            p.problem { "✖ Revoked by " (revoked.by) ": " (revoked.reason) ". New builds and rollouts that use this version are blocked." }
+            p.problem { "✖ Revoked by " (revoked.by) ": " (words::render_typed(&revoked.reason)) ". New builds and rollouts that use this version are blocked." }
         }
         @if let Some(scan) = version.scan.as_ref().filter(|scan| scan.result != "passed") {
             p.problem { "✖ Its latest rescan " (scan.result) ": " (scan.reason) }

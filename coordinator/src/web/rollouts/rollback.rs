@@ -152,7 +152,7 @@ pub(crate) fn rollback_banner(newest: Option<&v1::Rollout>) -> Markup {
     let rollback = rollback.filter(|rollout| !rollout.rollback_details.is_empty());
     html! { @if let Some(rollout) = rollback {
         p.banner role="status" {
-            "↩ " @if rollout.ended { "Rolled" } @else { "Rolling" } " back to " (rollout.rollback_details) " "
+            "↩ " @if rollout.ended { "Rolled" } @else { "Rolling" } " back to " (words::render_typed(&rollout.rollback_details)) " "
             a href={ "/rollouts/" (rollout.id) } { (rollout.id) }
         }
     } }

@@ -247,7 +247,7 @@ fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &
             p.(if rollout.phase == "succeeded" { "quiet" } else { "problem" }) { (words::render_message(&rollout.reason)) }
         }
         @if let Some(stamp) = &rollout.overridden {
-            p.note { "The fleet's policy was overridden by " (stamp.by) ": " (stamp.reason) }
+            p.note { "The fleet's policy was overridden by " (stamp.by) ": " (words::render_typed(&stamp.reason)) }
         }
         // The track shows these two waits.
         @if let Some(waiting) = rollout.waiting.as_ref().filter(|on| !["soak", "approval"].contains(&&*on.kind)) {
@@ -259,7 +259,7 @@ fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &
         @if !rollout.said.is_empty() {
             ul.said { @for said in &rollout.said { @if let Some(signed) = &said.signed { li {
                 b { (signed.by) } " " (words::action_text(&said.what)) " this rollout " (words::past_time(signed.at_ms))
-                @if !signed.reason.is_empty() { " " span.quiet { (signed.reason) } }
+                @if !signed.reason.is_empty() { " " span.quiet { (words::render_typed(&signed.reason)) } }
             } } } }
         }
         @if !rollout.debt.is_empty() {

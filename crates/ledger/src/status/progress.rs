@@ -69,7 +69,10 @@ pub fn of_rollout(rollout: &Rollout, wait: Option<&RolloutWait>) -> StatusSummar
     // A soaking batch is making progress.
     let Some(wait) = wait.filter(|wait| !matches!(wait, RolloutWait::Soak(_))) else {
         let reason = rollout.reason.clone().unwrap_or_default().to_string();
-        return of_rollout_phase(shown_phase(rollout), reason);
+        return match rollout.was_corrected() {
+            true => of_ending(EndStatus::Cancelled, reason),
+            false => of_rollout_phase(shown_phase(rollout), reason),
+        };
     };
     if let RolloutWait::Hook(_) = wait {
         return of_rollout_phase(shown_phase(rollout), wait.to_string());

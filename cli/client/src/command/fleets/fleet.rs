@@ -438,7 +438,8 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
             _ if instance.state == "creating" => "starting",
             _ if instance.state == "missing" => "-",
             (true, true) => "healthy",
-            (true, false) => "healthy, drained",
+            // Its services may be stopped.
+            (true, false) => "drained",
             (false, true) => "unhealthy",
             (false, false) => "unhealthy, drained",
         };

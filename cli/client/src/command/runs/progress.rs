@@ -10,7 +10,7 @@ use oast_proto::v1;
 use crate::command::fleets::evidence;
 use crate::output::{
     format_count, format_duration_ms, format_elapsed, format_phase, inline_text, output_lines,
-    print_note, sanitize_keeping_colours, short_commit, strip_control_sequences,
+    print_note, sanitize_keeping_colours, short_commit, state_or_phase, strip_control_sequences,
 };
 
 /// Tracks what has been printed so far.
@@ -207,7 +207,7 @@ impl ProgressPrinter {
                 let took = format_elapsed(rollout.began_at_ms, rollout.ended_at_ms);
                 print_note(format!(
                     "rollout {id} {} in {took}{reason}",
-                    format_phase(&rollout.phase)
+                    format_phase(state_or_phase(rollout.status.as_ref(), &rollout.phase))
                 ));
             } else {
                 print_note(format!(

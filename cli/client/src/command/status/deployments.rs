@@ -32,6 +32,9 @@ pub struct FleetDeployment {
     version: String,
     /// The number of instances that run it. Absent if the fleet is not observed.
     instances: Option<u32>,
+    /// How many of those are out of rotation.
+    #[serde(skip)]
+    drained: usize,
     total: u32,
     commit: String,
     /// Whether it was built from local files, which may differ from `commit`.
@@ -40,6 +43,9 @@ pub struct FleetDeployment {
     distance: Option<CommitDistance>,
     /// The version, user and reason, if the fleet's last rollout was a user's rollback.
     rollback: String,
+    /// The user and reason of a freeze.
+    #[serde(skip)]
+    freeze: Option<String>,
     /// Why instances that have the version may not be serving it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
@@ -121,11 +127,22 @@ fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment
                 status: state_or_phase(fleet.status.as_ref(), "").to_owned(),
                 version: name.to_owned(),
                 instances,
+                drained: fleet
+                    .instances
+                    .iter()
+                    .filter(|it| {
+                        it.version == name && ["drained", "unhealthy"].contains(&&*it.condition)
+                    })
+                    .count(),
                 total: fleet.total,
                 commit: version.map(|it| it.commit.clone()).unwrap_or_default(),
                 is_upload: version.is_some_and(|it| it.source == "upload"),
                 distance: None,
                 rollback: String::new(),
+                freeze: fleet
+                    .frozen
+                    .as_ref()
+                    .map(|it| format!("{}: {}", it.by, it.reason)),
                 warnings: fleet_warnings(fleet),
             }
         });
@@ -223,16 +240,26 @@ fn describe_relation(deployment: &FleetDeployment) -> String {
     }
 }
 
+/// Escapes line breaks, because a second line of a reason could pass for a row of the table.
+fn reason_line(text: &str) -> String {
+    let line = strip_control_sequences(text).replace('\n', "\\n");
+    format!("{}\n", prefixed_line("", &line).trim_end())
+}
+
 /// Renders the deployments, and with `has_commit` how each relates to the user's commit.
 pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> String {
     let rows = deployments.iter().map(|deployment| {
         let instances = deployment.instances.map(|count| count.to_string());
+        let drained = match deployment.drained {
+            0 => String::new(),
+            count => format!(" ({count} drained)"),
+        };
         [
             deployment.fleet.clone(),
             or_dash(&deployment.status.replace('_', " ")),
             or_dash(&deployment.version),
             format!(
-                "{}/{}",
+                "{}/{}{drained}",
                 instances.as_deref().unwrap_or("?"),
                 deployment.total
             ),
@@ -250,6 +277,9 @@ pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> 
     let headings = ["FLEET", "STATUS", "VERSION", "INSTANCES", last];
     let mut text = format_table(headings, rows);
     for rows in deployments.chunk_by(|one, next| one.fleet == next.fleet) {
+        if let Some(freeze) = &rows[0].freeze {
+            text += &reason_line(&format!("{} was frozen by {freeze}", rows[0].fleet));
+        }
         for warning in &rows[0].warnings {
             let line = format!("warning: fleet `{}`: {warning}", rows[0].fleet);
             text += &strip_control_sequences(&line);
@@ -261,8 +291,7 @@ pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> 
     } in deployments
     {
         if !rollback.is_empty() {
-            let line = strip_control_sequences(&format!("{fleet} was rolled back to {rollback}"));
-            text.extend([prefixed_line("", &line).trim_end(), "\n"]);
+            text += &reason_line(&format!("{fleet} was rolled back to {rollback}"));
         }
     }
     text
@@ -342,5 +371,20 @@ edge was rolled back to web:3 by ann: slow
 ";
         assert_eq!(render_deployments(&deployments, true), expected);
         assert_eq!(versions_with_commit(&deployments), ["web:2", "web:3"]);
+    }
+
+    #[test]
+    fn drained_instances_freezes_and_line_breaks_are_visible() {
+        let mut fleet = fleet("prod", "web:1", &["web:1", "web:1", "web:2"]);
+        fleet.instances[2].condition = "unhealthy".into();
+        fleet.frozen.get_or_insert_default().by = "bob".into();
+        let mut rows = of_fleet(&fleet, &VersionsByName::new());
+        rows[0].rollback = "web:1 by ann: one\ntwo".into();
+        let text = render_deployments(&rows, false);
+        assert!(text.contains("prod was frozen by bob"), "{text}");
+        assert!(
+            text.contains("1/3 (1 drained)") && text.contains(r"one\ntwo"),
+            "{text}"
+        );
     }
 }

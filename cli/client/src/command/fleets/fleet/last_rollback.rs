@@ -16,15 +16,13 @@ pub async fn fetch_last_rollback(client: &FarmClient, fleet: &v1::Fleet) -> Resu
     }
     match fetch_rollout(client, &fleet.last_rollout).await {
         Ok(rollout) => {
-            let details = match rollout.reason_code.as_str() {
+            Ok(match rollout.reason_code.as_str() {
                 // A farm before 0.3 sends only the sentence.
                 "" => EndReason::from(rollout.reason)
                     .rollback_details()
                     .unwrap_or_default(),
                 _ => rollout.rollback_details,
-            };
-            // A second line of the reason could pass for a row of the table above it.
-            Ok(details.split_whitespace().collect::<Vec<_>>().join(" "))
+            })
         }
         // The rollout was pruned, or belongs to the fleet's earlier team.
         Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {

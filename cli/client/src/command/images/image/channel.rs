@@ -227,6 +227,9 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
             ));
             continue;
         }
+        let record = fetch_fleet(&client, &fleet.fleet).await;
+        let crosses_hook =
+            record.is_ok_and(|record| warn_of_irreversible_hook(&record, &fleet.back_to));
         if !args.rollback {
             print_note(format!(
                 "To roll back: oast rollout rollback {} --to {}",
@@ -234,12 +237,8 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
             ));
             continue;
         }
-        let record = fetch_fleet(&client, &fleet.fleet).await;
         let question = format!("Roll fleet {} back anyway?", fleet.fleet);
-        if record.is_ok_and(|record| warn_of_irreversible_hook(&record, &fleet.back_to))
-            && !args.yes
-            && ask_yes_no(&question)? != Some(true)
-        {
+        if crosses_hook && !args.yes && ask_yes_no(&question)? != Some(true) {
             print_note(format!(
                 "Fleet {} keeps running the revoked version.",
                 fleet.fleet

@@ -97,3 +97,24 @@ fn the_author_of_a_setting_that_was_rolled_back_does_not_approve_its_return() {
         world.settle();
     }
 }
+
+#[test]
+fn a_corrected_rollout_is_not_shown_as_a_failure() {
+    let mut world = with_url();
+    set_url(&mut world, "sandbox");
+    let ended = Rollout {
+        phase: RolloutPhase::RolledBack,
+        reason: Some(
+            oast_model::reason::ReasonCode::SettingsCorrected {
+                by: "ann".to_owned(),
+            }
+            .into(),
+        ),
+        ..open(&world).clone()
+    };
+    let status = crate::status::of_rollout(&ended, None);
+    assert_eq!(
+        (status.state, status.level.as_str()),
+        ("cancelled", "inactive")
+    );
+}
