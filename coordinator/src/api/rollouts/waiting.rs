@@ -72,12 +72,8 @@ Some(before) => format!("waiting for {before} to end"),
 fn wait_to_proto(view: &Ledger, rollout: &Rollout, wait: &RolloutWait) -> v1::Waiting {
     let mut waiting = convert::wait_to_proto(rollout, wait);
     waiting.way = wait.unblock_command(rollout, view.is_called_off(rollout));
-    if let Some(fleet) = view.fleets().get(&rollout.fleet)
-        && let Some(next) = &fleet.requested
-        && view.queued_fix(fleet, &next.version).is_some()
-        && view.is_called_off(rollout)
-    {
-        waiting.way = format!("oast rollout start {} {}", rollout.fleet, next.version);
+    if let Some(fix) = view.suggested_fix(rollout) {
+        waiting.way = format!("oast rollout start {} {fix}", rollout.fleet);
     }
     if matches!(wait, RolloutWait::Frozen(_)) && !offers::has_own_freeze(view, rollout) {
         "oast rollout unfreeze --all".clone_into(&mut waiting.way);

@@ -6,6 +6,7 @@ use oast_model::commits::CommitRelation;
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
+use oast_model::names::RepositoryName;
 use oast_model::resource::FleetHooks;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,9 @@ pub struct IrreversibleHook {
     pub version: VersionRef,
     /// When its rollout began.
     since: Timestamp,
+    /// The Repository and commit of the version, which may expire. Recorded when its rollout ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    source: Option<(RepositoryName, String)>,
 }
 
 impl IrreversibleHook {
@@ -68,6 +72,7 @@ impl Rollout {
             command: self.hooks.irreversible.as_ref().or(running)?.clone(),
             version: self.to.clone(),
             since: self.began_at,
+            source: None,
         })
     }
 
@@ -124,6 +129,13 @@ impl Ledger {
         may_deploy.then_some(queued)
     }
 
+    /// The queued version to start instead of a rollout that can neither resume nor safely roll back.
+    pub fn suggested_fix(&self, rollout: &Rollout) -> Option<&VersionRef> {
+        let fleet = self.fleets.get(&rollout.fleet)?;
+        let fix = self.queued_fix(fleet, &fleet.requested.as_ref()?.version)?;
+        self.is_called_off(rollout).then_some(&fix.version)
+    }
+
     /// The hook of an unfinished rollout that the good version lacks, unless this move rolls back too.
     pub(super) fn inherited_hook(
         &self,
@@ -145,6 +157,17 @@ impl Ledger {
         hooks.find(|hook| self.lacks_hook(to, hook))
     }
 
+    /// How a version's commit relates to the one that a hook has recorded.
+    fn relation_to_hook(
+        &self,
+        version: &VersionRef,
+        hook: &IrreversibleHook,
+    ) -> Option<CommitRelation> {
+        let (repository, commit) = hook.source.as_ref()?;
+        let (own, _) = self.versions.get(version)?.place_in(repository)?;
+        Some(self.commit_graph(repository)?.relation(own, commit))
+    }
+
     /// Whether a version lacks the commit for which a hook ran.
     fn lacks_hook(&self, to: &VersionRef, hook: &IrreversibleHook) -> bool {
         // A deleted image's numbers are issued again.
@@ -153,10 +176,10 @@ impl Ledger {
                 .get(version)
                 .is_some_and(|record| record.published_at <= hook.since)
         };
-        match self
+        let relation = self
             .commit_relation(to, &hook.version)
-            .filter(|_| is_earlier(&hook.version))
-        {
+            .filter(|_| is_earlier(&hook.version));
+        match relation.or_else(|| self.relation_to_hook(to, hook)) {
             Some(CommitRelation::Older | CommitRelation::Diverged) => true,
             Some(CommitRelation::Same | CommitRelation::Newer) => false,
             _ => is_earlier(to) && self.is_older(to, &hook.version),
@@ -175,9 +198,14 @@ pub(super) fn record_hooks(ledger: &mut Ledger, id: RolloutId, phase: RolloutPha
         .get(&rollout.fleet)
         .expect("a rollout's fleet");
     let mut history = fleet.hook_history.clone();
-    history
-        .irreversible
-        .splice(..0, rollout.irreversible_hook());
+    let source = ledger
+        .versions
+        .get(&rollout.to)
+        .and_then(|version| version.repository.clone().zip(version.commit.clone()));
+    let hook = rollout
+        .irreversible_hook()
+        .map(|hook| IrreversibleHook { source, ..hook });
+    history.irreversible.splice(..0, hook);
     history.irreversible.truncate(WELL_MAX);
     let running = match phase {
         RolloutPhase::Succeeded => Some(&rollout.to),
@@ -186,7 +214,8 @@ pub(super) fn record_hooks(ledger: &mut Ledger, id: RolloutId, phase: RolloutPha
     };
     if let Some(running) = running {
         history.irreversible.retain(|hook| {
-            !ledger.is_older(running, &hook.version) && !ledger.lacks_hook(running, hook)
+            ledger.relation_to_hook(running, hook) == Some(CommitRelation::Newer)
+                || (!ledger.is_older(running, &hook.version) && !ledger.lacks_hook(running, hook))
         });
     }
     if phase == RolloutPhase::Succeeded {

@@ -47,7 +47,7 @@ pub(crate) fn record_history(ledger: &mut Ledger, id: RunId, history: &CommitGra
 
 impl ImageVersion {
     /// Its commit and watched ref, if it comes from this Repository.
-    fn place_in(&self, repository: &RepositoryName) -> Option<(&str, Option<&str>)> {
+    pub(crate) fn place_in(&self, repository: &RepositoryName) -> Option<(&str, Option<&str>)> {
         let source = match &self.published.as_ref()?.source {
             VersionSource::Branch(source) => Some(source),
             VersionSource::Upload => None,

@@ -201,3 +201,22 @@ fn an_amended_commit_can_be_the_fix_after_an_irreversible_hook() {
     world.settle();
     assert_eq!(serving(&world), [3, 3, 3]);
 }
+
+#[test]
+fn an_irreversible_hook_keeps_its_place_when_its_version_has_expired() {
+    let mut world = after_pushes(&["c1"]);
+    declare(&mut world, "hooks: { before: [drop] }");
+    deploy(&mut world, "c2");
+    declare(&mut world, "hooks: {}");
+    deploy(&mut world, "c3");
+    submit(&mut world, "c1", true);
+    world.settle();
+    let mut ledger = world.ledger.clone();
+    ledger.versions.remove(&world.version(2));
+    let crosses = [1, 3, 4].map(|number| {
+        ledger
+            .crossed_hook(prod(&world), &world.version(number))
+            .is_some()
+    });
+    assert_eq!(crosses, [true, false, true]);
+}
