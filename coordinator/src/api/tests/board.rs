@@ -1,10 +1,11 @@
 //! The board, the release page and the rollback dialog.
 
-use oast_ledger::state::Command;
+use oast_ledger::state::{Command, CommandReply};
+use oast_model::commits::{CommitGraph, parse_log};
 use oast_model::fleet::ObservedFleet;
 use oast_proto::v1;
 
-use super::group::{PIPELINE, publish, publish_pipeline};
+use super::group::{PIPELINE, finish_run_with, publish, publish_pipeline};
 use super::{ADMIN, FLEET, Member, http};
 use crate::web::tests::{form_of, instance, sign_in};
 
@@ -193,4 +194,48 @@ async fn the_promote_dialog_warns_of_a_version_that_the_fleet_rolled_back() {
     let text = page(&member, &cookie, "/").await;
     let warning = "web:2 was rejected or rolled back on live before.";
     assert!(text.contains(warning), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commits_between_two_fleets_include_those_of_a_former_url() {
+    let member = two_fleets().await;
+    let cookie = sign_in(&member, ADMIN).await;
+    let [a, b, c] = ["a", "b", "c"].map(|digit| digit.repeat(40));
+    let graph = CommitGraph::of(&parse_log(&format!(
+        "{c} {b}\0ann\n{b} {a}\0ann\n{a} \0ann"
+    )));
+    for commit in ['a', 'b', 'c'] {
+        if commit == 'c' {
+            let mut spec = member
+                .farm
+                .view()
+                .repositories()
+                .get("web")
+                .unwrap()
+                .spec
+                .clone();
+            spec.url = "https://example.com/moved.git".parse().unwrap();
+            let resource = Box::new(oast_model::resource::Resource::Repository(spec));
+            member
+                .lead(Command::ApplyResource {
+                    resource,
+                    expected: None,
+                })
+                .await;
+        }
+        let CommandReply::Run(run) = member.see(commit).await else {
+            panic!("a run begins");
+        };
+        let run = run.to_string();
+        finish_run_with(&member, &run, run.as_bytes(), PIPELINE, Some(graph.clone())).await;
+        conclude(&member).await;
+        if commit == 'a' {
+            submit(&member, &cookie, "promote-version", "on=live&version=web:1").await;
+            conclude(&member).await;
+        }
+    }
+    let services = board(&member, ADMIN).await;
+    let distance = services[0].cells[1].distance.as_ref().unwrap();
+    let ids: Vec<&String> = distance.added.iter().map(|one| &one.id).collect();
+    assert_eq!((ids, distance.complete), (vec![&c, &b], true));
 }

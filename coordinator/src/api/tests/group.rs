@@ -7,6 +7,7 @@ use std::time::Duration;
 use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_ledger::state::{Command, CommandReply, CommandRequest};
 use oast_model::bake::{BakedImage, SbomDigests};
+use oast_model::commits::CommitGraph;
 use oast_model::digest::Digest;
 use oast_model::fleet::ObservedFleet;
 use oast_model::pipeline::Arch;
@@ -75,6 +76,17 @@ pub(super) async fn publish_pipeline(
 
 /// Brings a new run to a published version.
 pub(super) async fn finish_run(leader: &Member, run: &str, disk: &[u8], file: &str) {
+    finish_run_with(leader, run, disk, file, None).await;
+}
+
+/// The same with the history that the source task reads.
+pub(super) async fn finish_run_with(
+    leader: &Member,
+    run: &str,
+    disk: &[u8],
+    file: &str,
+    history: Option<CommitGraph>,
+) {
     let begin = Command::BeginIncarnation {
         worker: "w1".parse().unwrap(),
         incarnation: 1,
@@ -92,7 +104,7 @@ pub(super) async fn finish_run(leader: &Member, run: &str, disk: &[u8], file: &s
         author: None,
         doubts: Vec::new(),
         ineffective: Vec::new(),
-        history: None,
+        history,
     };
     let image = BakedImage {
         base: "debian-12".into(),
