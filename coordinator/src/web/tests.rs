@@ -20,6 +20,7 @@ pub(crate) fn instance(number: u32, version: &str, healthy: bool) -> InstanceVie
         protected: None,
         logs: Default::default(),
         guest: None,
+        may_join: false,
     }
 }
 

@@ -109,6 +109,9 @@ pub struct InstanceView {
     pub healthy: bool,
     /// The load balancer sends it new connections.
     pub in_rotation: bool,
+    /// It does not serve, but is not drained either, so it will serve once it is healthy.
+    #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
+    pub may_join: bool,
     /// An address that reaches the instance without the load balancer.
     pub direct: Option<SocketAddr>,
     /// How often its disk was replaced.

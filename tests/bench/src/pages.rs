@@ -155,6 +155,7 @@ async fn changing(address: String, token: String) -> Result<()> {
         protected: None,
         logs: Default::default(),
         guest: None,
+        may_join: false,
     };
     let mut seen = ObservedFleet {
         instances: (0..INSTANCES).map(view).collect(),

@@ -222,6 +222,11 @@ fn instance_view(name: InstanceName, observation: &InstanceObservation) -> Insta
         },
         healthy: observation.health == ProviderHealth::Healthy,
         in_rotation: observation.is_serving(),
+        may_join: matches!(
+            observation.phase,
+            ProvisioningPhase::Creating | ProvisioningPhase::Running
+        ) && !observation.draining
+            && !observation.is_serving(),
         direct: observation.direct,
         replaced: observation.replaced,
         note: observation

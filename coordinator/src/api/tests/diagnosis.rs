@@ -77,6 +77,7 @@ fn instance(name: &str, unreachable: Option<&str>) -> InstanceView {
             }],
             ..GuestReport::default()
         }),
+        may_join: false,
     }
 }
 

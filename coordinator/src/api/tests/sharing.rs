@@ -107,6 +107,7 @@ impl Teams {
             protected: None,
             logs: Default::default(),
             guest: None,
+            may_join: false,
         };
         *self.member.eye.seen.lock().unwrap() = Some(ObservedFleet {
             instances: vec![instance],

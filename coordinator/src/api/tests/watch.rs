@@ -83,6 +83,7 @@ async fn a_fleet_is_shown_again_when_an_observation_changes() {
         protected: None,
         logs: Default::default(),
         guest: None,
+        may_join: false,
     };
     *member.eye.seen.lock().unwrap() = Some(ObservedFleet {
         instances: vec![instance],

@@ -235,6 +235,7 @@ fn running_instance(text: &str, healthy: bool) -> InstanceView {
         protected: None,
         logs: Default::default(),
         guest: None,
+        may_join: false,
     }
 }
 

@@ -91,6 +91,7 @@ fn seen(fleet: &FleetRecord, sick: impl Fn(usize) -> bool) -> ObservedFleet {
         protected: None,
         logs: Default::default(),
         guest: None,
+        may_join: false,
     });
     ObservedFleet {
         instances: instances.collect(),

@@ -36,12 +36,19 @@ pub(super) fn hold_undeclared(
         false => !fleet.spec.azure.as_ref().is_some_and(|azure| azure.adopt),
     };
     let all = seen.instances.iter().chain(&seen.undeclared);
-    let serving = all.filter(|view| view.available() && view.protected.is_none());
-    let names: Vec<InstanceName> = serving
+    let admitted =
+        all.filter(|view| (view.in_rotation || view.may_join) && view.protected.is_none());
+    let names: Vec<InstanceName> = admitted
         .filter(is_stray)
         .map(|view| view.name.clone())
         .collect();
-    (!names.is_empty()).then(|| match situation.in_repair {
+    // The worker of an interrupted batch may still create one.
+    let may_appear = release.is_some()
+        && situation
+            .in_repair
+            .iter()
+            .any(|name| !declared.contains(name));
+    (!names.is_empty() || may_appear).then(|| match situation.in_repair {
         [] => repair_decision(situation, names, BatchAction::Hold),
         _ => wait_decision("instances that the fleet no longer declares are leaving the rotation"),
     })

@@ -563,6 +563,7 @@ impl World {
                         protected: None,
                         logs: Default::default(),
                         guest: None,
+                        may_join: false,
                     });
                     instances.push(BatchInstance {
                         name: instance,

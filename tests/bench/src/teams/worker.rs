@@ -166,6 +166,7 @@ impl SimulatedWorker {
             protected: None,
             logs: Default::default(),
             guest: None,
+            may_join: false,
         };
         let cloud = self.cloud.lock().expect("no worker panics with it");
         let instances = cloud.get(&watch.fleet.name).into_iter().flatten();

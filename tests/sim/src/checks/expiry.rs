@@ -181,6 +181,7 @@ mod tests {
             protected: None,
             logs: Default::default(),
             guest: None,
+            may_join: false,
         };
         ObservedFleet {
             instances: vec![instance],

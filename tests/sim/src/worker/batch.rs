@@ -260,6 +260,9 @@ impl BatchJob {
             self.instances[place].end(true, "is deleted");
             return Want::Nothing;
         }
+        if self.order.action == BatchAction::Hold && seen.is_some_and(|seen| seen.creating) {
+            return Want::Nothing;
+        }
         if self.order.action == BatchAction::Hold && seen.is_some_and(|seen| !seen.running) {
             return self.fail_instance(place, "it stopped");
         }

@@ -134,6 +134,7 @@ fn view(cloud: &Cloud, seen: &Seen) -> InstanceView {
         },
         healthy: seen.healthy,
         in_rotation: seen.serves(),
+        may_join: (seen.creating || seen.running) && !seen.draining && !seen.serves(),
         direct: None,
         replaced: seen.replaced,
         note: String::new(),

@@ -30,6 +30,8 @@ const DRAIN_GRACE: Duration = Duration::from_secs(2);
 /// The longest drain that overlaps the start of a replacement, which takes about as long. A longer
 /// one would leave the old machine to the next batch.
 const OVERLAP_MAX: Duration = Duration::from_secs(60);
+/// How long one attempt waits for a starting instance that is to stand by.
+const START_MAX: Duration = Duration::from_secs(60);
 /// Polling interval for a gate that has not passed.
 const GATE_PAUSE: Duration = Duration::from_millis(50);
 /// Consecutive bad responses that fail a gate. A single one may come from a service that is still
@@ -117,7 +119,14 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         let order = &self.work.batch.order;
         match order.action {
             BatchAction::Remove => return self.remove().await,
-            BatchAction::Hold => return self.stand_by().await,
+            BatchAction::Hold => {
+                // An interrupted batch may have left it starting, and only a running machine can be drained.
+                self.wait_until(START_MAX, |seen| {
+                    seen.is_none_or(|seen| seen.phase != ProvisioningPhase::Creating)
+                })
+                .await;
+                return self.stand_by().await;
+            }
             BatchAction::Deploy(_) | BatchAction::Restart => {}
         }
         self.change().await?;

@@ -229,6 +229,7 @@ mod tests {
                 agent: None,
             },
             guest: None,
+            may_join: false,
         };
         let instances: Vec<InstanceView> = (0..all).map(view).collect();
         let probe = GateProbe {

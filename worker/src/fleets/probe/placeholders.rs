@@ -145,6 +145,7 @@ mod tests {
             protected: None,
             logs: Default::default(),
             guest: None,
+            may_join: false,
         };
         let views: Vec<InstanceView> = addresses.iter().enumerate().map(view).collect();
         InstanceSelection::of(&fleet, views.iter())

@@ -256,3 +256,55 @@ fn a_pause_after_an_irreversible_hook_leaves_no_untouched_instance_drained() {
     world.settle();
     assert_eq!(serving(&world), [1, 1, 2]);
 }
+
+#[test]
+fn a_rollback_ends_only_when_no_surge_instance_can_begin_to_serve() {
+    for (state, in_rotation) in [
+        (InstanceState::Creating, false),
+        (InstanceState::Running, false),
+        (InstanceState::Running, true),
+    ] {
+        let mut world = running(1);
+        declare(
+            &mut world,
+            "rollout: { strategy: { maxUnavailable: 0, maxSurge: 1 } }",
+        );
+        world.push("c2");
+        while serving(&world) != [1, 1, 1, 2] {
+            assert!(world.work() || world.reconcile());
+        }
+        let spare = world.seen.instances.last_mut().expect("the surge instance");
+        (spare.state, spare.healthy) = (state, false);
+        (spare.in_rotation, spare.may_join) = (in_rotation, !in_rotation);
+        move_to(&mut world, 1, true);
+        while prod(&world).active.is_some() {
+            assert!(world.work() || world.reconcile());
+        }
+        let spare = world
+            .seen
+            .instance(&name("a-3"))
+            .expect("it is deleted later");
+        assert!(!spare.in_rotation && !spare.may_join, "{spare:?}");
+    }
+}
+
+#[test]
+fn the_fix_that_is_suggested_for_a_revoked_version_is_accepted() {
+    let mut world = running(1);
+    declare(&mut world, "hooks: { before: [drop] }");
+    world.bad = Some(world.version(2));
+    deploy(&mut world, "c2");
+    deploy(&mut world, "c3");
+    assert_eq!(world.ledger.suggested_fix(open(&world)), None);
+    world.farm(Command::RevokeVersion {
+        version: world.version(2),
+        reason: Some("a flaw".to_owned()),
+    });
+    assert_eq!(
+        world.ledger.suggested_fix(open(&world)),
+        Some(&world.version(3))
+    );
+    move_to(&mut world, 3, false);
+    world.settle();
+    assert_eq!(serving(&world), [3, 3, 3]);
+}
