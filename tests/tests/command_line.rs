@@ -84,3 +84,28 @@ fn split_arguments(line: &str) -> Vec<&str> {
     });
     words.skip(1).collect()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_is_suggested_only_while_it_can_start() -> Result<()> {
+    let Some(farm) = start_recorded_farm("a_retry_is_suggested_only_while_it_can_start").await?
+    else {
+        return Ok(());
+    };
+    let cli = farm.cli();
+    cli.run(&["rollout", "abort", FLEET, "--yes"])?;
+    let suggested = until("a retry is suggested", START, async || {
+        let shown = cli.run(&["fleet", "show", FLEET])?.said();
+        Ok(seen(
+            shown.contains("oast rollout retry").then_some(()),
+            shown,
+        ))
+    });
+    farm.explain(suggested.await)?;
+    cli.run(&["image", "revoke", "web:2", "--reason", "a flaw", "--yes"])?;
+    let shown = cli.run(&["fleet", "show", FLEET])?.said();
+    ensure!(
+        shown.contains("rolled back") && !shown.contains("oast rollout retry"),
+        "{shown}"
+    );
+    farm.finish().await
+}

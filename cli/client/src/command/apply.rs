@@ -196,7 +196,7 @@ async fn confirm_and_apply(
                 if !now.rollout.is_empty() && !args.wait {
                     let id = &now.rollout;
                     print_note(format!(
-                        "Rollout {id} is deploying the new settings. To follow it: oast watch {id}"
+                        "Rollout {id} will bring the new settings. To follow it: oast watch {id}"
                     ));
                 }
                 responses.push(now);

@@ -16,6 +16,8 @@ use std::io::IsTerminal;
 use oast_daemon::exit::ProcessExit;
 use oast_proto::{release, v1};
 
+use crate::command::rollouts::rollout::control::request_plan;
+use crate::command::rollouts::rollout::fetch_rollout;
 use crate::fail::needs_linux;
 
 pub(crate) use self::last_rollback::fetch_last_rollback;
@@ -184,12 +186,17 @@ pub async fn show_fleet(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let fleet = fetch_fleet(&client, name).await?;
-    let rollback = match output.is_text() {
-        true => fetch_last_rollback(&client, &fleet).await?,
-        false => String::new(),
+    let (rollback, retry) = match output.is_text() {
+        true => (
+            fetch_last_rollback(&client, &fleet).await?,
+            retry_advice(&client, &fleet).await,
+        ),
+        false => (String::new(), None),
     };
     let fleet = json::Fleet::from(fleet);
-    output.one(name, &fleet, || format_fleet_details(&fleet, &rollback))?;
+    output.one(name, &fleet, || {
+        format_fleet_details(&fleet, &rollback, retry)
+    })?;
     Ok(ProcessExit::Ok)
 }
 
@@ -225,7 +232,7 @@ async fn watch_fleet(
             match event {
                 FollowEvent::Fleet(fleet) => {
                     let fleet = json::Fleet::from(fleet);
-                    let mut text = format_fleet_details(&fleet, "");
+                    let mut text = format_fleet_details(&fleet, "", None);
                     if text == last && output.is_text() {
                         return Ok(());
                     }
@@ -313,13 +320,22 @@ fn blocked_settings(fleet: &json::Fleet) -> String {
     }
 }
 
-/// How to repeat the last rollout, if it has failed and a version is blocked.
-fn retry_advice(fleet: &json::Fleet) -> String {
+/// How to repeat the last rollout, if it has failed, a version is blocked, and it could start again.
+async fn retry_advice(client: &FarmClient, fleet: &v1::Fleet) -> Option<String> {
     let has_failed = matches!(fleet.last_phase.as_str(), "rolled_back" | "failed");
-    match has_failed && fleet.active_rollout.is_empty() && !fleet.barred.is_empty() {
-        true => format!("oast rollout retry {}", fleet.last_rollout),
-        false => String::new(),
+    if !has_failed || !fleet.active_rollout.is_empty() || fleet.barred.is_empty() {
+        return None;
     }
+    let request = v1::PlanRolloutRequest {
+        fleet: fleet.name.clone(),
+        version: fetch_rollout(client, &fleet.last_rollout).await.ok()?.to,
+        again: true,
+        ..v1::PlanRolloutRequest::default()
+    };
+    let plan = request_plan(client, request).await.ok()?;
+    plan.problem
+        .is_empty()
+        .then(|| format!("oast rollout retry {}", fleet.last_rollout))
 }
 
 fn outdated_secrets(fleet: &json::Fleet) -> String {
@@ -351,7 +367,7 @@ fn dash_if_empty(text: &str) -> String {
 }
 
 /// `rollback` is the result of [`fetch_last_rollback`].
-fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
+fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<String>) -> String {
     let label = |version: &String, revision: u64| {
         let release = release::release_name(version, revision);
         match fleet.revoked.contains(version) {
@@ -403,7 +419,7 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str) -> String {
         ("Secrets", outdated_secrets(fleet)),
         ("Rollout", rollout),
         ("Rolled back to", rollback.to_owned()),
-        ("Retry", retry_advice(fleet)),
+        ("Retry", retry.unwrap_or_default()),
         ("To deploy", first_rollout_advice(fleet)),
         ("Next", fleet.requested.clone()),
         ("Dropped", fleet.dropped.clone()),
@@ -497,7 +513,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            format_fleet_details(&fleet.into(), ""),
+            format_fleet_details(&fleet.into(), "", None),
             "\
 Fleet    web-prod
 Healthy  1/2
@@ -534,7 +550,7 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             ..Default::default()
         });
         assert_eq!(rollout_state(&fleet), "ro-9 awaiting approval");
-        let text = format_fleet_details(&fleet, "");
+        let text = format_fleet_details(&fleet, "", None);
         for line in ["Status   revoked\n", "Healthy  0/1\n", "web:1 (revoked)\n"] {
             assert!(text.contains(line), "{line} in {text}");
         }
@@ -557,7 +573,11 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             last_phase: "rolled_back".into(),
             ..v1::Fleet::default()
         });
-        let text = format_fleet_details(&fleet, "shop:1 by ann: slow");
+        let text = format_fleet_details(
+            &fleet,
+            "shop:1 by ann: slow",
+            Some("oast rollout retry ro-9".into()),
+        );
         for part in [
             "Rolled back to    shop:1 by ann: slow",
             "settings +3 (change them, or run `oast rollout start stg shop:1 --again`)",
