@@ -345,14 +345,18 @@ fn waits_for(ledger: &Ledger, run: RunId, other: RunId) -> bool {
 }
 
 fn dependent_runs(ledger: &Ledger, id: RunId) -> Vec<RunId> {
-    let waiting = ledger.known.marks.get(&DependencyKey::After(id));
+    let mut waiting: BTreeSet<RunId> = ledger.known.marks.get(&DependencyKey::After(id)).collect();
+    // The index lacks the runs that began to wait during this command.
+    if ledger.has(Feature::OvertakenBakes) {
+        waiting.extend(ledger.runs.touched());
+    }
     let still = |run: &RunId| {
         ledger
             .runs
             .get(run)
             .is_some_and(|run| run.after == Some(id))
     };
-    waiting.filter(still).collect()
+    waiting.into_iter().filter(still).collect()
 }
 
 /// Holds a run before its bake if another run is building one of its input images. Returns false if

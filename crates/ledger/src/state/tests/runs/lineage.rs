@@ -1,5 +1,6 @@
 //! A bake learns which images it may replace.
 
+use oast_model::pipeline::ConcurrencySpec;
 use oast_model::shared::SharedValue;
 use oast_model::task::{BakeLineage, EndStatus, StepPhase, StepRecord};
 
@@ -148,6 +149,40 @@ fn an_overtaken_run_goes_on_when_the_later_ones_end_without_a_version() {
     cancel(&mut world, runs[2]);
     world.settle();
     assert_eq!(channel_run(&world), runs[0]);
+}
+
+#[test]
+fn an_overtaken_run_goes_on_when_one_command_ends_all_later_ones() {
+    let read_in_group = |world: &mut World, commit: &str, cancel_in_progress: bool| {
+        let run = world.push(commit);
+        let token = lease(world, run);
+        let work = world.ledger.assignment(token).expect("work").work;
+        let mut output = Box::new(world.carry_out(token, work));
+        let WorkOutput::Source(source) = &mut *output else {
+            panic!("not a source")
+        };
+        let max = if cancel_in_progress { 1 } else { 2 };
+        source.pipeline.concurrency = Some(ConcurrencySpec {
+            group: "deploy".into(),
+            max,
+            cancel_in_progress,
+        });
+        let report = TaskReport::Finished(AttemptOutcome::Succeeded(output));
+        world.worker(token, report).expect("accepted");
+        run
+    };
+    let mut world = newest_world();
+    let first = world.push("c1");
+    let slow = begin_bake(&mut world, first);
+    for commit in ["c2", "c3"] {
+        let run = read_in_group(&mut world, commit, false);
+        let token = lease(&mut world, run);
+        finish(&mut world, token);
+    }
+    finish(&mut world, slow);
+    assert!(overtaker(&world, first).is_some());
+    read_in_group(&mut world, "c4", true);
+    assert_eq!(overtaker(&world, first), None);
 }
 
 #[test]
