@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest};
+use oast_ledger::state::{AppliedCommand, Command, CommandReply, CommandRequest, Ledger};
 use oast_model::ids::{LeaseToken, Seq, TaskId};
-use oast_model::task::TaskReport;
+use oast_model::task::{AttemptOutcome, TaskKind, TaskReport};
 
 use super::Wrong;
 use super::leases::{ends_task, granted};
@@ -21,7 +21,12 @@ pub struct Steps {
 
 impl Steps {
     /// A command was applied.
-    pub fn applied(&mut self, request: &CommandRequest, applied: &AppliedCommand) -> Wrong {
+    pub fn applied(
+        &mut self,
+        request: &CommandRequest,
+        applied: &AppliedCommand,
+        ledger: &Ledger,
+    ) -> Wrong {
         if let Some((task, token)) = granted(request, applied) {
             self.tasks.insert(token, task);
             let finished = self.finished.contains(&task);
@@ -36,11 +41,17 @@ impl Steps {
             // An `Unchanged` reply means that the layer was revoked meanwhile and is not accepted.
             (Command::Report { token, report }, Ok(CommandReply::Done)) => {
                 let task = *self.tasks.get(token)?;
+                let is_removal = ledger
+                    .tasks()
+                    .get(&task)
+                    .is_some_and(|open| matches!(open.kind, TaskKind::Unpublish(_)));
                 match &**report {
                     TaskReport::StepFinished { step, .. } => {
                         let again = self.done.insert((task, *step), applied.seq);
                         again.map(|at| format!("step {step} of {task} was done at {at} already"))
                     }
+                    // A deletion in the gallery is repeated until it succeeds.
+                    TaskReport::Finished(AttemptOutcome::Failed { .. }) if is_removal => None,
                     report if ends_task(report) => {
                         let new = self.finished.insert(task);
                         (!new).then(|| format!("{task} was finished twice"))

@@ -269,7 +269,10 @@ impl World {
             let wrong = self.checks.promises.applied(&outside, request, applied);
             self.record_violation(wrong);
         }
-        let wrong = self.checks.steps.applied(request, applied);
+        let wrong = self
+            .checks
+            .steps
+            .applied(request, applied, self.oracle.ledger());
         self.record_violation(wrong);
         let wrong = self.checks.submissions.applied(request, applied);
         self.record_violation(wrong);
