@@ -150,7 +150,10 @@ fn proposal_for(
     decision: PlannerDecision,
 ) -> (Option<String>, Option<Timestamp>, Option<Command>) {
     match decision {
-        PlannerDecision::Begin(begin) => {
+        PlannerDecision::Begin(mut begin) => {
+            if begin.rollout.is_none() && fleet.active.is_some() && view.has(Feature::MoveKinds) {
+                begin.terms.planned_at = Some(view.seq());
+            }
             let note = match fleet.deleting {
                 true => "its scale sets are being deleted".to_owned(),
                 false => format!("starting a batch of {}", begin.instances.len()),

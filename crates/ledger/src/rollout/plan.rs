@@ -376,6 +376,7 @@ fn plan_rollout(
                     false => Vec::new(),
                 },
                 replaces,
+                planned_at: None,
             },
             false => BatchTerms::default(),
         },

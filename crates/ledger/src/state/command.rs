@@ -649,6 +649,9 @@ pub struct BatchTerms {
     /// See [`oast_model::task::BatchOrder::replaces`]. Since cluster version 4.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replaces: BTreeMap<InstanceName, u32>,
+    /// The last command that the plan of a repair took into account. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned_at: Option<Seq>,
 }
 
 /// The number of [`Command::SubmitRun`].
@@ -789,6 +792,7 @@ impl Command {
             Command::BeginRollout { by_hand, .. } if !is_default(by_hand) => {
                 Feature::RolloutSteering
             }
+            Command::BeginBatch(begin) if begin.terms.planned_at.is_some() => Feature::MoveKinds,
             Command::BeginBatch(begin) if !begin.terms.replaces.is_empty() => {
                 Feature::InstanceReplacement
             }

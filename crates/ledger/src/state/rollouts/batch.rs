@@ -315,6 +315,19 @@ fn check_repair(
             begin.fleet
         )));
     }
+    // A later batch may have restored its instances, which would then leave service outside the budget.
+    let last = fleet
+        .active
+        .and_then(|id| ledger.rollouts.get(&id)?.batches.last());
+    if last
+        .zip(begin.terms.planned_at)
+        .is_some_and(|(batch, planned_at)| batch.task.seq > planned_at)
+    {
+        return Err(CommandRejection::WrongState(format!(
+            "fleet `{}` has begun a batch since the repair was planned",
+            begin.fleet
+        )));
+    }
     match &begin.action {
         BatchAction::Restart => Ok(()),
         BatchAction::Hold if ledger.has(Feature::UndeclaredSets) => Ok(()),

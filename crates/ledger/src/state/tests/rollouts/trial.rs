@@ -227,3 +227,34 @@ fn the_budget_goes_to_the_canary_that_fails_while_a_later_batch_soaks() {
     assert_eq!(serving(&world), [1, 2]);
     assert!(!canary(&mut world).in_rotation);
 }
+
+#[test]
+fn a_repair_that_was_planned_before_a_batch_does_not_undo_it() {
+    let mut world = awaiting_approval("rollback");
+    let repair = |world: &World| {
+        Command::BeginBatch(BeginBatch {
+            fleet: name("web-prod"),
+            generation: prod(world).generation,
+            rollout: None,
+            instances: vec![name("a-1")],
+            action: BatchAction::Deploy(world.version(1)),
+            unavailable: vec![name("a-1")],
+            terms: BatchTerms {
+                planned_at: Some(world.ledger.seq()),
+                ..BatchTerms::default()
+            },
+        })
+    };
+    let late = repair(&world);
+    steer(&mut world, "bob", RolloutControl::Approve).expect("approved");
+    world.seen.readings[0].instance = Some(name("a-1"));
+    while open(&world).batches.len() < 3 {
+        assert!(world.work() || world.reconcile());
+    }
+    world
+        .ask(Principal::farm(), None, late)
+        .expect_err("a-1 serves the new version");
+    world
+        .ask(Principal::farm(), None, repair(&world))
+        .expect("this plan is current");
+}
