@@ -105,7 +105,7 @@ fn a_rollback_is_remembered(stage: &Stage, old: &str, new: &str) -> Result<()> {
     let status = stage.cli.good(&["status"])?;
     let note = format!("{LIVE} was rolled back to {old} by ");
     ensure!(
-        status.contains(&note) && status.contains("too slow"),
+        status.contains(&note) && status.contains(r"too\nslow"),
         "{status}"
     );
     let plan = ["rollout", "plan", LIVE, new, "--override-policy", "a drill"];
