@@ -292,10 +292,10 @@ impl FleetObserver {
     }
 
     /// Records an observation, unless it equals the previous one.
-    fn publish(&self, fleet: &str, watch: &FleetWatch, observation: ObservedFleet) {
+    pub(super) fn publish(&self, fleet: &str, watch: &FleetWatch, observation: ObservedFleet) {
         let mut state = self.state();
-        // Ignore results from a watch task that has been replaced.
-        let current = state.fleets.get(fleet).is_none_or(|w| w.spec == *watch);
+        // Ignore results from a watch task that has been replaced or stopped.
+        let current = state.fleets.get(fleet).is_some_and(|w| w.spec == *watch);
         if !current || state.newest.get(fleet) == Some(&observation) {
             return;
         }

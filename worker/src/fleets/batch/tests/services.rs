@@ -279,7 +279,16 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
             fleet: "web-prod".to_owned(),
             spec: spec.pack().into(),
         }]);
+        spec
     };
+    let stopped = watch(0);
+    observer.pause();
+    observer.publish("web-prod", &stopped, Default::default());
+    assert!(
+        observer.take().is_empty(),
+        "the next leader gets no old result"
+    );
+
     watch(0);
     let has_release = |view: &InstanceView| view.guest.as_ref().unwrap().revision == Some(7);
     assert!(next_view(&observer, has_release).await.available());
