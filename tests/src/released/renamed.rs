@@ -6,8 +6,9 @@ use anyhow::{Result, ensure};
 
 use super::{FLEET, IMAGE, SECRET, TEAM, repository};
 use crate::cli::Cli;
-use crate::farm::Farm;
+use crate::farm::{Farm, START};
 use crate::git::Copy;
+use crate::wait::{seen, until};
 
 /// The team's new name.
 const NEW_NAME: &str = "storefront";
@@ -55,6 +56,16 @@ pub async fn rename(farm: &Farm, old: &Cli) -> Result<()> {
 
 /// How often each instance has been replaced.
 async fn replacements(farm: &Farm) -> Result<Vec<(String, u32)>> {
-    let instances = farm.fleet(FLEET).await?.instances.into_iter();
-    Ok(instances.map(|one| (one.name, one.replaced)).collect())
+    until("the fleet is observed", START, async || {
+        let fleet = farm.fleet(FLEET).await?;
+        let counts = fleet
+            .instances
+            .iter()
+            .map(|one| (one.name.clone(), one.replaced));
+        Ok(seen(
+            (!fleet.instances.is_empty()).then(|| counts.collect()),
+            format!("{fleet:?}"),
+        ))
+    })
+    .await
 }
