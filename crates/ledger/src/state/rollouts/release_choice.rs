@@ -470,12 +470,12 @@ impl Ledger {
         earlier.map_or(fleet.releases.good, |earlier| earlier.revision)
     }
 
-    /// How the declared settings differ from those of the fleet's target.
+    /// How the declared settings differ from those of the fleet's target, or else of its good release.
     pub fn unreleased_changes(&self, fleet: &FleetRecord) -> Vec<SettingChange> {
         let target = self.revision(&fleet.spec.name, self.target_revision(fleet));
-        match fleet.target {
-            Some(_) => fleet.changes_between(target, &declared_settings(fleet)),
-            None => Vec::new(),
+        match fleet.target.is_some() || fleet.good.is_some() {
+            true => fleet.changes_between(target, &declared_settings(fleet)),
+            false => Vec::new(),
         }
     }
 

@@ -182,6 +182,8 @@ impl Ledger {
         fleet: &FleetRecord,
     ) -> Option<ReasonCode> {
         let target = fleet.target.as_ref().map(|target| &target.version);
+        // A revoked version still serves after a failed rollout, but is no target.
+        let target = target.or(fleet.good.as_ref());
         let queued = fleet.requested.as_ref().map(|queued| &queued.version);
         let cause = target.into_iter().chain(queued).find_map(|current| {
             let (version, current) = (version.clone(), current.clone());

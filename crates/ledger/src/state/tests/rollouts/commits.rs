@@ -220,3 +220,42 @@ fn an_irreversible_hook_keeps_its_place_when_its_version_has_expired() {
     });
     assert_eq!(crosses, [true, false, true]);
 }
+
+/// `c2` serves, but the fleet has no target.
+fn after_abort_on_revoked_version() -> World {
+    let mut world = after_pushes(&["c2"]);
+    declare(&mut world, APPROVAL);
+    deploy(&mut world, "c3");
+    world.farm(Command::RevokeVersion {
+        version: world.version(1),
+        reason: Some("a flaw".to_owned()),
+    });
+    world.farm(Command::AbortRollout {
+        rollout: open(&world).id,
+        reason: "by mistake".into(),
+        errored: false,
+    });
+    world.settle();
+    declare(&mut world, "hooks: {}");
+    assert_eq!(prod(&world).target, None);
+    world
+}
+
+#[test]
+fn a_retry_stays_behind_a_revoked_version_that_still_serves() {
+    let mut world = after_abort_on_revoked_version();
+    submit(&mut world, "c1", false);
+    world.settle();
+    assert_eq!(prod(&world).target, None);
+    submit(&mut world, "c3", false);
+    world.settle();
+    assert_eq!(current(&world)[0], "c3");
+}
+
+#[test]
+fn settings_that_a_revoked_version_cannot_take_are_unreleased() {
+    let mut world = after_abort_on_revoked_version();
+    assert!(world.ledger.unreleased_changes(prod(&world)).is_empty());
+    declare(&mut world, "settings: { env: { URL: new } }");
+    assert_eq!(world.ledger.unreleased_changes(prod(&world)).len(), 1);
+}
