@@ -253,9 +253,19 @@ fn settings_delay_note(
     if let (None, Some((id, _))) = (&stored.target, stored.last)
         && stored.good.is_none()
     {
+        let is_usable = |version| view.rollout_blocker(stored, version).is_none();
+        let advice = match stored.barred.iter().all(is_usable) {
+            true => format!("To try again: oast rollout retry {name}"),
+            false => "Roll out another version.".to_owned(),
+        };
         return Some(format!(
-            "Fleet {name} runs nothing, because {id} failed. To try again: oast rollout retry {name}"
+            "Fleet {name} runs nothing, because {id} failed. {advice}"
         ));
+    }
+    if stored.target.is_none() {
+        let changes = view.unreleased_changes(&view.redeclared(stored, spec));
+        return (!changes.is_empty())
+            .then(|| format!("The settings of fleet {name} are held until its next version."));
     }
     if view
         .unreleased_changes(changed.as_ref().unwrap_or(stored))

@@ -195,7 +195,8 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
                 a.incoming href={ "/rollouts/" (fleet.active_rollout) } {
                     @match &cell.incoming_commit {
                         Some(commit) => {
-                            "Deploying: " (commits::commit_title(commit))
+                            @if fleet.frozen.is_some() { "Next: " } @else { "Deploying: " }
+                            (commits::commit_title(commit))
                             @if !commit.branch.is_empty() { " (" (commit.branch) ")" }
                         }
                         None => { "Rollout " (fleet.active_rollout) }

@@ -128,13 +128,8 @@ pub(super) async fn for_settings(
                 }
                 SettingsProgress::Done => failure,
                 SettingsProgress::Down => {
-                    let command = if fleet.good.is_empty() {
-                        "rollout retry"
-                    } else {
-                        "fleet show"
-                    };
                     print_note(strip_control_sequences(&format!(
-                        "error: fleet {0} does not serve these settings: run `oast {command} {0}`",
+                        "error: fleet {0} does not serve these settings: run `oast fleet show {0}`",
                         fleet.name
                     )));
                     Some(ProcessExit::Failed)
