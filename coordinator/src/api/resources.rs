@@ -548,7 +548,7 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
     let has_rollout = view.fleet_with_new_settings(desired_resource).is_some();
     let later = fleet
         .filter(|_| !has_rollout)
-        .and_then(|fleet| fleet.deferred_changes(desired_resource));
+        .and_then(|fleet| view.deferred_changes(fleet, desired_resource));
     let older =
         |gate: &RolloutGate| matches!(gate, RolloutGate::Approval(approval) if !approval.by_others);
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));

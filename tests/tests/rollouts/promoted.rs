@@ -83,6 +83,7 @@ pub async fn play(stage: &Stage) -> Result<()> {
     for command in [
         &["rollout", "start", LIVE, broken][..],
         &["rollout", "start", LIVE, broken, "--yes"],
+        &["rollout", "start", TRIAL, broken, "--yes"],
         &["rollout", "retry", &rejecting.last_rollout],
     ] {
         stage

@@ -217,6 +217,7 @@ pub(crate) fn settings_notes(
         stored.filter(|_| fleet_to_roll_out(view, desired_resource, hold).is_none())
         && let Some(good) = &fleet.good
         && fleet.active.is_none()
+        && view.rollout_blocker(fleet, good).is_none()
     {
         for hook in view.outstanding_hooks(&view.redeclared(fleet, spec)) {
             notes.push(format!("Hook {hook} has not run for {good}. To run it now: oast rollout start {name} {good}"));
@@ -259,13 +260,21 @@ fn settings_delay_note(
             false => "Roll out another version.".to_owned(),
         };
         return Some(format!(
-            "Fleet {name} runs nothing, because {id} failed. {advice}"
+            "Fleet {name} has no stable release, because {id} failed. {advice}"
         ));
     }
-    if stored.target.is_none() {
-        let changes = view.unreleased_changes(&view.redeclared(stored, spec));
-        return (!changes.is_empty())
-            .then(|| format!("The settings of fleet {name} are held until its next version."));
+    if view
+        .unreleased_changes(&view.redeclared(stored, spec))
+        .is_empty()
+    {
+        return None;
+    }
+    if stored.active.is_none()
+        && let Some(problem) = view.rollout_blocker(stored, stored.good.as_ref()?)
+    {
+        return Some(format!(
+            "The changes of fleet {name} wait for its next version: {problem}"
+        ));
     }
     if view
         .unreleased_changes(changed.as_ref().unwrap_or(stored))

@@ -287,16 +287,20 @@ fn is_revoked(view: &Ledger, version: &VersionRef) -> bool {
     record.is_some_and(|record| record.revoked.is_some())
 }
 
-/// Replaces a policy's refusal of a revoked version, because overriding the policy would not help.
+/// Replaces the refusal of a revoked version by a policy or a block: no override or retry would help.
 pub(crate) fn prefer_revocation(
     view: &Ledger,
     fleet: &FleetRecord,
     version: &VersionRef,
     refusal: Status,
 ) -> Status {
-    let is_policy = oast_proto::fault::stable_reason(&refusal).as_deref() == Some("POLICY");
+    let is_secondary = match oast_proto::fault::stable_reason(&refusal).as_deref() {
+        Some("POLICY") => true,
+        Some("FORBIDDEN") => fleet.barred.contains(version),
+        _ => false,
+    };
     match view.rollout_blocker(fleet, version) {
-        Some(problem) if is_policy && is_revoked(view, version) => {
+        Some(problem) if is_secondary && is_revoked(view, version) => {
             status::from_rejection(&CommandRejection::from(problem))
         }
         _ => refusal,

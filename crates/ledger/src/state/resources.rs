@@ -9,9 +9,7 @@ use oast_model::names::TeamName;
 use oast_model::pipeline::{OnFailure, RolloutGate, RolloutStrategy};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::reason::EndReason;
-use oast_model::resource::{
-    FleetSpec, HealthSpec, RepositorySpec, Resource, ResourceKind, TeamSpec,
-};
+use oast_model::resource::{FleetSpec, RepositorySpec, Resource, ResourceKind, TeamSpec};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -194,37 +192,6 @@ pub struct RanWell {
 }
 
 impl FleetRecord {
-    /// Describes the parts of a new declaration that do not apply to instances immediately; None if
-    /// all do.
-    pub fn deferred_changes(&self, desired_spec: &FleetSpec) -> Option<String> {
-        self.good.as_ref()?;
-        let now = &self.spec;
-        // The leader applies `replaceAfter` at once.
-        let health = HealthSpec {
-            replace_after: desired_spec.health.replace_after,
-            ..now.health.clone()
-        };
-        let changed = [
-            ("health check", health != desired_spec.health),
-            ("drain timeout", now.drain != desired_spec.drain),
-            ("served port", now.serve != desired_spec.serve),
-            ("metrics endpoint", now.metrics != desired_spec.metrics),
-            ("`local` value", now.local != desired_spec.local),
-        ];
-        let changed: Vec<&str> = changed
-            .into_iter()
-            .filter_map(|(what, changed)| changed.then_some(what))
-            .collect();
-        let name = &now.name;
-        (!changed.is_empty()).then(|| {
-            format!(
-                "The change of the {} of fleet {name} takes effect with its next rollout. To \
-                 apply it now: oast fleet restart {name}",
-                changed.join(" and the ")
-            )
-        })
-    }
-
     /// The fleet's declared number of instances.
     pub fn total(&self) -> u32 {
         self.spec.sets.iter().map(|set| set.count).sum()

@@ -25,7 +25,7 @@ const START_MAX: Duration = Duration::from_secs(10 * 60);
 enum SettingsProgress<'a> {
     /// The fleet runs them, or has had no rollout yet.
     Done,
-    /// No instance serves them.
+    /// No instance serves them, or a failed rollout has left another release on some.
     Down,
     /// They are released, and declared instances have yet to serve them.
     Growing,
@@ -57,6 +57,12 @@ fn settings_progress<'f>(
         && fleet.total > 0
         && (declared().any(|one| starting.contains(&one.name) && one.condition != "serving")
             || !(is_down || declared().any(|one| one.healthy)));
+    let is_other = |one: &v1::Instance| {
+        one.in_rotation
+            && (&one.version, one.settings_revision) != (&fleet.good, fleet.good_revision)
+    };
+    let is_mixed =
+        fleet.last_phase == "failed" && fleet.target.is_empty() && declared().any(is_other);
     let is_first = fleet.good.is_empty() && fleet.total > 0;
     let is_moving = is_target && (is_first || fleet.target_revision != fleet.good_revision);
     match fleet.active_rollout.as_str() {
@@ -64,6 +70,7 @@ fn settings_progress<'f>(
         id if !id.is_empty() && (fleet.settings_queued || is_moving) => {
             SettingsProgress::Behind(id)
         }
+        "" if is_target && is_mixed => SettingsProgress::Down,
         "" if is_target && is_growing => SettingsProgress::Growing,
         "" if is_target && (has_failed || is_down) => SettingsProgress::Down,
         _ if is_target => SettingsProgress::Done,
@@ -198,6 +205,28 @@ mod tests {
             settings_progress(&fleet, &mut BTreeSet::new()),
             SettingsProgress::Down
         );
+    }
+
+    #[test]
+    fn a_release_that_could_not_be_rolled_back_is_not_what_was_applied() {
+        for (left, expected) in [(1, SettingsProgress::Done), (2, SettingsProgress::Down)] {
+            let instance = |settings_revision: u64| v1::Instance {
+                version: "web:1".into(),
+                settings_revision,
+                healthy: true,
+                in_rotation: true,
+                ..Default::default()
+            };
+            let fleet = v1::Fleet {
+                good: "web:1".into(),
+                good_revision: 1,
+                last_phase: "failed".into(),
+                total: 2,
+                instances: [left, 1].map(instance).into(),
+                ..Default::default()
+            };
+            assert_eq!(settings_progress(&fleet, &mut BTreeSet::new()), expected);
+        }
     }
 
     #[test]

@@ -485,6 +485,12 @@ pub async fn abort_rollout(
         )),
         None => {}
     }
+    if rollout.phase == "failed" && !rollout.batches.is_empty() {
+        print_note(strip_control_sequences(&format!(
+            "warning: fleet {} has no stable version that may run, so the updated instances keep {}. Roll out another version.",
+            rollout.fleet, rollout.to
+        )));
+    }
     let text = format!("rollout {id} is {}\n", rollout.phase.replace('_', " "));
     output.one(id, &json::Rollout::from(rollout), || text)?;
     if output.is_text() {

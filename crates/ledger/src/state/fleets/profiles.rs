@@ -8,7 +8,7 @@ use oast_model::fleet::instances::instance_names;
 use oast_model::fleet::{ObservedFleet, SettingsRevision};
 use oast_model::ids::RolloutId;
 use oast_model::release::SettingChange;
-use oast_model::resource::{FleetSpec, InstanceProfile, ProviderKind};
+use oast_model::resource::{FleetSpec, HealthSpec, InstanceProfile, ProviderKind};
 use oast_model::task::{BatchAction, BatchOrder};
 
 use crate::state::{ApplyContext, FleetRecord, Ledger, RevisionRecord, Rollout, RolloutPhase};
@@ -77,6 +77,27 @@ impl Ledger {
             .with_profile(fleet.profile_in(self.revision(&fleet.spec.name, revision)))
     }
 
+    /// Describes the parts of a new declaration that do not apply to instances immediately; None if
+    /// all do.
+    pub fn deferred_changes(&self, fleet: &FleetRecord, new: &FleetSpec) -> Option<String> {
+        fleet.good.as_ref()?;
+        let released = self.spec_of(fleet, self.target_revision(fleet));
+        let unreleased = deferred_parts(&released, new);
+        let mut parts = deferred_parts(&fleet.spec, new);
+        parts.retain(|part| unreleased.contains(part));
+        let name = &new.name;
+        let advice = match self.restart_version(fleet) {
+            Ok(_) => format!(" To apply it now: oast fleet restart {name}"),
+            Err(_) => String::new(),
+        };
+        (!parts.is_empty()).then(|| {
+            format!(
+                "The change of the {} of fleet {name} takes effect with its next rollout.{advice}",
+                parts.join(" and the ")
+            )
+        })
+    }
+
     /// Whether a rollout brings another port, check or connection.
     pub(crate) fn changes_profile(&self, rollout: &Rollout) -> bool {
         let [old, new] = [rollout.settings.from, rollout.settings.to]
@@ -91,6 +112,26 @@ impl Ledger {
             && fleet.spec.provider == ProviderKind::Azure
             && seen.awaits_examination(&self.watched_fleet(fleet))
     }
+}
+
+/// The differences between two declarations that only a rollout brings.
+fn deferred_parts(old: &FleetSpec, new: &FleetSpec) -> Vec<&'static str> {
+    // The leader applies `replaceAfter` at once.
+    let health = HealthSpec {
+        replace_after: new.health.replace_after,
+        ..old.health.clone()
+    };
+    let parts = [
+        ("health check", health != new.health),
+        ("drain timeout", old.drain != new.drain),
+        ("served port", old.serve != new.serve),
+        ("metrics endpoint", old.metrics != new.metrics),
+        ("`local` value", old.local != new.local),
+    ];
+    parts
+        .into_iter()
+        .filter_map(|(part, differs)| differs.then_some(part))
+        .collect()
 }
 
 /// Notes that an ending rollout takes the declared profile away again.

@@ -323,9 +323,10 @@ impl Ledger {
             fleets.filter(|(name, fleet)| Some(&fleet.spec.team) == team && Some(*name) != target);
         let warnings = others.filter_map(|(name, fleet)| {
             if self.has_rejected(fleet, version) {
-                return Some(format!(
-                    "fleet `{name}` rejected {version} and rolled it back"
-                ));
+                return Some(match fleet.target {
+                    Some(_) => format!("fleet `{name}` rejected {version} and rolled it back"),
+                    None => format!("fleet `{name}` rejected {version}"),
+                });
             }
             let active = self.rollouts.get(&fleet.active?)?;
             (active.to == *version && active.phase == RolloutPhase::Paused)

@@ -324,18 +324,19 @@ fn a_version_is_not_barred_because_its_provider_does_not_answer() {
 
 #[test]
 fn a_changed_health_check_says_that_it_waits_for_a_rollout() {
-    let world = served(3);
+    let world = served(VERSION);
     let record = world.ledger.fleets().get("web-prod").expect("there");
     let mut wanted = record.spec.clone();
     wanted.sets[0].count = 5;
     assert_eq!(
-        record.deferred_changes(&wanted),
+        world.ledger.deferred_changes(record, &wanted),
         None,
         "the farm sees to that at once"
     );
     wanted.health.http.as_mut().expect("a check").path = "/healthz".into();
-    let said = record
-        .deferred_changes(&wanted)
+    let said = world
+        .ledger
+        .deferred_changes(record, &wanted)
         .expect("no instance is asked for it yet");
     assert!(
         said.contains("health check") && said.contains("fleet restart web-prod"),

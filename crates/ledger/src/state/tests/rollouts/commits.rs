@@ -259,3 +259,19 @@ fn settings_that_a_revoked_version_cannot_take_are_unreleased() {
     declare(&mut world, "settings: { env: { URL: new } }");
     assert_eq!(world.ledger.unreleased_changes(prod(&world)).len(), 1);
 }
+
+#[test]
+fn a_rejected_version_is_called_rolled_back_only_if_it_was() {
+    let warnings = |world: &World| world.ledger.rejection_warnings(&world.version(2), None);
+    assert_eq!(
+        warnings(&after_abort_on_revoked_version()),
+        ["fleet `web-prod` rejected web:2"]
+    );
+    let mut world = after_pushes(&["c1", "c2"]);
+    move_to(&mut world, 1, true);
+    world.settle();
+    assert_eq!(
+        warnings(&world),
+        ["fleet `web-prod` rejected web:2 and rolled it back"]
+    );
+}

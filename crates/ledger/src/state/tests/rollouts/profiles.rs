@@ -187,3 +187,26 @@ fn a_fleet_whose_renamed_set_still_serves_is_not_down() {
     let status = crate::status::of_fleet(&world.ledger, prod(&world), Some(&world.seen), None);
     assert_eq!((status.summary.state, status.serving()), ("drifted", 3));
 }
+
+#[test]
+fn undoing_a_change_that_still_waits_defers_nothing() {
+    let mut world = running(1);
+    let released = prod(&world).spec.clone();
+    move_port(&mut world);
+    assert_eq!(world.ledger.deferred_changes(prod(&world), &released), None);
+}
+
+#[test]
+fn a_restart_is_suggested_only_if_it_can_start() {
+    let mut world = running(1);
+    let mut spec = prod(&world).spec.clone();
+    spec.serve = Some(ServeSpec { port: 81 });
+    for is_frozen in [true, false] {
+        freeze(&mut world, is_frozen);
+        let note = world
+            .ledger
+            .deferred_changes(prod(&world), &spec)
+            .expect("the port waits");
+        assert_eq!(note.contains("fleet restart"), !is_frozen, "{note}");
+    }
+}

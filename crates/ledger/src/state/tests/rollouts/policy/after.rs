@@ -36,10 +36,7 @@ fn a_version_that_the_preceding_fleet_rejected_is_refused_on_every_path() {
             .contains("web-prod stays as it is")
     );
     let warnings = world.ledger.rejection_warnings(&world.version(1), None);
-    assert_eq!(
-        warnings,
-        ["fleet `trial` rejected web:1 and rolled it back"]
-    );
+    assert_eq!(warnings, ["fleet `trial` rejected web:1"]);
 
     world.rollouts[0].fleet = name(LIVE);
     let direct = world.publish_commit("c2");
