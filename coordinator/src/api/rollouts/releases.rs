@@ -241,10 +241,11 @@ fn settings_delay_note(
 ) -> Option<String> {
     let name = &spec.name;
     let changed = view.fleet_with_new_settings(spec);
+    let declared = view.redeclared(stored, spec);
     let is_edit = changed.is_some() || stored.spec.profile() != spec.profile();
     if is_edit
         && !hold
-        && let Some((old, _)) = view.correction_of(&view.redeclared(stored, spec))
+        && let Some((old, _)) = view.correction_of(&declared)
     {
         return Some(format!(
             "This replaces rollout {} of fleet {name}, which has not begun. Its approvals no longer count.",
@@ -263,10 +264,7 @@ fn settings_delay_note(
             "Fleet {name} has no stable release, because {id} failed. {advice}"
         ));
     }
-    if view
-        .unreleased_changes(&view.redeclared(stored, spec))
-        .is_empty()
-    {
+    if view.unreleased_changes(&declared).is_empty() {
         return None;
     }
     if stored.active.is_none()
@@ -293,21 +291,22 @@ fn settings_delay_note(
         ));
     }
     let version = &stored.target.as_ref()?.version;
-    Some(
-        match view.declared_request(changed.as_ref().unwrap_or(stored), "") {
-            Err(rejection) if !hold => {
-                format!("Fleet {name} is not running its declared settings: {rejection}")
-            }
-            Err(_) => format!("The settings of fleet {name} are held until its next version."),
-            Ok(_) if view.redeclared(stored, spec).releases.is_profile_undone => format!(
-                "A rollback of fleet {name} has undone the declared port, check or `local`, which may not fit {version}. Correct the file, or push a version that fits it."
-            ),
-            Ok(_) => format!(
-                "The settings of fleet {name} are held until its next version. To roll them out \
-                 now: oast rollout start {name} {version}"
-            ),
-        },
-    )
+    Some(match view.declared_request(&declared, "") {
+        Err(rejection) if !hold => {
+            format!("Fleet {name} is not running its declared settings: {rejection}")
+        }
+        Err(_) => format!("The settings of fleet {name} are held until its next version."),
+        Ok(_) if declared.releases.is_profile_undone => format!(
+            "A rollback of fleet {name} has undone the declared port, check or `local`, which may not fit {version}. Correct the file, or push a version that fits it."
+        ),
+        Ok(_) if view.frozen(name).is_some() => format!(
+            "The settings of fleet {name} are held until its next version. The fleet is frozen."
+        ),
+        Ok(_) => format!(
+            "The settings of fleet {name} are held until its next version. To roll them out \
+             now: oast rollout start {name} {version}"
+        ),
+    })
 }
 
 /// The warning for each version to which a rollback or retry would cross an irreversible hook.
