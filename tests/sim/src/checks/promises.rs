@@ -4,6 +4,7 @@
 //! which commit come from the cloud and the remote. The budget of a batch is checked in `service`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use oast_ledger::state::{
     AppliedCommand, BatchPhase, Command, CommandReply, CommandRequest, Ledger, Rollout,
@@ -20,7 +21,7 @@ use crate::cloud::{Cloud, Content};
 use crate::queue::{MS, Micros};
 use crate::remote::Remote;
 
-/// The time in which the leader must notice a failure.
+/// The time in which the leader must notice a failure, not counting stalls that the simulation injects.
 const REACTION: Micros = 1_500 * MS;
 
 /// The world after a command.
@@ -56,6 +57,8 @@ pub struct Promises {
     open: BTreeMap<RolloutId, Rollout>,
     /// When an instance that a rollout had put into service first failed.
     failed_at: BTreeMap<RolloutId, Micros>,
+    /// When the simulation held back a decision about each fleet.
+    stalls: Vec<(FleetName, Range<Micros>)>,
     /// What each fleet ran after each of its successful rollouts.
     ran: BTreeMap<FleetName, Vec<Content>>,
     /// The versions that a user has rolled back on the first fleet.
@@ -74,6 +77,23 @@ fn is_first_fleet(rollout: &Rollout) -> bool {
 }
 
 impl Promises {
+    /// Notes that the simulation holds back a decision about a fleet.
+    pub fn record_stall(&mut self, fleet: FleetName, time: Range<Micros>) {
+        self.stalls.push((fleet, time));
+    }
+
+    /// How much of this time a fleet's decisions were held back.
+    fn stalled_time(&self, fleet: &FleetName, time: &Range<Micros>) -> Micros {
+        let own = self.stalls.iter().filter(|(name, _)| name == fleet);
+        own.map(|(_, stall)| {
+            stall
+                .end
+                .min(time.end)
+                .saturating_sub(stall.start.max(time.start))
+        })
+        .sum()
+    }
+
     /// Asks every instance.
     pub fn visit(&mut self, ledger: &Ledger, cloud: &Cloud, now: Micros) -> Wrong {
         let before = std::mem::take(&mut self.serving);
@@ -130,10 +150,10 @@ impl Promises {
         }
         self.failed_at
             .retain(|id, _| !cloud.is_cured && ledger.rollouts().get(id).is_some_and(is_advancing));
-        let (id, _) = self
-            .failed_at
-            .iter()
-            .find(|(_, at)| now > **at + REACTION)?;
+        let (id, _) = self.failed_at.iter().find(|(id, at)| {
+            let fleet = &ledger.rollouts().get(*id).expect("retained above").fleet;
+            now > **at + REACTION + self.stalled_time(fleet, &(**at..now))
+        })?;
         Some(format!(
             "promise 3: {id} goes on, although an instance that it updated has failed"
         ))

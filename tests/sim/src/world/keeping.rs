@@ -95,7 +95,7 @@ impl World {
                 },
             );
         }
-        let proposal = Box::new((Waiter::Office(key), request));
+        let proposal = Box::new((Waiter::Office(key.clone()), request));
         if self.healing || !self.dice.chance(late) {
             node.inbox.push(Input::Propose(proposal));
             return;
@@ -103,6 +103,9 @@ impl World {
         // The driver is stalled.
         self.coverage.fault("decision delayed");
         let at = self.now + self.dice.skewed(5 * MS, 2_000 * MS);
+        if let ProposalKey::Fleet(fleet) = key {
+            self.checks.promises.record_stall(fleet, self.now..at);
+        }
         let reconciler = Some((node.id, self.member(node.id).life));
         self.queue.put(
             at,
