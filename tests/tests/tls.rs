@@ -186,6 +186,8 @@ async fn certificates_are_renewed_under_load_and_nothing_is_interrupted() -> Res
     farm.apply(TEAM).await?;
     let leader = farm.leader().await?;
     let api = farm.api(leader)?;
+    // A connection to a member that is still starting may time out, which says nothing about renewals.
+    let start_logs: Vec<String> = farm.names().iter().map(|name| farm.log(name)).collect();
     let mut runs = 0;
     loop {
         runs += 1;
@@ -204,13 +206,16 @@ async fn certificates_are_renewed_under_load_and_nothing_is_interrupted() -> Res
     }
     println!("{runs} runs while every process renewed {RENEWALS} times");
     ensure!(farm.leader().await? == leader, "the leader was lost");
-    for name in farm.names() {
-        let log = farm.log(&name);
+    for (name, start_log) in farm.names().iter().zip(&start_logs) {
+        let log = farm.log(name);
         for bad in [
             "Lost the connection to a peer",
             "The session with the leader has ended",
         ] {
-            ensure!(!log.contains(bad), "{name}: {log}");
+            ensure!(
+                log.matches(bad).count() == start_log.matches(bad).count(),
+                "{name}: {log}"
+            );
         }
     }
     // The files of an operator are taken too, without a restart.
