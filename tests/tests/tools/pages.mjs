@@ -103,6 +103,7 @@ async function withoutScript() {
   const reader = await plain.newPage();
   await reader.goto(new URL("/runs", base).href);
   await reader.locator("a.row").first().click();
+  await reader.waitForURL("**/runs/*");
   check(await reader.locator("#lines p i").count() > 3, "the log is there without a script");
   check(await reader.locator("time").first().textContent() !== "", "times are there without a script");
   await plain.close();
