@@ -212,7 +212,7 @@ pub(crate) fn settings_notes(
             notes.push(format!("Set {} leaves the load balancer once the others serve, and keeps its instances. To delete them, declare it with `count: 0`.", set.name));
         }
     }
-    notes.extend(stored.and_then(|fleet| settings_delay_note(view, fleet, spec, hold)));
+    notes.extend(stored.and_then(|fleet| view.settings_delay_note(fleet, spec, hold)));
     if let Some(fleet) =
         stored.filter(|_| fleet_to_roll_out(view, desired_resource, hold).is_none())
         && let Some(good) = &fleet.good
@@ -231,82 +231,6 @@ fn local_note(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec) -> Option<S
     let is_changed = stored.good.is_some() && stored.spec.local != spec.local;
     (is_changed && !view.has(Feature::InstanceProfiles))
         .then(|| "A rollback keeps the new `local` value.".to_owned())
-}
-
-fn settings_delay_note(
-    view: &Ledger,
-    stored: &FleetRecord,
-    spec: &FleetSpec,
-    hold: bool,
-) -> Option<String> {
-    let name = &spec.name;
-    let changed = view.fleet_with_new_settings(spec);
-    let declared = view.redeclared(stored, spec);
-    let is_edit = changed.is_some() || stored.spec.profile() != spec.profile();
-    if is_edit
-        && !hold
-        && let Some((old, _)) = view.correction_of(&declared)
-    {
-        return Some(format!(
-            "This replaces rollout {} of fleet {name}, which has not begun. Its approvals no longer count.",
-            old.id
-        ));
-    }
-    if let (None, Some((id, _))) = (&stored.target, stored.last)
-        && stored.good.is_none()
-    {
-        let is_usable = |version| view.rollout_blocker(stored, version).is_none();
-        let advice = match stored.barred.iter().all(is_usable) {
-            true => format!("To try again: oast rollout retry {name}"),
-            false => "Roll out another version.".to_owned(),
-        };
-        return Some(format!(
-            "Fleet {name} has no stable release, because {id} failed. {advice}"
-        ));
-    }
-    if view.unreleased_changes(&declared).is_empty() {
-        return None;
-    }
-    if stored.active.is_none()
-        && let Some(problem) = view.rollout_blocker(stored, stored.good.as_ref()?)
-    {
-        return Some(format!(
-            "The changes of fleet {name} wait for its next version: {problem}"
-        ));
-    }
-    if view
-        .unreleased_changes(changed.as_ref().unwrap_or(stored))
-        .is_empty()
-    {
-        return None;
-    }
-    let is_queued = match changed {
-        Some(_) => !hold,
-        None => stored.releases.pending.is_some(),
-    };
-    if is_queued {
-        let active = stored.active?;
-        return Some(format!(
-            "The settings of fleet {name} will roll out after {active} ends."
-        ));
-    }
-    let version = &stored.target.as_ref()?.version;
-    Some(match view.declared_request(&declared, "") {
-        Err(rejection) if !hold => {
-            format!("Fleet {name} is not running its declared settings: {rejection}")
-        }
-        Err(_) => format!("The settings of fleet {name} are held until its next version."),
-        Ok(_) if declared.releases.is_profile_undone => format!(
-            "A rollback of fleet {name} has undone the declared port, check or `local`, which may not fit {version}. Correct the file, or push a version that fits it."
-        ),
-        Ok(_) if view.frozen(name).is_some() => format!(
-            "The settings of fleet {name} are held until its next version. The fleet is frozen."
-        ),
-        Ok(_) => format!(
-            "The settings of fleet {name} are held until its next version. To roll them out \
-             now: oast rollout start {name} {version}"
-        ),
-    })
 }
 
 /// The warning for each version to which a rollback or retry would cross an irreversible hook.

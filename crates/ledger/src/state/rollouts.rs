@@ -17,6 +17,7 @@ pub(super) mod rollback;
 pub(super) mod rollout;
 pub(super) mod rollout_control;
 pub(super) mod rollout_start;
+mod settings_delay;
 pub(super) mod soak;
 mod trial;
 pub(super) mod unreleased;

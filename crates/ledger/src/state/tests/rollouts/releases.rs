@@ -605,3 +605,24 @@ fn an_azure_fleet_without_the_daemon_takes_references_and_what_fits_its_user_dat
         .collect();
     assert_eq!(references, [Some(url)]);
 }
+
+#[test]
+fn the_note_of_an_apply_describes_the_new_declaration() {
+    let mut world = serving();
+    world.farm(Command::RaiseVersion { to: VERSION });
+    apply(&mut world, "LOG=info DB=@db FAULT=1").expect("applied");
+    world.settle();
+    let assert_note = |world: &World, spec: &FleetSpec, part: &str| {
+        let note = world.ledger.settings_delay_note(stored(world), spec, false);
+        assert!(
+            note.as_ref().is_some_and(|note| note.contains(part)),
+            "{note:?}"
+        );
+    };
+    let mut spec = stored(&world).spec.clone();
+    assert_note(&world, &spec, "is not running its declared settings");
+    spec.serve = Some(ServeSpec { port: 81 });
+    assert_note(&world, &spec, "oast rollout start web-prod web:1");
+    super::script::freeze(&mut world, true);
+    assert_note(&world, &spec, "The fleet is frozen.");
+}
