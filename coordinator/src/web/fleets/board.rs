@@ -167,6 +167,14 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
         .as_ref()
         .map(|status| words::status_symbol_and_class(status).1);
     let has_changes = !fleet.previous_good.is_empty() && fleet.previous_good != cell.version;
+    // A rollback continues during a freeze.
+    let is_stopped = fleet.frozen.is_some()
+        && fleet.rollout_status.as_ref().is_some_and(|status| {
+            matches!(
+                status.state.as_str(),
+                "frozen" | "paused" | "awaiting_approval"
+            )
+        });
     html! {
         div.cell data-level=[class] data-fleet=(fleet.name) {
             div.title {
@@ -195,7 +203,7 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
                 a.incoming href={ "/rollouts/" (fleet.active_rollout) } {
                     @match &cell.incoming_commit {
                         Some(commit) => {
-                            @if fleet.frozen.is_some() { "Next: " } @else { "Deploying: " }
+                            @if is_stopped { "Next: " } @else { "Deploying: " }
                             (commits::commit_title(commit))
                             @if !commit.branch.is_empty() { " (" (commit.branch) ")" }
                         }
@@ -268,6 +276,27 @@ mod tests {
             "in sync",
         ] {
             assert!(text.contains(part), "{part} in {text}");
+        }
+    }
+
+    #[test]
+    fn a_frozen_fleet_is_deploying_only_while_its_rollout_moves() {
+        let cell = v1::BoardCell {
+            incoming_commit: Some(v1::Commit::default()),
+            ..v1::BoardCell::default()
+        };
+        for (state, label) in [("frozen", "Next: "), ("rolling_back", "Deploying: ")] {
+            let fleet = v1::Fleet {
+                active_rollout: "ro-1".into(),
+                frozen: Some(v1::Signed::default()),
+                rollout_status: Some(v1::StatusSummary {
+                    state: state.into(),
+                    ..v1::StatusSummary::default()
+                }),
+                ..fleet("qa", "web:2")
+            };
+            let text = fleet_cell(&cell, &fleet, None).into_string();
+            assert!(text.contains(label), "{text}");
         }
     }
 }
