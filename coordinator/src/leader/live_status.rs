@@ -52,7 +52,7 @@ impl StatusReader<'_> {
     }
 
     pub(crate) fn rollout(&self, rollout: &Rollout) -> StatusSummary {
-        status::of_rollout(rollout, self.wait(rollout).as_ref())
+        status::of_open_rollout(self.ledger, rollout, self.wait(rollout).as_ref())
     }
 
     pub(crate) fn run(&self, run: &Run) -> StatusSummary {

@@ -12,8 +12,8 @@ mod progress;
 pub use fleet::{FleetStatus, InstanceCondition, of_fleet};
 pub use pipeline::{BranchStatus, FinishedRun, LatestResults, PipelineStatus, of_pipelines};
 pub use progress::{
-    RolloutOutcome, ending_name, of_rollout, of_run, rollout_phase_name, run_phase_name,
-    shown_phase,
+    RolloutOutcome, ending_name, of_open_rollout, of_rollout, of_run, rollout_phase_name,
+    run_phase_name, shown_phase,
 };
 
 /// How much a status matters, in ascending order.

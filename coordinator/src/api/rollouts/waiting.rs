@@ -31,7 +31,8 @@ impl ApiCore {
         if !rollout_message.ended {
             let rollout = &record.rollout;
             let wait = self.status_reader(view).wait(rollout);
-            rollout_message.status = Some(convert::status_to_proto(status::of_rollout(
+            rollout_message.status = Some(convert::status_to_proto(status::of_open_rollout(
+                view,
                 rollout,
                 wait.as_ref(),
             )));
@@ -55,10 +56,13 @@ impl ApiCore {
                 return None;
             }
             let version = &fleet.requested.as_ref()?.version;
-let wait = match fleet.active {
-                Some(before) if view.rollout_to_fix(fleet, version).is_some() => {
-format!("waiting for {before}, which has failed; to replace it, run `oast rollout start {} {version}`", fleet.spec.name) }
-Some(before) => format!("waiting for {before} to end"),
+            let wait = match fleet.active {
+                Some(before) if view.rollout_to_fix(fleet, version).is_some() => format!(
+                    "waiting for {before}, which has failed; to replace it, run \
+                     `oast rollout start {} {version}`",
+                    fleet.spec.name
+                ),
+                Some(before) => format!("waiting for {before} to end"),
                 None => view
                     .policy_wait(fleet, self.farm.clock().wall())?
                     .to_string(),

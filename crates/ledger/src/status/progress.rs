@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{StatusLevel, StatusSummary};
 use crate::rollout::RolloutWait;
-use crate::state::{MoveKind, Rollout, RolloutPhase, Run, RunPhase};
+use crate::state::{Ledger, MoveKind, Rollout, RolloutPhase, Run, RunPhase};
 
 /// The released name of a rollout's phase.
 pub const fn rollout_phase_name(phase: RolloutPhase) -> &'static str {
@@ -62,6 +62,25 @@ pub(super) fn of_rollout_phase(phase: RolloutPhase, reason: String) -> StatusSum
         RolloutPhase::RolledBack | RolloutPhase::Failed => StatusLevel::Critical,
     };
     StatusSummary::new(rollout_phase_name(phase), level, reason)
+}
+
+/// Like [`of_rollout`], but an aborted rollout with no version to return to is not rolling back.
+pub fn of_open_rollout(
+    ledger: &Ledger,
+    rollout: &Rollout,
+    wait: Option<&RolloutWait>,
+) -> StatusSummary {
+    let fleet = ledger.fleets().get(&rollout.fleet);
+    match wait {
+        Some(hook @ RolloutWait::Hook(_)) if fleet.is_some_and(|fleet| fleet.target.is_none()) => {
+            StatusSummary::new(
+                "waiting",
+                StatusLevel::Warning,
+                format!("{hook}; it will then end as failed"),
+            )
+        }
+        _ => of_rollout(rollout, wait),
+    }
 }
 
 /// The status of a rollout, given what it waits for.

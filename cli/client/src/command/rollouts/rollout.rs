@@ -468,6 +468,7 @@ pub async fn abort_rollout(
         })
         .await?;
     let running = rollout.hooks.iter().find(|hook| hook.state == "running");
+    let had_hook = running.is_some();
     match running.cloned() {
         Some(hook) if force => {
             crate::command::fleets::fleet::commands::stop_execution(
@@ -480,18 +481,23 @@ pub async fn abort_rollout(
             rollout = fetch_rollout(&client, id).await?;
         }
         Some(hook) => print_note(format!(
-            "The rollback is waiting for hook {}. To stop it: oast rollout abort {id} --force",
+            "The abort is waiting for hook {}. To stop it: oast rollout abort {id} --force",
             strip_control_sequences(&hook.command)
         )),
         None => {}
     }
-    if rollout.phase == "failed" && !rollout.batches.is_empty() {
+    let has_no_way_back = rollout.phase == "failed"
+        || (had_hook && get_fleet(&client, &rollout.fleet).await?.target.is_empty());
+    if has_no_way_back && !rollout.batches.is_empty() {
         print_note(strip_control_sequences(&format!(
             "warning: fleet {} has no stable version that may run, so the updated instances keep {}. Roll out another version.",
             rollout.fleet, rollout.to
         )));
     }
-    let text = format!("rollout {id} is {}\n", rollout.phase.replace('_', " "));
+    let text = match has_no_way_back && !rollout.ended {
+        true => format!("rollout {id} will end as failed\n"),
+        false => format!("rollout {id} is {}\n", rollout.phase.replace('_', " ")),
+    };
     output.one(id, &json::Rollout::from(rollout), || text)?;
     if output.is_text() {
         print_note(format!("To follow it: oast watch {id}"));

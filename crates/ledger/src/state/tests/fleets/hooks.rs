@@ -435,6 +435,12 @@ fn an_abort_waits_for_a_started_hook_unless_that_is_cancelled() {
         abort(&mut world);
         world.settle();
         assert_eq!(active(&world).phase, RolloutPhase::RollingBack);
+        let wait = crate::rollout::RolloutWait::Hook("migrate".to_owned());
+        let status = crate::status::of_open_rollout(&world.ledger, active(&world), Some(&wait));
+        assert_eq!(
+            status.state,
+            if is_first { "waiting" } else { "rolling_back" }
+        );
         if is_forced {
             assert!(world.ask(user(TeamRole::Viewer), None, cancel(id)).is_err());
             let stopped = world.ask(user(TeamRole::Operator), None, cancel(id));
