@@ -114,7 +114,7 @@ impl Service {
         };
         let wrong = ledger.has(Feature::RolloutSteering) && out.len() > budget + extra;
         wrong.then(|| {
-let cause = if *removes { " after a removal" } else { "" };
+            let cause = if *removes { " after a removal" } else { "" };
             format!(
                 "{} by {}: {out:?} of {} are out of service{cause}, {budget} may be beside {extra} extra ones",
                 call.operation, call.token, call.fleet
