@@ -240,7 +240,7 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         },
         (Code::FailedPrecondition, _) => match error_fact(status, "code")?.as_str() {
             "version_blocked" => {
-                "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
+                "add --again to `oast rollout start`, or repeat the version's rollout with `oast rollout retry ROLLOUT`"
             }
             "already_published" => {
                 "to repeat a failed rollout without baking again, run `oast rollout retry FLEET`; to \

@@ -243,7 +243,7 @@ impl fmt::Display for SettingsProblem {
             ),
             SettingsMismatch::Blocked(rollout) => write!(
                 f,
-                "these settings were rolled back on fleet `{fleet}` in {rollout} and are blocked there: change them, or try them again with `oast rollout start {fleet} {version} --again`"
+                "these settings were rejected on fleet `{fleet}` in {rollout} and are blocked there: change them, or try them again with `oast rollout start {fleet} {version} --again`"
             ),
         }
     }

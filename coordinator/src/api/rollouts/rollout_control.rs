@@ -327,7 +327,7 @@ fn start_blocker(
     if fleet.barred.contains(version) && !again {
         let by = before.map_or_else(|| "ROLLOUT".to_owned(), |before| before.to_string());
         return format!(
-            "{version} was rolled back in this fleet: to try it again, run `oast rollout retry \
+            "{version} is blocked on this fleet: to try it again, run `oast rollout retry \
              {by}`"
         );
     }

@@ -193,7 +193,7 @@ fn image_page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> 
             tbody { @for version in &image.versions { tr {
                 th scope="row" { (words::version_link(&version.version))
                     @for fleet in fleets_blocking_version(fleets, &version.version) {
-                        " " span.state.bad { "✖ rolled back on " (fleet) }
+                        " " span.state.bad { "✖ blocked on " (fleet) }
                     } }
                 td { @for channel in &version.channels { span.tag { (channel) } " " } }
                 td { (runs_on(&running, &version.version)) }
@@ -255,7 +255,7 @@ mod tests {
         assert!(fleets_blocking_version(&fleets, "web:1").is_empty());
         let parts = image_page(&image, &[], &fleets).parts;
         let text: String = parts.into_iter().map(|part| part.html).collect();
-        assert_eq!(text.matches("rolled back on prod").count(), 1, "{text}");
+        assert_eq!(text.matches("blocked on prod").count(), 1, "{text}");
     }
 
     #[test]

@@ -59,7 +59,7 @@ reason_codes! {
         => "the fleet's policy replaces the pipeline's `strategy` and `onFailure`";
     "unfit_settings" UnfitSettings { problem: Box<SettingsProblem> } => "{problem}";
     "last_good_settings" LastGoodSettings { rollout: RolloutId }
-        => "uses the last stable settings, because newer ones were rolled back in {rollout}";
+        => "uses the last stable settings, because newer ones were rejected in {rollout}";
     "earlier_fleet_failed" EarlierFleetFailed { fleet: FleetName } => "the earlier fleet `{fleet}` failed";
     "pull_request_passed" PullRequestPassed => "the pull request passed; nothing was published";
     "pull_request_changed" PullRequestChanged { commit: String }
@@ -141,7 +141,7 @@ reason_codes! {
     "replaced_by_fix" ReplacedByFix { version: VersionRef, by: String } => "{by} started {version} in its place";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";
     "version_blocked" VersionBlocked { version: VersionRef, fleet: FleetName }
-        => "{version} was rolled back on fleet `{fleet}` and is blocked there";
+        => "{version} was rejected or rolled back on fleet `{fleet}` and is blocked there";
     "azure_only" AzureOnly { version: VersionRef, fleet: FleetName }
         => "{version} was baked on Azure and can only run there; fleet `{fleet}` runs on `provider: local`";
     "missing_regions" MissingRegions { version: VersionRef, regions: String, fleet: FleetName }

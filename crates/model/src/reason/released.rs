@@ -155,6 +155,9 @@ pub fn settings_sentence(problem: &SettingsProblem) -> String {
         SettingsMismatch::UserData(size) => format!(
             "instances of {version} in fleet `{fleet}` would need up to {size} bytes of user data, and Azure allows {USER_DATA_MAX}: shorten `azure.userData`, or the `settings` of a Windows fleet"
         ),
+        SettingsMismatch::Blocked(rollout) => format!(
+            "these settings were rolled back on fleet `{fleet}` in {rollout} and are blocked there: change them, or try them again with `oast rollout start {fleet} {version} --again`"
+        ),
         _ => problem.to_string(),
     }
 }

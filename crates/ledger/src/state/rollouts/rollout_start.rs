@@ -184,6 +184,13 @@ pub(crate) fn is_overtaken(ledger: &Ledger, fleet: &FleetRecord, run: RunId) -> 
         .target
         .as_ref()
         .map(|target| (target.run, &target.version));
+    // A revoked version still serves after a failed rollout, but is no target.
+    let target = target.or_else(|| {
+        let good = ledger.versions.get(fleet.good.as_ref()?)?;
+        ledger
+            .has(Feature::CommitHistory)
+            .then_some((Some(good.run), &good.version))
+    });
     queued.into_iter().chain(target).any(|(other, version)| {
         other > Some(run) && ledger.standing_of(run, version) != CommitStanding::Ahead
     })
@@ -604,9 +611,13 @@ pub(crate) fn begin_manual(
         .rollout_to_fix(fleet, &version)
         .filter(|_| !interrupts && who.kind != PrincipalKind::Farm);
     if active.is_some() && !interrupts && fixed.is_none() {
-        return Err(CommandRejection::WrongState(format!(
-            "fleet `{name}` has an open rollout: abort it first"
-        )));
+        let blocker = ledger
+            .rollout_blocker(fleet, &version)
+            .filter(|_| ledger.has(Feature::InstanceProfiles));
+        return Err(CommandRejection::WrongState(match blocker {
+            Some(problem) => problem.to_string(),
+            None => format!("fleet `{name}` has an open rollout: abort it first"),
+        }));
     }
     if let Some(plan) = &by_hand.plan
         && let Some(now) = PlanId::of(ledger, fleet, &version)

@@ -387,7 +387,7 @@ pub async fn retry_rollout(
     if before.phase == "succeeded" {
         let message = format!("rollout {id} succeeded, so there is nothing to retry");
         let hint = format!(
-            "run `oast rollout list {} --phase rolled_back` to see the rollouts that you can retry",
+            "run `oast rollout list {}` to find a rollout that did not succeed",
             before.fleet
         );
         return Err(CliError::failed(message).hint(hint).into());

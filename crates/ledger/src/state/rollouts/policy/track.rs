@@ -323,10 +323,7 @@ impl Ledger {
             fleets.filter(|(name, fleet)| Some(&fleet.spec.team) == team && Some(*name) != target);
         let warnings = others.filter_map(|(name, fleet)| {
             if self.has_rejected(fleet, version) {
-                return Some(match fleet.target {
-                    Some(_) => format!("fleet `{name}` rejected {version} and rolled it back"),
-                    None => format!("fleet `{name}` rejected {version}"),
-                });
+                return Some(format!("fleet `{name}` rejected {version}"));
             }
             let active = self.rollouts.get(&fleet.active?)?;
             (active.to == *version && active.phase == RolloutPhase::Paused)
@@ -361,7 +358,7 @@ impl Ledger {
             .filter_map(|(name, fleet)| {
                 let twin = twins.iter().find(|twin| self.has_rejected(fleet, twin))?;
                 Some(format!(
-                    "fleet `{name}` rolled back {twin}, which has the same commit"
+                    "fleet `{name}` rejected {twin}, which has the same commit"
                 ))
             })
             .collect()

@@ -182,7 +182,7 @@ fn an_approver_is_warned_of_a_rejected_commit_a_dropped_one_and_later_settings()
     assert_eq!(
         world.ledger.approval_warnings(prod(&world), open(&world)),
         [
-            "fleet `web-prod` rolled back web:2, which has the same commit",
+            "fleet `web-prod` rejected web:2, which has the same commit",
             "a forced push has taken its commit off the branch",
             "it does not bring the fleet's current file, which adds env.URL"
         ]
@@ -224,21 +224,25 @@ fn an_irreversible_hook_keeps_its_place_when_its_version_has_expired() {
 /// `c2` serves, but the fleet has no target.
 fn after_abort_on_revoked_version() -> World {
     let mut world = after_pushes(&["c2"]);
-    declare(&mut world, APPROVAL);
-    deploy(&mut world, "c3");
+    abort_on_revoked_version(&mut world);
+    world
+}
+
+fn abort_on_revoked_version(world: &mut World) {
+    declare(world, APPROVAL);
+    deploy(world, "c3");
     world.farm(Command::RevokeVersion {
         version: world.version(1),
         reason: Some("a flaw".to_owned()),
     });
     world.farm(Command::AbortRollout {
-        rollout: open(&world).id,
+        rollout: open(world).id,
         reason: "by mistake".into(),
         errored: false,
     });
     world.settle();
-    declare(&mut world, "hooks: {}");
-    assert_eq!(prod(&world).target, None);
-    world
+    declare(world, "hooks: {}");
+    assert_eq!(prod(world).target, None);
 }
 
 #[test]
@@ -261,17 +265,99 @@ fn settings_that_a_revoked_version_cannot_take_are_unreleased() {
 }
 
 #[test]
-fn a_rejected_version_is_called_rolled_back_only_if_it_was() {
-    let warnings = |world: &World| world.ledger.rejection_warnings(&world.version(2), None);
+fn a_rejection_claims_no_rollback() {
+    let mut world = after_abort_on_revoked_version();
+    deploy(&mut world, "fix");
     assert_eq!(
-        warnings(&after_abort_on_revoked_version()),
+        world.ledger.rejection_warnings(&world.version(2), None),
         ["fleet `web-prod` rejected web:2"]
     );
-    let mut world = after_pushes(&["c1", "c2"]);
-    move_to(&mut world, 1, true);
+    let start = Command::BeginRollout {
+        fleet: name("web-prod"),
+        version: Some(world.version(2)),
+        by_hand: ByHand::default(),
+    };
+    let refusal = act(&mut world, "ann", start)
+        .expect_err("blocked")
+        .to_string();
+    assert!(refusal.starts_with("web:2 was rejected"), "{refusal}");
+}
+
+#[test]
+fn a_slow_run_without_commit_order_stays_behind_a_revoked_version_that_still_serves() {
+    let mut world = running(0);
+    let slow = world.push("c1");
+    world.work();
+    let token = world.lease(slow);
+    deploy(&mut world, "c2");
+    abort_on_revoked_version(&mut world);
+    world.farm(Command::ExpireLease {
+        token,
+        reason: "silent".into(),
+    });
     world.settle();
-    assert_eq!(
-        warnings(&world),
-        ["fleet `web-prod` rejected web:2 and rolled it back"]
+    assert!(world.ledger.versions().get(&world.version(3)).is_some());
+    assert_eq!(prod(&world).target, None);
+}
+
+#[test]
+fn a_restored_version_takes_settings_again() {
+    let mut world = after_abort_on_revoked_version();
+    world.farm(Command::RevokeVersion {
+        version: world.version(1),
+        reason: None,
+    });
+    let mut spec = prod(&world).spec.clone();
+    spec.serve = Some(ServeSpec { port: 81 });
+    let note = world.ledger.settings_delay_note(prod(&world), &spec, false);
+    assert!(
+        note.as_ref()
+            .is_some_and(|note| note.ends_with("oast rollout start web-prod web:1")),
+        "{note:?}"
     );
+    edit(&mut world, |stored| *stored = spec);
+    move_to(&mut world, 1, false);
+    world.settle();
+    assert!(world.ledger.unreleased_changes(prod(&world)).is_empty());
+}
+
+#[test]
+fn no_abort_is_suggested_to_make_room_for_a_revoked_version() {
+    let mut world = after_abort_on_revoked_version();
+    declare(&mut world, APPROVAL);
+    deploy(&mut world, "fix");
+    let start = Command::BeginRollout {
+        fleet: name("web-prod"),
+        version: Some(world.version(1)),
+        by_hand: ByHand::default(),
+    };
+    let refusal = act(&mut world, "ann", start)
+        .expect_err("revoked")
+        .to_string();
+    assert!(refusal.contains("revoked"), "{refusal}");
+}
+
+#[test]
+fn no_retry_is_suggested_for_a_revoked_first_version() {
+    let mut world = running(0);
+    declare(&mut world, APPROVAL);
+    deploy(&mut world, "c1");
+    world.farm(Command::AbortRollout {
+        rollout: open(&world).id,
+        reason: "no quota".into(),
+        errored: true,
+    });
+    let suggests_retry = |world: &World| {
+        let note = world
+            .ledger
+            .settings_delay_note(prod(world), &prod(world).spec, false);
+        note.expect("no stable release")
+            .contains("oast rollout retry")
+    };
+    assert!(suggests_retry(&world));
+    world.farm(Command::RevokeVersion {
+        version: world.version(1),
+        reason: Some("a flaw".to_owned()),
+    });
+    assert!(!suggests_retry(&world));
 }
