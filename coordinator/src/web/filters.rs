@@ -32,7 +32,8 @@ fn mark_labels(html: &str, is_revoked: impl Fn(&VersionRef) -> bool) -> String {
             .strip_suffix(end)
             .and_then(|piece| piece.rsplit_once(start));
         let text = label.and_then(|(_, label)| label.split_once('>'));
-        let version = text.and_then(|(_, text)| text.parse::<VersionRef>().ok());
+        let version =
+            text.and_then(|(_, release)| release.split('+').next()?.parse::<VersionRef>().ok());
         if version.is_some_and(|version| is_revoked(&version)) {
             marked.push_str(REVOKED);
         }
@@ -56,6 +57,12 @@ mod tests {
             without_controls(&page.into_string()),
             "<p title=\"\\u{1b}]0;open\">ab\\u{7}\\u{202e} &lt;é&gt;\\rc\\u{1b}[</p>\n<b>d</b>"
         );
+    }
+
+    #[test]
+    fn a_release_of_a_revoked_version_is_marked() {
+        let label = words::release_link("web:2", 3).into_string();
+        assert!(mark_labels(&label, |version| version.number == 2).ends_with(REVOKED));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The deployment board: a row for each service, with its fleets in rollout order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use oast_model::fleet::VersionRef;
@@ -167,6 +167,13 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
         .as_ref()
         .map(|status| words::status_symbol_and_class(status).1);
     let has_changes = !fleet.previous_good.is_empty() && fleet.previous_good != cell.version;
+    let serving = fleet
+        .instances
+        .iter()
+        .filter(|one| one.condition == "serving" && !one.version.is_empty());
+    let running: BTreeSet<&str> = serving.map(|one| one.version.as_str()).collect();
+    let has_drifted =
+        fleet.active_rollout.is_empty() && running.iter().any(|version| *version != cell.version);
     // A rollback continues during a freeze.
     let is_stopped = fleet.frozen.is_some()
         && fleet.rollout_status.as_ref().is_some_and(|status| {
@@ -180,6 +187,13 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
             div.title {
                 h4 { a.row href={ "/fleets/" (fleet.name) } { (fleet.name) } }
                 @if let Some(status) = &fleet.status { (words::status_label(status)) }
+            }
+            @if has_drifted {
+                p.reason {
+                    "Instances run"
+                    @for version in &running { " " (words::version_link(version)) }
+                    @if !cell.version.is_empty() { ". The stable release is:" }
+                }
             }
             @if let Some(commit) = &cell.commit {
                 div.headline {
@@ -276,6 +290,26 @@ mod tests {
             "in sync",
         ] {
             assert!(text.contains(part), "{part} in {text}");
+        }
+    }
+
+    #[test]
+    fn a_card_names_the_versions_that_serve_instead_of_the_stable_one() {
+        let cell = v1::BoardCell {
+            version: "web:1".into(),
+            ..v1::BoardCell::default()
+        };
+        for (version, is_named) in [("web:1", false), ("web:3", true)] {
+            let fleet = v1::Fleet {
+                instances: vec![v1::Instance {
+                    version: version.into(),
+                    condition: "serving".into(),
+                    ..v1::Instance::default()
+                }],
+                ..fleet("qa", "web:1")
+            };
+            let text = fleet_cell(&cell, &fleet, None).into_string();
+            assert_eq!(text.contains("Instances run <a"), is_named, "{text}");
         }
     }
 

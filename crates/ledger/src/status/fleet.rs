@@ -95,9 +95,12 @@ pub fn of_fleet(
     let provider_error = observation.and_then(|observation| observation.error.as_deref());
     let observation = observation.filter(|observation| observation.error.is_none());
     let revoked = revoked_versions(ledger, fleet, observation);
+    // After an abort without a rollback, only an observation tells what runs.
+    let is_known = fleet.target.is_some() || observation.is_some();
     // Among conditions of the same level, the earlier one names the state.
     let mut conditions: Vec<StatusSummary> = revoked
         .iter()
+        .filter(|_| is_known)
         .map(|version| {
             let reason = format!("runs the revoked version {version}");
             StatusSummary::new("revoked", StatusLevel::Critical, reason)
@@ -107,6 +110,13 @@ pub fn of_fleet(
         Some((rollout, status)) => Some(active_condition(rollout, status)),
         None => last_condition(fleet),
     });
+    if let (None, Some(good)) = (&fleet.target, &fleet.good)
+        && is_revoked(ledger, good)
+        && !(is_known && revoked.contains(good))
+    {
+        let reason = format!("its stable version {good} is revoked");
+        conditions.push(StatusSummary::new("revoked", StatusLevel::Critical, reason));
+    }
     let rollout = active.as_ref().map(|(rollout, _)| *rollout);
     match observation {
         Some(observation) => conditions.extend(instance_conditions(fleet, observation, rollout)),
@@ -174,11 +184,13 @@ fn revoked_versions(
         None => fleet.good.iter().collect(),
     };
     versions.extend(fleet.target.as_ref().map(|target| &target.version));
-    let is_revoked = |version: &&VersionRef| {
-        let record = ledger.versions().get(*version);
-        record.is_some_and(|record| record.revoked.is_some())
-    };
-    versions.into_iter().filter(is_revoked).cloned().collect()
+    versions.retain(|version| is_revoked(ledger, version));
+    versions.into_iter().cloned().collect()
+}
+
+fn is_revoked(ledger: &Ledger, version: &VersionRef) -> bool {
+    let record = ledger.versions().get(version);
+    record.is_some_and(|record| record.revoked.is_some())
 }
 
 fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary {

@@ -88,7 +88,7 @@ impl Ledger {
             ),
             Ok(_) => format!(
                 "The settings of fleet {name} are held until its next version. To roll them out \
-             now: oast rollout start {name} {version}"
+                 now: oast rollout start {name} {version}"
             ),
         })
     }
