@@ -468,7 +468,15 @@ pub async fn abort_rollout(
         })
         .await?;
     let running = rollout.hooks.iter().find(|hook| hook.state == "running");
-    let had_hook = running.is_some();
+    // While its hook runs, a rollout that can go back is already shown as rolling back.
+    let waits_to_fail = rollout
+        .waiting
+        .as_ref()
+        .is_some_and(|wait| wait.kind == "hook")
+        && rollout
+            .status
+            .as_ref()
+            .is_some_and(|status| status.state == "waiting");
     match running.cloned() {
         Some(hook) if force => {
             crate::command::fleets::fleet::commands::stop_execution(
@@ -486,8 +494,7 @@ pub async fn abort_rollout(
         )),
         None => {}
     }
-    let has_no_way_back = rollout.phase == "failed"
-        || (had_hook && get_fleet(&client, &rollout.fleet).await?.target.is_empty());
+    let has_no_way_back = rollout.phase == "failed" || (!rollout.ended && waits_to_fail);
     if has_no_way_back && !rollout.batches.is_empty() {
         print_note(strip_control_sequences(&format!(
             "warning: fleet {} has no stable version that may run, so the updated instances keep {}. Roll out another version.",

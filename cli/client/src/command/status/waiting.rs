@@ -63,14 +63,18 @@ pub async fn find_pending_actions(
 }
 
 /// A soak or a freeze can also be ended with a command, but neither is a request to do so.
+fn is_request(waiting: &v1::Waiting) -> bool {
+    !matches!(waiting.kind.as_str(), "soak" | "frozen")
+}
+
 fn needs_user(fleet: &v1::Fleet) -> bool {
-    let kind = fleet.waiting.as_ref().map(|waiting| waiting.kind.as_str());
-    !fleet.active_rollout.is_empty() && kind.is_some_and(|kind| !matches!(kind, "soak" | "frozen"))
+    !fleet.active_rollout.is_empty() && fleet.waiting.as_ref().is_some_and(is_request)
 }
 
 fn rollout_action(rollout: &v1::Rollout) -> Option<PendingAction> {
     let waiting = rollout.waiting.as_ref()?;
-    let can_act = !waiting.way.is_empty() && waiting.refusal.is_empty();
+    // The wait may have changed since the fleet was read.
+    let can_act = is_request(waiting) && !waiting.way.is_empty() && waiting.refusal.is_empty();
     can_act.then(|| PendingAction {
         id: rollout.id.clone(),
         reason: describe_wait(rollout, waiting),
@@ -140,16 +144,11 @@ mod tests {
             (wait_for("soak", "oast rollout skip-soak web", ""), false),
             (wait_for("window", "", ""), false),
         ] {
-            let fleet = v1::Fleet {
-                active_rollout: "ro-7".into(),
-                waiting: Some(waiting.clone()),
-                ..v1::Fleet::default()
-            };
             let rollout = v1::Rollout {
                 waiting: Some(waiting),
                 ..v1::Rollout::default()
             };
-            let action = rollout_action(&rollout).filter(|_| needs_user(&fleet));
+            let action = rollout_action(&rollout);
             assert_eq!(action.is_some(), is_listed, "{:?}", rollout.waiting);
         }
     }

@@ -308,6 +308,12 @@ pub async fn restore_version(args: &VersionArgs) -> anyhow::Result<ProcessExit> 
         .await?;
     let text = format!("{} can be used again\n", args.version);
     output_of(args.output, &args.version, restored, text)?;
+    if args.output.is_text() {
+        print_note(
+            "Where it is a fleet's stable version, repairs return instances to it. \
+             `oast fleet list` shows those that have drifted.",
+        );
+    }
     Ok(ProcessExit::Ok)
 }
 
