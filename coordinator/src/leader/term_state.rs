@@ -290,6 +290,15 @@ impl TermState {
         self.sessions.iter().map(|(id, connected)| (*id, connected))
     }
 
+    pub(super) fn workers_and_quarantine(
+        &mut self,
+    ) -> (
+        impl Iterator<Item = &ConnectedWorker> + Clone,
+        &mut WatchQuarantine,
+    ) {
+        (self.sessions.values(), &mut self.quarantine)
+    }
+
     pub(super) fn sessions_mut(
         &mut self,
     ) -> impl Iterator<Item = (SessionId, &mut ConnectedWorker)> {

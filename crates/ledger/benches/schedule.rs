@@ -154,6 +154,7 @@ impl Bench {
                 &self.farm.sessions,
                 &self.farm.rules,
                 self.farm.now,
+                |_| Vec::new(),
             )
             .grants;
             decisions.0.push(began.elapsed());
@@ -226,6 +227,7 @@ fn main() {
             &bench.farm.sessions,
             &bench.farm.rules,
             bench.farm.now,
+            |_| Vec::new(),
         )
         .grants;
         filling.0.push(began.elapsed());

@@ -200,13 +200,14 @@ pub struct SchedulingPlan {
     pub vacant: Vec<FreeSlot>,
 }
 
-/// Assigns ready tasks to workers.
+/// Assigns ready tasks to workers. `barred` names those that must not get a suspect task yet.
 pub fn assign_tasks<'a>(
     ledger: &'a Ledger,
     overlay: &'a PendingGrants,
     sessions: impl IntoIterator<Item = &'a SchedulableWorker>,
     rules: &SchedulingRules,
     now: Timestamp,
+    mut barred: impl FnMut(TaskId) -> Vec<WorkerName>,
 ) -> SchedulingPlan {
     let mut grants = Vec::new();
     let room = ASSUMED_MAX.saturating_sub(overlay.len()).min(GRANTS_MAX);
@@ -235,6 +236,7 @@ pub fn assign_tasks<'a>(
                 let granted = overlay.grants().chain(&grants);
                 past.excluded =
                     ledger.workers_of_suspects(granted.map(|grant| (grant.task, &grant.worker)));
+                past.excluded.extend(barred(task.id));
             }
             let Some(seat) = floor.pick(&next.lane.class, Some(&next.lane.team), &past, band)
             else {

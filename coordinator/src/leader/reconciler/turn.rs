@@ -134,17 +134,15 @@ impl LeaderReconciler {
 
     /// Proposes leases and returns the time until the next task becomes ready.
     fn grant(&mut self, view: &Ledger, time: Timestamp) -> Duration {
-        let sessions = self
-            .term_state
-            .sessions()
-            .map(|(_, connected)| &connected.session);
-        let schedule = assign_tasks(view, &self.overlay, sessions, &self.rules, time);
+        let (workers, quarantine) = self.term_state.workers_and_quarantine();
+        quarantine.begin_round(workers.clone());
+        let sessions = workers.clone().map(|connected| &connected.session);
+        let barred = move |task| quarantine.bar_workers(view, task, workers.clone());
+        let schedule = assign_tasks(view, &self.overlay, sessions, &self.rules, time, barred);
         self.vacant = schedule.vacant.into();
         for grant in schedule.grants {
-            if view.is_suspect_task(grant.task)
-                && !self.term_state.quarantine.admit_suspect_task(&grant.worker)
-            {
-                continue;
+            if view.is_suspect_task(grant.task) {
+                self.term_state.quarantine.record_grant(&grant);
             }
             let command = Command::GrantLease {
                 task: grant.task,
@@ -244,8 +242,9 @@ impl LeaderReconciler {
                         && session.features.supports(features)
                         && view.works_for(session.worker.as_str(), &fleet.spec.team)
                 })
-                // Prefer a worker that is known to have the features, then one that stays, then one with
-                // few fleets, then the one that already watches it, then the longest connected one.
+                // Prefer a worker that is known to have the features, then one that stays, then one where
+                // no suspects meet, then one with few fleets, then the one that already watches it, then the
+                // longest connected one.
                 .min_by_key(|(id, connected)| {
                     let watches = current == Some(*id);
                     let is_certain = connected.session.features.certainly_supports(preferred);
@@ -255,7 +254,9 @@ impl LeaderReconciler {
                         true => 0,
                         false => loads[id] / WATCHES_PER_STEP,
                     };
-                    (!is_certain, is_leaving, load, !watches, *id)
+                    let quarantine = &self.term_state.quarantine;
+                    let is_mixed = quarantine.mixes_suspects(name, &connected.session.worker);
+                    (!is_certain, is_leaving, is_mixed, load, !watches, *id)
                 })
                 .map(|(id, _)| id);
             if let Some(id) = watcher {

@@ -378,6 +378,7 @@ impl World {
             &[session],
             &SchedulingRules::default(),
             self.now,
+            |_| Vec::new(),
         );
         let grants = grants.grants;
         let any = !grants.is_empty();

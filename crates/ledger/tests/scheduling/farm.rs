@@ -172,6 +172,7 @@ impl Farm {
             &self.sessions,
             &self.rules,
             self.now,
+            |_| Vec::new(),
         )
         .grants
     }

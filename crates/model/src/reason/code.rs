@@ -84,7 +84,7 @@ reason_codes! {
     "too_many_attempts" TooManyAttempts { attempts: usize, cause: Box<EndReason> }
         => "gave up after {attempts} attempts: {cause}";
     "workers_lost" WorkersLost { task: TaskId, attempts: usize, worker: WorkerName }
-        => "task {task} may be crashing its workers, so it is not tried again: {attempts} attempts in a row lost theirs; see the log and memory of worker `{worker}`";
+        => "task {task} is not tried again: {attempts} attempts in a row lost their worker, because of the task, other work or the machine; see the log and memory of worker `{worker}`";
     "run_ended" RunEnded => "the run ended";
     "rolling_back" RollingBack => "the rollout is rolling back";
     "fleet_released" FleetReleased => "the fleet was released";

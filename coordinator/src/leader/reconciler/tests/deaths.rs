@@ -29,6 +29,7 @@ impl Farm {
 
     fn wait(&mut self, session: SessionId, seconds: u64) {
         self.pass(Duration::from_secs(seconds));
+        self.applied = self.wall;
         self.reconciler.record_alive(session, self.now);
         let acts = self.turn();
         self.settle(acts);
@@ -189,12 +190,14 @@ fn orderly_restarts_and_broken_connections_withhold_no_fleet() {
 fn a_task_that_kills_its_workers_costs_their_fleets_one_short_pause() {
     let mut farm = Farm::with_two_fleets();
     let mut session = farm.restart_worker();
-    let mut withheld_seconds = 0;
-    for second in 1..=3_000 {
+    let (mut withheld_seconds, mut held_seconds) = (0, 0);
+    // Eight attempts, five probations and one pause.
+    for _ in 0..8 * 300 + 5 * 600 + 15 {
         farm.wait(session, 1);
         withheld_seconds += 2 - farm.watched().len();
-        if second % 300 == 0 && !farm.ledger.leases().is_empty() {
-            session = farm.restart_worker();
+        held_seconds += farm.ledger.leases().len();
+        if held_seconds == 300 {
+            (session, held_seconds) = (farm.restart_worker(), 0);
         }
     }
     assert!(farm.ledger.tasks().is_empty());
@@ -223,4 +226,111 @@ fn a_watch_that_kills_its_workers_does_not_end_a_long_task() {
         }
     }
     assert_eq!(held_seconds, 600);
+}
+
+#[test]
+fn a_watch_that_kills_slowly_does_not_end_a_longer_task() {
+    for lifetime in [30, 300, 4_000] {
+        let mut farm = Farm::with_two_fleets();
+        let mut session = farm.restart_worker();
+        let (mut held, mut watched, mut neighbour_withheld) = (0, 0, 0);
+        // A step is a tenth of the lifetime.
+        for _ in 0..600 {
+            farm.wait(session, lifetime / 10);
+            held += farm.ledger.leases().len();
+            watched += usize::from(farm.watched().contains(&"api"));
+            neighbour_withheld += usize::from(!farm.watched().contains(&"web"));
+            if watched == 10 {
+                (session, held, watched) = (farm.restart_worker(), 0, 0);
+            }
+        }
+        assert!(held > 400, "{lifetime} s: {held}");
+        assert!(
+            neighbour_withheld <= 30,
+            "{lifetime} s: {neighbour_withheld}"
+        );
+        let note = farm.reconciler.term_state().note(&name("api")).unwrap();
+        assert!(
+            note.contains("until the task that they interrupted"),
+            "{note}"
+        );
+    }
+}
+
+#[test]
+fn a_worker_that_dies_by_itself_gets_its_fleets_back() {
+    let mut farm = Farm::with_two_fleets();
+    for _ in 0..20 {
+        let session = farm.restart_worker();
+        for _ in 0..20 {
+            farm.wait(session, 100);
+        }
+    }
+    assert!(farm.ledger.tasks().is_empty());
+    assert_eq!(farm.watched(), ["api", "web"]);
+}
+
+#[test]
+fn a_suspect_task_that_waits_leaves_its_slot_to_others() {
+    let mut farm = Farm::with_two_fleets();
+    farm.slots = 1;
+    for _ in 0..3 {
+        farm.restart_worker();
+    }
+    farm.submit();
+    let session = farm.restart_worker();
+    farm.wait(session, 1);
+    let (_, lease) = farm.ledger.leases().iter().next().unwrap();
+    assert!(!farm.ledger.is_suspect_task(lease.task));
+}
+
+#[test]
+fn suspect_fleets_leave_the_worker_of_a_suspect_task() {
+    let mut farm = Farm::with_two_fleets();
+    for _ in 0..3 {
+        farm.restart_worker();
+    }
+    let first = farm.restart_worker();
+    for _ in 0..40 {
+        farm.wait(first, 1);
+    }
+    assert_eq!((farm.ledger.leases().len(), farm.watched().len()), (1, 2));
+    let second = farm.connect_as("w2");
+    farm.wait(second, 1);
+    let sessions = farm.reconciler.term_state().sessions();
+    let watches: Vec<_> = sessions.map(|(id, one)| (id, one.watching.len())).collect();
+    assert_eq!(watches, [(first, 0), (second, 2)]);
+}
+
+#[test]
+fn a_fleet_is_set_aside_only_while_the_task_needs_its_worker() {
+    for (is_busy, deaths) in [(false, 4), (true, 7)] {
+        let mut farm = Farm::with_two_fleets();
+        let mut session = farm.restart_worker();
+        for death in 0..deaths {
+            if is_busy && death >= 3 {
+                farm.submit();
+            }
+            for _ in 0..10 {
+                farm.wait(session, 50);
+            }
+            session = farm.restart_worker();
+        }
+        let is_set_aside = |farm: &Farm| {
+            ["api", "web"].into_iter().any(|fleet| {
+                let note = farm.reconciler.term_state().note(&name(fleet));
+                note.is_some_and(|note| note.contains("until the task"))
+            })
+        };
+        assert!(is_set_aside(&farm), "{deaths}");
+        farm.apply(Command::BeginIncarnation {
+            worker: name("w2"),
+            incarnation: farm.incarnation,
+        });
+        let other = farm.connect_as("w2");
+        for _ in 0..2 {
+            farm.wait(other, 1);
+        }
+        assert!(!is_set_aside(&farm), "{deaths}");
+    }
 }

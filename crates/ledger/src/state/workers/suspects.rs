@@ -4,6 +4,7 @@
 //! a suspect, and shares no worker with another suspect. Further deaths are then its own.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use oast_model::ids::TaskId;
 use oast_model::names::WorkerName;
@@ -62,6 +63,13 @@ impl Ledger {
     /// Whether a task may be killing its workers.
     pub fn is_suspect_task(&self, task: TaskId) -> bool {
         self.tasks.get(&task).is_some_and(is_suspect)
+    }
+
+    /// The duration of the longest of the attempts that made a task a suspect.
+    pub fn longest_lost_attempt(&self, task: TaskId) -> Duration {
+        let lost = self.tasks.get(&task).into_iter().flat_map(lost_attempts);
+        let durations = lost.filter_map(|one| Some(one.ended.as_ref()?.0.since(one.granted_at)));
+        durations.max().unwrap_or_default()
     }
 
     /// The workers that hold a suspect, or will through the `granted` tasks.

@@ -85,7 +85,9 @@ fn ready_task(world: &World) -> &Task {
 
 fn pick(world: &World, workers: &[SchedulableWorker]) -> Option<String> {
     let (pending, rules) = (PendingGrants::default(), SchedulingRules::default());
-    let plan = assign_tasks(&world.ledger, &pending, workers, &rules, world.now);
+    let plan = assign_tasks(&world.ledger, &pending, workers, &rules, world.now, |_| {
+        Vec::new()
+    });
     plan.grants.first().map(|grant| grant.worker.to_string())
 }
 
