@@ -266,17 +266,15 @@ impl WatchQuarantine {
             .suspects
             .get(fleet)
             .filter(|_| self.is_withheld(fleet))?;
-        let extension = match suspect.set_aside_for {
-            Some(_) => ", or until the task that they interrupted has run",
-            None => "",
+        let left = suspect.withheld_until - self.now;
+        let span = match suspect.set_aside_for {
+            Some(_) => "at least until the task that they interrupted has had its turn".to_owned(),
+            None => format!("for another {} s", left.as_millis().div_ceil(1_000)),
         };
         Some(format!(
-            "{} workers died while they watched this fleet, so none watches it for another {} s{extension}: \
-             see their logs; a rollback or a change of the fleet ends the pause",
-            suspect.deaths,
-            (suspect.withheld_until - self.now)
-                .as_millis()
-                .div_ceil(1_000)
+            "{} workers died while they watched this fleet, so none watches it {span}: see their \
+             logs; a rollback or a change of the fleet ends the pause",
+            suspect.deaths
         ))
     }
 }
