@@ -85,7 +85,7 @@ fn draw_board(
                     li { @for cell in turn { @if let Some(fleet) = fleets.get(cell.fleet.as_str()) {
                         div.stage {
                             @if let Some(previous) = fleets.get(cell.previous_fleet.as_str()) {
-                                div.gap { (fleet_lead_label(cell, previous)) (promote(cell, fleet, previous)) }
+                                div.gap { (fleet_lead_label(cell, fleet, previous)) (promote(cell, fleet, previous)) }
                             }
                             (fleet_cell(cell, fleet, rollback(fleet).as_deref()))
                         }
@@ -117,8 +117,25 @@ fn service_heading(service: &v1::BoardService, pipeline: Option<&v1::Pipeline>) 
     }
 }
 
+fn running_versions(fleet: &v1::Fleet) -> BTreeSet<&str> {
+    let versions = fleet.instances.iter().map(|one| one.version.as_str());
+    versions.filter(|version| !version.is_empty()).collect()
+}
+
+/// Whether instances have left the stable version, and no rollout is taking them anywhere.
+fn has_drifted(fleet: &v1::Fleet) -> bool {
+    (fleet.active_rollout.is_empty() || fleet.target.is_empty())
+        && running_versions(fleet)
+            .iter()
+            .any(|version| *version != fleet.good)
+}
+
 /// How far the fleet before a cell is ahead of it.
-fn fleet_lead_label(cell: &v1::BoardCell, previous: &v1::Fleet) -> Markup {
+fn fleet_lead_label(cell: &v1::BoardCell, fleet: &v1::Fleet, previous: &v1::Fleet) -> Markup {
+    let same = match has_drifted(fleet) || has_drifted(previous) {
+        true => "same stable version",
+        false => "in sync",
+    };
     let text = match &cell.distance {
         Some(range) if range.added_count > 0 && range.removed_count == 0 => {
             format!("{} ahead", range.describe_count(range.added_count))
@@ -135,7 +152,7 @@ fn fleet_lead_label(cell: &v1::BoardCell, previous: &v1::Fleet) -> Markup {
         span.unseen { (previous.name) ": " }
         @if previous.good.is_empty() { span.quiet { "not deployed" } }
         @else if cell.version.is_empty() { span.quiet { "first version" } }
-        @else if previous.good == cell.version { span.quiet { "in sync" } }
+        @else if previous.good == cell.version { span.quiet { (same) } }
         @else { a href=(words::compare_path(&cell.version, &previous.good)) { (text) } }
     }
 }
@@ -167,13 +184,6 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
         .as_ref()
         .map(|status| words::status_symbol_and_class(status).1);
     let has_changes = !fleet.previous_good.is_empty() && fleet.previous_good != cell.version;
-    let serving = fleet
-        .instances
-        .iter()
-        .filter(|one| one.condition == "serving" && !one.version.is_empty());
-    let running: BTreeSet<&str> = serving.map(|one| one.version.as_str()).collect();
-    let has_drifted =
-        fleet.active_rollout.is_empty() && running.iter().any(|version| *version != cell.version);
     // A rollback continues during a freeze.
     let is_stopped = fleet.frozen.is_some()
         && fleet.rollout_status.as_ref().is_some_and(|status| {
@@ -188,10 +198,10 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
                 h4 { a.row href={ "/fleets/" (fleet.name) } { (fleet.name) } }
                 @if let Some(status) = &fleet.status { (words::status_label(status)) }
             }
-            @if has_drifted {
+            @if has_drifted(fleet) {
                 p.reason {
                     "Instances run"
-                    @for version in &running { " " (words::version_link(version)) }
+                    @for version in running_versions(fleet) { " " (words::version_link(version)) }
                     @if !cell.version.is_empty() { ". The stable release is:" }
                 }
             }
@@ -303,13 +313,14 @@ mod tests {
             let fleet = v1::Fleet {
                 instances: vec![v1::Instance {
                     version: version.into(),
-                    condition: "serving".into(),
                     ..v1::Instance::default()
                 }],
                 ..fleet("qa", "web:1")
             };
             let text = fleet_cell(&cell, &fleet, None).into_string();
             assert_eq!(text.contains("Instances run <a"), is_named, "{text}");
+            let lead = fleet_lead_label(&cell, &fleet, &fleet).into_string();
+            assert_eq!(lead.contains("in sync"), !is_named, "{lead}");
         }
     }
 
