@@ -102,7 +102,14 @@ pub fn of_fleet(
         .iter()
         .filter(|_| is_known)
         .map(|version| {
-            let reason = format!("runs the revoked version {version}");
+            let may_run = observation.is_none_or(|seen| {
+                let mut all = seen.instances.iter().chain(&seen.undeclared);
+                all.any(|one| one.version.as_ref() == Some(version))
+            });
+            let reason = match may_run {
+                true => format!("runs the revoked version {version}"),
+                false => format!("its target {version} is revoked"),
+            };
             StatusSummary::new("revoked", StatusLevel::Critical, reason)
         })
         .collect();

@@ -70,9 +70,9 @@ pub fn of_open_rollout(
     rollout: &Rollout,
     wait: Option<&RolloutWait>,
 ) -> StatusSummary {
-    let fleet = ledger.fleets().get(&rollout.fleet);
+    let is_aborted = rollout.phase == RolloutPhase::RollingBack;
     match wait {
-        Some(hook @ RolloutWait::Hook(_)) if fleet.is_some_and(|fleet| fleet.target.is_none()) => {
+        Some(hook @ RolloutWait::Hook(_)) if is_aborted && !ledger.can_return(rollout) => {
             StatusSummary::new(
                 "waiting",
                 StatusLevel::Warning,

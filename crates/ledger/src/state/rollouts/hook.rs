@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use super::hook_history::IrreversibleHook;
 use super::rollout::{fail, finish, pause, roll_back, without_barring};
-use super::rollout_control::revocation_reason;
 use super::{batch, fault};
 use crate::state::fleets::execution::{self, ExecutionCause};
 use crate::state::workers::lease;
@@ -445,11 +444,19 @@ fn complete_rollback(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId) {
     let Some(rollout) = ledger.rollouts.get(&id) else {
         return;
     };
-    let from = rollout.from.as_ref();
-    if from.is_none_or(|from| revocation_reason(ledger, from).is_some()) {
+    let can_return = ledger.can_return(rollout);
+    // The version was revoked at the abort, and has been restored since.
+    let lacks_target = ledger.has(Feature::MoveKinds)
+        && ledger
+            .fleets
+            .get(&rollout.fleet)
+            .is_some_and(|fleet| fleet.target.is_none());
+    let is_untouched = rollout.batches.is_empty();
+    if !can_return || lacks_target {
         let reason = rollout.reason.clone().unwrap_or_default();
         without_barring(ledger, id, |ledger| roll_back(ledger, cx, id, reason));
-    } else if rollout.batches.is_empty() {
+    }
+    if can_return && is_untouched {
         finish(ledger, cx, id, RolloutPhase::RolledBack, Vec::new());
     }
 }

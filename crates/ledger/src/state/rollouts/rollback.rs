@@ -31,6 +31,12 @@ impl Rollout {
 }
 
 impl Ledger {
+    /// Whether a rollout has a previous version that is not revoked.
+    pub(crate) fn can_return(&self, rollout: &Rollout) -> bool {
+        let from = rollout.from.as_ref();
+        from.is_some_and(|from| revocation_reason(self, from).is_none())
+    }
+
     /// The version to which a rollback takes a fleet unless the user names one. During a rollout
     /// that is the stable version, and during a rollback the version that it is heading for. After a
     /// change of only settings it is the good version, which then gets its previous settings.

@@ -424,6 +424,44 @@ fn a_hook_waits_for_a_freeze_and_an_early_approval_and_a_batch_waits_for_the_hoo
 }
 
 #[test]
+fn an_abort_follows_a_revocation_that_changes_while_its_hook_runs() {
+    for is_revoked in [false, true] {
+        let mut world = serving(MIGRATE);
+        world.farm(Command::RaiseVersion { to: 5 });
+        world.push("c2");
+        let (_, token) = lease_stage(&mut world, CommandStage::Execute);
+        let revoke = |world: &mut World, is_revoked: bool| {
+            world.farm(Command::RevokeVersion {
+                version: world.version(1),
+                reason: is_revoked.then(|| "a flaw".to_owned()),
+            })
+        };
+        if !is_revoked {
+            revoke(&mut world, true);
+        }
+        abort(&mut world);
+        revoke(&mut world, is_revoked);
+        let wait = crate::rollout::RolloutWait::Hook("migrate".to_owned());
+        let status = crate::status::of_open_rollout(&world.ledger, active(&world), Some(&wait));
+        complete(&mut world, token);
+        world.settle();
+        let (_, fleet) = world.ledger.fleets().iter().next().expect("a fleet");
+        let expected = match is_revoked {
+            true => ("waiting", Some(RolloutPhase::Failed), false),
+            false => ("rolling_back", Some(RolloutPhase::RolledBack), true),
+        };
+        assert_eq!(
+            (
+                status.state,
+                fleet.last.map(|(_, phase)| phase),
+                fleet.target.is_some()
+            ),
+            expected
+        );
+    }
+}
+
+#[test]
 fn an_abort_waits_for_a_started_hook_unless_that_is_cancelled() {
     for (is_first, is_forced) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut world = match is_first {
