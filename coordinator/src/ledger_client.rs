@@ -218,6 +218,8 @@ pub struct LedgerClient {
     git_folder: FolderGate,
     accounts: AccountOpener,
     log_feed: LogFeed,
+    /// How long each of many pipelined writes is retried.
+    pipeline_deadline: Duration,
 }
 
 impl std::fmt::Debug for LedgerClient {
@@ -246,7 +248,15 @@ impl LedgerClient {
             fresh: Arc::default(),
             accounts: AccountOpener::default(),
             log_feed: LogFeed::default(),
+            pipeline_deadline: WRITE_DEADLINE,
         }
+    }
+
+    /// Sets how long pipelined writes are retried, so that a test does not measure the machine.
+    #[cfg(test)]
+    pub(crate) fn with_pipeline_deadline(mut self, deadline: Duration) -> LedgerClient {
+        self.pipeline_deadline = deadline;
+        self
     }
 
     /// Sets the dialer for connections to other members.

@@ -225,19 +225,20 @@ impl<T> PipelinedWrites<T> {
         outcomes: Vec<BatchedOutcome<LedgerMachine>>,
     ) -> Vec<(T, Result<AppliedWrite, WriteError>)> {
         let now = self.farm.clock.monotonic();
+        let deadline = self.farm.pipeline_deadline;
         let mut completions = Vec::with_capacity(outcomes.len());
         for (number, outcome) in outcomes {
             let Some(pending) = self.pending.get(&number) else {
                 continue;
             };
-            let late = now.saturating_sub(pending.since) >= WRITE_DEADLINE;
+            let late = now.saturating_sub(pending.since) >= deadline;
             let result = match outcome {
                 Ok(applied) => {
                     self.retries.reset();
                     write_result(applied.answer.seq, applied.answer.result)
                 }
                 Err(err @ ProposeError::TooLarge { .. }) => Err(final_error(err)),
-                Err(err) if late => Err(deadline_error(err, WRITE_DEADLINE)),
+                Err(err) if late => Err(deadline_error(err, deadline)),
                 Err(_) => {
                     self.again.push(number);
                     continue;

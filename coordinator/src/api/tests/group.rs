@@ -15,6 +15,7 @@ use oast_model::principal::Principal;
 use oast_model::task::{AttemptOutcome, SourceOutput, TaskReport, WorkOutput};
 use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
@@ -381,7 +382,7 @@ async fn a_member_without_quorum_serves_reads_within_the_allowed_staleness_and_r
 async fn a_stream_through_a_follower_outlives_the_leader_and_loses_nothing() {
     let mut members = Member::farm_with_failover().await;
     let tree = members[1].tree("nothing");
-    let messages: Vec<_> = (0..400)
+    let mut messages: Vec<_> = (0..400)
         .map(|message| v1::SubmitRunsRequest {
             submissions: (0..5)
                 .map(|part| v1::SubmitRunRequest {
@@ -393,9 +394,16 @@ async fn a_stream_through_a_follower_outlives_the_leader_and_loses_nothing() {
                 .collect(),
         })
         .collect();
+    let (sender, receiver) = tokio::sync::mpsc::channel(messages.len());
+    // The leader may commit all that it has before it dies, so some arrive only afterwards.
+    let last = messages.split_off(380);
+    for message in messages {
+        sender.try_send(message).unwrap();
+    }
+    let mut withheld = Some((sender, last));
     let mut answers = members[1]
         .runs(ADMIN)
-        .submit_runs(tokio_stream::iter(messages))
+        .submit_runs(ReceiverStream::new(receiver))
         .await
         .unwrap()
         .into_inner();
@@ -407,8 +415,11 @@ async fn a_stream_through_a_follower_outlives_the_leader_and_loses_nothing() {
             runs.insert(result.run);
             answered += 1;
         }
-        if answered >= 200 {
+        if let Some((sender, last)) = withheld.take_if(|_| answered >= 200) {
             members[0].kill();
+            for message in last {
+                sender.try_send(message).unwrap();
+            }
         }
     }
     assert_eq!((answered, runs.len()), (2000, 2000));
