@@ -14,7 +14,7 @@ use oast_model::ids::{ExecutionId, RolloutId};
 use oast_model::names::FleetName;
 use oast_model::pipeline::APP_COMMAND_TIMEOUT;
 use oast_model::reason::{EndReason, ReasonCode};
-use oast_model::resource::{FleetHook, HookCondition};
+use oast_model::resource::{DriftPolicy, FleetHook, HookCondition};
 use oast_model::task::{
     CommandEnd, CommandStage, EndStatus, InstanceCommand, Task, TaskOwner, TaskPhase,
 };
@@ -445,13 +445,16 @@ fn complete_rollback(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId) {
         return;
     };
     let can_return = ledger.can_return(rollout);
+    let fleet = ledger.fleets.get(&rollout.fleet);
+    let fleet = fleet.filter(|_| ledger.has(Feature::MoveKinds));
     // The version was revoked at the abort, and has been restored since.
-    let lacks_target = ledger.has(Feature::MoveKinds)
-        && ledger
-            .fleets
-            .get(&rollout.fleet)
-            .is_some_and(|fleet| fleet.target.is_none());
-    let is_untouched = rollout.batches.is_empty();
+    let lacks_target = fleet.is_some_and(|fleet| fleet.target.is_none());
+    // Only the planner sees whether a failed rollout has left instances that must return.
+    let may_have_leftovers = fleet.is_some_and(|fleet| {
+        matches!(fleet.last, Some((_, RolloutPhase::Failed)))
+            && fleet.spec.drift == DriftPolicy::Repair
+    });
+    let is_untouched = rollout.batches.is_empty() && !may_have_leftovers;
     if !can_return || lacks_target {
         let reason = rollout.reason.clone().unwrap_or_default();
         without_barring(ledger, id, |ledger| roll_back(ledger, cx, id, reason));
