@@ -310,8 +310,8 @@ pub async fn restore_version(args: &VersionArgs) -> anyhow::Result<ProcessExit> 
     output_of(args.output, &args.version, restored, text)?;
     if args.output.is_text() {
         print_note(
-            "Where it is a fleet's stable version, repairs return instances to it. \
-             `oast fleet list` shows those that have drifted.",
+            "Where it is a fleet's stable version, repairs return instances to it, unless the fleet \
+             sets `drift: report`. `oast fleet list` shows those that have drifted.",
         );
     }
     Ok(ProcessExit::Ok)
