@@ -447,6 +447,7 @@ fn blocking_reason(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<St
     Some(waits.advice(
         rollout,
         situation.withdrawn || situation.rejection.is_some(),
+        rollout.from.is_some() && !situation.revoked,
     ))
 }
 

@@ -197,13 +197,22 @@ impl RolloutWait {
     }
 
     /// A one-sentence explanation with the fix.
-    pub(super) fn advice(&self, rollout: &Rollout, is_called_off: bool) -> String {
+    pub(super) fn advice(
+        &self,
+        rollout: &Rollout,
+        is_called_off: bool,
+        can_return: bool,
+    ) -> String {
         let way = self.unblock_command(rollout, is_called_off);
         match self {
             RolloutWait::Failure(_) => {
-                let effect = match is_called_off {
+                let of_abort = match can_return {
                     true => "to roll back",
-                    false => "to retry, or `abort` to roll back",
+                    false => "to end it as failed, without a rollback",
+                };
+                let effect = match is_called_off {
+                    true => of_abort.to_owned(),
+                    false => format!("to retry, or `abort` {of_abort}"),
                 };
                 let fix = rollout.awaits_fix().then(|| {
                     format!(

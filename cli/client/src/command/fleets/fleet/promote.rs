@@ -79,7 +79,9 @@ fn version_to_promote(from: &v1::Fleet, to: &v1::Fleet) -> Result<String, CliErr
     }
     let message = match (from.promotable.as_str(), from.good.as_str()) {
         ("", "") => format!("fleet `{name}` has never run a version successfully"),
-        ("", good) => format!("{good}, which fleet `{name}` runs, is revoked or being rolled back"),
+        ("", good) => {
+            format!("{good}, the stable version of fleet `{name}`, is revoked or being rolled back")
+        }
         (version, _) => return Ok(version.to_owned()),
     };
     Err(CliError::failed(message).hint(format!("run `oast fleet show {name}` to see its state")))

@@ -10,6 +10,8 @@ use oast_model::task::{CommandEnd, CommandOrder, CommandStage, FailedExit, Insta
 
 use crate::state::tests::*;
 
+mod revoked;
+
 const MIGRATE: &str = "hooks: { before: [migrate], after: [warm] }";
 
 /// What the temporary instances of a [`World`] have done.
@@ -161,13 +163,6 @@ fn abort(world: &mut World) {
     };
     let reply = world.ask(user(TeamRole::Operator), None, command);
     reply.expect("an operator may");
-}
-
-fn set_first_revoked(world: &mut World, is_revoked: bool) {
-    world.farm(Command::RevokeVersion {
-        version: world.version(1),
-        reason: is_revoked.then(|| "a flaw".to_owned()),
-    });
 }
 
 fn manual(command: InstanceCommand) -> Command {
@@ -429,96 +424,6 @@ fn a_hook_waits_for_a_freeze_and_an_early_approval_and_a_batch_waits_for_the_hoo
     assert!(world.ask(Principal::farm(), None, early).is_err());
     world.settle();
     assert_eq!(world.commands.ran, ["migrate web:2 0", "warm web:2 2"]);
-}
-
-#[test]
-fn an_abort_follows_a_revocation_that_changes_while_its_hook_runs() {
-    for is_revoked in [false, true] {
-        let mut world = serving(MIGRATE);
-        world.farm(Command::RaiseVersion { to: 5 });
-        world.push("c2");
-        let (_, token) = lease_stage(&mut world, CommandStage::Execute);
-        if !is_revoked {
-            set_first_revoked(&mut world, true);
-        }
-        abort(&mut world);
-        set_first_revoked(&mut world, is_revoked);
-        let wait = crate::rollout::RolloutWait::Hook("migrate".to_owned());
-        let status = crate::status::of_open_rollout(&world.ledger, active(&world), Some(&wait));
-        complete(&mut world, token);
-        world.settle();
-        let (_, fleet) = world.ledger.fleets().iter().next().expect("a fleet");
-        let expected = match is_revoked {
-            true => ("waiting", Some(RolloutPhase::Failed), false),
-            false => ("rolling_back", Some(RolloutPhase::RolledBack), true),
-        };
-        assert_eq!(
-            (
-                status.state,
-                fleet.last.map(|(_, phase)| phase),
-                fleet.target.is_some()
-            ),
-            expected
-        );
-    }
-}
-
-/// A fleet whose rollout of `web:2` was aborted during its last hook, while `web:1` was revoked.
-fn aborted_after_all_batches(keys: &str) -> (World, LeaseToken) {
-    let mut world = serving(&format!("hooks: {{ after: [warm] }}, {keys}"));
-    world.farm(Command::RaiseVersion { to: 5 });
-    world.push("c2");
-    let (_, token) = lease_stage(&mut world, CommandStage::Execute);
-    set_first_revoked(&mut world, true);
-    abort(&mut world);
-    assert!(world.runs_everywhere(&world.version(2)));
-    (world, token)
-}
-
-#[test]
-fn a_restore_during_an_aborted_last_hook_returns_the_instances() {
-    let (mut world, token) = aborted_after_all_batches("drift: report");
-    set_first_revoked(&mut world, false);
-    complete(&mut world, token);
-    world.settle();
-    assert_eq!(last_phase(&world), RolloutPhase::RolledBack);
-    assert!(world.runs_everywhere(&world.version(1)));
-}
-
-#[test]
-fn a_rollback_without_batches_ends_only_after_a_failed_rollouts_instances_have_returned() {
-    for (drift, expected) in [("drift: repair", 1), ("drift: report", 2)] {
-        let (mut world, token) = aborted_after_all_batches(drift);
-        complete(&mut world, token);
-        world.settle();
-        assert_eq!(last_phase(&world), RolloutPhase::Failed);
-        declare(&mut world, 2, &format!("{MIGRATE}, {drift}"));
-        world.push("c3");
-        let (_, token) = lease_stage(&mut world, CommandStage::Execute);
-        abort(&mut world);
-        set_first_revoked(&mut world, false);
-        complete(&mut world, token);
-        while record(&world).active.is_some() {
-            assert!(world.work() || world.reconcile(), "{:?}", world.waits);
-        }
-        assert!(world.runs_everywhere(&world.version(expected)), "{drift}");
-        world.settle();
-        assert_eq!(last_phase(&world), RolloutPhase::RolledBack);
-    }
-}
-
-#[test]
-fn a_fleet_is_said_to_run_a_revoked_target_only_if_an_instance_does() {
-    let mut world = serving("drift: report");
-    set_first_revoked(&mut world, true);
-    for (seen, expected) in [
-        (&world.seen, "runs the revoked version web:1"),
-        (&ObservedFleet::default(), "its target web:1 is revoked"),
-    ] {
-        let status = crate::status::of_fleet(&world.ledger, record(&world), Some(seen), None);
-        let reason = status.summary.reason;
-        assert!(reason.starts_with(expected), "{reason}");
-    }
 }
 
 #[test]

@@ -1,0 +1,120 @@
+//! Aborts and statuses while the fleet's stable version is revoked or restored.
+
+use super::*;
+
+fn set_first_revoked(world: &mut World, is_revoked: bool) {
+    world.farm(Command::RevokeVersion {
+        version: world.version(1),
+        reason: is_revoked.then(|| "a flaw".to_owned()),
+    });
+}
+
+#[test]
+fn an_abort_follows_a_revocation_that_changes_while_its_hook_runs() {
+    for is_revoked in [false, true] {
+        let mut world = serving(MIGRATE);
+        world.farm(Command::RaiseVersion { to: 5 });
+        world.push("c2");
+        let (_, token) = lease_stage(&mut world, CommandStage::Execute);
+        if !is_revoked {
+            set_first_revoked(&mut world, true);
+        }
+        abort(&mut world);
+        set_first_revoked(&mut world, is_revoked);
+        let wait = crate::rollout::RolloutWait::Hook("migrate".to_owned());
+        let status = crate::status::of_open_rollout(&world.ledger, active(&world), Some(&wait));
+        complete(&mut world, token);
+        world.settle();
+        let (_, fleet) = world.ledger.fleets().iter().next().expect("a fleet");
+        let expected = match is_revoked {
+            true => ("waiting", Some(RolloutPhase::Failed), false),
+            false => ("rolling_back", Some(RolloutPhase::RolledBack), true),
+        };
+        assert_eq!(
+            (
+                status.state,
+                fleet.last.map(|(_, phase)| phase),
+                fleet.target.is_some()
+            ),
+            expected
+        );
+    }
+}
+
+/// A fleet whose rollout of `web:2` was aborted during its last hook, while `web:1` was revoked.
+fn aborted_after_all_batches(keys: &str) -> (World, LeaseToken) {
+    let mut world = serving(&format!("hooks: {{ after: [warm] }}, {keys}"));
+    world.farm(Command::RaiseVersion { to: 5 });
+    world.push("c2");
+    let (_, token) = lease_stage(&mut world, CommandStage::Execute);
+    set_first_revoked(&mut world, true);
+    abort(&mut world);
+    assert!(world.runs_everywhere(&world.version(2)));
+    (world, token)
+}
+
+#[test]
+fn a_restore_during_an_aborted_last_hook_returns_the_instances() {
+    let (mut world, token) = aborted_after_all_batches("drift: report");
+    set_first_revoked(&mut world, false);
+    complete(&mut world, token);
+    world.settle();
+    assert_eq!(last_phase(&world), RolloutPhase::RolledBack);
+    assert!(world.runs_everywhere(&world.version(1)));
+}
+
+#[test]
+fn a_rollback_without_batches_ends_only_after_a_failed_rollouts_instances_have_returned() {
+    for (drift, expected) in [("drift: repair", 1), ("drift: report", 2)] {
+        let (mut world, token) = aborted_after_all_batches(drift);
+        complete(&mut world, token);
+        world.settle();
+        assert_eq!(last_phase(&world), RolloutPhase::Failed);
+        declare(&mut world, 2, &format!("{MIGRATE}, {drift}"));
+        world.push("c3");
+        let (_, token) = lease_stage(&mut world, CommandStage::Execute);
+        abort(&mut world);
+        set_first_revoked(&mut world, false);
+        complete(&mut world, token);
+        while record(&world).active.is_some() {
+            assert!(world.work() || world.reconcile(), "{:?}", world.waits);
+        }
+        assert!(world.runs_everywhere(&world.version(expected)), "{drift}");
+        world.settle();
+        assert_eq!(last_phase(&world), RolloutPhase::RolledBack);
+    }
+}
+
+#[test]
+fn a_fleet_is_said_to_run_a_revoked_target_only_if_an_instance_does() {
+    let mut world = serving("drift: report");
+    set_first_revoked(&mut world, true);
+    for (seen, expected) in [
+        (&world.seen, "runs the revoked version web:1"),
+        (&ObservedFleet::default(), "its target web:1 is revoked"),
+    ] {
+        let status = crate::status::of_fleet(&world.ledger, record(&world), Some(seen), None);
+        let reason = status.summary.reason;
+        assert!(reason.starts_with(expected), "{reason}");
+    }
+}
+
+#[test]
+fn a_paused_rollout_promises_a_rollback_only_if_its_abort_is_one() {
+    for (is_revoked, effect, phase) in [
+        (false, "`abort` to roll back", RolloutPhase::RolledBack),
+        (true, "`abort` to end it as failed", RolloutPhase::Failed),
+    ] {
+        let mut world = serving("hooks: { before: [drop] }");
+        world.bad = Some(world.version(2));
+        world.push("c2");
+        world.settle();
+        set_first_revoked(&mut world, is_revoked);
+        world.settle();
+        let waits = format!("{:?}", world.waits);
+        assert!(waits.contains(effect), "{waits}");
+        abort(&mut world);
+        world.settle();
+        assert_eq!(last_phase(&world), phase);
+    }
+}
