@@ -141,9 +141,12 @@ pub(super) fn supersede_rollout(
     reason: &EndReason,
 ) {
     let active = ledger.rollouts.get(&id).expect("a fleet's active rollout");
-    // A rollout away from a revoked version is probably the fix, and not what the user rejects.
+    // A rollout away from a revoked version is probably the fix, and not what the user rejects,
+    // unless it has failed.
+    let has_failed = active.kind.is_some() && active.fault.is_some();
     let stable = active.stable_version();
-    let is_rejected = stable.is_some_and(|stable| revocation_reason(ledger, stable).is_none())
+    let is_rejected = stable
+        .is_some_and(|stable| has_failed || revocation_reason(ledger, stable).is_none())
         && active.phase != RolloutPhase::RollingBack
         && active.kind != Some(MoveKind::Return)
         && active.blames_version();

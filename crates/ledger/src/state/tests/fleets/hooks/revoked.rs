@@ -118,3 +118,39 @@ fn a_paused_rollout_promises_a_rollback_only_if_its_abort_is_one() {
         assert_eq!(last_phase(&world), phase);
     }
 }
+
+#[test]
+fn a_rollback_past_a_revoked_version_rejects_the_new_one_only_if_that_has_failed() {
+    for has_failed in [false, true] {
+        let mut world = serving(MIGRATE);
+        world.farm(Command::RaiseVersion { to: 5 });
+        world.push("c2");
+        world.settle();
+        world.farm(Command::RevokeVersion {
+            version: world.version(2),
+            reason: Some("a flaw".to_owned()),
+        });
+        world.push("c3");
+        let (_, token) = lease_stage(&mut world, CommandStage::Execute);
+        complete(&mut world, token);
+        if has_failed {
+            world.bad = Some(world.version(3));
+            world.settle();
+            assert_eq!(active(&world).phase, RolloutPhase::Paused);
+        }
+        let rollback = Command::BeginRollout {
+            fleet: name("web-prod"),
+            version: None,
+            by_hand: ByHand {
+                rollback: true,
+                ..ByHand::default()
+            },
+        };
+        let reply = world.ask(user(TeamRole::Operator), None, rollback);
+        reply.expect("the first version is usable");
+        world.settle();
+        assert!(world.runs_everywhere(&world.version(1)));
+        let is_rejected = world.ledger.has_rejected(record(&world), &world.version(3));
+        assert_eq!(is_rejected, has_failed);
+    }
+}
