@@ -6,7 +6,7 @@
 //! were not. Nor is a call that arrives after its lease has ended: the cloud still accepts it, and
 //! the leader finds the instance out of service and plans accordingly. A batch is measured against
 //! the fleet as declared when the batch started, because requesting more instances meanwhile does
-//! not increase the number that serve.
+//! not increase the number that serve. Instances that a later scale-in gave up are not missing.
 //!
 //! An extra instance that a batch creates and holds out of service does not count, because it did
 //! not exist before. A deleted one counts as missing, whatever keeps the others from serving.
@@ -104,9 +104,12 @@ impl Service {
         }
         let out = self.out.iter();
         let out = out.filter(|(of, name)| *of == call.fleet && own.contains(name));
-        let out: Vec<&InstanceName> = out.map(|(_, name)| name).collect();
+        let mut out: Vec<&InstanceName> = out.map(|(_, name)| name).collect();
         let extra_now = serving.iter().filter(|name| !own.contains(**name)).count();
         let fleet = ledger.fleets().get(&call.fleet);
+        if let Some(fleet) = fleet {
+            out.retain(|name| instance_names(&fleet.spec).any(|declared| declared == **name));
+        }
         let (budget, extra) = match removes {
             // A rollout that started meanwhile may have its own policy.
             true => (fleet.map_or(0, allowed).max(*budget), extra_now),
