@@ -319,7 +319,15 @@ fn plan_rollout(
                 skipped,
             }),
     };
-    let Some(selector) = BatchSelector::of(&input) else {
+    // An instance that is merely unhealthy or lost is left to the repairs, which are more patient.
+    let is_untouched = rollout.has_stopped_at_hook()
+        && rollout.batches.is_empty()
+        && !situation
+            .seen
+            .instances
+            .iter()
+            .any(|view| situation.fleet.has_drifted(view));
+    let Some(selector) = BatchSelector::of(&input).filter(|_| !is_untouched) else {
         return conclude(Vec::new());
     };
     let choice = match selector.next() {

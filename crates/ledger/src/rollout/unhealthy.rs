@@ -190,7 +190,8 @@ pub(super) fn replaced_in_batch(
     let restarts = rollout.pending_restarts();
     let is_requested = rollout.is_repeat() && rollout.phase != RolloutPhase::RollingBack;
     // A rollback takes all unhealthy instances at once, and must not erase a whole fleet.
-    let replaces_unhealthy = is_requested || !are_most_unhealthy(fleet, observation);
+    let replaces_unhealthy =
+        is_requested || !(rollout.has_stopped_at_hook() || are_most_unhealthy(fleet, observation));
     let target_release = rollout.wanted_release();
     let has_other_settings = |view: &InstanceView| {
         let target_release = target_release.as_ref();

@@ -449,12 +449,9 @@ fn complete_rollback(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId) {
     let fleet = fleet.filter(|_| ledger.has(Feature::MoveKinds));
     // The version was revoked at the abort, and has been restored since.
     let lacks_target = fleet.is_some_and(|fleet| fleet.target.is_none());
-    // Only the planner sees whether a failed rollout has left instances that must return.
-    let may_have_leftovers = fleet.is_some_and(|fleet| {
-        matches!(fleet.last, Some((_, RolloutPhase::Failed)))
-            && fleet.spec.drift == DriftPolicy::Repair
-    });
-    let is_untouched = rollout.batches.is_empty() && !may_have_leftovers;
+    // Only the planner sees whether instances have drifted and must return.
+    let repairs_drift = fleet.is_some_and(|fleet| fleet.spec.drift == DriftPolicy::Repair);
+    let is_untouched = rollout.batches.is_empty() && !repairs_drift;
     if !can_return || lacks_target {
         let reason = rollout.reason.clone().unwrap_or_default();
         without_barring(ledger, id, |ledger| roll_back(ledger, cx, id, reason));

@@ -12,7 +12,7 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::rollout_start::WELL_MAX;
-use crate::state::{FleetRecord, Ledger, Rollout, RolloutPhase, RolloutRequest};
+use crate::state::{BatchKind, FleetRecord, Ledger, Rollout, RolloutPhase, RolloutRequest};
 
 /// Since cluster version 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +64,14 @@ impl HookHistory {
 }
 
 impl Rollout {
+    /// Whether it rolls back after a hook, without having given its release to any instance.
+    pub(crate) fn has_stopped_at_hook(&self) -> bool {
+        let mut batches = self.batches.iter();
+        self.phase == RolloutPhase::RollingBack
+            && self.hooks.has_begun()
+            && batches.all(|batch| batch.kind == BatchKind::Rollback)
+    }
+
     /// Its first irreversible hook that runs or may have run.
     pub fn irreversible_hook(&self) -> Option<IrreversibleHook> {
         let running = self.hooks.active().filter(|hook| hook.is_irreversible);

@@ -10,6 +10,7 @@ use oast_model::task::{CommandEnd, CommandOrder, CommandStage, FailedExit, Insta
 
 use crate::state::tests::*;
 
+mod drifted;
 mod revoked;
 
 const MIGRATE: &str = "hooks: { before: [migrate], after: [warm] }";
