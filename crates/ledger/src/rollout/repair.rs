@@ -11,7 +11,7 @@ use oast_model::task::BatchAction;
 
 use super::plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, wait_decision};
 use super::undeclared::hold_undeclared;
-use super::unhealthy::{HealthDecision, HealthSituation};
+use super::unhealthy::{HealthDecision, HealthSituation, is_unhealthy};
 use crate::state::{BatchTerms, BeginBatch, Rollout, RolloutPhase};
 
 /// Whether an instance is healthy and up to date but out of rotation.
@@ -228,7 +228,14 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
     let size = fleet.strategy.batch.of(total).max(1) as usize;
     let (idle, serving): (Vec<_>, Vec<_>) = foreign.drain(..).partition(|name| out.contains(name));
     if budget == 0 && idle.is_empty() && situation.version_2 {
-        // Replacing them needs surge instances, which only a rollout creates.
+        // Replacing them needs surge instances, which only a rollout creates. That would also
+        // erase unhealthy instances, whatever `replaceAfter` says.
+        let unhealthy = declared_where(situation, |view| {
+            is_unhealthy(view) && view.protected.is_none()
+        });
+        if let Some(name) = unhealthy.first() {
+            return wait_decision(format!("{message}; waiting for {name} to become healthy"));
+        }
         return PlannerDecision::Start(fleet.spec.name.clone(), Some(good.clone()));
     }
     let room = size.saturating_sub(idle.len()).min(free);

@@ -210,7 +210,7 @@ pub(super) fn replaced_in_batch(
         .collect()
 }
 
-fn is_unhealthy(view: &InstanceView) -> bool {
+pub(super) fn is_unhealthy(view: &InstanceView) -> bool {
     view.state == InstanceState::Running && !view.healthy
 }
 

@@ -262,7 +262,8 @@ fn instance_conditions(
         |one: &&InstanceView| one.available() && (one.version.is_none() || fleet.has_drifted(one));
     let others = observation.instances.iter().filter(is_other).count();
     if rollout.is_none() && others > 0 {
-        let reason = format!("{others} of {total} instances not on {good}");
+        let all = total.max(observation.instances.len());
+        let reason = format!("{others} of {all} instances not on {good}");
         conditions.push(StatusSummary::new("drifted", StatusLevel::Warning, reason));
     }
     conditions

@@ -180,7 +180,7 @@ reason_codes! {
     "hook_stopped" HookStopped { hook: String, cause: Box<EndReason> } => "hook `{hook}` was stopped: {cause}";
     "hook_failed" HookFailed { hook: String, message: String } => "hook `{hook}` {message}";
     "hook_unsettled" HookUnsettled { cause: Box<EndReason>, fleet: FleetName }
-        => "{cause}; check whether it took effect, then continue without it (`oast rollout skip-hook {fleet}`), run it again (`oast rollout resume {fleet}`) or abort";
+        => "{cause}; check whether it took effect, then abort (`oast rollout abort {fleet}`), continue without it (`oast rollout skip-hook {fleet}`) or run it again (`oast rollout resume {fleet}`)";
     "hook_irreversible" HookIrreversible { cause: Box<EndReason>, hook: String }
         => "{cause}; no automatic rollback, because hook `{hook}` is irreversible";
 

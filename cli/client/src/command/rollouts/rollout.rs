@@ -544,7 +544,12 @@ pub fn format_waiting(waiting: Option<&v1::Waiting>) -> String {
         Some(waiting) if !waiting.refusal.is_empty() => {
             strip_control_sequences(&format!("{}; {}", waiting.text, waiting.refusal))
         }
-        Some(waiting) if waiting.way.is_empty() => strip_control_sequences(&waiting.text),
+        Some(waiting)
+            if waiting.way.is_empty()
+                || waiting.text.ends_with(&format!("(`{}`)", waiting.way)) =>
+        {
+            strip_control_sequences(&waiting.text)
+        }
         Some(waiting) => format!(
             "{} (`{}`)",
             strip_control_sequences(&waiting.text),

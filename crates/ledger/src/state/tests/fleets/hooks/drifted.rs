@@ -1,4 +1,6 @@
-//! Rollouts that stop in a `before` hook while instances are drifted or unhealthy.
+//! Drifted and unhealthy instances, when a rollout stops in a `before` hook and afterwards.
+
+use oast_model::units::CountOrPercent;
 
 use super::*;
 
@@ -55,4 +57,51 @@ fn returning_drifted_instances_after_a_failed_hook_erases_no_other() {
     end_rollout(&mut world);
     assert!(world.runs_everywhere(&world.version(2)));
     assert!(world.replaced.is_empty(), "{:?}", world.replaced);
+}
+
+#[test]
+fn drift_that_needs_a_surge_waits_for_an_unhealthy_instance_instead_of_erasing_it() {
+    let mut world = serving("drift: repair");
+    let strategy = &mut world.rollouts[0].strategy;
+    strategy.max_unavailable = CountOrPercent::Count(0);
+    strategy.max_surge = CountOrPercent::Count(1);
+    world.push("c2");
+    world.settle();
+    drift(&mut world);
+    world.seen.instances[1].healthy = false;
+    world.reconcile();
+    assert_eq!(record(&world).active, None);
+    world.seen.instances[1].healthy = true;
+    world.settle();
+    assert!(world.runs_everywhere(&world.version(2)));
+    assert!(world.replaced.is_empty(), "{:?}", world.replaced);
+}
+
+#[test]
+fn a_drifted_surge_instance_is_counted_among_all_that_exist() {
+    let mut world = serving("drift: report");
+    let mut surge = world.seen.instances[0].clone();
+    (surge.name, surge.version) = (name("a-2"), Some(world.version(2)));
+    world.seen.instances.push(surge);
+    let status = crate::status::of_fleet(&world.ledger, record(&world), Some(&world.seen), None);
+    let reason = status.summary.reason;
+    assert!(reason.starts_with("1 of 3 instances not on"), "{reason}");
+}
+
+/// Clients print the command that resumes a paused rollout right after its reason.
+#[test]
+fn an_unknown_outcome_names_the_abort_command_and_ends_with_resuming() {
+    let mut world = serving(MIGRATE);
+    let end = CommandEnd::Unknown("its instance restarted".into());
+    world.commands.ends.insert("migrate".into(), end);
+    world.farm(Command::RaiseVersion { to: 5 });
+    world.push("c2");
+    world.settle();
+    let reason = active(&world)
+        .reason
+        .clone()
+        .unwrap_or_default()
+        .to_string();
+    assert!(reason.contains("abort (`oast rollout abort web-prod`)"));
+    assert!(reason.ends_with("(`oast rollout resume web-prod`)"));
 }
