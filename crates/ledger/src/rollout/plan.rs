@@ -189,12 +189,32 @@ fn plan_queued(situation: &PlannerInput<'_>) -> PlannerDecision {
     let Some(waiting) = situation.policy_wait else {
         return PlannerDecision::Start(situation.fleet.spec.name.clone(), None);
     };
-    match plan_repair(situation) {
-        PlannerDecision::Rest | PlannerDecision::Wait { .. } => PlannerDecision::Wait {
-            reason: waiting.to_string(),
-            until: waiting.until,
+    let queued = PlannerDecision::Wait {
+        reason: waiting.to_string(),
+        until: waiting.until,
+    };
+    combine_decisions(queued, plan_repair(situation))
+}
+
+/// The first action of two independent decisions. Two waits keep both reasons and the earlier end.
+pub(super) fn combine_decisions(
+    first: PlannerDecision,
+    second: PlannerDecision,
+) -> PlannerDecision {
+    use PlannerDecision::{Rest, Wait};
+    match (first, second) {
+        (
+            Wait { reason, until },
+            Wait {
+                reason: other_reason,
+                until: other_until,
+            },
+        ) => Wait {
+            reason: format!("{reason}; {other_reason}"),
+            until: until.into_iter().chain(other_until).min(),
         },
-        repair => repair,
+        (only, Rest) | (Rest | Wait { .. }, only) => only,
+        (action, _) => action,
     }
 }
 

@@ -9,7 +9,9 @@ use oast_model::names::InstanceName;
 use oast_model::resource::DriftPolicy;
 use oast_model::task::BatchAction;
 
-use super::plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, wait_decision};
+use super::plan::{
+    PROGRESS_DEADLINE, PlannerDecision, PlannerInput, combine_decisions, wait_decision,
+};
 use super::undeclared::hold_undeclared;
 use super::unhealthy::{HealthDecision, HealthSituation, is_unhealthy};
 use crate::state::{BatchTerms, BeginBatch, Rollout, RolloutPhase};
@@ -135,10 +137,8 @@ pub(super) fn plan_repair(situation: &PlannerInput<'_>) -> PlannerDecision {
     }
     match replace_unhealthy(situation, good, |_| true) {
         Some(replacement @ PlannerDecision::Begin(_)) => replacement,
-        waiting => match plan_drift_repair(situation, good) {
-            PlannerDecision::Rest => waiting.unwrap_or(PlannerDecision::Rest),
-            other => other,
-        },
+        Some(waiting) => combine_decisions(plan_drift_repair(situation, good), waiting),
+        None => plan_drift_repair(situation, good),
     }
 }
 

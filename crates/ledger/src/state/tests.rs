@@ -684,18 +684,10 @@ impl World {
                 },
                 version,
             },
-            PlannerDecision::Wait {
-                until: Some(until), ..
-            } => {
-                self.now = until;
-                return true;
-            }
-            PlannerDecision::Wait {
-                until: None,
-                reason,
-            } => {
+            PlannerDecision::Wait { until, reason } => {
                 self.waits = Some(reason);
-                return false;
+                self.now = until.unwrap_or(self.now);
+                return until.is_some();
             }
             PlannerDecision::Rest => return false,
         };

@@ -686,6 +686,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_command_that_ends_a_wait_is_printed_once() {
+        let expected = "paused (`oast rollout resume web`)";
+        for text in ["paused", expected] {
+            let waiting = v1::Waiting {
+                text: text.into(),
+                way: "oast rollout resume web".into(),
+                ..Default::default()
+            };
+            assert_eq!(format_waiting(Some(&waiting)), expected);
+        }
+    }
+
+    #[test]
     fn a_rollout_says_what_it_waits_for_and_numbers_its_gates_as_the_messages_do() {
         let reading = |instance: &str| v1::GateReading {
             gate: 1,

@@ -376,3 +376,35 @@ fn a_rollout_of_the_current_version_replaces_unhealthy_instances_and_never_rolls
     assert_eq!(start(&mut world), Some(RolloutPhase::Failed));
     assert_eq!(replaced(&world), ["a-1", "a-2"]);
 }
+
+#[test]
+fn drift_does_not_hide_what_an_unhealthy_instance_waits_for() {
+    let strategy = RolloutStrategy {
+        max_unavailable: CountOrPercent::Count(0),
+        max_surge: CountOrPercent::Count(1),
+        ..RolloutStrategy::default()
+    };
+    let after = ReplacePolicy::After(TimeSpan::from_secs(120));
+    for drift in [DriftPolicy::Repair, DriftPolicy::Report] {
+        for (policy, remedy, minutes) in [
+            (after, "replacement starts at", 2),
+            (ReplacePolicy::Never, "`oast fleet restart`", 0),
+        ] {
+            let mut world = serving_at(5, 4, strategy.clone());
+            world.push("c2");
+            world.settle();
+            declare(&mut world, |spec| {
+                (spec.drift, spec.health.replace_after) = (drift, Some(policy));
+            });
+            instance(&mut world, "a-0").version = Some(world.version(1));
+            hang(&mut world, &["a-1"]);
+            let began = world.now;
+            world.unhealthy.observe(&world.seen, &[], began);
+            world.reconcile();
+            let note = world.waits.clone().expect("a note");
+            assert!(note.starts_with("a-0 does not run web:2"), "{note}");
+            assert!(note.contains(remedy), "{note}");
+            assert_eq!(world.now.since(began).as_secs() / 60, minutes);
+        }
+    }
+}

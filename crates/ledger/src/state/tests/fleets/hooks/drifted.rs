@@ -105,3 +105,33 @@ fn an_unknown_outcome_names_the_abort_command_and_ends_with_resuming() {
     assert!(reason.contains("abort (`oast rollout abort web-prod`)"));
     assert!(reason.ends_with("(`oast rollout resume web-prod`)"));
 }
+
+#[test]
+fn a_failed_hook_is_not_rolled_back_while_the_provider_cannot_confirm_it() {
+    let mut world = stopped_after("drift: repair", |world| {
+        world.seen.error = Some("connection refused".into());
+    });
+    world.settle();
+    assert_eq!(active(&world).phase, RolloutPhase::RollingBack);
+    world.seen.error = None;
+    assert_eq!(end_rollout(&mut world), Some(RolloutPhase::RolledBack));
+}
+
+#[test]
+fn a_return_that_meets_an_unhealthy_instance_fails_and_a_restart_repairs_the_fleet() {
+    let mut world = stopped_after("drift: repair", |world| {
+        drift(world);
+        world.seen.instances[1].healthy = false;
+    });
+    world.bad = Some(world.version(2));
+    assert_eq!(end_rollout(&mut world), Some(RolloutPhase::Failed));
+    world.bad = None;
+    world.farm(Command::RestartFleet {
+        fleet: name("web-prod"),
+        instances: BTreeSet::new(),
+        reason: String::new(),
+    });
+    world.settle();
+    assert!(world.runs_everywhere(&world.version(2)));
+    assert!(world.seen.instances.iter().all(InstanceView::available));
+}

@@ -255,3 +255,21 @@ fn after_counts_no_time_without_a_leader() {
     watch_trial(&mut world, 1);
     world.start_queued_on(LIVE).expect("ten watched minutes");
 }
+
+#[test]
+fn a_queued_version_does_not_hide_when_an_unhealthy_instance_is_replaced() {
+    let mut world = farm(&[TRIAL, LIVE], "after: { fleet: trial, for: 10m }");
+    world.publish_commit("c1");
+    world.conclude_on(TRIAL);
+    world.settle();
+    world.publish_commit("c2");
+    world.conclude_on(TRIAL);
+    world.seen.instances[0].healthy = false;
+    let began = world.now;
+    world.unhealthy.observe(&world.seen, &[], began);
+    world.reconcile();
+    let note = world.waits.clone().expect("a note");
+    assert!(note.starts_with("web:2 waits until"), "{note}");
+    assert!(note.contains("replacement starts at"), "{note}");
+    assert_eq!(world.now, began + 5 * MINUTE);
+}
