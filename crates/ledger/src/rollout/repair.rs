@@ -156,6 +156,7 @@ fn replace_unhealthy(
         now: situation.now,
         since: situation.since,
         revoked: situation.revoked,
+        is_frozen: situation.frozen.is_some(),
     };
     Some(match health.decide(is_eligible)? {
         HealthDecision::Wait(reason, until) => PlannerDecision::Wait { reason, until },
@@ -245,7 +246,9 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
         .chain(serving.into_iter().take(room))
         .collect();
     if instances.is_empty() {
-        return wait_decision(format!("at most {budget} instances may be out of service"));
+        return wait_decision(format!(
+            "{message}; at most {budget} instances may be out of service"
+        ));
     }
     repair_decision(situation, instances, BatchAction::Deploy(good.clone()))
 }

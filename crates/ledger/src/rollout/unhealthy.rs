@@ -77,6 +77,8 @@ pub(super) struct HealthSituation<'a> {
     pub(super) since: Timestamp,
     /// The fleet's good version is revoked.
     pub(super) revoked: bool,
+    /// A freeze refuses restarts.
+    pub(super) is_frozen: bool,
 }
 
 /// What to do about a fleet's unhealthy instances.
@@ -101,16 +103,25 @@ impl HealthSituation<'_> {
             count => format!("{count} instances are unhealthy"),
         };
         let wait = |why: &str, until| Some(HealthDecision::Wait(format!("{what}; {why}"), until));
-        let Some(after) = self.fleet.spec.replace_after() else {
-            let why = "set `health.replaceAfter`, or run `oast fleet restart`";
-            return wait(why, None);
-        };
         if self.revoked {
             return wait(
                 "the fleet's version is revoked: roll out another version",
                 None,
             );
         }
+        let Some(after) = self.fleet.spec.replace_after() else {
+            let by_hand = match self.is_frozen {
+                true => "restart instances after the freeze".to_owned(),
+                false => format!(
+                    "run `oast fleet restart {} {}`",
+                    self.fleet.spec.name, first.name
+                ),
+            };
+            return wait(
+                &format!("set `health.replaceAfter` to a duration, or {by_hand}"),
+                None,
+            );
+        };
         if !self.input.has_worker {
             return wait("no connected worker supports `instance-replacement`", None);
         }

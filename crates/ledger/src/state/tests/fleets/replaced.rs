@@ -388,7 +388,7 @@ fn drift_does_not_hide_what_an_unhealthy_instance_waits_for() {
     for drift in [DriftPolicy::Repair, DriftPolicy::Report] {
         for (policy, remedy, minutes) in [
             (after, "replacement starts at", 2),
-            (ReplacePolicy::Never, "`oast fleet restart`", 0),
+            (ReplacePolicy::Never, "`oast fleet restart web-prod a-1`", 0),
         ] {
             let mut world = serving_at(5, 4, strategy.clone());
             world.push("c2");
@@ -406,5 +406,31 @@ fn drift_does_not_hide_what_an_unhealthy_instance_waits_for() {
             assert!(note.contains(remedy), "{note}");
             assert_eq!(world.now.since(began).as_secs() / 60, minutes);
         }
+    }
+}
+
+#[test]
+fn a_restart_is_suggested_only_if_the_farm_accepts_it() {
+    for obstacle in ["none", "revoked", "frozen"] {
+        let mut world = serving_at(5, 4, RolloutStrategy::default());
+        declare(&mut world, |spec| spec.drift = DriftPolicy::Report);
+        let reason = Some("an incident".to_owned());
+        if obstacle == "revoked" {
+            let version = world.version(1);
+            world.farm(Command::RevokeVersion { version, reason });
+        } else if obstacle == "frozen" {
+            world.farm(Command::Freeze {
+                fleet: None,
+                reason,
+            });
+        }
+        hang(&mut world, &["a-1"]);
+        assert_eq!(next_replacement(&mut world), None);
+        let note = world.waits.clone().expect("a note");
+        assert_eq!(
+            note.contains("oast fleet restart"),
+            restart(&mut world, &["a-1"]).is_ok(),
+            "{note}"
+        );
     }
 }
