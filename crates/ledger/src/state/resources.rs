@@ -405,7 +405,7 @@ pub(super) fn apply(
             let running = ledger
                 .fleets
                 .get(&spec.name)
-                .filter(|fleet| fleet.target.is_some());
+                .filter(|fleet| fleet.target.is_some() || fleet.good.is_some());
             let changes_release = changed.is_some()
                 || running.is_some_and(|fleet| fleet.spec.profile() != spec.profile());
             let name = spec.name.clone();

@@ -124,10 +124,11 @@ pub fn of_fleet(
         let reason = format!("its stable version {good} is revoked");
         conditions.push(StatusSummary::new("revoked", StatusLevel::Critical, reason));
     }
+    let is_deployed = fleet.target.is_some() || fleet.good.is_some();
     let rollout = active.as_ref().map(|(rollout, _)| *rollout);
     match observation {
         Some(observation) => conditions.extend(instance_conditions(fleet, observation, rollout)),
-        None if fleet.target.is_some() => {
+        None if is_deployed => {
             let reason = match provider_error {
                 Some(_) => "its provider is not responding",
                 None => "the state of its instances is unknown",
@@ -160,9 +161,9 @@ pub fn of_fleet(
         let reason = "its scale sets are being removed";
         conditions.push(StatusSummary::new("deleting", StatusLevel::Active, reason));
     }
-    let summary = StatusSummary::most_severe(conditions).unwrap_or_else(|| match fleet.target {
-        Some(_) => StatusSummary::new("healthy", StatusLevel::Ok, ""),
-        None => StatusSummary::new("undeployed", StatusLevel::Inactive, ""),
+    let summary = StatusSummary::most_severe(conditions).unwrap_or_else(|| match is_deployed {
+        true => StatusSummary::new("healthy", StatusLevel::Ok, ""),
+        false => StatusSummary::new("undeployed", StatusLevel::Inactive, ""),
     });
     let last = fleet
         .last

@@ -161,7 +161,10 @@ pub(crate) fn restart_instances(
     rollout.back = false;
     rollout.on_failure = OnFailure::Rollback;
     rollout.restarts = if instances.is_empty() { all } else { instances };
-    ledger.fleets.get_mut(name).expect("found above").target = target;
+    // An abort leaves no target if the stable version is revoked at that time.
+    if target.is_some() || !ledger.has(Feature::MoveKinds) {
+        ledger.fleets.get_mut(name).expect("found above").target = target;
+    }
     Ok(CommandReply::Rollout(Some(id)))
 }
 

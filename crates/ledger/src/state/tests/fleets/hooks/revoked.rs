@@ -154,3 +154,27 @@ fn a_rollback_past_a_revoked_version_rejects_the_new_one_only_if_that_has_failed
         assert_eq!(is_rejected, has_failed);
     }
 }
+
+#[test]
+fn a_restart_after_a_restore_gives_the_fleet_its_target_back() {
+    let (mut world, token) = aborted_after_all_batches("drift: repair");
+    complete(&mut world, token);
+    world.settle();
+    set_first_revoked(&mut world, false);
+    world.farm(Command::RestartFleet {
+        fleet: name("web-prod"),
+        instances: BTreeSet::new(),
+        reason: String::new(),
+    });
+    world.settle();
+    let mut fleet = record(&world).clone();
+    assert_eq!(
+        fleet.target.take().map(|target| target.version),
+        Some(world.version(1))
+    );
+    // At cluster version 4, such a fleet stays without a target.
+    for (seen, expected) in [(Some(&world.seen), "healthy"), (None, "unknown")] {
+        let status = crate::status::of_fleet(&world.ledger, &fleet, seen, None);
+        assert_eq!(status.summary.state, expected);
+    }
+}
