@@ -220,6 +220,8 @@ pub struct LedgerClient {
     log_feed: LogFeed,
     /// How long each of many pipelined writes is retried.
     pipeline_deadline: Duration,
+    /// How long a read waits for the entries before it.
+    read_deadline: Duration,
 }
 
 impl std::fmt::Debug for LedgerClient {
@@ -249,13 +251,16 @@ impl LedgerClient {
             accounts: AccountOpener::default(),
             log_feed: LogFeed::default(),
             pipeline_deadline: WRITE_DEADLINE,
+            read_deadline: READ_DEADLINE,
         }
     }
 
-    /// Sets how long pipelined writes are retried, so that a test does not measure the machine.
+    /// Sets how long pipelined writes and the reads behind them may take, so that a test does not
+    /// measure the machine.
     #[cfg(test)]
-    pub(crate) fn with_pipeline_deadline(mut self, deadline: Duration) -> LedgerClient {
+    pub(crate) fn with_deadline(mut self, deadline: Duration) -> LedgerClient {
         self.pipeline_deadline = deadline;
+        self.read_deadline = deadline;
         self
     }
 
@@ -311,7 +316,7 @@ impl LedgerClient {
     /// The state with everything that was acknowledged before the call.
     pub async fn read(&self) -> Result<FarmView, LedgerReadError> {
         let requested_at = self.clock.monotonic();
-        match with_timeout(&*self.clock, READ_DEADLINE, self.handle.read_barrier()).await {
+        match with_timeout(&*self.clock, self.read_deadline, self.handle.read_barrier()).await {
             Ok(done) => {
                 done?;
                 let requested_at = u64::try_from(requested_at.as_micros()).unwrap_or(u64::MAX - 1);
@@ -389,7 +394,7 @@ impl LedgerClient {
                 }
             }
         };
-        with_timeout(&*self.clock, READ_DEADLINE, catch_up)
+        with_timeout(&*self.clock, self.read_deadline, catch_up)
             .await
             .unwrap_or(Err(ReplicaReadError::Unavailable.into()))
     }

@@ -230,8 +230,8 @@ impl Member {
         let running = open.start(network.clone()).unwrap();
         let shutdown = CancellationToken::new();
         let tasks = TaskRegistry::new(clock.clone(), shutdown.clone());
-        let farm = LedgerClient::new(handle.clone(), "peers", clock.clone())
-            .with_pipeline_deadline(PATIENCE);
+        let farm =
+            LedgerClient::new(handle.clone(), "peers", clock.clone()).with_deadline(PATIENCE);
         let root = Utf8Path::from_path(folder.path()).unwrap();
         let artifacts = ArtifactStore::open(&root.join("store")).unwrap();
         // As if all had one folder.
