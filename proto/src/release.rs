@@ -34,9 +34,14 @@ impl v1::Rollout {
         release_name(&batch.version, self.batch_revision(batch))
     }
 
-    /// Its phase or a batch's kind for people. A return has no canary, whatever the API calls it.
+    /// Whether it has neither canary nor soak, whatever the API calls its batches.
+    fn skips_waits(&self) -> bool {
+        self.back || !self.restarts.is_empty()
+    }
+
+    /// Its phase or a batch's kind for people.
     pub fn shown_stage<'a>(&self, word: &'a str) -> &'a str {
-        if self.back && word == "canary" {
+        if self.skips_waits() && word == "canary" {
             "rolling"
         } else {
             word
@@ -47,7 +52,7 @@ impl v1::Rollout {
     pub fn shown_phase<'a>(&self, batch: &'a v1::Batch) -> &'a str {
         match (batch.phase.as_str(), batch.reason_code.as_str()) {
             ("failed", "aborted" | "rollback_requested") => "cancelled",
-            ("soaking", _) if self.back || batch.kind == "rollback" => "running",
+            ("soaking", _) if self.skips_waits() || batch.kind == "rollback" => "running",
             (phase, _) => phase,
         }
     }
@@ -82,15 +87,17 @@ mod tests {
     }
 
     #[test]
-    fn an_abort_fails_no_batch_and_a_return_has_neither_canary_nor_soak() {
-        for (back, phase, code, shown) in [
-            (false, "failed", "aborted", ["canary", "cancelled"]),
-            (false, "failed", "gate_failed", ["canary", "failed"]),
-            (false, "soaking", "", ["canary", "soaking"]),
-            (true, "soaking", "", ["rolling", "running"]),
+    fn an_abort_fails_no_batch_and_a_return_or_restart_has_neither_canary_nor_soak() {
+        for (kind, phase, code, shown) in [
+            ("forward", "failed", "aborted", ["canary", "cancelled"]),
+            ("forward", "failed", "gate_failed", ["canary", "failed"]),
+            ("forward", "soaking", "", ["canary", "soaking"]),
+            ("return", "soaking", "", ["rolling", "running"]),
+            ("restart", "soaking", "", ["rolling", "running"]),
         ] {
             let rollout = v1::Rollout {
-                back,
+                back: kind == "return",
+                restarts: Vec::from_iter((kind == "restart").then(|| "a-0".to_owned())),
                 ..Default::default()
             };
             let batch = v1::Batch {

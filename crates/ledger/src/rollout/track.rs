@@ -252,7 +252,7 @@ fn batch_spans(rollout: &Rollout, remaining: Option<&RemainingWork>) -> Vec<Batc
     let all = started.chain(ahead).zip(1..);
     all.map(|((kind, instances, state), number)| BatchSpan {
         numbers: (number, number),
-        kind: if rollout.back && kind == BatchKind::Canary {
+        kind: if (rollout.back || rollout.is_restart()) && kind == BatchKind::Canary {
             BatchKind::Rolling
         } else {
             kind

@@ -175,6 +175,15 @@ fn the_track_follows_a_canary_through_its_approval() {
 }
 
 #[test]
+fn a_restart_has_no_canary() {
+    let mut test = TestRollout::new(2, ApprovalTime::After);
+    test.rollout.gates.clear();
+    test.rollout.restarts = instance_names(&test.fleet.spec).collect();
+    test.add_batch(BatchKind::Canary, BatchPhase::Running);
+    assert_eq!(test.track(), "Batch 1 running, Batch 2 pending");
+}
+
+#[test]
 fn a_rejected_rollout_shows_its_rollback_and_nothing_else_ahead() {
     let mut test = TestRollout::new(4, ApprovalTime::After);
     test.add_batch(BatchKind::Canary, BatchPhase::Passed);
