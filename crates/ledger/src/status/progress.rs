@@ -1,5 +1,6 @@
 //! The status of rollouts and runs.
 
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::task::EndStatus;
 use serde::{Deserialize, Serialize};
 
@@ -170,11 +171,15 @@ impl RolloutOutcome {
         let is_rollback = rollout.rollback
             || rollout.kind == Some(MoveKind::Return)
             || (rollout.back && is_older);
+        let is_superseded = matches!(
+            rollout.reason.as_ref().and_then(EndReason::code).as_deref(),
+            Some(ReasonCode::RollbackRequested { .. })
+        );
         match rollout.phase {
             RolloutPhase::Succeeded if !rollout.restarts.is_empty() => None,
             _ if rollout.was_corrected() => None,
             // A rollback to another version ended it and took over its instances.
-            RolloutPhase::Failed if rollout.debt.is_empty() && from.is_some() => {
+            RolloutPhase::Failed if is_superseded && rollout.debt.is_empty() && from.is_some() => {
                 Some(RolloutOutcome::RolledBack)
             }
             RolloutPhase::Succeeded if is_rollback => Some(RolloutOutcome::Reverted),
