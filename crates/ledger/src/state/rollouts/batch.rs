@@ -489,6 +489,24 @@ fn stored_readings(cx: &ApplyContext, mut readings: Vec<GateReading>) -> Vec<Gat
     readings
 }
 
+/// The instances that a rollout has updated, and that no batch of its rollback has covered.
+fn unreached_instances(rollout: &Rollout) -> BTreeSet<&InstanceName> {
+    let mut names = BTreeSet::new();
+    for batch in &rollout.batches {
+        match batch.kind {
+            BatchKind::Canary | BatchKind::Rolling => names.extend(&batch.instances),
+            BatchKind::Rollback => {
+                for name in &batch.instances {
+                    names.remove(name);
+                }
+            }
+            // It only takes instances of the old release out of service.
+            BatchKind::Switch => {}
+        }
+    }
+    names
+}
+
 /// Handles a failed batch by rolling back or pausing.
 pub(crate) fn batch_failed(
     ledger: &mut Ledger,
@@ -502,6 +520,7 @@ pub(crate) fn batch_failed(
         return;
     }
     let stops_repeats = ledger.has(Feature::InstanceReplacement);
+    let lists_unreached = ledger.has(Feature::MoveKinds);
     let Some(rollout) = ledger.rollouts.get_mut(&id) else {
         return;
     };
@@ -516,11 +535,16 @@ pub(crate) fn batch_failed(
     match rollout.phase {
         // The rollback failed too, so record the pending cleanup.
         RolloutPhase::RollingBack => {
-            let debt = batch
+            let mut debt: Vec<String> = batch
                 .instances
                 .iter()
                 .map(|name| format!("{name}: {}", reason.stable_text()))
                 .collect();
+            if lists_unreached {
+                let release = rollout.new_release();
+                let names = unreached_instances(rollout).into_iter();
+                debt.extend(names.map(|name| format!("{name} was given {release}")));
+            }
             finish(ledger, cx, id, RolloutPhase::Failed, debt);
         }
         // The fleet has no other version to return to, so the other instances stay as they are.

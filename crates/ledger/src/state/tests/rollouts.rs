@@ -2,6 +2,7 @@
 
 mod back;
 mod commits;
+mod failed;
 mod moves;
 mod policy;
 mod profiles;

@@ -214,7 +214,7 @@ impl World {
         image.channels.get("stable").copied()
     }
 
-    fn replayed_history(&self) -> Vec<HistoryRecord> {
+    pub(super) fn replayed_history(&self) -> Vec<HistoryRecord> {
         let mut ledger = Ledger::new();
         for (now, request) in &self.log {
             ledger.apply(*now, request.clone());
