@@ -18,6 +18,7 @@ use oast_proto::{release, v1};
 
 use crate::command::rollouts::rollout::control::request_plan;
 use crate::command::rollouts::rollout::fetch_rollout;
+use crate::command::rollouts::rollout::unfinished_restart::check_retry;
 use crate::fail::needs_linux;
 
 pub(crate) use self::last_rollback::fetch_last_rollback;
@@ -131,12 +132,17 @@ pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::R
     let request = v1::ListFleetsRequest {
         team: connect.explicit_team().unwrap_or_default(),
     };
-    let response = client
+    let mut response = client
         .call(|member| {
             let request = request.clone();
             async move { member.fleets().list_fleets(request).await }
         })
         .await?;
+    if output.is_text() {
+        for fleet in &mut response.fleets {
+            correct_canary_state(&client, fleet).await;
+        }
+    }
     let fleets: Vec<_> = response.fleets.into_iter().map(json::Fleet::from).collect();
     let empty = "There are no fleets yet. Create one with `oast apply -f FILE`.";
     output.list(
@@ -185,7 +191,10 @@ pub async fn show_fleet(
     name: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let fleet = fetch_fleet(&client, name).await?;
+    let mut fleet = fetch_fleet(&client, name).await?;
+    if output.is_text() {
+        correct_canary_state(&client, &mut fleet).await;
+    }
     let (rollback, retry) = match output.is_text() {
         true => (
             fetch_last_rollback(&client, &fleet).await?,
@@ -275,6 +284,16 @@ fn health_summary(fleet: &json::Fleet) -> String {
     format!("{serving}/{}", fleet.total)
 }
 
+/// The API calls every first batch a canary. Only the rollout tells whether it is one.
+async fn correct_canary_state(client: &FarmClient, fleet: &mut v1::Fleet) {
+    if let Some(status) = &mut fleet.rollout_status
+        && status.state == "canary"
+        && let Ok(rollout) = fetch_rollout(client, &fleet.active_rollout).await
+    {
+        status.state = rollout.shown_stage("canary").to_owned();
+    }
+}
+
 /// The active rollout with its own state, or else the outcome of the last one.
 fn rollout_state(fleet: &json::Fleet) -> String {
     let status = fleet.rollout_status.as_ref();
@@ -326,9 +345,11 @@ async fn retry_advice(client: &FarmClient, fleet: &v1::Fleet) -> Option<String> 
     if !has_failed || !fleet.active_rollout.is_empty() || fleet.barred.is_empty() {
         return None;
     }
+    let last = fetch_rollout(client, &fleet.last_rollout).await.ok()?;
+    check_retry(&last, fleet).ok()?;
     let request = v1::PlanRolloutRequest {
         fleet: fleet.name.clone(),
-        version: fetch_rollout(client, &fleet.last_rollout).await.ok()?.to,
+        version: last.to,
         again: true,
         ..v1::PlanRolloutRequest::default()
     };

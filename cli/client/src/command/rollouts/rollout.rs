@@ -6,6 +6,7 @@ mod mistakes;
 mod review;
 pub(crate) mod rollback;
 mod terraform;
+pub(crate) mod unfinished_restart;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal;
@@ -326,6 +327,7 @@ pub async fn list_rollouts(
     let client = connect.client()?;
     let fleet = request.fleet.clone();
     let mut rollouts: Vec<json::Rollout> = Vec::new();
+    let mut states: Vec<String> = Vec::new();
     loop {
         let left = limit.saturating_sub(u32::try_from(rollouts.len()).unwrap_or(u32::MAX));
         request.page_size = left;
@@ -335,6 +337,7 @@ pub async fn list_rollouts(
                 async move { member.fleets().list_rollouts(request).await }
             })
             .await?;
+        states.extend(page.rollouts.iter().map(shown_state));
         rollouts.extend(page.rollouts.into_iter().map(json::Rollout::from));
         request.page_token = page.next_page_token;
         if request.page_token.is_empty() || rollouts.len() >= limit as usize {
@@ -350,11 +353,11 @@ pub async fn list_rollouts(
         |rollout| &rollout.id,
         &empty,
         |rollouts| {
-            let rows = rollouts.iter().map(|rollout| {
+            let rows = rollouts.iter().zip(&states).map(|(rollout, state)| {
                 [
                     rollout.id.clone(),
                     rollout.fleet.clone(),
-                    json::state(rollout.status.as_ref(), &rollout.phase),
+                    state.clone(),
                     release::release_name(&rollout.from, rollout.from_revision),
                     release::release_name(&rollout.to, rollout.to_revision),
                     rollout.run.clone(),
@@ -599,17 +602,18 @@ fn describe_action(action: &v1::Said) -> (&'static str, String) {
     }
 }
 
+/// A rollout's state for people.
+fn shown_state(rollout: &v1::Rollout) -> String {
+    let state = state_or_phase(rollout.status.as_ref(), &rollout.phase);
+    rollout.shown_stage(state).replace('_', " ")
+}
+
 /// Renders all details of a rollout as text.
 pub fn format_rollout_details(rollout: &v1::Rollout) -> String {
     let mut facts = vec![
         ("Rollout", rollout.id.clone()),
         ("Fleet", rollout.fleet.clone()),
-        (
-            "Status",
-            rollout
-                .shown_stage(state_or_phase(rollout.status.as_ref(), &rollout.phase))
-                .replace('_', " "),
-        ),
+        ("Status", shown_state(rollout)),
         ("Waiting", format_waiting(rollout.waiting.as_ref())),
         ("Reason", rollout.reason.clone()),
         ("From", rollout.old_release()),

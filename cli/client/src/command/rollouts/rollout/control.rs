@@ -6,6 +6,7 @@ use oast_proto::v1;
 
 use super::mistakes::check_version;
 use super::rollback::warn_of_irreversible_hook;
+use super::unfinished_restart::check_retry;
 use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
 use crate::command::fleets::fleet::fetch_fleet as get_fleet;
@@ -392,10 +393,10 @@ pub async fn retry_rollout(
         );
         return Err(CliError::failed(message).hint(hint).into());
     }
+    let fleet = get_fleet(&client, &before.fleet).await?;
+    check_retry(&before, &fleet)?;
     let question = format!("Roll out {} anyway?", before.to);
-    if warn_of_irreversible_hook(&get_fleet(&client, &before.fleet).await?, &before.to)
-        && !confirm_action(&question, !can_ask())?
-    {
+    if warn_of_irreversible_hook(&fleet, &before.to) && !confirm_action(&question, !can_ask())? {
         return Ok(DECLINED);
     }
     let request = v1::BeginRolloutRequest {
