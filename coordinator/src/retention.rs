@@ -109,8 +109,9 @@ impl HistoryPruner {
             }
             let view = self.farm.view();
             // Without the store, the logs of pruned runs would stay forever.
-            let is_able =
-                !view.farm().name.is_empty() && !self.farm.store().report().state.is_unfit();
+            let is_able = !view.farm().name.is_empty()
+                && !view.awaits_decision()
+                && !self.farm.store().report().state.is_unfit();
             let Some(term) = self.farm.leading().filter(|_| is_able) else {
                 at = None;
                 rest = PAUSE;

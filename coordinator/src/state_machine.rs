@@ -43,8 +43,9 @@ impl LedgerMachine {
     }
 
     /// Starts a new epoch; see [`Ledger::begin_epoch`].
-    pub(crate) fn begin_epoch(&mut self, epoch: u64) {
-        self.ledger.begin_epoch(epoch);
+    pub(crate) fn begin_epoch(&mut self, epoch: u64, state_ms: u64) {
+        self.ledger
+            .begin_epoch(epoch, Timestamp::from_millis(state_ms));
     }
 
     /// Moves a restored farm's store; see [`Ledger::relocate_store`].

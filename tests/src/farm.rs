@@ -297,7 +297,10 @@ impl Farm {
             self.take_name().await?;
         }
         self.everybody_answers().await?;
-        if !self.plan.has_earlier_state() {
+        if self.plan.shared_base {
+            self.release_version().await?;
+        }
+        if self.plan.shared_base || !self.plan.has_earlier_state() {
             self.newest_version().await?;
         }
         if self.plan.account.is_some() {

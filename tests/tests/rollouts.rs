@@ -4,12 +4,14 @@
 //! [`many`]: twenty instances; good and bad versions, killed workers and leaders. [`races`]: what
 //! people and clouds do while a batch is under way. [`judged`]: a real Prometheus decides.
 //! [`promoted`]: the order of fleets, and their policies. [`edited`]: changes of a fleet's file.
+//! [`restored`]: a ledger that is older than its fleet.
 
 mod edited;
 mod judged;
 mod many;
 mod promoted;
 mod races;
+mod restored;
 
 use anyhow::{Result, ensure};
 use oast_tests::farm::Plan;

@@ -8,6 +8,7 @@ mod commands;
 pub(super) mod diagnosis;
 mod fleet_secrets;
 mod fleet_streams;
+mod reconcile;
 mod restart;
 pub(super) mod scaling;
 pub(super) mod service;

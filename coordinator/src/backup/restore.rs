@@ -408,7 +408,7 @@ impl BackupRestore {
             return Ok(());
         }
         let (_, machine) = inspect::read_backup(&self.plan.file)?;
-        for (name, text) in machine.ledger().cleanup_records() {
+        for (name, text) in machine.ledger().restorable_cleanup_records() {
             let (name, text) = (format!("{CLEANUP_RECORDS}{name}.json"), text.to_owned());
             self.store.put(&name, text.into(), WriteCondition::Always)?;
         }

@@ -72,6 +72,8 @@ pub struct RecoveredMember {
     pub begun: Seq,
     /// Records of finished work that only the lost members had.
     pub history_lost: u64,
+    /// The farm changes nothing until an operator decides.
+    pub is_held: bool,
 }
 
 /// A recovery was refused or failed. Unless the error states otherwise, the member is unchanged.
@@ -168,7 +170,7 @@ pub fn recover_member(
         epoch: kept_seq.next_epoch(clock.wall()),
         nonce: u32::from_le_bytes(oast_daemon::random::bytes()),
     };
-    machine.begin_epoch(cluster.epoch);
+    machine.begin_epoch(cluster.epoch, now_ms);
     // Renumber the remaining records. The gap is at `lost` and is not fetched from any peer.
     let lost = old.gap().map(|gap| (gap.after.last, gap.until.last));
     let history_lost = lost.map_or(0, |(after, until)| until - after);
@@ -248,6 +250,7 @@ pub fn recover_member(
         kept: kept_seq,
         begun: view.seq(),
         history_lost,
+        is_held: view.awaits_decision(),
     })
 }
 

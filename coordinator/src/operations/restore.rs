@@ -73,6 +73,22 @@ pub struct RestoredMember {
     pub kept: Seq,
     /// Every new sequence number is higher than this one.
     pub begun: Seq,
+    /// The farm changes nothing until an operator decides.
+    pub is_held: bool,
+}
+
+/// Tells the operator of a restored or recovered farm what it does once it runs.
+pub const fn hold_notice(is_held: bool) -> &'static str {
+    match is_held {
+        true => {
+            "The farm will change no instance and delete nothing. Once its workers run, decide \
+             with: oast operator reconcile"
+        }
+        false => {
+            "Warning: the cluster version is held below 5. As soon as its workers run, the farm \
+             will return all fleets to this state, and it will use version numbers again."
+        }
+    }
 }
 
 /// A restore was refused or failed. The directory is unchanged unless the final moves failed.
@@ -154,7 +170,7 @@ pub(crate) fn restore_with(
     let (contents, mut machine) = inspect::read_backup(&plan.file).map_err(RestoreError::File)?;
     let kept_seq = Seq::from_u64(contents.header.seq);
     let cluster = restored_cluster_id(plan, &contents, kept_seq, clock)?;
-    machine.begin_epoch(cluster.epoch);
+    machine.begin_epoch(cluster.epoch, contents.header.mark.now_ms);
     change(&mut machine);
     // Brings the digest up to date; the whole state is written anyway.
     let _ = machine.take_changes();
@@ -179,6 +195,7 @@ pub(crate) fn restore_with(
         cluster,
         kept: kept_seq,
         begun: first_seq,
+        is_held: machine.view().awaits_decision(),
     })
 }
 

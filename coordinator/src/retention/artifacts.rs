@@ -92,6 +92,10 @@ impl ArtifactCollector {
             if self.farm.leading().is_none() || self.farm.view().is_store_migrating() {
                 continue;
             }
+            if let Some(obstacle) = self.farm.view().collection_obstacle() {
+                warn!(obstacle, "The artifact store is not being collected.");
+                continue;
+            }
             rest = PAUSE;
             match self.collect().await {
                 Ok(collected) if collected == CollectionStats::default() => {}
@@ -151,6 +155,14 @@ pub async fn collect_now(
     tasks: &TaskRegistry,
     keep: Duration,
 ) -> Result<PurgeStats, Status> {
+    if let Some(obstacle) = farm.read().await?.collection_obstacle() {
+        let message = format!("nothing is collected, because {obstacle}");
+        return Err(status::with_reason(
+            Code::FailedPrecondition,
+            "WRONG_STATE",
+            message,
+        ));
+    }
     if farm.read().await?.is_store_migrating() {
         let message = "the store is migrating: wait for it to finish, or run `oast operator store \
             migrate --cancel`";

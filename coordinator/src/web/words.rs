@@ -60,7 +60,10 @@ pub(super) fn status_symbol_and_class(status: &v1::StatusSummary) -> (&'static s
         ("inactive", _) => ("–", "quiet"),
         ("active", _) => ("●", "busy"),
         ("critical", _) => ("✖", "bad"),
-        (_, "degraded" | "drifted" | "misconfigured" | "unknown" | "stalled") => ("!", "wait"),
+        (
+            _,
+            "degraded" | "drifted" | "misconfigured" | "unknown" | "stalled" | "restored" | "kept",
+        ) => ("!", "wait"),
         _ => ("◷", "wait"),
     }
 }

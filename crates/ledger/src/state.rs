@@ -65,6 +65,7 @@ pub use farm::outbox::{
     ReportedState, RolloutStanding, TeamNotice,
 };
 pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
+pub use farm::restore::{FleetRestore, RestoreDecision, RestoreHold, SetSizes};
 pub use farm::store::StoreIdentity;
 pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
 pub use fleets::fleet_secrets::FleetSecret;
@@ -240,6 +241,12 @@ pub struct FarmRecord {
     /// its store is. Since cluster version 4.
     #[serde(default, skip_serializing_if = "version::is_default")]
     pub keeps_repositories: bool,
+    /// The restore that awaits an operator's decision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestoreHold>,
+    /// No counter had passed this number when the farm was last restored.
+    #[serde(default, skip_serializing_if = "version::is_default")]
+    pub number_floor: u64,
 }
 
 /// The replicated state.

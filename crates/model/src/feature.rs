@@ -303,5 +303,7 @@ features! {
         SettingsReview = "settings-review",
         /// A run does not move a channel whose fleets all exclude its source.
         ExcludedChannels = "excluded-channels",
+        /// A restored farm changes nothing until an operator decides, and issues no number again.
+        RestoreHolds = "restore-holds",
     }
 }

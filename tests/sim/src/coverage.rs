@@ -327,6 +327,7 @@ const COMMANDS: &[&str] = &[
     "Reorganize",
     "InterruptSoak",
     "RecordHealth",
+    "DecideRestore",
 ];
 
 /// The name of a kind of command.

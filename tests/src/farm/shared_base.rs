@@ -2,6 +2,7 @@
 //!
 //! A farm with [`Plan::shared_base`] is restored from the backup of the farm that baked the base.
 //! It also gets that farm's store and worker caches, so its bakes find the base in the layer cache.
+//! That farm holds cluster version 4, at which a restore neither waits for a decision nor skips numbers.
 //! If the archive has changed in the meantime, the cache key differs and they bake the base again.
 
 use std::fs::{self, File};
@@ -57,6 +58,7 @@ impl SharedBase {
                 fs::remove_dir_all(&folder)?;
             }
             let plan = Plan::new(oast).members(1).worker(&["source", "bake"]);
+            let plan = plan.member_extra("cluster_version_cap = 4\n");
             let farm = Box::pin(plan.package_cache(need::cache()).start()).await?;
             farm.explain(bake(&farm, &pipeline).await)?;
             save(&farm, &folder).await?;
@@ -143,6 +145,7 @@ async fn bake(farm: &Farm, pipeline: &str) -> Result<()> {
 async fn save(farm: &Farm, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder.join("worker"))?;
     let backup = folder.join(BACKUP).display().to_string();
+    farm.cli().good(&["operator", "version", "hold"])?;
     farm.cli()
         .good(&["operator", "snapshot", "save", &backup])?;
     for name in farm.names() {

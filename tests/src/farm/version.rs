@@ -1,7 +1,7 @@
 //! The cluster version of a farm.
 
 use anyhow::Result;
-use oast_proto::v1::{FarmVersion, GetVersionRequest};
+use oast_proto::v1::{FarmVersion, GetVersionRequest, HoldVersionRequest};
 
 use super::{Farm, START};
 use crate::api::call;
@@ -17,6 +17,17 @@ impl Farm {
         let mut operator = self.api(leader)?.operator();
         let version = operator.get_version(call(GetVersionRequest {})).await?;
         Ok(version.into_inner())
+    }
+
+    /// Lets a held version rise.
+    pub(super) async fn release_version(&self) -> Result<()> {
+        let request = HoldVersionRequest {
+            request_id: oast_daemon::random::request_id(),
+            held: false,
+        };
+        let mut operator = self.api(self.leader().await?)?.operator();
+        operator.hold_version(call(request)).await?;
+        Ok(())
     }
 
     /// Waits until the farm uses all that its members support, and returns that version.

@@ -34,6 +34,7 @@ async fn play(original: &Farm, copy: &Farm) -> Result<()> {
     .await?;
     restore_members(copy, &dir, &["--yes"])?;
     copy.resume().await?;
+    copy.cli().good(&["operator", "reconcile", "--yes"])?;
     has_lost_the_container(original).await?;
     copy.api(1)?.upload(&[("a", "b")]).await?;
 

@@ -75,7 +75,7 @@ pub(super) fn restore_backup(hosts: &Hosts) -> Result<()> {
         let script = script.replace("2=m2", "5=m5").replace("m2", "m5");
         script.replace("--member 2", "--member 5")
     };
-    let [stop, restore, check, start] = scripts::<4>(RESTORE)?.map(for_this_farm);
+    let [stop, restore, check, start, decide] = scripts::<5>(RESTORE)?.map(for_this_farm);
     let backup = "cd /root; oast operator token create before-backup
         oast operator snapshot save farm.oast
         oast operator token create after-backup";
@@ -86,6 +86,7 @@ pub(super) fn restore_backup(hosts: &Hosts) -> Result<()> {
     hosts.on("op", &restore).context("restore the members")?;
     hosts.eventually("op", &check).context("check the farm")?;
     hosts.on("op", &start).context("start the workers")?;
+    hosts.eventually("op", &decide).context("decide")?;
 
     for member in ["m1", "m3", "m5"] {
         let foreign = hosts.on(member, "find /var/lib/oast/coordinator ! -user oast")?;

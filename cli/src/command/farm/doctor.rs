@@ -7,6 +7,7 @@ mod connectivity;
 mod create;
 mod host;
 mod keys;
+mod restore;
 mod store;
 
 use std::fmt::Write as _;
@@ -214,6 +215,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
             ];
             findings.extend(store::of_farm(&client).await);
             findings.extend(boot::of_farm(&client).await);
+            findings.extend(restore::of_farm(&client).await);
             findings.extend(check_repositories(&client).await);
             findings.extend(check_fleets(&client).await);
             findings.extend(check_deliveries(&client).await);

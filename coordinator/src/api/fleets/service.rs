@@ -353,6 +353,21 @@ impl Fleets for FleetsApi {
         Ok(Response::new(frozen))
     }
 
+    async fn reconcile(
+        &self,
+        request: tonic::Request<v1::ReconcileRequest>,
+    ) -> Result<Response<v1::ReconcileResponse>, Status> {
+        let caller = request_caller(&request)?;
+        let params = request.into_inner();
+        if let Some(leader) = self.leader_channel(&caller)? {
+            let request = self.forwarded_request(params, &caller)?;
+            return FleetsClient::new(leader).reconcile(request).await;
+        }
+        Ok(Response::new(
+            self.reconcile_on_leader(&caller, params).await?,
+        ))
+    }
+
     async fn restart_fleet(
         &self,
         request: tonic::Request<v1::RestartFleetRequest>,

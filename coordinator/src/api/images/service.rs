@@ -88,18 +88,9 @@ impl Images for ImagesApi {
         let last = images.last().filter(|_| more);
         let next_page_token = page.next(last.map(|last| last.name.clone()));
         let images = images.into_iter().map(|image| {
-            let newest = match params.before_version {
-                0 => image.newest,
-                before => image.newest.min(before - 1),
-            };
-            let numbers = (1..=newest).rev();
-            let versions = numbers.filter_map(|number| {
-                let version = VersionRef {
-                    image: image.name.clone(),
-                    number,
-                };
-                view.versions().get(&version)
-            });
+            let before = params.before_version;
+            let versions = view.versions_of(image);
+            let versions = versions.filter(|one| before == 0 || one.version.number < before);
             sharing::visible_image(view, &caller, image, versions.take(most))
         });
         let images = images.collect();

@@ -125,8 +125,10 @@ impl FleetsApi {
         let (name, team) = (fleet.spec.name.clone(), Some(&fleet.spec.team));
         let version = match params.version.as_str() {
             "" => view.rollback_target(fleet).ok_or_else(|| {
-                let message =
-                    format!("fleet `{name}` has no earlier stable version to roll back to");
+                let message = match fleet.restore_obstacle() {
+                    Some(obstacle) => format!("{obstacle}, and has no default rollback target"),
+                    None => format!("fleet `{name}` has no earlier stable version to roll back to"),
+                };
                 status::with_reason(Code::FailedPrecondition, "WRONG_STATE", message)
             })?,
             text => images::service::find_in(&view, team, text, caller)?

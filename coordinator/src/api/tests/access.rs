@@ -511,6 +511,17 @@ async fn fleets(table: &mut Table) {
         ..v1::FreezeRequest::default()
     };
     row!(table, "Fleets.Freeze", "-nndyyy", fleets.freeze, freeze());
+    let reconcile = || v1::ReconcileRequest {
+        fleet: fleet(),
+        ..v1::ReconcileRequest::default()
+    };
+    row!(
+        table,
+        "Fleets.Reconcile",
+        "-nndyyy",
+        fleets.reconcile,
+        reconcile()
+    );
     let restart = || v1::RestartFleetRequest {
         fleet: fleet(),
         ..v1::RestartFleetRequest::default()

@@ -56,6 +56,10 @@ impl LeaderReconciler {
                 let note = self.term_state.why_unobserved(view, fleet);
                 self.term_state.set_note(name, note);
             }
+            if fleet.awaits_decision() {
+                // The wait counts against no deadline.
+                self.outages.insert(name.clone(), time);
+            }
             let since = self.outages.get(name).map_or(began, |end| began.max(*end));
             let times = (time, since);
             let young = self.looks.required_observation(view, fleet);
@@ -64,6 +68,7 @@ impl LeaderReconciler {
                 continue;
             }
             let is_stalled = is_dark
+                || fleet.awaits_decision()
                 || self.term_state.quarantine.is_withheld(name)
                 || failed.cause(name).is_some();
             // A new leader knows no suspects, so only an observation ends an interruption.

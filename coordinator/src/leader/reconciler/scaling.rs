@@ -42,7 +42,7 @@ impl LeaderReconciler {
         });
         let mut outlooks = BTreeMap::new();
         for (name, fleet) in view.fleets().iter() {
-            if fleet.spec.scale.is_none() {
+            if fleet.spec.scale.is_none() || fleet.restore.is_some() {
                 continue;
             }
             let good = fleet.good.as_ref();

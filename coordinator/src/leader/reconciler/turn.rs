@@ -52,10 +52,13 @@ impl LeaderReconciler {
             .reconcile(look.view, &due, time, look.wall)
             .min(rotation);
         self.assign_watches(look.view, &due);
-        self.expire_versions(look.view, look.now);
-        self.start_rescans(look.view, time, look.now);
-        // Cron schedules use wall-clock time.
-        let calendar = self.fire_calendars(look.view, look.wall);
+        let mut calendar = TURN_MAX;
+        if !look.view.awaits_decision() {
+            self.expire_versions(look.view, look.now);
+            self.start_rescans(look.view, time, look.now);
+            // Cron schedules use wall-clock time.
+            calendar = self.fire_calendars(look.view, look.wall);
+        }
         let calendar = calendar.min(self.start_jobs(look.view, look.wall));
         let next = ready.min(expiry).min(fleets).min(calendar).min(pools);
         next.min(rested).min(TURN_MAX)

@@ -130,7 +130,10 @@ impl DeliveryPlanner {
                     true => is_status || entry.shows_progress,
                     false => entry.is_waiting && importance == Importance::Result,
                 });
-                if entry.is_waiting && !self.busy.contains(key) {
+                if entry.is_waiting
+                    && !self.busy.contains(key)
+                    && !ledger.is_in_doubt(entry.revision)
+                {
                     plan.has_backlog = true;
                     // The failures may be those of one commit, so each other one gets an attempt.
                     let is_untried = entry.failures == 0 && destination.repository().is_some();

@@ -126,6 +126,9 @@ pub enum PlannerDecision {
 
 /// Decides the next action for a fleet.
 pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
+    if situation.fleet.awaits_decision() {
+        return wait_decision("the farm was restored: decide with `oast operator reconcile`");
+    }
     let mut doubt = None;
     if let Some(rollout) = situation.rollout {
         let PlannerInput {
@@ -475,7 +478,7 @@ fn blocking_reason(situation: &PlannerInput<'_>, rollout: &Rollout) -> Option<St
     Some(waits.advice(
         rollout,
         situation.withdrawn || situation.rejection.is_some(),
-        rollout.from.is_some() && !situation.revoked,
+        rollout.from.is_some() && !situation.revoked && !rollout.follows_restore,
     ))
 }
 

@@ -125,6 +125,11 @@ pub(super) fn create_added_instances(
 /// unhealthy ones, move drifted ones to the good version, then delete surplus ones.
 pub(super) fn plan_repair(situation: &PlannerInput<'_>) -> PlannerDecision {
     let fleet = situation.fleet;
+    if fleet.restore.is_some() {
+        return wait_decision(
+            "it is not repaired or scaled, and runs no jobs, until a rollout succeeds",
+        );
+    }
     let Some(good) = &fleet.good else {
         // A first rollout that failed may have left instances.
         return plan_removal(situation, 0);

@@ -75,6 +75,8 @@ pub enum WaitReason {
     Boot(QueueAhead),
     /// It waits for a worker without another task that keeps losing its workers.
     Suspect,
+    /// It was open in a restored state, and an operator decides whether it continues.
+    Restored,
     /// It will be granted at once.
     Next,
 }
@@ -204,6 +206,9 @@ impl fmt::Display for WaitReason {
                 "its last attempts lost their workers, so it waits for one without other work \
                  that could be the cause",
             ),
+            WaitReason::Restored => {
+                f.write_str("the farm was restored, so it waits for `oast operator reconcile`")
+            }
             WaitReason::Next => f.write_str("is about to start"),
         }
     }
@@ -217,6 +222,9 @@ pub fn wait_reason(
     rules: &SchedulingRules,
     now: Timestamp,
 ) -> WaitReason {
+    if ledger.is_held_by_restore(task) {
+        return WaitReason::Restored;
+    }
     if let TaskPhase::Ready { not_before } = task.phase
         && not_before > now
     {

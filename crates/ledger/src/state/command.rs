@@ -579,6 +579,9 @@ pub enum Command {
         /// Whether its time counts from now on.
         healthy: bool,
     },
+    /// Ends the hold after a restore, for one fleet or the farm. Members below cluster version 5 never
+    /// receive it.
+    DecideRestore(super::RestoreDecision),
 }
 
 /// Starts a run.
@@ -748,6 +751,7 @@ impl Command {
             Command::Reorganize(_) => 72,
             Command::InterruptSoak { .. } => 73,
             Command::RecordHealth { .. } => 74,
+            Command::DecideRestore(_) => 75,
         }
     }
 
@@ -862,7 +866,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 74;
+    pub const LAST_KIND: u32 = 75;
 }
 
 /// An immutable record of finished work.

@@ -2,7 +2,7 @@
 
 use oast_model::principal::{AccessVerb, Principal};
 
-use super::farm::{audit, history, keyring, store};
+use super::farm::{audit, history, keyring, restore, store};
 use super::fleets::{execution, fleet_secrets, replacement};
 use super::images::{channel, expiry, retire, revoke_version, sharing, unpublish};
 use super::rollouts::{batch, rollout, rollout_control, rollout_start, soak};
@@ -235,6 +235,7 @@ impl Ledger {
                 self.require_leader(who)?;
                 super::rollouts::policy::record_health(self, cx, &fleet, healthy)
             }
+            Command::DecideRestore(decision) => restore::apply_decision(self, cx, who, &decision),
             Command::InterruptSoak {
                 rollout,
                 batch,

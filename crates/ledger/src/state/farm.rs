@@ -9,4 +9,5 @@ pub(super) mod history;
 pub(super) mod keyring;
 pub(super) mod outbox;
 pub(super) mod placement;
+pub(super) mod restore;
 pub(super) mod store;

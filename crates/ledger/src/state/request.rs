@@ -113,6 +113,7 @@ fn hash_command(ledger: &Ledger, command: &Command) -> Option<u64> {
         Command::StartCommand { fleet, start } => short_hash(&(fleet, start)),
         Command::CancelCommand { execution, .. } => short_hash(execution),
         Command::Freeze { fleet, reason } => short_hash(&(fleet, reason.is_some())),
+        Command::DecideRestore(decision) => short_hash(&(&decision.fleet, decision.enforces)),
         Command::MoveChannel {
             image,
             channel,

@@ -176,6 +176,9 @@ pub struct FleetRecord {
     /// The check of each instance on Azure, while they differ. Since cluster version 5.
     #[serde(default, skip_serializing_if = "is_default")]
     pub checks: AssignedChecks,
+    /// Set while a restore keeps the farm from managing it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<super::FleetRestore>,
 }
 
 /// A version that a whole fleet ran well.
@@ -333,7 +336,7 @@ pub(super) fn apply(
             if before.is_some_and(|before| before.spec == spec) {
                 return Ok(CommandReply::Unchanged);
             }
-            let revision = before.map_or(0, |before| before.revision) + 1;
+            let revision = ledger.next_number(before.map_or(0, |before| before.revision));
             let quota_since = match before {
                 Some(before) if before.spec.slot_quota() == spec.slot_quota() => before.quota_since,
                 _ => spec.slot_quota().map(|_| cx.seq),
@@ -362,7 +365,7 @@ pub(super) fn apply(
                     return Ok(CommandReply::Unchanged);
                 }
             }
-            let revision = before.map_or(0, |before| before.revision) + 1;
+            let revision = ledger.next_number(before.map_or(0, |before| before.revision));
             let name = spec.name.clone();
             let is_moved = before.is_some_and(|before| before.spec.url != spec.url);
             let ownership = TriggerOwnership::of(ledger, &name);
@@ -484,12 +487,13 @@ fn apply_fleet(
     let name = spec.name.clone();
     let keeps_profiles = ledger.has(Feature::InstanceProfiles);
     let remembers_hooks = ledger.has(Feature::MoveKinds);
+    let first_revision = ledger.next_number(0);
     let revision = match ledger.fleets.get_mut(&name) {
         None => {
             moved(0)?;
             let record = FleetRecord {
                 spec,
-                revision: 1,
+                revision: first_revision,
                 generation: 0,
                 target: None,
                 good: None,
@@ -515,9 +519,10 @@ fn apply_fleet(
                 commands: FleetCommands::default(),
                 hook_history: Default::default(),
                 checks: Default::default(),
+                restore: None,
             };
             ledger.fleets.insert(name.clone(), record);
-            1
+            first_revision
         }
         Some(before) => {
             moved(before.revision)?;
@@ -671,6 +676,7 @@ pub(super) fn delete(
             let key = name.parse().map_err(|_| not_found())?;
             let fleet = ledger.fleets.get(&key).ok_or_else(not_found)?;
             ledger.check_access_to(who, AccessVerb::Manage, &fleet.spec.team, not_found)?;
+            fleet.check_decided()?;
             let changes = fleet.has_tasks();
             // A run would wait forever for a request that is deleted with its fleet.
             let queued = fleet.requested.as_ref().and_then(|queued| queued.run);

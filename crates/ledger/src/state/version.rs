@@ -17,6 +17,7 @@ use oast_model::feature::Feature;
 use oast_model::ids::Seq;
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::reason::{EndReason, ReasonCode, UserRemark, released};
+use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::teams::users;
@@ -181,12 +182,13 @@ impl Ledger {
         })
     }
 
-    /// Starts `epoch`, so that all later numbers exceed earlier ones. This is not a command and is
-    /// valid only on state that is not yet replicated.
+    /// Starts `epoch`, so that all later numbers exceed earlier ones, and puts the farm on hold.
+    /// `state_at` is the time of the last command. This is not a command and is valid only on state
+    /// that is not yet replicated.
     ///
     /// # Panics
     /// If the epoch is not higher than the current one.
-    pub fn begin_epoch(&mut self, epoch: u64) {
+    pub fn begin_epoch(&mut self, epoch: u64, state_at: Timestamp) {
         let farm = farm_record_mut(self);
         let first_seq =
             Seq::epoch_start(epoch).expect("the second of a restore fits into an epoch");
@@ -202,6 +204,7 @@ impl Ledger {
         farm.begun = first_seq;
         farm.seq = first_seq;
         self.abandon_migration();
+        self.hold_after_restore(epoch, state_at);
     }
 }
 
@@ -254,7 +257,6 @@ pub(super) fn hold_cluster_version(
 #[cfg(test)]
 mod tests {
     use oast_model::principal::TeamRole;
-    use oast_model::time::Timestamp;
 
     use super::super::CommandRequest;
     use super::*;
@@ -386,7 +388,7 @@ mod tests {
         }
         let kept = ledger.seq();
         assert_eq!(kept, Seq::from_u64(10));
-        ledger.begin_epoch(100);
+        ledger.begin_epoch(100, Timestamp::EPOCH);
         let first = ledger.seq().next();
         let _ = ask(&mut ledger, Principal::farm(), raise(1));
         assert_eq!(ledger.seq(), first, "the first command of the new epoch");
@@ -404,7 +406,7 @@ mod tests {
             Err(ForeignPosition::NotYet { .. })
         ));
         // A second restore keeps both stretches apart.
-        ledger.begin_epoch(200);
+        ledger.begin_epoch(200, Timestamp::EPOCH);
         assert_eq!(ledger.check_position(kept), Ok(()));
         assert_eq!(ledger.check_position(first), Ok(()));
         assert!(ledger.check_position(lost).is_err());

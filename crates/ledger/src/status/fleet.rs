@@ -7,7 +7,7 @@ use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
 use super::progress::of_rollout_phase;
 use super::{StatusLevel, StatusSummary};
 use crate::rollout::{describe_obstacles, instance_names};
-use crate::state::{BatchPhase, FleetRecord, Ledger, Rollout, RolloutPhase};
+use crate::state::{BatchPhase, FleetRecord, FleetRestore, Ledger, Rollout, RolloutPhase};
 
 /// Whether an instance serves, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,6 +113,7 @@ pub fn of_fleet(
             StatusSummary::new("revoked", StatusLevel::Critical, reason)
         })
         .collect();
+    conditions.extend(fleet.restore.map(restore_condition));
     conditions.extend(match &active {
         Some((rollout, status)) => Some(active_condition(rollout, status)),
         None => last_condition(fleet),
@@ -213,6 +214,14 @@ fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary 
         }
         level => StatusSummary::new(status.state, level, format!("{id}: {}", status.reason)),
     }
+}
+
+fn restore_condition(restore: FleetRestore) -> StatusSummary {
+    let (state, reason) = match restore {
+        FleetRestore::Undecided => ("restored", "waits for `oast operator reconcile`"),
+        FleetRestore::Kept { .. } => ("kept", "not managed since the restore: roll out a version"),
+    };
+    StatusSummary::new(state, StatusLevel::Warning, reason)
 }
 
 fn last_condition(fleet: &FleetRecord) -> Option<StatusSummary> {

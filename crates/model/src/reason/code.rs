@@ -139,6 +139,12 @@ reason_codes! {
         => "{version} lacks the commit for which the irreversible hook `{hook}` ran; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "settings_corrected" SettingsCorrected { by: String } => "{by} corrected its settings before it began";
     "replaced_by_fix" ReplacedByFix { version: VersionRef, by: String } => "{by} started {version} in its place";
+    "restore_undecided" RestoreUndecided { fleet: FleetName }
+        => "the farm was restored, so fleet `{fleet}` stays as it is until `oast operator reconcile`";
+    "kept_after_restore" KeptAfterRestore { fleet: FleetName }
+        => "fleet `{fleet}` has kept instances that differ from the restored state";
+    "ended_after_restore" EndedAfterRestore { by: String }
+        => "it was open in a restored state, and {by} kept what runs";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";
     "version_blocked" VersionBlocked { version: VersionRef, fleet: FleetName }
         => "{version} was rejected or rolled back on fleet `{fleet}` and is blocked there";

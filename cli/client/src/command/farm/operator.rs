@@ -10,6 +10,7 @@ mod init;
 mod keys;
 pub mod private;
 mod raft;
+mod reconcile;
 pub mod recover;
 pub mod snapshot;
 pub mod store;
@@ -74,6 +75,11 @@ pub enum OperatorCommand {
     Store(store::StoreCommand),
     /// Recover from permanent loss of quorum with one surviving member (offline)
     Recover(recover::Args),
+    /// After a restore or recovery, compare the fleets with the restored state and decide
+    ///
+    /// Until then the farm changes no instance, deletes nothing and repeats no work. The default
+    /// keeps what runs.
+    Reconcile(reconcile::Args),
     /// Move hosted repositories, secrets and the signing key out of the store that workers share
     /// (offline)
     MovePrivate(private::Args),
@@ -88,6 +94,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     block_on(async {
         match &args.command {
             OperatorCommand::Init(args) => init::run(args, connect, output).await,
+            OperatorCommand::Reconcile(args) => reconcile::run(args, connect, output).await,
             OperatorCommand::Raft(what) => raft::run(connect, output, what).await,
             OperatorCommand::Token(command) => token::run(command, connect, output).await,
             OperatorCommand::User(command) => user::run(command, connect, output).await,

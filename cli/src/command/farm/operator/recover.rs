@@ -3,6 +3,7 @@
 use oast_client::command::farm::operator::recover::Args;
 use oast_client::output::{OutputArgs, format_facts, print_note};
 use oast_coordinator::operations::recover::{SurvivorState, inspect_survivor, recover_member};
+use oast_coordinator::operations::restore::hold_notice;
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 
@@ -60,6 +61,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
             "Member {} is now the only voter. Start it, then add new members: oast operator raft add-learner HOST:PORT",
             recovery.found.member
         ));
+        print_note(hold_notice(recovery.is_held));
     }
     Ok(ProcessExit::Ok)
 }

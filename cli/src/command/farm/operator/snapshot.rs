@@ -12,7 +12,7 @@ use oast_client::context::ConnectArgs;
 use oast_client::fail::CliError;
 use oast_client::output::{OutputArgs, format_facts, print_note};
 use oast_coordinator::operations::inspect::{BackupContents, inspect_backup};
-use oast_coordinator::operations::restore::{RestorePlan, restore_member};
+use oast_coordinator::operations::restore::{RestorePlan, hold_notice, restore_member};
 use oast_daemon::clock::SystemClock;
 use oast_daemon::exit::ProcessExit;
 use oast_model::ids::Seq;
@@ -255,6 +255,7 @@ fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<Process
              Before cluster version 4, it does not contain the secrets either. Never start a \
              member of the old cluster again.",
         );
+        print_note(hold_notice(outcome.is_held));
     }
     Ok(ProcessExit::Ok)
 }

@@ -64,6 +64,7 @@ impl TestRollout {
             settings: Default::default(),
             hooks: Default::default(),
             kind: None,
+            follows_restore: false,
             authors: Default::default(),
         };
         TestRollout {

@@ -415,6 +415,14 @@ impl Ledger {
                 let all = || farm("every fleet".to_owned());
                 (what, name.as_ref().map_or_else(all, fleet), reason.as_ref())
             }
+            Command::DecideRestore(decision) => {
+                let what = match decision.enforces {
+                    true => "enforced the restored state on",
+                    false => "kept what runs on",
+                };
+                let all = || farm("every fleet".to_owned());
+                (what, decision.fleet.as_ref().map_or_else(all, fleet), None)
+            }
             Command::MoveChannel {
                 image,
                 channel,

@@ -255,6 +255,9 @@ impl Ledger {
         if !teams.is_empty() || !repositories.is_empty() || !fleets.is_empty() {
             notices::forget_removed(self);
         }
+        // The lost farm may have reported their results.
+        rollouts.retain(|id| !self.is_in_doubt(id.0));
+        runs.retain(|id| !self.is_in_doubt(id.0));
         for id in rollouts {
             if let Some(rollout) = self.rollouts.get_shared(&id) {
                 runs.extend(rollout.run);
@@ -277,7 +280,7 @@ impl Ledger {
 
     /// Writes the entries for a run that has left the live state.
     pub(crate) fn report_finished_run(&mut self, cx: &ApplyContext, record: &RunRecord) {
-        if self.has(Feature::CommitStatuses) {
+        if self.has(Feature::CommitStatuses) && !self.is_in_doubt(record.run.id.0) {
             statuses::run_changed(self, cx, &record.run, &record.tasks);
             notices::run_finished(self, cx, &record.run);
         }
@@ -285,7 +288,7 @@ impl Ledger {
 
     /// Writes the entries for a rollout that has left the live state.
     pub(crate) fn report_finished_rollout(&mut self, cx: &ApplyContext, rollout: &Rollout) {
-        if self.has(Feature::CommitStatuses) {
+        if self.has(Feature::CommitStatuses) && !self.is_in_doubt(rollout.id.0) {
             statuses::rollout_changed(self, cx, rollout);
             notices::rollout_changed(self, cx, rollout);
         }

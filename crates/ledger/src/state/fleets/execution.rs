@@ -361,6 +361,9 @@ pub(crate) fn start_command(
         ledger.require_leader(who)?;
     }
     let fleet = find_fleet(ledger, name)?;
+    if matches!(start, CommandStart::Hook(_)) {
+        fleet.check_decided()?;
+    }
     match start {
         CommandStart::Hook(start) => hook::start_hook(ledger, cx, name, &start)?,
         CommandStart::Job {
@@ -396,6 +399,9 @@ fn check_manual(
     let refuse = |why: String| Err(CommandRejection::WrongState(why));
     if let Some(notice) = fleet.deletion_notice() {
         return refuse(notice);
+    }
+    if let Some(obstacle) = fleet.restore_obstacle() {
+        return refuse(obstacle.to_string());
     }
     let Some(release) = fleet.good_release() else {
         return refuse(format!(
@@ -730,11 +736,16 @@ pub(crate) fn cancel_command(
     Ok(CommandReply::Done)
 }
 
-/// Stops the executions of a fleet that is being deleted and has no rollout.
-pub(super) fn stop_all(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) {
+/// Stops the executions of a fleet that has no rollout.
+pub(crate) fn stop_all(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    name: &FleetName,
+    reason: &EndReason,
+) {
     let fleet = ledger.fleets.get(name).expect("the caller found the fleet");
     let open = fleet.commands.open().filter(|one| one.ended.is_none());
     for id in open.map(|one| one.id).collect::<Vec<_>>() {
-        stop_execution(ledger, cx, name, id, ReasonCode::OwnerDeleted.into());
+        stop_execution(ledger, cx, name, id, reason.clone());
     }
 }

@@ -143,7 +143,7 @@ pub(crate) fn store_secret(
         )));
     }
     let last = fleet.releases.secrets.get(&secret.name);
-    let version = last.map_or(0, |last| last.record.version) + 1;
+    let version = ledger.next_number(last.map_or(0, |last| last.record.version));
     let origin = secret.origin.as_ref();
     let followed = current.and_then(|current| current.record.vault.clone());
     let stored = FleetSecret {

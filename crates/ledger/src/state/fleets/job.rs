@@ -60,6 +60,9 @@ impl FleetRecord {
         if self.deleting {
             return Some("the fleet is being deleted".to_owned());
         }
+        if let Some(obstacle) = self.restore_obstacle() {
+            return Some(obstacle.to_string());
+        }
         if self.good.is_none() {
             return Some("the fleet has no stable release yet".to_owned());
         }

@@ -67,7 +67,8 @@ impl Ledger {
             Some(rollout) => fleet.profile_in(self.revision(&rollout.fleet, rollout.settings.to)),
             None => fleet.spec.profile(),
         };
-        fleet.releases.first_profile.is_some() && !good().accepts_probes_of(&watched())
+        fleet.restore.is_some()
+            || (fleet.releases.first_profile.is_some() && !good().accepts_probes_of(&watched()))
     }
 
     /// The fleet's declaration with the profile of this revision.

@@ -102,6 +102,9 @@ impl Ledger {
         if !self.has(Feature::InstanceReplacement) {
             return refuse("a restart requires cluster version 4: upgrade every member".into());
         }
+        if let Some(obstacle) = fleet.restore_obstacle() {
+            return refuse(obstacle.to_string());
+        }
         // With `after`, a request can stay queued for days.
         let may_wait = fleet.policy().is_some_and(|policy| policy.after.is_some());
         if fleet.active.is_some() || (fleet.requested.is_some() && !may_wait) {

@@ -187,6 +187,9 @@ fn scaling_objection(fleet: &FleetRecord, order: &ScaleFleet) -> Option<String> 
     if fleet.spec.scale.is_none() || fleet.deleting {
         return Some("does not scale".to_owned());
     }
+    if fleet.restore.is_some() {
+        return Some("stays as it is after a restore".to_owned());
+    }
     if fleet.good.is_none() {
         return Some("has no good release to scale".to_owned());
     }

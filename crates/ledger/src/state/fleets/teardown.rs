@@ -80,7 +80,7 @@ pub(crate) fn begin(
     }
     fleet.generation += 1;
     fleet.changed = cx.seq;
-    execution::stop_all(ledger, cx, name);
+    execution::stop_all(ledger, cx, name, &ReasonCode::OwnerDeleted.into());
     Ok(CommandReply::Done)
 }
 

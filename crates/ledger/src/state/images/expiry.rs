@@ -62,10 +62,13 @@ impl Ledger {
         &'l self,
         image: &'l ImageRecord,
     ) -> impl Iterator<Item = &'l ImageVersion> {
-        (1..=image.newest).rev().filter_map(move |number| {
-            let image = image.name.clone();
-            self.versions.get(&VersionRef { image, number })
-        })
+        let end = VersionRef {
+            image: image.name.clone(),
+            number: u32::MAX,
+        };
+        let earlier = self.versions.iter_before(end).rev();
+        let own = earlier.take_while(|(version, _)| version.image == image.name);
+        own.map(|(_, record)| record)
     }
 
     /// The versions that no rule keeps, the oldest of each image first.

@@ -239,7 +239,8 @@ pub(crate) fn publish_version(
     if ledger.has(Feature::ImageOwners) && run.repository.is_some() {
         record.repository.clone_from(&run.repository);
     }
-    record.newest += 1;
+    let number = u32::try_from(ledger.next_number(u64::from(record.newest)));
+    record.newest = number.expect("the numbers last as long as the epochs of restores");
     let version = VersionRef {
         image: record.name.clone(),
         number: record.newest,

@@ -63,6 +63,7 @@ pub(crate) fn begin_batch(
             fleet.generation, begin.generation
         )));
     }
+    fleet.check_decided()?;
     check_instances(ledger, fleet, &begin)?;
     check_budget(ledger, fleet, &begin)?;
     check_terms(ledger, fleet, begin.rollout, &begin.terms.windows)?;
@@ -314,6 +315,12 @@ fn check_repair(
             "fleet `{}` is being deleted and still has a task",
             begin.fleet
         )));
+    }
+    if let Some(obstacle) = fleet.restore_obstacle()
+        && fleet.active.is_none()
+        && !fleet.deleting
+    {
+        return Err(CommandRejection::WrongState(obstacle.to_string()));
     }
     // A later batch may have restored its instances, which would then leave service outside the budget.
     let last = fleet

@@ -86,7 +86,8 @@ impl Rollout {
 
     /// Whether only a user may give an instance the previous version.
     pub fn has_outdated_old_version(&self) -> bool {
-        self.kind.is_some() && self.changes_version() && self.hooks.barrier().is_some()
+        self.follows_restore
+            || (self.kind.is_some() && self.changes_version() && self.hooks.barrier().is_some())
     }
 
     /// Whether it has failed and cannot safely roll back, so that a user may start a fix in its place.

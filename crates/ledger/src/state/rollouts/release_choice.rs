@@ -325,7 +325,7 @@ impl<'a> Chooser<'a> {
         }
         let mut revisions = self.ledger.revisions_of(&self.fleet.spec.name);
         let existing_revision = revisions.find(|(_, record)| *record == content);
-        let next = SettingsRevision(self.fleet.releases.last.0 + 1);
+        let next = SettingsRevision(self.ledger.next_number(self.fleet.releases.last.0));
         existing_revision.map_or(next, |(revision, _)| revision)
     }
 }
@@ -547,7 +547,9 @@ impl Ledger {
     /// The stored fleet with this declaration, if applying it asks for a rollout of its settings.
     pub fn fleet_with_new_settings(&self, spec: &FleetSpec) -> Option<FleetRecord> {
         let before = self.fleets.get(&spec.name)?;
-        let is_running = before.spec.team == spec.team && before.target.is_some();
+        // After a restore, that rollout would also bring a version that the fleet may have left.
+        let is_running =
+            before.spec.team == spec.team && before.target.is_some() && before.restore.is_none();
         let changes =
             (&before.spec.settings, &before.spec.services) != (&spec.settings, &spec.services);
         (is_running && changes).then(|| self.redeclared(before, spec))
@@ -627,7 +629,9 @@ pub(super) fn start_pending(
 ) -> Option<CommandReply> {
     let fleet = ledger.fleets.get(name)?;
     // A command can create only one rollout id. The leader starts the rollout later.
-    let is_free = fleet.active.is_none() && !ledger.rollouts.contains(&RolloutId(cx.seq));
+    let is_free = fleet.active.is_none()
+        && fleet.restore.is_none()
+        && !ledger.rollouts.contains(&RolloutId(cx.seq));
     let requested_by = fleet.releases.pending.as_ref().filter(|_| is_free)?;
     let request = ledger.declared_request(fleet, requested_by);
     let fleet = ledger.fleets.get_mut(name)?;

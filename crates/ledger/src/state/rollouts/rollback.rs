@@ -31,16 +31,27 @@ impl Rollout {
 }
 
 impl Ledger {
-    /// Whether a rollout has a previous version that is not revoked.
+    /// Whether a rollout has a previous version to which it may return.
     pub(crate) fn can_return(&self, rollout: &Rollout) -> bool {
-        let from = rollout.from.as_ref();
-        from.is_some_and(|from| revocation_reason(self, from).is_none())
+        rollout.from.is_some() && self.return_obstacle(rollout).is_none()
+    }
+
+    /// Why a rollout must not return to its previous version.
+    pub(crate) fn return_obstacle(&self, rollout: &Rollout) -> Option<ReasonCode> {
+        let fleet = rollout.fleet.clone();
+        let kept = rollout
+            .follows_restore
+            .then_some(ReasonCode::KeptAfterRestore { fleet });
+        revocation_reason(self, rollout.from.as_ref()?).or(kept)
     }
 
     /// The version to which a rollback takes a fleet unless the user names one. During a rollout
     /// that is the stable version, and during a rollback the version that it is heading for. After a
     /// change of only settings it is the good version, which then gets its previous settings.
     pub fn rollback_target(&self, fleet: &FleetRecord) -> Option<VersionRef> {
+        if fleet.restore.is_some() {
+            return None;
+        }
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));
         let target = active.and_then(|rollout| match rollout.phase {
             RolloutPhase::RollingBack => rollout.stable_version(),
@@ -74,7 +85,7 @@ impl Ledger {
     /// The active rollout, if aborting it is all that a rollback to this version takes.
     pub fn rollout_to_abort(&self, fleet: &FleetRecord, to: &VersionRef) -> Option<RolloutId> {
         let active = self.rollouts.get(&fleet.active?)?;
-        let returns = active.from.as_ref() == Some(to) && revocation_reason(self, to).is_none();
+        let returns = active.from.as_ref() == Some(to) && self.can_return(active);
         returns.then_some(active.id)
     }
 }

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use super::hook;
 use super::moves::MoveKind;
 use super::policy::{self, PolicyUse};
-use super::rollout_control::{ControlRecord, OperatorStamp, revocation_reason};
+use super::rollout_control::{ControlRecord, OperatorStamp};
 use super::rollout_start::{WELL_MAX, start_queued};
 use crate::state::fleets::{profiles, revisions};
 use crate::state::runs::run;
@@ -167,6 +167,9 @@ pub struct Rollout {
     /// Who made the changes that it brings, if they may not approve it. Since cluster version 5.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub authors: BTreeSet<String>,
+    /// The fleet has kept other instances than those of `from`, so it never returns there by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_restore: bool,
 }
 
 impl Rollout {
@@ -323,7 +326,7 @@ pub(crate) fn fail(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason
     roll_back_or_pause(ledger, cx, id, reason);
 }
 
-/// Rolls back, unless the previous version was revoked or a hook is irreversible, in which case a
+/// Rolls back, unless the previous version is unusable or a hook is irreversible, in which case a
 /// user must decide.
 pub(crate) fn roll_back_or_pause(
     ledger: &mut Ledger,
@@ -334,8 +337,11 @@ pub(crate) fn roll_back_or_pause(
     if hook::pause_if_irreversible(ledger, cx, id, &reason) {
         return;
     }
-    let from = ledger.rollouts.get(&id).and_then(|open| open.from.clone());
-    match from.and_then(|from| revocation_reason(ledger, &from)) {
+    match ledger
+        .rollouts
+        .get(&id)
+        .and_then(|open| ledger.return_obstacle(open))
+    {
         Some(problem) => {
             let (cause, obstacle) = (Box::new(reason), Box::new(problem.into()));
             let reason = ReasonCode::RollbackImpossible { cause, obstacle };
@@ -356,7 +362,7 @@ pub(crate) fn pause(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reaso
 }
 
 /// Records why a rollout stops, and takes its open batch from the worker.
-pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &EndReason) {
+pub(crate) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &EndReason) {
     hook::interrupt_hook(ledger, cx, id, reason);
     let rollout = ledger
         .rollouts
@@ -382,7 +388,7 @@ pub(crate) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
         .rollouts
         .get(&id)
         .expect("the caller holds an open rollout");
-    let is_blamed = rollout.is_blamed();
+    let (is_blamed, can_return) = (rollout.is_blamed(), ledger.can_return(rollout));
     let (to, from, name) = (
         rollout.to.clone(),
         rollout.from.clone(),
@@ -391,7 +397,7 @@ pub(crate) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
     if is_blamed {
         revisions::block_failed(ledger, id);
     }
-    let from = from.filter(|from| revocation_reason(ledger, from).is_none());
+    let from = from.filter(|_| can_return);
     let remembers = ledger.has(Feature::RolloutSteering);
     let rollout = ledger.rollouts.get(&id).expect("looked at above");
     let waits_for_hook = rollout.hooks.active().is_some();
@@ -604,6 +610,9 @@ pub(crate) fn finish(
     let cause = Box::new(rollout.reason.clone().unwrap_or_default());
     let result = match phase {
         RolloutPhase::Succeeded => {
+            if rollout.follows_restore && !fleet.awaits_decision() {
+                fleet.restore = None;
+            }
             if fleet.good.as_ref() != Some(&rollout.to) && version >= 3 {
                 fleet.settle_on(rollout, &newer, cx.now);
             } else if fleet.good.as_ref() != Some(&rollout.to) {

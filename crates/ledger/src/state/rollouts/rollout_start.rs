@@ -280,7 +280,9 @@ fn can_start_now(
     let is_id_taken =
         ledger.has(Feature::OneRolloutPerCommand) && ledger.rollouts.contains(&RolloutId(cx.seq));
     match ledger.policy_verdict(fleet, rollout_request, cx.now) {
-        PolicyVerdict::Admit => Ok(fleet.active.is_none() && !is_id_taken),
+        PolicyVerdict::Admit => {
+            Ok(fleet.active.is_none() && !is_id_taken && !fleet.awaits_decision())
+        }
         PolicyVerdict::Wait(_) => Ok(false),
         PolicyVerdict::Refuse(objection) => Err(CommandRejection::Policy(Box::new(objection))),
     }
@@ -471,6 +473,7 @@ pub(crate) fn begin_rollout(
         policy: terms.policy,
         urgent: false,
         authors,
+        follows_restore: fleet.restore.is_some(),
         kind,
         fault: None,
         replica,
@@ -579,6 +582,12 @@ pub(crate) fn begin_manual(
     };
     let fleet = ledger.fleets.get(name).ok_or_else(not_found)?;
     ledger.check_access(who, AccessVerb::Rollout, Some(&fleet.spec.team))?;
+    fleet.check_decided()?;
+    if let Some(obstacle) = fleet.restore_obstacle().filter(|_| version.is_none()) {
+        return Err(CommandRejection::WrongState(format!(
+            "{obstacle}: name the version to roll back to"
+        )));
+    }
     let rollback =
         ledger.has(Feature::ExplicitRollbacks) && (by_hand.rollback || version.is_none());
     let interrupts = rollback && ledger.has(Feature::ImmediateRollbacks);

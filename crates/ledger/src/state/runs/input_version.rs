@@ -205,10 +205,7 @@ impl Ledger {
             let mut pushes = producer.pushes.iter();
             pushes.any(|push| version.commit.as_ref() == Some(&push.commit))
         };
-        let mut versions = (1..=lineage.newest).rev().filter_map(|number| {
-            let image = image.clone();
-            self.versions.get(&VersionRef { image, number })
-        });
+        let mut versions = self.versions_of(lineage);
         let needed = equivalent.last();
         let Some(needed) = needed.filter(|push| push.result != PushResult::Unwanted) else {
             // The producer's files last changed before the first recorded push.

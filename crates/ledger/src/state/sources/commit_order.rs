@@ -192,7 +192,8 @@ impl Ledger {
                 CommitStanding::Unordered => Some(ReasonCode::UnorderedCommit { version, current }),
                 CommitStanding::Ahead | CommitStanding::Level => None,
             }
-        })?;
+        });
+        let cause = cause.or_else(|| self.kept_from_run(run, fleet))?;
         Some(ReasonCode::OnlyPublished {
             version: version.clone(),
             fleet: fleet.spec.name.clone(),

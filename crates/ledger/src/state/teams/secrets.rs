@@ -54,6 +54,12 @@ pub(crate) struct DeletedSecret {
     withdrawn: bool,
 }
 
+impl DeletedSecret {
+    pub(crate) const fn version(&self) -> u64 {
+        self.last.version
+    }
+}
+
 impl SecretRecord {
     /// Whether the value must no longer be used.
     pub fn is_expired(&self, now: Timestamp) -> bool {
@@ -150,8 +156,9 @@ pub(crate) fn record_next_version(
     let is_fresh_start =
         who.kind == PrincipalKind::User && deleted.is_some_and(|deleted| !deleted.withdrawn);
     let previous_secret = last.filter(|_| !is_fresh_start);
+    let version = ledger.next_number(previous);
     let record = SecretRecord {
-        version: previous + 1,
+        version,
         set_at: cx.now,
         set_by: who.name.clone(),
         branches: branches
@@ -170,7 +177,7 @@ pub(crate) fn record_next_version(
     ledger.secret_values.remove(&replaced);
     ledger.deleted_secrets.remove(&key);
     ledger.secrets.insert(key, record);
-    Ok(previous + 1)
+    Ok(version)
 }
 
 /// Removes a secret with its value. Returns whether it existed.

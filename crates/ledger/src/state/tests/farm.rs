@@ -3,3 +3,4 @@
 pub(super) mod export;
 pub(super) mod outbox;
 pub(super) mod placement;
+pub(super) mod restore;

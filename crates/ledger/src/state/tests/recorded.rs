@@ -593,6 +593,7 @@ fn everything() -> World {
     reorganize::record(&mut world);
     world.farm(Command::RaiseVersion { to: 5 });
     soaks::record(&mut world);
+    farm::restore::record(&mut world);
     world
 }
 

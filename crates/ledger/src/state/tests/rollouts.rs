@@ -9,7 +9,7 @@ mod profiles;
 pub(super) mod releases;
 mod review;
 mod rollbacks;
-mod script;
+pub(super) mod script;
 pub(super) mod soaks;
 mod steered;
 mod trial;

@@ -314,6 +314,7 @@ impl Ledger {
             good: fleet
                 .good
                 .as_ref()
+                .filter(|_| fleet.restore.is_none())
                 .and_then(|good| Some(self.versions.get(good)?.deploy())),
         })
     }

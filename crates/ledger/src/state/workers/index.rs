@@ -400,7 +400,7 @@ impl TaskIndex {
             }
             _ => false,
         };
-        let at = if is_held {
+        let at = if is_held || ledger.is_held_by_restore(task) {
             QueuePosition::Held
         } else if not_before > self.watermark {
             self.later.insert((not_before, task.id));

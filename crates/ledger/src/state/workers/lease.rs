@@ -86,6 +86,11 @@ pub(crate) fn grant(
             return Err(CommandRejection::WrongState(format!("task {id} has ended")));
         }
     }
+    if ledger.is_held_by_restore(task) {
+        return Err(CommandRejection::WrongState(format!(
+            "task {id} waits for the decision after a restore"
+        )));
+    }
     reserved::check_reservation(ledger, &worker, &task.team)?;
     sites::check_placement(ledger, &worker, task)?;
     check_quota(ledger, task)?;

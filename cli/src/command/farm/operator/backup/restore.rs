@@ -11,6 +11,7 @@ use oast_coordinator::backup::{
     BackupDirectory, BackupRestore, FarmBackupError, OpenedBackup, RestoreChoices,
 };
 use oast_coordinator::config::{CoordinatorConfig, MEMBER_ENV};
+use oast_coordinator::operations::restore::hold_notice;
 use oast_daemon::clock::SystemClock;
 use oast_daemon::config::{load, process_env};
 use oast_daemon::exit::ProcessExit;
@@ -108,9 +109,11 @@ async fn restore_backup(args: &Args, output: OutputArgs) -> anyhow::Result<Proce
         note_gaps(&gaps);
         let waiting: Vec<String> = waiting.iter().map(u64::to_string).collect();
         print_note(match waiting.is_empty() {
-            true => "All members have been restored; you can start them now. Never start a member \
-                of the old cluster again."
-                .to_owned(),
+            true => format!(
+                "All members have been restored; you can start them now. Never start a member of \
+                 the old cluster again.\n{}",
+                hold_notice(outcome.is_held)
+            ),
             false => format!(
                 "Run the same command on each of these members: {}.",
                 waiting.join(", ")

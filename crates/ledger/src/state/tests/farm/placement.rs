@@ -250,7 +250,7 @@ fn a_new_cluster_does_not_continue_the_old_ones_migration() {
         for _ in 0..passed {
             pass_phase(&mut world);
         }
-        world.ledger.begin_epoch(100);
+        world.ledger.begin_epoch(100, world.now);
         assert_eq!(last(&world).phase, phase);
     }
 }

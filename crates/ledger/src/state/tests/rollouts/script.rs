@@ -4,12 +4,12 @@ use oast_model::pipeline::{AppCommand, AppService, AppSpec};
 
 use crate::state::tests::*;
 
-pub(super) type Answer = Result<CommandReply, CommandRejection>;
+pub(crate) type Answer = Result<CommandReply, CommandRejection>;
 
-pub(super) const APPROVAL: &str = "rollout: { gates: [{ approval: {} }] }";
+pub(crate) const APPROVAL: &str = "rollout: { gates: [{ approval: {} }] }";
 
 /// Three instances that have run this many versions. The command `drop` is irreversible.
-pub(super) fn running(versions: u32) -> World {
+pub(crate) fn running(versions: u32) -> World {
     let mut world = World::new(3);
     world.farm(Command::RaiseVersion { to: VERSION });
     let command = |name: &str| {
@@ -32,16 +32,16 @@ pub(super) fn running(versions: u32) -> World {
     world
 }
 
-pub(super) fn deploy(world: &mut World, commit: &str) {
+pub(crate) fn deploy(world: &mut World, commit: &str) {
     world.push(commit);
     world.settle();
 }
 
-pub(super) fn act(world: &mut World, user: &str, command: Command) -> Answer {
+pub(crate) fn act(world: &mut World, user: &str, command: Command) -> Answer {
     world.ask(Principal::user(user, TeamRole::Admin, None), None, command)
 }
 
-pub(super) fn edit(world: &mut World, change: impl FnOnce(&mut resource::FleetSpec)) {
+pub(crate) fn edit(world: &mut World, change: impl FnOnce(&mut resource::FleetSpec)) {
     let mut spec = prod(world).spec.clone();
     change(&mut spec);
     let (resource, expected) = (Box::new(Resource::Fleet(spec)), None);
@@ -49,7 +49,7 @@ pub(super) fn edit(world: &mut World, change: impl FnOnce(&mut resource::FleetSp
 }
 
 /// Replaces the fleet's `rollout`, `hooks` and `settings`.
-pub(super) fn declare(world: &mut World, keys: &str) {
+pub(crate) fn declare(world: &mut World, keys: &str) {
     let text = format!("{{ apiVersion: oast/v1, kind: Fleet, name: web-prod, spec: {{ team: payments, provider: local,
           sets: [{{ name: a, count: 3 }}], serve: {{ port: 80 }},
           channel: {{ image: web, channel: candidate }}, {keys} }} }}");
@@ -62,16 +62,16 @@ pub(super) fn declare(world: &mut World, keys: &str) {
     });
 }
 
-pub(super) fn prod(world: &World) -> &FleetRecord {
+pub(crate) fn prod(world: &World) -> &FleetRecord {
     world.ledger.fleets().get("web-prod").expect("declared")
 }
 
-pub(super) fn open(world: &World) -> &Rollout {
+pub(crate) fn open(world: &World) -> &Rollout {
     let id = prod(world).active.expect("an open rollout");
     world.ledger.rollouts().get(&id).expect("its record")
 }
 
-pub(super) fn move_to(world: &mut World, number: u32, rollback: bool) {
+pub(crate) fn move_to(world: &mut World, number: u32, rollback: bool) {
     let command = Command::BeginRollout {
         fleet: name("web-prod"),
         version: Some(world.version(number)),
@@ -84,7 +84,7 @@ pub(super) fn move_to(world: &mut World, number: u32, rollback: bool) {
     act(world, "ann", command).expect("accepted");
 }
 
-pub(super) fn steer(world: &mut World, user: &str, what: RolloutControl) -> Answer {
+pub(crate) fn steer(world: &mut World, user: &str, what: RolloutControl) -> Answer {
     let (rollout, reason) = (open(world).id, String::new());
     act(
         world,
@@ -97,7 +97,7 @@ pub(super) fn steer(world: &mut World, user: &str, what: RolloutControl) -> Answ
     )
 }
 
-pub(super) fn freeze(world: &mut World, frozen: bool) {
+pub(crate) fn freeze(world: &mut World, frozen: bool) {
     let reason = frozen.then(|| "a sale".to_owned());
     world.farm(Command::Freeze {
         fleet: None,
@@ -106,7 +106,7 @@ pub(super) fn freeze(world: &mut World, frozen: bool) {
 }
 
 /// The version of each instance that gets requests, in ascending order.
-pub(super) fn serving(world: &World) -> Vec<u32> {
+pub(crate) fn serving(world: &World) -> Vec<u32> {
     let all = world.seen.instances.iter().filter(|view| view.available());
     let mut numbers: Vec<u32> = all
         .flat_map(|view| &view.version)

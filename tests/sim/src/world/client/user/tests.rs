@@ -26,7 +26,8 @@ const EXCUSED_KEYS: [(&str, &str); 4] = [
     ("drift", "with `report`, a fleet need not converge"),
 ];
 
-const EXCUSED_RPCS: [(&str, &str); 4] = [
+const EXCUSED_RPCS: [(&str, &str); 5] = [
+    ("Reconcile", "it has no effect unless the farm was restored"),
     (
         "SubmitRuns BatchSubmitRuns UploadTree PermitRun",
         "they only lead to SubmitRun",

@@ -1,0 +1,185 @@
+//! `oast operator reconcile`: lists how the world differs from a restored state, and decides.
+
+use std::fmt::Write as _;
+
+use oast_daemon::exit::ProcessExit;
+use oast_daemon::random;
+use oast_model::time::Timestamp;
+use oast_proto::v1;
+use serde::Serialize;
+
+use crate::client::FarmClient;
+use crate::context::ConnectArgs;
+use crate::output::{DECLINED, OutputArgs, confirm_action, print_note, strip_control_sequences};
+
+/// Arguments of `oast operator reconcile`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Decide only for this fleet [default: the whole farm]
+    fleet: Option<String>,
+    /// Change the instances to match the restored state, and resume its open work
+    #[arg(long)]
+    enforce: bool,
+    /// Only list the differences
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Skip the confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReconcileOutput {
+    state_at_ms: Option<u64>,
+    fleets: Vec<RestoredFleetOutput>,
+    open_runs: Vec<String>,
+    changed: bool,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RestoredFleetOutput {
+    name: String,
+    team: String,
+    kept: bool,
+    differences: Vec<String>,
+    open_work: Vec<String>,
+}
+
+impl From<v1::ReconcileResponse> for ReconcileOutput {
+    fn from(found: v1::ReconcileResponse) -> ReconcileOutput {
+        let fleets = found.fleets.into_iter().map(|fleet| RestoredFleetOutput {
+            name: fleet.name,
+            team: fleet.team,
+            kept: fleet.kept,
+            differences: fleet.differences,
+            open_work: fleet.open_work,
+        });
+        ReconcileOutput {
+            state_at_ms: Some(found.state_at_ms).filter(|at| *at != 0),
+            fleets: fleets.collect(),
+            open_runs: found.open_runs,
+            changed: found.changed,
+        }
+    }
+}
+
+/// Shows the differences, asks, and decides.
+pub async fn run(
+    args: &Args,
+    connect: &ConnectArgs,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
+    let client = connect.client()?;
+    let mut found = reconcile(&client, args, true).await?;
+    let is_open = !found.fleets.is_empty() || (args.fleet.is_none() && found.state_at_ms.is_some());
+    let decides = is_open && !args.dry_run;
+    if output.is_text() {
+        output.one("", &found, || match is_open {
+            true => describe_differences(&found),
+            false => "No restore is waiting for this decision.\n".to_owned(),
+        })?;
+    }
+    if decides {
+        if !confirm_action(&question(args), args.yes)? {
+            return Ok(DECLINED);
+        }
+        found = reconcile(&client, args, false).await?;
+    }
+    if !output.is_text() {
+        output.one(
+            args.fleet.as_deref().unwrap_or_default(),
+            &found,
+            String::new,
+        )?;
+    } else if decides {
+        print_note(describe_result(args, &found).trim_end());
+    }
+    Ok(ProcessExit::Ok)
+}
+
+async fn reconcile(
+    client: &FarmClient,
+    args: &Args,
+    dry_run: bool,
+) -> anyhow::Result<ReconcileOutput> {
+    let request = v1::ReconcileRequest {
+        request_id: random::request_id(),
+        fleet: args.fleet.clone().unwrap_or_default(),
+        enforce: args.enforce,
+        dry_run,
+    };
+    let call = client.call(|member| {
+        let request = request.clone();
+        async move { member.fleets().reconcile(request).await }
+    });
+    Ok(call.await?.into())
+}
+
+fn question(args: &Args) -> String {
+    let subject = match &args.fleet {
+        Some(fleet) => format!("fleet {fleet}"),
+        None => "all these fleets".to_owned(),
+    };
+    match args.enforce {
+        true => format!(
+            "Replace, create and delete instances until they match the restored state, and resume the open work, on {subject}?"
+        ),
+        false => format!("Keep what runs, and end the open work, on {subject}?"),
+    }
+}
+
+fn describe_differences(found: &ReconcileOutput) -> String {
+    let mut text = String::new();
+    if let Some(at) = found.state_at_ms {
+        let _ = writeln!(
+            text,
+            "The restored state is from {}.",
+            Timestamp::from_millis(at)
+        );
+    }
+    for fleet in &found.fleets {
+        let standing = match (fleet.differences.is_empty(), fleet.kept) {
+            (true, _) => "matches",
+            (false, true) => "differs, and was kept",
+            (false, false) => "differs",
+        };
+        let _ = writeln!(
+            text,
+            "Fleet {} (team {}) {standing}",
+            fleet.name, fleet.team
+        );
+        for line in &fleet.differences {
+            let _ = writeln!(text, "  {line}");
+        }
+        if !fleet.open_work.is_empty() {
+            let _ = writeln!(text, "  open work: {}", fleet.open_work.join(", "));
+        }
+    }
+    if !found.open_runs.is_empty() {
+        let _ = writeln!(text, "Open runs: {}", found.open_runs.join(", "));
+    }
+    strip_control_sequences(&text)
+}
+
+fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
+    let mut text = String::new();
+    for fleet in &found.fleets {
+        let name = &fleet.name;
+        let _ = match (args.enforce, fleet.differences.is_empty()) {
+            (_, true) => writeln!(text, "Fleet {name} is managed again."),
+            (true, false) => writeln!(text, "Fleet {name} is returning to the restored state."),
+            (false, false) => writeln!(
+                text,
+                "Fleet {name} is kept as it runs, without repairs, scaling or jobs. To end that, push a commit or run `oast rollout start`."
+            ),
+        };
+    }
+    text.push_str(match (&args.fleet, found.state_at_ms) {
+        (_, None) => "",
+        (None, Some(_)) => "The farm's hold has ended.",
+        (Some(_), Some(_)) => "The rest of the farm still waits for `oast operator reconcile`.",
+    });
+    strip_control_sequences(&text)
+}

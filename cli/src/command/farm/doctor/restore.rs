@@ -1,0 +1,35 @@
+//! Checks whether a restore still keeps the farm from working by itself.
+
+use oast_client::client::FarmClient;
+use oast_client::output::strip_control_sequences;
+use oast_proto::v1;
+use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
+
+use super::new_finding;
+
+/// A farm of an earlier version has no findings.
+pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
+    let call = client.call(|member| async move {
+        let request = v1::ReconcileRequest {
+            dry_run: true,
+            ..v1::ReconcileRequest::default()
+        };
+        member.fleets().reconcile(request).await
+    });
+    let found = call.await.unwrap_or_default();
+    let finding = |detail: String, fix: &str| {
+        new_finding("restore", PreflightOutcome::Limited, detail, Some(fix))
+    };
+    let hold = (found.state_at_ms != 0).then(|| {
+        let detail = "the farm was restored, so nothing expires and no schedule runs";
+        finding(detail.to_owned(), "decide with `oast operator reconcile`")
+    });
+    let kept = found.fleets.iter().filter(|fleet| fleet.kept).map(|fleet| {
+        let name = strip_control_sequences(&fleet.name);
+        finding(
+            format!("fleet {name} was kept as it ran: it is not repaired, and the store is not collected"),
+            "push a commit, or roll out a version with `oast rollout start`",
+        )
+    });
+    hold.into_iter().chain(kept).collect()
+}

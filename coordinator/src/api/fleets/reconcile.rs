@@ -1,0 +1,79 @@
+//! `Fleets.Reconcile`: the decision after a restore. Only the leader knows the instances.
+
+use std::collections::BTreeMap;
+
+use oast_ledger::state::{Command, CommandReply, RestoreDecision};
+use oast_model::ids::RunId;
+use oast_model::names::FleetName;
+use oast_proto::v1;
+use tonic::Status;
+
+use super::service::find_fleet;
+use crate::api::FleetsApi;
+use crate::api::auth::ApiCaller;
+use crate::api::runs::service::{parse_required_field, request_id};
+
+impl FleetsApi {
+    pub(super) async fn reconcile_on_leader(
+        &self,
+        caller: &ApiCaller,
+        request: v1::ReconcileRequest,
+    ) -> Result<v1::ReconcileResponse, Status> {
+        let id = request_id(&request.request_id)?;
+        let view = self.farm.read().await?;
+        let named = match request.fleet.as_str() {
+            "" => None,
+            name => {
+                let name: FleetName = parse_required_field("fleet", name)?;
+                Some(find_fleet(&view, &name, caller)?.spec.name.clone())
+            }
+        };
+        let (mut fleets, mut matching) = (Vec::new(), BTreeMap::new());
+        let open = view.fleets_to_decide(named.as_ref(), request.enforce);
+        for fleet in open
+            .into_iter()
+            .filter(|fleet| caller.can_view(&fleet.spec.team))
+        {
+            let name = &fleet.spec.name;
+            let observation = self.live_state.observation(name);
+            let differences = match fleet.compare_instances(observation.as_ref()) {
+                Ok(sizes) => {
+                    matching.insert(name.clone(), sizes);
+                    Vec::new()
+                }
+                Err(differences) => differences,
+            };
+            fleets.push(v1::RestoredFleet {
+                name: name.to_string(),
+                team: fleet.spec.team.to_string(),
+                kept: !fleet.awaits_decision(),
+                differences,
+                open_work: view.interrupted_work(fleet),
+            });
+        }
+        let is_shown = |id: &RunId| {
+            let run = view.runs().get(id);
+            named.is_none() && run.is_some_and(|run| caller.can_view(&run.team))
+        };
+        let open_runs = view.runs_in_doubt().filter(is_shown);
+        let mut response = v1::ReconcileResponse {
+            state_at_ms: view
+                .farm()
+                .restored
+                .map_or(0, |hold| hold.state_at.as_millis()),
+            fleets,
+            open_runs: open_runs.map(|run| run.to_string()).collect(),
+            changed: false,
+        };
+        if !request.dry_run {
+            let command = Command::DecideRestore(RestoreDecision {
+                fleet: named,
+                enforces: request.enforce,
+                matching,
+            });
+            let written = self.write(caller, id, command).await?;
+            response.changed = written.answer != CommandReply::Unchanged;
+        }
+        Ok(response)
+    }
+}

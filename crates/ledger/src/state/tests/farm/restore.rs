@@ -1,0 +1,310 @@
+//! A ledger that is older than its instances.
+
+use oast_model::ids::EPOCH_ORIGIN;
+
+use crate::state::tests::rollouts::script::*;
+use crate::state::tests::*;
+use crate::status::of_fleet;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+fn decision(fleet: Option<&str>, enforces: bool) -> RestoreDecision {
+    RestoreDecision {
+        fleet: fleet.map(name),
+        enforces,
+        matching: BTreeMap::new(),
+    }
+}
+
+pub(crate) fn record(world: &mut World) {
+    let reply = world.farm(Command::DecideRestore(decision(None, false)));
+    assert_eq!(reply, CommandReply::Unchanged);
+}
+
+/// The state and the time of a backup.
+fn back_up(world: &mut World) -> (Ledger, Timestamp) {
+    world.now = world.now.max(EPOCH_ORIGIN + DAY);
+    (world.ledger.clone(), world.now)
+}
+
+fn restore(world: &mut World, (ledger, at): &(Ledger, Timestamp)) {
+    world.now += DAY;
+    world.ledger = ledger.clone();
+    world
+        .ledger
+        .begin_epoch(ledger.seq().next_epoch(world.now), *at);
+    world.ledger.drain();
+}
+
+/// Decides as the leader's API does.
+fn decide(world: &mut World, fleet: Option<&str>, enforces: bool) {
+    let mut decision = decision(fleet, enforces);
+    let sizes = prod(world).compare_instances(Some(&world.seen)).ok();
+    decision
+        .matching
+        .extend(sizes.map(|sizes| (name("web-prod"), sizes)));
+    let reply = act(world, "ann", Command::DecideRestore(decision));
+    assert_eq!(reply, Ok(CommandReply::Done));
+    world.settle();
+}
+
+/// The ledger knows version 1, and the instances run version 2.
+fn behind() -> World {
+    let mut world = running(1);
+    let backup = back_up(&mut world);
+    deploy(&mut world, "c2");
+    restore(&mut world, &backup);
+    world
+}
+
+fn kept() -> World {
+    let mut world = behind();
+    decide(&mut world, None, false);
+    world
+}
+
+fn state(world: &World) -> &'static str {
+    of_fleet(&world.ledger, prod(world), Some(&world.seen), None)
+        .summary
+        .state
+}
+
+fn newest(world: &World) -> u32 {
+    world.ledger.images().get("web").expect("published").newest
+}
+
+fn start(world: &World, number: Option<u32>) -> Command {
+    Command::BeginRollout {
+        fleet: name("web-prod"),
+        version: number.map(|number| world.version(number)),
+        by_hand: ByHand::default(),
+    }
+}
+
+#[test]
+fn nothing_changes_before_the_decision() {
+    let mut world = behind();
+    world.seen.instances[0].state = InstanceState::Stopped;
+    let before = world.seen.clone();
+    deploy(&mut world, "c3");
+    edit(&mut world, |spec| spec.sets[0].count = 1);
+    world.settle();
+    assert_eq!(world.seen, before);
+    assert_eq!(state(&world), "restored");
+    let restart = Command::RestartFleet {
+        fleet: name("web-prod"),
+        instances: BTreeSet::new(),
+        reason: String::new(),
+    };
+    for command in [start(&world, Some(1)), restart] {
+        let refusal = act(&mut world, "ann", command).expect_err("undecided");
+        assert!(
+            refusal.to_string().contains("oast operator reconcile"),
+            "{refusal}"
+        );
+    }
+    assert!(world.ledger.collection_obstacle().is_some());
+}
+
+#[test]
+fn each_difference_is_listed() {
+    let mut world = behind();
+    let differences = |world: &World| {
+        prod(world)
+            .compare_instances(Some(&world.seen))
+            .unwrap_err()
+    };
+    let drift = "a-0, a-1, a-2: on web:2, but the restored state has web:1";
+    assert_eq!(differences(&world), [drift]);
+    world.seen.instances[2].name = name("a-7");
+    let expected = [
+        "a-2: missing",
+        "a-7: not declared in the restored state",
+        "a-0, a-1: on web:2, but the restored state has web:1",
+    ];
+    assert_eq!(differences(&world), expected);
+    assert!(prod(&world).compare_instances(None).is_err());
+}
+
+#[test]
+fn enforcing_returns_the_fleet_to_the_restored_state() {
+    let mut world = behind();
+    decide(&mut world, Some("web-prod"), true);
+    assert_eq!(serving(&world), [1, 1, 1]);
+    assert!(world.ledger.awaits_decision(), "only the fleet was decided");
+}
+
+#[test]
+fn a_fleet_that_matches_is_repaired_again_after_the_decision() {
+    let mut world = running(1);
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    world.seen.instances[0].state = InstanceState::Stopped;
+    world.settle();
+    assert_eq!(serving(&world), [1, 1]);
+    decide(&mut world, None, false);
+    assert_eq!((serving(&world), state(&world)), (vec![1, 1, 1], "healthy"));
+    assert_eq!(world.ledger.collection_obstacle(), None);
+}
+
+#[test]
+fn a_kept_fleet_stays_as_it_is_until_a_new_run_deploys() {
+    let mut world = behind();
+    deploy(&mut world, "c2");
+    decide(&mut world, None, false);
+    declare(&mut world, "settings: { env: { COLOR: blue } }");
+    world.settle();
+    assert_eq!((serving(&world), state(&world)), (vec![2, 2, 2], "kept"));
+    assert!(world.ledger.runs().is_empty());
+    assert!(world.ledger.collection_obstacle().is_some());
+    let rollback = start(&world, None);
+    let refusal = act(&mut world, "ann", rollback).expect_err("its predecessor is unknown");
+    assert!(
+        refusal.to_string().contains("name the version"),
+        "{refusal}"
+    );
+    deploy(&mut world, "c3");
+    assert_eq!(serving(&world), [newest(&world); 3]);
+    assert_eq!(
+        (prod(&world).restore, world.ledger.collection_obstacle()),
+        (None, None)
+    );
+}
+
+#[test]
+fn a_kept_fleet_never_returns_to_the_restored_version_by_itself() {
+    let mut world = kept();
+    let number = u32::try_from(world.ledger.next_number(1)).expect("small");
+    world.bad = Some(world.version(number));
+    deploy(&mut world, "c3");
+    assert_eq!(
+        (open(&world).phase, serving(&world)),
+        (RolloutPhase::Paused, vec![2, 2])
+    );
+    let abort = Command::AbortRollout {
+        rollout: open(&world).id,
+        reason: String::new().into(),
+        errored: false,
+    };
+    act(&mut world, "ann", abort).expect("accepted");
+    world.settle();
+    assert_eq!((prod(&world).active, serving(&world)), (None, vec![2, 2]));
+    move_to(&mut world, 1, true);
+    world.settle();
+    assert_eq!(
+        (prod(&world).restore, serving(&world)),
+        (None, vec![1, 1, 1])
+    );
+}
+
+#[test]
+fn work_that_was_open_at_any_moment_ends_or_resumes_with_the_decision() {
+    let (mut steps, mut has_ended) = (0, false);
+    while !has_ended {
+        steps += 1;
+        for enforces in [false, true] {
+            let mut world = running(1);
+            declare(&mut world, "hooks: { before: [migrate] }");
+            let run = world.push("c2");
+            for _ in 0..steps {
+                let _ = world.work() || world.reconcile();
+            }
+            has_ended = !world.ledger.runs().contains(&run);
+            let backup = back_up(&mut world);
+            world.settle();
+            deploy(&mut world, "c3");
+            restore(&mut world, &backup);
+            assert!(!world.work() && !world.reconcile(), "after {steps} steps");
+            decide(&mut world, None, enforces);
+            // A resumed rollout is rolled back if its soaking batch has been replaced since.
+            let stable = prod(&world).good.as_ref().expect("deployed").number;
+            let expected = if enforces { stable } else { 3 };
+            assert!(!enforces || stable == newest(&world) || !prod(&world).barred.is_empty());
+            assert_eq!(serving(&world), [expected; 3], "after {steps} steps");
+            let is_idle = world.ledger.runs().is_empty() && world.ledger.tasks().is_empty();
+            assert!(
+                is_idle && prod(&world).active.is_none(),
+                "after {steps} steps"
+            );
+        }
+    }
+    assert!(steps > 10, "{steps}");
+}
+
+#[test]
+fn no_number_is_issued_again_however_often_a_backup_is_restored() {
+    let mut world = running(1);
+    let backup = back_up(&mut world);
+    let mut issued = [0; 4];
+    for round in 0..3 {
+        deploy(&mut world, &format!("d{round}"));
+        declare(
+            &mut world,
+            &format!("settings: {{ env: {{ ROUND: r{round} }} }}"),
+        );
+        world.settle();
+        let secret = world.farm(Command::SetSecret {
+            team: name("payments"),
+            name: name("token"),
+            branches: None,
+            pipelines: None,
+        });
+        let CommandReply::Revision(secret) = secret else {
+            panic!("{secret:?}")
+        };
+        let (version, fleet) = (u64::from(newest(&world)), prod(&world));
+        let numbers = [version, fleet.releases.good.0, fleet.revision, secret];
+        assert!(
+            numbers.iter().zip(issued).all(|(new, old)| *new > old),
+            "{numbers:?}"
+        );
+        issued = numbers;
+        restore(&mut world, &backup);
+        decide(&mut world, None, false);
+    }
+}
+
+#[test]
+fn a_fleet_takes_an_operator_of_its_team_and_the_farm_an_administrator() {
+    let mut world = behind();
+    let mut may = |role: TeamRole, team: Option<&str>, fleet: Option<&str>| {
+        let who = Principal::user("bo", role, team.map(name));
+        world
+            .ask(who, None, Command::DecideRestore(decision(fleet, false)))
+            .is_ok()
+    };
+    assert!(!may(TeamRole::Viewer, Some("payments"), Some("web-prod")));
+    assert!(!may(TeamRole::Admin, Some("search"), Some("web-prod")));
+    assert!(!may(TeamRole::Admin, Some("payments"), None));
+    assert!(!may(TeamRole::Operator, None, None));
+    assert!(may(TeamRole::Operator, Some("payments"), Some("web-prod")));
+    assert!(may(TeamRole::Admin, None, None));
+}
+
+#[test]
+fn enforcing_for_the_farm_leaves_a_kept_fleet_alone() {
+    let mut world = behind();
+    decide(&mut world, Some("web-prod"), false);
+    decide(&mut world, None, true);
+    assert_eq!(serving(&world), [2, 2, 2]);
+    decide(&mut world, Some("web-prod"), true);
+    assert_eq!(serving(&world), [1, 1, 1]);
+}
+
+#[test]
+fn a_restore_drops_the_cleanup_record_of_an_image_that_may_be_published() {
+    let mut world = running(1);
+    let copy = oast_model::cleanup::copy_name(world.push("c2"));
+    let kept = [format!("{copy}-westeurope-fast"), "oast-layer-1".to_owned()];
+    for name in kept.iter().cloned().chain([format!("{copy}-westeurope")]) {
+        world.ledger.cleanup_records.insert(name, "{}".to_owned());
+    }
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    let names: Vec<&str> = world
+        .ledger
+        .cleanup_records()
+        .map(|(name, _)| name)
+        .collect();
+    assert_eq!(names, kept);
+}

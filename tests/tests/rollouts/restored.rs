@@ -1,0 +1,103 @@
+//! A snapshot from before the last rollout is restored while the fleet serves.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use oast_tests::farm::Plan;
+use oast_tests::need;
+use oast_tests::stage::{LONG, Stage};
+use oast_tests::traffic::Traffic;
+use oast_tests::wait::{seen, until};
+
+const FLEET: &str = "web-restored";
+
+async fn restore(stage: &Stage, file: &str) -> Result<()> {
+    let data = stage.farm.folder().join("member-1");
+    stage.farm.kill("member-1").await?;
+    fs::remove_dir_all(&data)?;
+    let data = data.display().to_string();
+    let said = stage
+        .cli
+        .run(&["operator", "snapshot", "restore", file, "--data-dir", &data])?;
+    ensure!(
+        said.code == 0 && said.said().contains("oast operator reconcile"),
+        "{said:?}"
+    );
+    stage.farm.begin("member-1").await?;
+    stage.farm.everybody_answers().await
+}
+
+async fn play(stage: &Stage) -> Result<()> {
+    let (cli, address) = (&stage.cli, stage.farm.ports().at(11));
+    let fleet = format!(
+        "apiVersion: oast/v1
+kind: Fleet
+name: {FLEET}
+spec:
+  team: demo
+  provider: local
+  sets: [{{ name: a, count: 2 }}]
+  listen: {address}
+  serve: {{ port: 80 }}
+  health: {{ http: {{ port: 80, path: /healthz }}, interval: 200ms, timeout: 10s }}
+  drain: {{ timeout: 2s }}
+  channel: {{ image: web, channel: candidate }}
+"
+    );
+    stage.farm.apply(&fleet).await?;
+    stage.aim(FLEET, "{ soak: 200ms }", &[])?;
+    stage.change("monday", "Oast")?;
+    cli.good(&["run"])?;
+    let file = stage
+        .farm
+        .folder()
+        .join("monday.oast")
+        .display()
+        .to_string();
+    cli.good(&["operator", "snapshot", "save", &file])?;
+    stage.change("tuesday", "Oast")?;
+    cli.good(&["run"])?;
+    let given = stage.farm.given(FLEET).await?;
+    let people = Traffic::begin(&address.to_string(), "/version", 50);
+
+    restore(stage, &file).await?;
+    until("the difference is listed", LONG, async || {
+        let listed = cli.good(&["operator", "reconcile", "--dry-run"])?;
+        let is_listed = listed.contains("a-0, a-1: on web:2, but the restored state has web:1");
+        Ok(seen(is_listed.then_some(()), listed))
+    })
+    .await?;
+    let refused = ["rollout", "start", FLEET, "web:1", "--yes"];
+    cli.run(&refused)?.failed(1, &["oast operator reconcile"])?;
+    let collect = ["operator", "store", "collect", "--yes"];
+    cli.run(&collect)?.failed(1, &["nothing is collected"])?;
+    cli.good(&["operator", "reconcile", "--yes"])?;
+    let status = stage.fleet(FLEET).await?.status.context("a status")?;
+    ensure!(status.state == "kept", "{status:?}");
+    ensure!(
+        stage.farm.given(FLEET).await? == given,
+        "an instance was changed"
+    );
+    people.nobody_failed("the restore and the decision")?;
+
+    stage.change("wednesday", "Oast")?;
+    cli.good(&["run"])?;
+    let version = stage.fleet(FLEET).await?.good;
+    ensure!(
+        !["web:1", "web:2"].contains(&version.as_str()),
+        "{version} again"
+    );
+    stage.all_run(FLEET, &version).await?;
+    people.nobody_failed("the first rollout after the restore")?;
+    cli.good(&collect).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_changes_no_instance_and_uses_no_version_number_again() -> Result<()> {
+    let Some(oast) = need::oast("a_restore_changes_no_instance") else {
+        return Ok(());
+    };
+    let stage = Stage::with_plan(Plan::new(&oast).members(1).shared_base()).await?;
+    stage.farm.explain(play(&stage).await)?;
+    stage.farm.finish().await
+}
