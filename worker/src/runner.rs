@@ -71,6 +71,11 @@ pub enum AttemptError {
         /// A one-sentence reason.
         reason: String,
     },
+    /// A Git host, a registry or a package mirror is unavailable.
+    Unavailable {
+        /// A one-sentence reason.
+        reason: String,
+    },
     /// An error in the worker's configuration or host, which a retry would repeat.
     Misconfigured {
         /// The cause and its fix.
@@ -95,6 +100,7 @@ impl AttemptError {
     pub(crate) fn reason(&self) -> &str {
         let (AttemptError::Failed { reason, .. }
         | AttemptError::Errored { reason }
+        | AttemptError::Unavailable { reason }
         | AttemptError::Misconfigured { reason }
         | AttemptError::NoFile { reason }
         | AttemptError::Skipped { reason, .. }) = self;
@@ -112,6 +118,13 @@ impl AttemptError {
     /// An infrastructure error.
     pub fn errored(reason: impl Into<String>) -> AttemptError {
         AttemptError::Errored {
+            reason: reason.into(),
+        }
+    }
+
+    /// An outage of a service outside the farm.
+    pub fn unavailable(reason: impl Into<String>) -> AttemptError {
+        AttemptError::Unavailable {
             reason: reason.into(),
         }
     }
@@ -615,12 +628,18 @@ fn log_attempt_error(log: &TaskLog, halt: AttemptError) -> AttemptOutcome {
             log.end(format!("errored: {reason}"));
             AttemptOutcome::errored(reason)
         }
+        AttemptError::Unavailable { reason } => {
+            let reason = log.masked(&reason);
+            log.end(format!("errored: {reason}"));
+            AttemptOutcome::unavailable(reason)
+        }
         AttemptError::Misconfigured { reason } => {
             let reason = log.masked(&reason);
             log.end(format!("errored: {reason}"));
             AttemptOutcome::Errored {
                 reason,
                 is_permanent: true,
+                is_outage: false,
             }
         }
         AttemptError::Skipped { reason, starts } => {

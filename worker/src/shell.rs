@@ -114,6 +114,7 @@ impl ShellService {
                 Err(
                     AttemptError::Failed { reason, .. }
                     | AttemptError::Errored { reason }
+                    | AttemptError::Unavailable { reason }
                     | AttemptError::Misconfigured { reason }
                     | AttemptError::NoFile { reason }
                     | AttemptError::Skipped { reason, .. },

@@ -59,6 +59,7 @@ impl GuestShell for RunCommandShell {
                 Err(
                     AttemptError::Failed { reason, .. }
                     | AttemptError::Errored { reason }
+                    | AttemptError::Unavailable { reason }
                     | AttemptError::Misconfigured { reason }
                     | AttemptError::NoFile { reason }
                     | AttemptError::Skipped { reason, .. },

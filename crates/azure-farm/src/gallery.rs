@@ -99,6 +99,7 @@ fn reason_of(error: &AttemptError) -> &str {
     match error {
         AttemptError::Failed { reason, .. }
         | AttemptError::Errored { reason }
+        | AttemptError::Unavailable { reason }
         | AttemptError::Misconfigured { reason }
         | AttemptError::NoFile { reason }
         | AttemptError::Skipped { reason, .. } => reason,

@@ -19,6 +19,7 @@
 )]
 
 pub mod autoscale;
+mod backoff;
 pub mod board;
 pub mod delivery;
 pub mod insights;

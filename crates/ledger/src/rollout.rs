@@ -16,6 +16,7 @@ mod forecast;
 mod healthy_time;
 mod hooks;
 mod judgment;
+mod pacing;
 mod plan;
 mod probe;
 mod quota;

@@ -71,6 +71,7 @@ pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, Flee
 pub use fleets::fleet_secrets::FleetSecret;
 pub use fleets::instance_access::{InstanceAuthority, TicketPurpose};
 pub use fleets::job::JobState;
+pub use fleets::repair_history::{RepairHistory, RepairStreak};
 pub use fleets::replacement::FailedReplacement;
 pub use fleets::revisions::{
     BlockedRevision, FleetReleases, PinnedSecret, RevisionRecord, RolloutSettings,

@@ -465,7 +465,7 @@ fn an_errored_task_becomes_ready_after_its_backoff_without_a_command() {
     farm.report(token, TaskReport::Finished(outcome))
         .expect("live");
     assert!(farm.wanted().is_empty());
-    assert!(matches!(why(&farm, run), WaitReason::Backoff(_)));
+    assert!(matches!(why(&farm, run), WaitReason::Backoff { .. }));
     let due = farm.ledger.index().next_ready(farm.now).expect("it waits");
     farm.now = due;
     assert_eq!(farm.wanted().len(), 1);

@@ -305,5 +305,7 @@ features! {
         ExcludedChannels = "excluded-channels",
         /// A restored farm changes nothing until an operator decides, and issues no number again.
         RestoreHolds = "restore-holds",
+        /// Repairs back off, and a push waits for an outside service that is unavailable.
+        RetryBackoff = "retry-backoff",
     }
 }

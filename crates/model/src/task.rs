@@ -502,6 +502,10 @@ pub enum AttemptOutcome {
         /// [`crate::feature::Feature::PermanentErrors`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_permanent: bool,
+        /// A service outside the farm is unavailable, so the task may wait for it. Ignored before
+        /// [`crate::feature::Feature::RetryBackoff`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_outage: bool,
     },
     /// There is nothing to do.
     Skipped {
@@ -527,6 +531,16 @@ impl AttemptOutcome {
         AttemptOutcome::Errored {
             reason,
             is_permanent: false,
+            is_outage: false,
+        }
+    }
+
+    /// An outage of a Git host, a registry or a package mirror.
+    pub fn unavailable(reason: String) -> AttemptOutcome {
+        AttemptOutcome::Errored {
+            reason,
+            is_permanent: false,
+            is_outage: true,
         }
     }
 }

@@ -71,7 +71,7 @@ impl TreeGap {
     pub(super) fn attempt_error(&self, reader: &str) -> AttemptError {
         let text = format!("{reader} needs {}, which {}", self.path, self.why);
         match self.is_ours {
-            true => AttemptError::errored(text),
+            true => AttemptError::unavailable(text),
             false => AttemptError::failed(text),
         }
     }
@@ -120,7 +120,7 @@ mod tests {
         let steps = "    - run: { script: site/theme/build.sh }\n";
         let halt = check_gaps(&pipeline(steps), &[later], |_| None);
         assert!(
-            matches!(halt, Err(AttemptError::Errored { .. })),
+            matches!(halt, Err(AttemptError::Unavailable { .. })),
             "{halt:?}"
         );
     }

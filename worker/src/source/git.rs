@@ -582,7 +582,7 @@ impl CommitFetch<'_> {
         self.cache.path.join(name)
     }
 
-    /// Classifies a failed fetch as a user error or an infrastructure error.
+    /// Classifies a failed fetch as a user error, an outage of the host, or the worker's own error.
     fn classify_fetch_error(&self, error: &ProcessError) -> AttemptError {
         let message = error.git_message().to_lowercase();
         let url = self.shown_url();
@@ -620,7 +620,15 @@ impl CommitFetch<'_> {
             };
             return AttemptError::failed(format!("{reason}{hint}"));
         }
-        AttemptError::errored(reason)
+        let is_local = ["certificate", "no space left"];
+        match error {
+            ProcessError::Failed { .. } | ProcessError::Late { .. } | ProcessError::Member(_)
+                if !is_local.iter().any(|words| message.contains(words)) =>
+            {
+                AttemptError::unavailable(reason)
+            }
+            _ => AttemptError::errored(reason),
+        }
     }
 
     /// The changed files, if both commits are available.

@@ -97,7 +97,7 @@ impl ImagesApi {
         let (state, reason) = match (error, wait) {
             (Some(error), _) => ("failing", error),
             (None, None | Some(WaitReason::Next)) => ("deleting", String::new()),
-            (None, Some(WaitReason::Backoff(_))) => {
+            (None, Some(WaitReason::Backoff { .. })) => {
                 ("queued", "waiting for earlier deletions".to_owned())
             }
             (None, Some(wait @ WaitReason::Busy { .. })) => ("queued", wait.to_string()),

@@ -474,6 +474,7 @@ impl CheckRun<'_> {
             ),
             Err(
                 AttemptError::Errored { reason }
+                | AttemptError::Unavailable { reason }
                 | AttemptError::Misconfigured { reason }
                 | AttemptError::NoFile { reason }
                 | AttemptError::Skipped { reason, .. },

@@ -80,7 +80,7 @@ impl FetchError {
     }
 
     /// Whether a retry may help. A rejection by the server is permanent, but a server error is not.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Status { status, .. } => *status >= 500 || matches!(status, 408 | 429),

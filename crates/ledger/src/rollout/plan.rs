@@ -16,6 +16,7 @@ use oast_model::units::TimeSpan;
 
 use super::hooks::{HookStep, next_step, running_hook};
 use super::judgment::{JudgmentInput, RolloutJudgment, judge_rollout};
+use super::pacing::pace_repairs;
 use super::quota::describe_shortage;
 use super::readiness::hold_back;
 use super::repair::{
@@ -129,6 +130,10 @@ pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
     if situation.fleet.awaits_decision() {
         return wait_decision("the farm was restored: decide with `oast operator reconcile`");
     }
+    pace_repairs(situation, plan_step(situation))
+}
+
+fn plan_step(situation: &PlannerInput<'_>) -> PlannerDecision {
     let mut doubt = None;
     if let Some(rollout) = situation.rollout {
         let PlannerInput {

@@ -22,7 +22,7 @@ pub(super) fn is_left_drained(instance_view: &InstanceView, good: &VersionRef) -
     well && !instance_view.in_rotation && instance_view.version.as_ref() == Some(good)
 }
 
-/// The declared instances that match and are not under repair, in the fleet's order.
+/// The declared instances that match and may be repaired now, in the fleet's order.
 fn declared_where(
     situation: &PlannerInput<'_>,
     matches: impl Fn(&InstanceView) -> bool,
@@ -31,7 +31,7 @@ fn declared_where(
         .seen
         .instances
         .iter()
-        .filter(|view| matches(view) && !situation.in_repair.contains(&view.name))
+        .filter(|view| matches(view) && situation.may_repair(&view.name))
         .map(|view| &view.name)
         .collect();
     // Building the names is the costly part, and usually none is needed.
@@ -61,7 +61,7 @@ fn lost_instances<'a>(
         Some(_) => None,
     };
     instance_names(&situation.fleet.spec)
-        .filter(|name| !situation.in_repair.contains(name))
+        .filter(|name| situation.may_repair(name))
         .filter_map(move |name| lost(&name).map(|action| (name, action)))
 }
 

@@ -72,6 +72,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         track: Default::default(),
         hook_history: Default::default(),
         checks: Default::default(),
+        repair_history: Default::default(),
         restore: None,
     }
 }

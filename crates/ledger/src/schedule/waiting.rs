@@ -22,7 +22,14 @@ pub const COUNTED_MAX: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitReason {
     /// The task is backing off after an infrastructure error.
-    Backoff(Timestamp),
+    Backoff {
+        /// When the next attempt may start.
+        until: Timestamp,
+        /// The attempts so far.
+        attempts: usize,
+        /// Why the last one ended.
+        cause: Option<String>,
+    },
     /// Another run holds its concurrency group, or is ahead of it in the group.
     Group {
         /// The group.
@@ -130,7 +137,16 @@ impl fmt::Display for QueueAhead {
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WaitReason::Backoff(until) => write!(f, "waiting until {until} after an error"),
+            WaitReason::Backoff {
+                until,
+                attempts,
+                cause,
+            } => {
+                write!(f, "attempt {} starts at {until}", attempts + 1)?;
+                cause
+                    .iter()
+                    .try_for_each(|cause| write!(f, ", after an error: {cause}"))
+            }
             WaitReason::Group {
                 group,
                 run: Some(run),
@@ -228,7 +244,15 @@ pub fn wait_reason(
     if let TaskPhase::Ready { not_before } = task.phase
         && not_before > now
     {
-        return WaitReason::Backoff(not_before);
+        let last = task
+            .attempts
+            .last()
+            .and_then(|attempt| attempt.ended.as_ref());
+        return WaitReason::Backoff {
+            until: not_before,
+            attempts: task.attempts.len(),
+            cause: last.map(|(_, reason)| reason.to_string()),
+        };
     }
     let index = ledger.index();
     let Some(place) = index.place(task.id) else {

@@ -10,6 +10,7 @@ pub(super) mod fleet_secrets;
 pub(super) mod instance_access;
 pub(super) mod job;
 pub(super) mod profiles;
+pub(super) mod repair_history;
 pub(super) mod replacement;
 pub(super) mod revisions;
 pub(super) mod scaling;

@@ -176,6 +176,9 @@ pub struct FleetRecord {
     /// The check of each instance on Azure, while they differ. Since cluster version 5.
     #[serde(default, skip_serializing_if = "is_default")]
     pub checks: AssignedChecks,
+    /// Its recent repairs. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repair_history: super::RepairHistory,
     /// Set while a restore keeps the farm from managing it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::FleetRestore>,
@@ -519,6 +522,7 @@ fn apply_fleet(
                 commands: FleetCommands::default(),
                 hook_history: Default::default(),
                 checks: Default::default(),
+                repair_history: Default::default(),
                 restore: None,
             };
             ledger.fleets.insert(name.clone(), record);
@@ -550,6 +554,7 @@ fn apply_fleet(
             let size = before.total();
             before.spec = spec;
             scaling::record_redeclaration(before, size, cx.now);
+            before.repair_history = Default::default();
             before.revision += 1;
             // Reject batches that were planned for the old spec.
             before.generation += 1;

@@ -14,5 +14,6 @@ pub(super) mod pool;
 pub(super) mod removed;
 mod requirements;
 pub(super) mod reserved;
+mod retries;
 pub(super) mod sites;
 pub(super) mod suspects;

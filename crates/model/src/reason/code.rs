@@ -139,6 +139,7 @@ reason_codes! {
         => "{version} lacks the commit for which the irreversible hook `{hook}` ran; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "settings_corrected" SettingsCorrected { by: String } => "{by} corrected its settings before it began";
     "replaced_by_fix" ReplacedByFix { version: VersionRef, by: String } => "{by} started {version} in its place";
+    "service_unavailable" ServiceUnavailable { message: String } => "{message}";
     "restore_undecided" RestoreUndecided { fleet: FleetName }
         => "the farm was restored, so fleet `{fleet}` stays as it is until `oast operator reconcile`";
     "kept_after_restore" KeptAfterRestore { fleet: FleetName }

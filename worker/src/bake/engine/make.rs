@@ -371,9 +371,10 @@ impl SandboxBackend<'_> {
             engine.config.package_cache.bytes(),
             download::DownloadRequest { url, digits },
         );
-        transfer
-            .await
-            .map_err(|err| step_error(label, &err, err.is_user_error()))
+        transfer.await.map_err(|err| match err.is_outage() {
+            true => AttemptError::unavailable(format!("{label}: {}", error_chain(&err))),
+            false => step_error(label, &err, err.is_user_error()),
+        })
     }
 }
 

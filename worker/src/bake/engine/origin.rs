@@ -85,6 +85,7 @@ impl DiskEngine {
         let text = text.map_err(|err| {
             let text = format!("bake.from: {}", error_chain(&err));
             match err.is_user_error() {
+                _ if err.is_outage() => AttemptError::unavailable(text),
                 true => AttemptError::failed(text),
                 false => AttemptError::errored(text),
             }

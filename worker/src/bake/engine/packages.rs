@@ -273,6 +273,9 @@ pub(super) fn attribute_to_step(label: &StepLabel, halt: AttemptError) -> Attemp
             details,
         },
         AttemptError::Errored { reason } => AttemptError::errored(format!("{label}: {reason}")),
+        AttemptError::Unavailable { reason } => {
+            AttemptError::unavailable(format!("{label}: {reason}"))
+        }
         AttemptError::Misconfigured { reason } => AttemptError::Misconfigured {
             reason: format!("{label}: {reason}"),
         },

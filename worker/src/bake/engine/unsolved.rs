@@ -32,8 +32,8 @@ impl SandboxBackend<'_> {
         }
         match UnavailableBase::explain(err) {
             // The advice is about the worker's mirrors, which this bake does not use.
-            Some(problem) if problem.is_transient && has_mirror => AttemptError::errored(text),
-            Some(problem) if problem.is_transient => AttemptError::errored(problem.to_string()),
+            Some(problem) if problem.is_transient && has_mirror => AttemptError::unavailable(text),
+            Some(problem) if problem.is_transient => AttemptError::unavailable(problem.to_string()),
             Some(problem) => AttemptError::Misconfigured {
                 reason: problem.to_string(),
             },

@@ -268,9 +268,11 @@ impl PullTarget<'_> {
             "" => format!("{start}: {}", error_chain(error)),
             advice => format!("{start}: {}; {advice}", error_chain(error)),
         };
-        match error.is_transient() || matches!(error, RegistryError::Cache { .. }) {
-            true => AttemptError::errored(text),
-            false => AttemptError::failed(text),
+        match error {
+            RegistryError::Cache { .. } => AttemptError::errored(text),
+            RegistryError::RateLimited { .. } => AttemptError::unavailable(text),
+            _ if error.is_transient() => AttemptError::unavailable(text),
+            _ => AttemptError::failed(text),
         }
     }
 }

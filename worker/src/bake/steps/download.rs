@@ -52,6 +52,11 @@ pub enum DownloadError {
 }
 
 impl DownloadError {
+    /// Whether the server is unavailable for the moment.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::Fetch(err) if err.is_transient())
+    }
+
     /// Whether the user's recipe caused the error, so that a retry would fail too.
     pub fn is_user_error(&self) -> bool {
         match self {

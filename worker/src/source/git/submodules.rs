@@ -164,6 +164,9 @@ fn unavailable_gap(path: String, error: &AttemptError) -> TreeGap {
     TreeGap {
         path,
         why: format!("is a submodule that cannot be fetched: {reason}"),
-        is_ours: matches!(error, AttemptError::Errored { .. }),
+        is_ours: matches!(
+            error,
+            AttemptError::Errored { .. } | AttemptError::Unavailable { .. }
+        ),
     }
 }

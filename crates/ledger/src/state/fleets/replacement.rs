@@ -19,6 +19,7 @@ use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
 use serde::{Deserialize, Serialize};
 
+use crate::backoff::RetrySchedule;
 use crate::state::rollouts::rollout_start::begin_rollout;
 use crate::state::{
     ApplyContext, BatchPhase, BeginBatch, CommandRejection, CommandReply, FleetRecord, Ledger,
@@ -45,8 +46,8 @@ impl FailedReplacement {
     /// When the next replacement may start. The pause doubles with each failure.
     pub fn retry_at(&self, replace_after: TimeSpan) -> Timestamp {
         let first = replace_after.duration();
-        let pause = first.saturating_mul(2_u32.saturating_pow(self.failures));
-        self.at + pause.min(BACKOFF_MAX.max(first))
+        let longest = BACKOFF_MAX.max(first);
+        self.at + RetrySchedule { first, longest }.pause_after(self.failures.saturating_add(1))
     }
 }
 

@@ -17,13 +17,15 @@ use oast_model::priority::Priority;
 use oast_model::reason::ReasonCode;
 use oast_model::task::{CopyRemoval, Task, TaskKind, TaskOwner, TaskPhase, WorkOrder};
 
+use crate::backoff::RetrySchedule;
 use crate::state::workers::lease;
 use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger};
 
-/// The pause after the first series of failed attempts. It doubles with each further series.
-const RETRY_MIN: Duration = Duration::from_secs(60);
-/// The longest pause.
-const RETRY_MAX: Duration = Duration::from_secs(60 * 60);
+/// The pauses between series of failed attempts.
+const SERIES: RetrySchedule = RetrySchedule {
+    first: Duration::from_secs(60),
+    longest: Duration::from_secs(60 * 60),
+};
 /// Deletions that start together. Each holds a slot, and a first rule may expire hundreds.
 const STARTS_TOGETHER: usize = 4;
 /// The time between two such groups: about as long as Azure needs to delete a version.
@@ -136,10 +138,9 @@ pub(crate) fn retry_later(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId) {
     let TaskKind::Unpublish(removal) = &mut task.kind else {
         return;
     };
-    let pause = RETRY_MIN * 2_u32.pow(removal.pauses.min(10));
     removal.pauses = removal.pauses.saturating_add(1);
     task.phase = TaskPhase::Ready {
-        not_before: cx.now + pause.min(RETRY_MAX),
+        not_before: cx.now + SERIES.pause_after(removal.pauses),
     };
     task.ended_at = None;
     // The last attempt stays, for its error and for the lines that its log may still receive.

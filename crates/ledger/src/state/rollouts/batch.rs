@@ -29,7 +29,7 @@ use super::moves::MoveKind;
 use super::rollout::{fail, finish, without_barring};
 use super::rollout_control::revocation_reason;
 use super::{hook, trial};
-use crate::state::fleets::{profiles, replacement, revisions};
+use crate::state::fleets::{profiles, repair_history, replacement, revisions};
 use crate::state::images::replica;
 use crate::state::workers::lease;
 use crate::state::{
@@ -81,6 +81,12 @@ pub(crate) fn begin_batch(
         Some(id) => {
             let place = open_batch(ledger, cx, id, &begin, task, route)?;
             fault::compare_with_untouched(ledger, id, &begin.unavailable);
+            let has_streaks = |fleet: &FleetRecord| !fleet.repair_history.instances.is_empty();
+            if ledger.fleets.get(&name).is_some_and(has_streaks) {
+                let fleet = ledger.fleets.get_mut(&name).expect("found above");
+                let streaks = &mut fleet.repair_history.instances;
+                streaks.retain(|instance, _| !begin.instances.contains(instance));
+            }
             // A move to a known good version must not wait behind rollouts of new versions.
             let rolling_back = ledger.rollouts.get(&id).is_some_and(|rollout| {
                 rollout.phase == RolloutPhase::RollingBack
@@ -665,6 +671,7 @@ pub(crate) fn repair_done(
     output: Option<&WorkOutput>,
 ) {
     replacement::record_result(ledger, cx, task, output);
+    repair_history::record_repair(ledger, cx, task, output);
     if let Some(WorkOutput::Batch(output)) = output {
         revisions::end_delivery(ledger, task, output);
     }

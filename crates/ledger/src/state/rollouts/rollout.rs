@@ -589,6 +589,7 @@ pub(crate) fn finish(
         revisions::record_success(ledger, id);
     }
     let newer = ledger.newer_good_versions(ledger.rollouts.get(&id).expect("an open rollout"));
+    let backs_off = ledger.has(Feature::RetryBackoff);
     let rollout = ledger
         .rollouts
         .get_mut(&id)
@@ -606,6 +607,13 @@ pub(crate) fn finish(
     fleet.active = None;
     fleet.adopt_policy_strategy();
     fleet.last = Some((id, phase));
+    if phase == RolloutPhase::Succeeded {
+        fleet.repair_history = Default::default();
+    } else if backs_off && rollout.is_repeat() && rollout.requested_by == Principal::farm().name {
+        fleet
+            .repair_history
+            .record_fleet_failure(1, rollout.began_at, cx.now);
+    }
     fleet.changed = cx.seq;
     let cause = Box::new(rollout.reason.clone().unwrap_or_default());
     let result = match phase {

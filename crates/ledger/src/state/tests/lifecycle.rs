@@ -187,6 +187,7 @@ fn a_permanent_error_ends_the_run_at_once_from_cluster_version_5() {
         let outcome = AttemptOutcome::Errored {
             reason: "no mirror".into(),
             is_permanent: true,
+            is_outage: false,
         };
         world
             .worker(token, TaskReport::Finished(outcome))

@@ -3,4 +3,5 @@
 mod cleanup;
 mod outdated;
 pub(super) mod pool;
+mod retries;
 pub(super) mod sites;

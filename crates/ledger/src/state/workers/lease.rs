@@ -3,8 +3,6 @@
 //! The fencing token is the grant's sequence number. Every report carries it, and a report under an
 //! ended lease changes nothing.
 
-use std::time::Duration;
-
 use oast_model::feature::Feature;
 use oast_model::ids::{LeaseToken, RunId, TaskId};
 use oast_model::names::{TeamName, WorkerName};
@@ -13,8 +11,8 @@ use oast_model::priority::PriorityBand;
 use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::shared::SharedValue;
 use oast_model::task::{
-    ATTEMPTS_MAX, AttemptOutcome, AttemptRecord, ERRORED_ATTEMPTS_MAX, EndStatus, LeaseClass,
-    StepPhase, Task, TaskKind, TaskOwner, TaskPhase, TaskReport,
+    AttemptOutcome, AttemptRecord, EndStatus, LeaseClass, StepPhase, Task, TaskKind, TaskOwner,
+    TaskPhase, TaskReport,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,9 +24,6 @@ use crate::state::runs::{cache, revoke, run, step_order};
 use crate::state::sources::reference;
 use crate::state::teams::metering;
 use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger};
-
-/// The delay before the second attempt after an error. It doubles with each further error.
-const ERROR_BACKOFF: Duration = Duration::from_millis(500);
 
 /// A live lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -423,8 +418,15 @@ fn finish_attempt(
         AttemptOutcome::Errored {
             reason,
             is_permanent,
+            is_outage,
         } => {
-            let reason = EndReason::from(ReasonCode::WorkErrored { message: reason });
+            let task = ledger.tasks.get(&id).expect("a live lease has a task");
+            let waits =
+                is_outage && ledger.has(Feature::RetryBackoff) && ledger.outlasts_outages(task);
+            let reason = EndReason::from(match waits {
+                true => ReasonCode::ServiceUnavailable { message: reason },
+                false => ReasonCode::WorkErrored { message: reason },
+            });
             end_lease(ledger, cx, token, reason.clone());
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             if let Some(attempt) = task.attempts.last_mut() {
@@ -550,27 +552,16 @@ fn end_lease(ledger: &mut Ledger, cx: &ApplyContext, token: LeaseToken, how: imp
 
 /// Leased => Ready, or Ended after too many attempts.
 fn requeue_or_give_up(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason: EndReason) {
-    let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
+    let task = ledger.tasks.get(&id).expect("a live lease has a task");
     if let Some(cause) = suspects::fatal_losses(task) {
         return give_up(ledger, cx, id, EndStatus::Errored, cause.into(), Vec::new());
     }
-    let errored = task
-        .attempts
-        .iter()
-        .filter(|attempt| attempt.errored)
-        .count();
-    if errored >= ERRORED_ATTEMPTS_MAX || task.attempts.len() >= ATTEMPTS_MAX {
+    let Some(wait) = ledger.pause_before_retry(task, cx.now) else {
         let (attempts, cause) = (task.attempts.len(), Box::new(reason));
         let reason = ReasonCode::TooManyAttempts { attempts, cause }.into();
-        give_up(ledger, cx, id, EndStatus::Errored, reason, Vec::new());
-        return;
-    }
-    let last_errored = task.attempts.last().is_some_and(|attempt| attempt.errored);
-    let wait = if last_errored {
-        ERROR_BACKOFF * 2_u32.pow(u32::try_from(errored - 1).unwrap_or(0))
-    } else {
-        Duration::ZERO
+        return give_up(ledger, cx, id, EndStatus::Errored, reason, Vec::new());
     };
+    let task = ledger.tasks.get_mut(&id).expect("found above");
     task.phase = TaskPhase::Ready {
         not_before: cx.now + wait,
     };

@@ -1,0 +1,67 @@
+//! Decides whether a task gets another attempt, and when.
+
+use std::time::Duration;
+
+use oast_model::reason::{EndReason, ReasonCode};
+use oast_model::task::{
+    ATTEMPTS_MAX, AttemptRecord, ERRORED_ATTEMPTS_MAX, RunOrigin, Task, TaskOwner,
+};
+use oast_model::time::Timestamp;
+
+use crate::backoff::RetrySchedule;
+use crate::state::Ledger;
+
+const AFTER_ERRORS: RetrySchedule = RetrySchedule {
+    first: Duration::from_millis(500),
+    longest: Duration::from_secs(4),
+};
+/// It fills [`OUTAGE_BUDGET`] with fewer attempts than [`ATTEMPTS_MAX`].
+const DURING_OUTAGES: RetrySchedule = RetrySchedule {
+    first: Duration::from_secs(2),
+    longest: Duration::from_secs(2 * 60),
+};
+/// How long a task waits for a Git host, a registry or a package mirror.
+const OUTAGE_BUDGET: Duration = Duration::from_secs(60 * 60);
+
+/// When an attempt found an outside service unavailable.
+fn outage_at(attempt: &AttemptRecord) -> Option<Timestamp> {
+    match attempt.ended {
+        Some((at, EndReason::Code(ReasonCode::ServiceUnavailable { .. }))) => Some(at),
+        _ => None,
+    }
+}
+
+impl Ledger {
+    /// Whether a task waits for an outside service. An upload does not: its user waits for the
+    /// result, and can submit it again, but nothing repeats a push.
+    pub(super) fn outlasts_outages(&self, task: &Task) -> bool {
+        let TaskOwner::Run(run) = task.owner else {
+            return false;
+        };
+        self.runs
+            .get(&run)
+            .is_some_and(|run| matches!(run.origin, RunOrigin::Git { .. }))
+    }
+
+    /// The pause before the next attempt of a task whose last one has ended; `None` to give up.
+    pub(super) fn pause_before_retry(&self, task: &Task, now: Timestamp) -> Option<Duration> {
+        let last = task
+            .attempts
+            .last()
+            .filter(|_| task.attempts.len() < ATTEMPTS_MAX)?;
+        let count = |attempts: usize| u32::try_from(attempts).unwrap_or(u32::MAX);
+        let outages: Vec<Timestamp> = task.attempts.iter().filter_map(outage_at).collect();
+        if let Some(began_at) = outages.first().filter(|_| outage_at(last).is_some()) {
+            let pause = DURING_OUTAGES.pause_after(count(outages.len()));
+            return (now.since(*began_at) < OUTAGE_BUDGET).then_some(pause);
+        }
+        let errored = task.attempts.iter().filter(|attempt| attempt.errored);
+        let errors = errored.count() - outages.len();
+        match last.errored {
+            _ if errors >= ERRORED_ATTEMPTS_MAX => None,
+            true if self.is_repeated_repair(task) => None,
+            true => Some(AFTER_ERRORS.pause_after(count(errors))),
+            false => Some(Duration::ZERO),
+        }
+    }
+}
