@@ -304,6 +304,7 @@ fn doomed_fleet(ledger: &Ledger, command: &Command) -> Option<(FleetName, TeamNa
         | Command::ReleaseName {
             kind: RetainedKind::Fleet,
             name,
+            ..
         } => name.as_str(),
         Command::Report { token, .. } => {
             let task = ledger.tasks().get(&ledger.leases().get(token)?.task)?;

@@ -288,6 +288,7 @@ pub(super) fn version_to_proto(
     v1::ImageVersion {
         parents: Vec::new(),
         read_only: false,
+        deletable_copy: String::new(),
         version: version.version.to_string(),
         team: version.team.to_string(),
         base: version.image.base.clone(),

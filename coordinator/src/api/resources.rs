@@ -191,7 +191,8 @@ impl Resources for ResourcesApi {
         let params = request.into_inner();
         let id = request_id(&params.request_id)?;
         if let Some(kind) = read_retained_kind(&params.kind) {
-            self.release(&caller, id, kind, params.name).await?;
+            self.release(&caller, id, kind, params.name, params.delete_copies)
+                .await?;
             let leftovers = leftovers::of_release(&self.farm.view(), kind);
             return Ok(Response::new(v1::DeleteResourceResponse {
                 leftovers,
@@ -493,6 +494,7 @@ impl ResourcesApi {
         id: Option<String>,
         kind: RetainedKind,
         name: String,
+        deletes_copies: bool,
     ) -> Result<(), Status> {
         caller.may(AccessVerb::Manage, None)?;
         scoped::check_scoped(&name)
@@ -509,7 +511,16 @@ impl ResourcesApi {
         if is_folder {
             self.farm.git_folder().check().await?;
         }
-        let command = Command::ReleaseName { kind, name };
+        let mut versions = view.versions().keys();
+        let keep_copies = kind == RetainedKind::Image
+            && !deletes_copies
+            && view.has(Feature::VersionExpiry)
+            && versions.any(|version| view.may_have_copies(version));
+        let command = Command::ReleaseName {
+            kind,
+            name,
+            keep_copies,
+        };
         let write_result = self.write(caller, id, command).await?;
         // A repeated request must not move the repository of the name's next owner.
         let is_free = self.farm.read().await?.owner_of_hosted(&key).is_none();

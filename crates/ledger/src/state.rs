@@ -67,6 +67,7 @@ pub use farm::outbox::{
 pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
 pub use farm::restore::{FleetRestore, RestoreDecision, RestoreHold, SetSizes};
 pub use farm::store::StoreIdentity;
+pub use fleets::defaults::FleetDefaults;
 pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
 pub use fleets::fleet_secrets::FleetSecret;
 pub use fleets::instance_access::{InstanceAuthority, TicketPurpose};

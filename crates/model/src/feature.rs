@@ -307,5 +307,7 @@ features! {
         RestoreHolds = "restore-holds",
         /// Repairs back off, and a push waits for an outside service that is unavailable.
         RetryBackoff = "retry-backoff",
+        /// Fleets store their defaults, and gallery copies stay unless their deletion was chosen.
+        StoredDefaults = "stored-defaults",
     }
 }

@@ -74,6 +74,9 @@ enum ResourceCommand {
         kind: ReleaseArgument,
         /// Name of the image or fleet, or the NAME in `farm:NAME`
         name: String,
+        /// Leave the image's copies in the Azure gallery
+        #[arg(long)]
+        keep_copies: bool,
         /// Skip the confirmation
         #[arg(long)]
         yes: bool,
@@ -129,9 +132,12 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 delete_resource(connect, *kind, name, *yes).await
             }
             ResourceCommand::Move(asked) => move_resource(connect, output, asked).await,
-            ResourceCommand::Release { kind, name, yes } => {
-                release_name(connect, *kind, name, *yes).await
-            }
+            ResourceCommand::Release {
+                kind,
+                name,
+                keep_copies,
+                yes,
+            } => release_name(connect, *kind, name, *keep_copies, *yes).await,
         }
     })
 }
@@ -288,7 +294,7 @@ async fn delete_resource(
     if !confirm_action(&format!("Delete {} {name}?", kind.word()), yes)? {
         return Ok(DECLINED);
     }
-    let deleted = send_delete(&client, kind.word(), name).await?;
+    let deleted = send_delete(&client, kind.word(), name, false).await?;
     if matches!(kind, KindArgument::Fleet) {
         await_teardown(&client, name).await?;
     }
@@ -332,19 +338,32 @@ async fn release_name(
     connect: &ConnectArgs,
     kind: ReleaseArgument,
     name: &str,
+    keep_copies: bool,
     yes: bool,
 ) -> anyhow::Result<ProcessExit> {
+    if keep_copies && kind != ReleaseArgument::Image {
+        return Err(CliError::usage("--keep-copies applies only to an image").into());
+    }
     let client = connect.client()?;
+    if keep_copies {
+        check_keeps_copies(&client).await?;
+    }
     let (kind, question) = match kind {
         ReleaseArgument::Repository => (
             "HostedRepository",
             format!("Archive the history of farm:{name} and free its name?"),
         ),
+        ReleaseArgument::Image if keep_copies => (
+            "Image",
+            format!(
+                "Delete every version of image {name}, leave its Azure gallery copies, and free its name?"
+            ),
+        ),
         ReleaseArgument::Image => (
             "Image",
             format!(
-                "Delete every version of image {name}, including Azure gallery copies, and free \
-                 its name?"
+                "Delete every version of image {name}, including the Azure gallery copies of those \
+                 published with version 0.2 or later, and free its name?"
             ),
         ),
         ReleaseArgument::Fleet => (
@@ -358,13 +377,31 @@ async fn release_name(
     if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
-    let released = send_delete(&client, kind, name).await?;
+    let released = send_delete(&client, kind, name, !keep_copies).await?;
     print_note(format!("Any team may now use the name {name}."));
     if kind == "Image" {
         super::images::image::await_removal(&client, name, None).await?;
     }
     print_leftovers(&released);
     Ok(ProcessExit::Ok)
+}
+
+/// An earlier member would not understand the request, and delete the copies.
+async fn check_keeps_copies(client: &FarmClient) -> anyhow::Result<()> {
+    let call = client.call(|member| async move {
+        member
+            .operator()
+            .get_version(v1::GetVersionRequest {})
+            .await
+    });
+    let needed = oast_model::feature::Feature::StoredDefaults.cluster_version();
+    if call.await?.version >= needed {
+        return Ok(());
+    }
+    let message = format!("--keep-copies requires cluster version {needed}");
+    let hint =
+        "upgrade every member, or delete each version with `oast image delete --keep-copies`";
+    Err(CliError::failed(message).hint(hint).into())
 }
 
 pub(super) fn print_leftovers(deleted: &v1::DeleteResourceResponse) {
@@ -377,11 +414,13 @@ async fn send_delete(
     client: &FarmClient,
     kind: &str,
     name: &str,
+    delete_copies: bool,
 ) -> Result<v1::DeleteResourceResponse, tonic::Status> {
     let request = v1::DeleteResourceRequest {
         request_id: random::request_id(),
         kind: kind.to_owned(),
         name: name.to_owned(),
+        delete_copies,
     };
     let deleted = client
         .call(|member| {

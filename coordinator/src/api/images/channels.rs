@@ -153,7 +153,9 @@ impl ImagesApi {
             ));
         }
         let can_delete = view.has(Feature::VersionExpiry);
-        let copies = match can_delete && !request.keep_copies {
+        let is_spared = !request.delete_copies || !view.deletes_copies_of(&version);
+        let keep_copies = request.keep_copies || (is_spared && view.may_have_copies(&version));
+        let copies = match can_delete && !keep_copies {
             false => "kept",
             true if view.may_have_copies(&version) => "deleting",
             true => "none",
@@ -177,7 +179,7 @@ impl ImagesApi {
         }
         let command = Command::DeleteVersion {
             version,
-            keep_copies: can_delete && request.keep_copies,
+            keep_copies: can_delete && keep_copies,
         };
         self.write(caller, id, command).await?;
         Ok(v1::DeleteVersionResponse {

@@ -8,6 +8,8 @@ use oast_ledger::state::{
     AudienceChange, Command, FleetRecord, ImageAudience, ImageRecord, ImageVersion, Ledger,
     ScopedKind, UsageState,
 };
+use oast_model::cleanup::copy_name;
+use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::names::{ChannelName, ImageName, TeamName};
 use oast_model::principal::AccessVerb;
@@ -134,7 +136,13 @@ pub(crate) fn visible_version(
     });
     let parents = parents.collect();
     if caller.can_view(&version.team) {
-        return v1::ImageVersion { parents, ..full };
+        let has_copy = view.has(Feature::VersionExpiry) && view.deletes_copies_of(&version.version);
+        let deletable_copy = has_copy.then(|| copy_name(version.run)).unwrap_or_default();
+        return v1::ImageVersion {
+            parents,
+            deletable_copy,
+            ..full
+        };
     }
     // A field that is added later stays private until it is listed here.
     v1::ImageVersion {

@@ -30,6 +30,7 @@ async fn a_deleted_version_is_listed_until_its_copies_are_deleted_or_given_up() 
             request_id: request_id.to_owned(),
             version: "web:2".to_owned(),
             keep_copies,
+            delete_copies: true,
         };
         let answer = member.images(ADMIN).delete_version(request).await;
         answer.map(|answer| answer.into_inner().copies)
@@ -55,4 +56,14 @@ async fn a_deleted_version_is_listed_until_its_copies_are_deleted_or_given_up() 
     assert_eq!(delete("d3", true).await.unwrap(), "kept");
     assert!(expiry("", 0).await.unwrap().removals.is_empty());
     assert_eq!(refusal(delete("d4", true).await).0, Code::NotFound);
+
+    // A client that cannot say what it wants.
+    publish(&member, 'd', b"disk").await;
+    let request = v1::DeleteVersionRequest {
+        version: "web:3".to_owned(),
+        ..v1::DeleteVersionRequest::default()
+    };
+    let answer = member.images(ADMIN).delete_version(request).await.unwrap();
+    assert_eq!(answer.into_inner().copies, "kept");
+    assert!(expiry("", 0).await.unwrap().removals.is_empty());
 }

@@ -47,6 +47,7 @@ async fn delete(member: &Member, token: &str, kind: &str, id: &str) -> Result<()
         request_id: id.into(),
         kind: kind.into(),
         name: "site".into(),
+        delete_copies: true,
     };
     let answer = member.resources(token).delete_resource(request).await;
     answer.map(drop)

@@ -209,6 +209,7 @@ async fn delete(member: &Member, kind: &str, name: &str) {
         request_id: oast_daemon::random::request_id(),
         kind: kind.into(),
         name: name.into(),
+        delete_copies: true,
     };
     let mut resources = member.resources(ADMIN);
     resources.delete_resource(request).await.unwrap();

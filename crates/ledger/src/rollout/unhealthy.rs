@@ -109,7 +109,7 @@ impl HealthSituation<'_> {
                 None,
             );
         }
-        let Some(after) = self.fleet.spec.replace_after() else {
+        let Some(after) = self.fleet.replace_after() else {
             let by_hand = match self.is_frozen {
                 true => "restart instances after the freeze".to_owned(),
                 false => format!(

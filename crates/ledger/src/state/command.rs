@@ -403,6 +403,9 @@ pub enum Command {
         kind: RetainedKind,
         /// Which.
         name: String,
+        /// Leaves the gallery copies of an image's versions. Since cluster version 5.
+        #[serde(default, skip_serializing_if = "is_default")]
+        keep_copies: bool,
     },
     /// Lets a worker serve a debug shell. Proposed by the leader. Since cluster version 3.
     GrantShell {
@@ -785,6 +788,9 @@ impl Command {
             Command::JudgeBatch {
                 undecided: true, ..
             } => Feature::BatchFaults,
+            Command::ReleaseName {
+                keep_copies: true, ..
+            } => Feature::StoredDefaults,
             Command::ReleaseName {
                 kind: RetainedKind::Fleet,
                 ..

@@ -119,9 +119,11 @@ impl Ledger {
             Command::DrainWorker { worker, reason } => {
                 drained::drain_worker(self, cx, who, worker, reason)
             }
-            Command::ReleaseName { kind, name } => {
-                release::release_name(self, cx, who, kind, &name)
-            }
+            Command::ReleaseName {
+                kind,
+                name,
+                keep_copies,
+            } => release::release_name(self, cx, who, kind, &name, keep_copies),
             Command::ReleaseUser { name } => users::release_name(self, who, &name),
             Command::GrantShell { worker, run, scope } => {
                 self.require_leader(who)?;

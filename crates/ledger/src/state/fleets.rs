@@ -5,6 +5,7 @@
 
 mod changed_defaults;
 mod container_defaults;
+pub(super) mod defaults;
 pub(super) mod execution;
 pub(super) mod fleet_secrets;
 pub(super) mod instance_access;

@@ -13,6 +13,7 @@ use oast_model::resource::{FleetSpec, RepositorySpec, Resource, ResourceKind, Te
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::fleets::defaults::FleetDefaults;
 use super::fleets::execution::FleetCommands;
 use super::fleets::replacement::FailedReplacement;
 use super::fleets::revisions::{self, FleetReleases};
@@ -179,6 +180,9 @@ pub struct FleetRecord {
     /// Its recent repairs. Since cluster version 5.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repair_history: super::RepairHistory,
+    /// Its defaults. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defaults: Option<FleetDefaults>,
     /// Set while a restore keeps the farm from managing it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::FleetRestore>,
@@ -523,6 +527,9 @@ fn apply_fleet(
                 hook_history: Default::default(),
                 checks: Default::default(),
                 repair_history: Default::default(),
+                defaults: ledger
+                    .has(Feature::StoredDefaults)
+                    .then_some(FleetDefaults::CURRENT),
                 restore: None,
             };
             ledger.fleets.insert(name.clone(), record);

@@ -20,6 +20,7 @@ use oast_model::reason::{EndReason, ReasonCode, UserRemark, released};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::fleets::defaults;
 use super::teams::users;
 use super::{Command, CommandRejection, CommandReply, FarmRecord, Ledger};
 
@@ -236,6 +237,9 @@ pub(super) fn raise_cluster_version(
         if from >= Feature::TeamGroups.cluster_version() {
             farm_record_mut(ledger).listed = Some(super::ListedKinds::new());
         }
+    }
+    if from < Feature::StoredDefaults.cluster_version() && ledger.has(Feature::StoredDefaults) {
+        defaults::store_for_existing(ledger, from);
     }
     Ok(CommandReply::Done)
 }

@@ -21,8 +21,6 @@ use crate::units::TimeSpan;
 const SETS_MAX: usize = 64;
 /// The maximum number of instances in a scale set, which is Azure's limit.
 pub(super) const INSTANCES_MAX: u32 = 1_000;
-/// The time after which an unhealthy instance is replaced, unless its fleet sets another.
-const REPLACE_AFTER: TimeSpan = TimeSpan::from_secs(5 * 60);
 /// The longest time for which open connections can delay a replacement.
 const DRAIN_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
 /// The longest time for which an idle worker can be kept.
@@ -451,13 +449,12 @@ impl FleetSpec {
 
     /// The time after which an unhealthy instance is replaced; `None` if it never is. Replacing
     /// erases a disk, so a fleet whose instances are also managed by others must ask for it.
-    pub fn replace_after(&self) -> Option<TimeSpan> {
+    pub fn replace_after(&self, default: ReplacePolicy) -> Option<TimeSpan> {
         let is_adopted = self.azure.as_ref().is_some_and(|azure| azure.adopt);
-        match self.health.replace_after {
-            Some(ReplacePolicy::After(span)) => Some(span),
-            Some(ReplacePolicy::Never) => None,
-            None if is_adopted || self.drift == DriftPolicy::Report => None,
-            None => Some(REPLACE_AFTER),
+        let default = Some(default).filter(|_| !is_adopted && self.drift != DriftPolicy::Report);
+        match self.health.replace_after.or(default)? {
+            ReplacePolicy::After(span) => Some(span),
+            ReplacePolicy::Never => None,
         }
     }
 }

@@ -529,7 +529,7 @@ impl Ledger {
                     None,
                 )
             }
-            Command::ReleaseName { kind, name } => {
+            Command::ReleaseName { kind, name, .. } => {
                 ("released", farm(format!("{} {name}", kind.as_str())), None)
             }
             // Runs have their own records, and the other commands are internal.

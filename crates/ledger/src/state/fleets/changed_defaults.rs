@@ -6,7 +6,7 @@ use oast_model::feature::Feature;
 use oast_model::names::ImageName;
 use oast_model::time::Timestamp;
 
-use crate::state::{FleetRecord, Ledger};
+use crate::state::{FleetDefaults, FleetRecord, Ledger};
 
 /// How long the order of rollouts is mentioned after it first applied to an image. A pipeline that
 /// wants the default has no key to confirm it with.
@@ -19,12 +19,21 @@ impl Ledger {
         // Fleets do not record their age, but images do.
         let is_older = self.images.get(image).is_some_and(|image| !image.is_strict);
         let mut notices = Vec::new();
+        let is_spared =
+            spec.replace_after(FleetDefaults::CURRENT.replace_after) != fleet.replace_after();
+        if is_spared && !fleet.deleting {
+            notices.push(
+                "unhealthy instances are not replaced, because the fleet may be older than version \
+                 0.2: set `health.replaceAfter` to a duration such as `5m`, or to `never`"
+                    .to_owned(),
+            );
+        }
         if !is_older || fleet.deleting {
             return notices;
         }
         if self.has(Feature::InstanceReplacement)
             && spec.health.replace_after.is_none()
-            && let Some(after) = spec.replace_after()
+            && let Some(after) = fleet.replace_after()
         {
             notices.push(format!(
                 "an instance that is unhealthy for {after} is replaced, which erases its own \

@@ -74,6 +74,7 @@ pub(crate) fn delete_image(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     image: &ImageName,
+    keep_copies: bool,
 ) -> Result<CommandReply, CommandRejection> {
     let versions = ledger.versions.keys();
     let versions = versions.filter(|version| version.image == *image);
@@ -87,7 +88,10 @@ pub(crate) fn delete_image(
     }
     // Newest first, so that each still has the parents that its children inherit.
     for version in versions.iter().rev() {
-        unpublish::queue_copy_deletion(ledger, cx, version);
+        let is_spared = ledger.has(Feature::StoredDefaults) && !ledger.deletes_copies_of(version);
+        if !keep_copies && !is_spared {
+            unpublish::queue_copy_deletion(ledger, cx, version);
+        }
         remove_version(ledger, version);
     }
     remove_image(ledger, image);

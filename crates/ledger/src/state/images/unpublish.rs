@@ -68,6 +68,13 @@ impl Ledger {
         record.is_some_and(|record| self.farm().has_gallery || record.image.azure.is_some())
     }
 
+    /// Whether a user who deletes this version also deletes copies. Those from before cluster version
+    /// 4 were published on the promise that they stay, and others may depend on them.
+    pub fn deletes_copies_of(&self, version: &VersionRef) -> bool {
+        let record = self.versions.get(version);
+        self.may_have_copies(version) && record.is_some_and(|record| record.published.is_some())
+    }
+
     pub(crate) fn work_of_removal(&self, task: &Task) -> Option<WorkOrder> {
         let TaskKind::Unpublish(removal) = &task.kind else {
             return None;

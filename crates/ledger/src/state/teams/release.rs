@@ -60,11 +60,12 @@ pub(crate) fn release_name(
     who: &Principal,
     kind: RetainedKind,
     name: &str,
+    keep_copies: bool,
 ) -> Result<CommandReply, CommandRejection> {
     ledger.check_access(who, AccessVerb::Manage, None)?;
     match kind {
         RetainedKind::Repository => release_repository(ledger, name),
-        RetainedKind::Image => release_image(ledger, cx, name),
+        RetainedKind::Image => release_image(ledger, cx, name, keep_copies),
         RetainedKind::Fleet if ledger.owner_of_left_disks(name).is_some() => {
             ledger.forget_moves(crate::state::ScopedKind::Fleet, name);
             Ok(CommandReply::Done)
@@ -95,6 +96,7 @@ fn release_image(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &str,
+    keep_copies: bool,
 ) -> Result<CommandReply, CommandRejection> {
     let image = ledger.images.get(name);
     let image = image.ok_or_else(|| CommandRejection::NotFound {
@@ -103,7 +105,7 @@ fn release_image(
     })?;
     let (name, team): (ImageName, _) = (image.name.clone(), &image.team);
     if ledger.has(Feature::ImageRetirement) {
-        return retire::delete_image(ledger, cx, &name);
+        return retire::delete_image(ledger, cx, &name, keep_copies);
     }
     let has_fleets = ledger
         .fleets

@@ -488,6 +488,7 @@ fn everything() -> World {
     let release = Command::ReleaseName {
         kind: RetainedKind::Repository,
         name: "site".into(),
+        keep_copies: false,
     };
     request(&mut world, "k8", release);
     world.farm(Command::GrantShell {

@@ -81,7 +81,7 @@ pub struct DeleteImageArgs {
     /// Leave the version's copies in the Azure gallery; for a deleted version, stop deleting them
     #[arg(long)]
     keep_copies: bool,
-    /// Skip the confirmation when deleting a channel
+    /// Skip the confirmation when deleting a channel or gallery copies
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -367,10 +367,21 @@ pub async fn delete_version_or_channel(args: &DeleteImageArgs) -> anyhow::Result
         found => found?,
     };
     let id = version.version.clone();
+    let copy = strip_control_sequences(&version.deletable_copy);
+    // Scripts have no terminal, and are not asked.
+    if !args.keep_copies && !args.yes && !copy.is_empty() && can_ask() {
+        let question = format!(
+            "Delete {id}, and its Azure gallery version {copy} with all replicas? (--keep-copies leaves those)"
+        );
+        if !confirm_action(&question, false)? {
+            return Ok(DECLINED);
+        }
+    }
     let request = v1::DeleteVersionRequest {
         request_id: random::request_id(),
         version: id.clone(),
         keep_copies: args.keep_copies,
+        delete_copies: !args.keep_copies,
     };
     let deleted = client
         .call(|member| {
@@ -393,7 +404,7 @@ pub async fn delete_version_or_channel(args: &DeleteImageArgs) -> anyhow::Result
             print_note("Its gallery copies are kept; Oast does not track them.")
         }
         _ => print_note(
-            "Any gallery copies are kept: deleting them requires cluster version 4 or later.",
+            "Any gallery copies are kept, because it was published before version 0.2. Delete them in Azure if nothing uses them.",
         ),
     }
     print_note(

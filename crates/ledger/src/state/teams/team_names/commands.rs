@@ -47,7 +47,7 @@ impl Ledger {
                 };
                 *name = self.resolve_name(kind, who, None, name)?;
             }
-            Command::ReleaseName { kind, name } => {
+            Command::ReleaseName { kind, name, .. } => {
                 let kind = match kind {
                     RetainedKind::Repository => ScopedKind::HostedRepository,
                     RetainedKind::Image => ScopedKind::Image,

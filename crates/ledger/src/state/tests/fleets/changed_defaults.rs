@@ -60,5 +60,34 @@ fn an_upgraded_farm_names_each_changed_default_until_it_is_settled() {
 #[test]
 fn a_new_farm_has_no_changed_defaults() {
     let world = published_at_version(VERSION);
-    assert!(settings(&world, "web-prod", 0).is_empty());
+    assert!(settings(&world, "web-staging", 0).is_empty());
+}
+
+#[test]
+fn only_a_fleet_that_was_created_with_the_default_replaces_unhealthy_instances() {
+    let replaces = |world: &World, fleet: &str| {
+        let fleet = world.ledger.fleets().get(fleet).expect("a fleet");
+        fleet.replace_after().is_some()
+    };
+    for (published_at, upgrades, expected) in
+        [(3, [5, 5], false), (3, [4, 5], false), (4, [4, 5], true)]
+    {
+        let mut world = published_at_version(published_at);
+        for to in upgrades {
+            world.farm(Command::RaiseVersion { to });
+        }
+        world.resize(2);
+        assert_eq!(
+            replaces(&world, "web-prod"),
+            expected,
+            "{published_at} {upgrades:?}"
+        );
+        let mut chosen = fleet(2);
+        chosen.health.replace_after = Some(ReplacePolicy::After(TimeSpan::from_secs(60)));
+        declare(&mut world, chosen);
+        let mut new = fleet(1);
+        (new.name, new.listen) = (name("web-new"), None);
+        declare(&mut world, new);
+        assert!(replaces(&world, "web-prod") && replaces(&world, "web-new"));
+    }
 }

@@ -194,7 +194,9 @@ fn fleets_that_others_also_manage_must_enable_replacement() {
             .into_result()
             .expect("valid")[..]
         {
-            [Resource::Fleet(spec)] => spec.replace_after().map(|after| after.to_string()),
+            [Resource::Fleet(spec)] => spec
+                .replace_after(FleetDefaults::CURRENT.replace_after)
+                .map(|after| after.to_string()),
             other => panic!("{other:?}"),
         }
     };

@@ -74,6 +74,7 @@ fn a_deleted_fleet_whose_provider_is_gone_can_be_released() {
     let release = Command::ReleaseName {
         kind: RetainedKind::Fleet,
         name: "web-prod".into(),
+        keep_copies: false,
     };
     assert!(world.ask(Principal::farm(), None, release.clone()).is_err());
     delete(&mut world).expect("accepted");

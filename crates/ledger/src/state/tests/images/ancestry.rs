@@ -221,6 +221,7 @@ fn a_fleet_keeps_its_channel_its_version_and_its_rollback_target() {
     let release = |image: &str| Command::ReleaseName {
         kind: RetainedKind::Image,
         name: image.to_owned(),
+        keep_copies: false,
     };
     assert!(ask(&mut world, release("web")).is_err());
     assert_eq!(ask(&mut world, release("typo")), Ok(CommandReply::Done));

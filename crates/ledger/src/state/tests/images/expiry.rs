@@ -298,6 +298,7 @@ fn deleting_a_version_or_an_image_deletes_its_copies_unless_they_are_to_be_kept(
     world.farm(Command::ReleaseName {
         kind: RetainedKind::Image,
         name: "web".to_owned(),
+        keep_copies: false,
     });
     assert_eq!(removals(&world), ["web:4", "web:3"]);
     let task = world.ledger.pending_removals().next().expect("two").task;
@@ -323,4 +324,24 @@ fn below_cluster_version_4_the_copies_stay() {
     }
     world.farm(delete("web:1", false));
     assert!(removals(&world).is_empty());
+}
+
+#[test]
+fn releasing_an_image_spares_the_copies_from_before_version_4_and_on_request_all() {
+    for (keep_copies, expected) in [(false, &["web:2"][..]), (true, &[])] {
+        let mut world = World::new(1);
+        world.rollouts.clear();
+        for (to, commit) in [(3, "c1"), (VERSION, "c2")] {
+            world.farm(Command::RaiseVersion { to });
+            world.push(commit);
+            world.settle();
+        }
+        world.farm(Command::RecordGallery);
+        world.farm(Command::ReleaseName {
+            kind: RetainedKind::Image,
+            name: "web".to_owned(),
+            keep_copies,
+        });
+        assert_eq!(removals(&world), expected);
+    }
 }

@@ -387,6 +387,7 @@ fn a_base_does_not_expire_under_another_teams_version() {
     let release = Command::ReleaseName {
         kind: RetainedKind::Image,
         name: "app".into(),
+        keep_copies: false,
     };
     world.farm(release);
     assert_eq!(expired(&world), versions(&["golden:1", "golden:2"]));

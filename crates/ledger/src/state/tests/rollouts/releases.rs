@@ -551,6 +551,7 @@ fn a_deleted_fleet_leaves_no_secret_and_no_revision() {
     let release = Command::ReleaseName {
         kind: RetainedKind::Fleet,
         name: "web-prod".to_owned(),
+        keep_copies: false,
     };
     ask(&mut world, release).expect("released");
     assert!(kept_values(&world).is_empty() && world.ledger.revisions.is_empty());

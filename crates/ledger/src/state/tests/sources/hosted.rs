@@ -287,7 +287,11 @@ fn data_outlives_its_repository_until_the_release_which_no_push_survives() {
     assert!(world.ledger.hosted_owners().contains_key("site"));
 
     let (kind, name) = (RetainedKind::Repository, "site".to_owned());
-    let release = Command::ReleaseName { kind, name };
+    let release = Command::ReleaseName {
+        kind,
+        name,
+        keep_copies: false,
+    };
     let released = world.ask(admin(TeamRole::Admin, None), None, release);
     released.expect("released");
     assert!(world.ledger.hosted_records().is_empty() && world.ledger.lfs_objects.is_empty());

@@ -20,7 +20,11 @@ fn delete(kind: ResourceKind, name: &str) -> Command {
 
 fn release(kind: RetainedKind, name: &str) -> Command {
     let name = name.to_owned();
-    Command::ReleaseName { kind, name }
+    Command::ReleaseName {
+        kind,
+        name,
+        keep_copies: false,
+    }
 }
 
 pub(crate) fn reserve(world: &mut World, worker: &str, team: &str) {

@@ -507,7 +507,15 @@ fn a_repository_takes_its_history_and_only_the_secrets_that_nothing_else_uses() 
         delete(&mut world, ResourceKind::Repository, key).expect("deleted");
     }
     let (kind, name) = (RetainedKind::Repository, "site".to_owned());
-    ask(&mut world, Command::ReleaseName { kind, name }).expect("released");
+    ask(
+        &mut world,
+        Command::ReleaseName {
+            kind,
+            name,
+            keep_copies: false,
+        },
+    )
+    .expect("released");
     assert!(world.ledger.moved_objects.is_empty());
 }
 
@@ -589,7 +597,15 @@ fn only_its_last_team_gets_the_data_disks_of_a_moved_and_deleted_fleet() {
     assert_refused(team, &["oast resource release fleet db"]);
 
     let (kind, name) = (RetainedKind::Fleet, "sales/db".to_owned());
-    ask(&mut world, Command::ReleaseName { kind, name }).expect("released");
+    ask(
+        &mut world,
+        Command::ReleaseName {
+            kind,
+            name,
+            keep_copies: false,
+        },
+    )
+    .expect("released");
     delete(&mut world, ResourceKind::Team, "sales").expect("it has nothing");
     declare_with_disk(&mut world, "payments").expect("the name is free");
 }

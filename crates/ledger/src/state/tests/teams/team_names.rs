@@ -136,6 +136,7 @@ fn an_images_key_is_settled_before_its_bake_and_stays_with_its_team() {
     let release = Command::ReleaseName {
         kind: RetainedKind::Image,
         name: "ads/new".into(),
+        keep_copies: false,
     };
     world.ask(farm_admin(), None, release).expect("unused");
     let third = report_pipeline(&mut world, "ops", &text);

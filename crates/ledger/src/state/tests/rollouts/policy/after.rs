@@ -1,6 +1,7 @@
 //! Versions that must first run on a preceding fleet.
 
 use super::*;
+use crate::state::tests::rollouts::script;
 
 #[test]
 fn the_next_promotion_is_a_newer_version_of_the_preceding_fleet_or_of_any() {
@@ -259,6 +260,10 @@ fn after_counts_no_time_without_a_leader() {
 #[test]
 fn a_queued_version_does_not_hide_when_an_unhealthy_instance_is_replaced() {
     let mut world = farm(&[TRIAL, LIVE], "after: { fleet: trial, for: 10m }");
+    // The fleet is older than the farm's cluster version, so it lacks this default.
+    script::edit(&mut world, |spec| {
+        spec.health.replace_after = Some(FleetDefaults::CURRENT.replace_after)
+    });
     world.publish_commit("c1");
     world.conclude_on(TRIAL);
     world.settle();
