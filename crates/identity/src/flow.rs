@@ -68,26 +68,34 @@ fn describe_error_response(answer: &Value) -> String {
     }
 }
 
-/// Authenticates the farm to the provider, in a header or in the form.
-fn client_authentication<'f>(
-    people: &'f OidcConfig,
-    secret: Option<&'f Secret<String>>,
+/// Posts a form as the farm, which is named either in a header or in the form: Okta refuses both.
+fn post_as_client(
+    people: &OidcConfig,
+    secret: Option<&Secret<String>>,
+    provider: &OidcProvider,
     of: &DiscoveryDocument,
-    form: &mut Vec<(&'f str, &'f str)>,
-) -> Option<String> {
-    // Entra ID documents the field as required, also beside a header.
-    form.push(("client_id", &people.client_id));
-    let secret = secret?;
+    endpoint: &str,
+    fields: &[(&str, &str)],
+) -> Result<Value, IdentityError> {
+    let mut named = fields.to_vec();
+    named.push(("client_id", &people.client_id));
     let methods = &of.token_endpoint_auth_methods_supported;
     // The default of the protocol.
-    if methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic") {
-        let encode =
-            |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-        let pair = format!("{}:{}", encode(&people.client_id), encode(secret.expose()));
-        return Some(format!("Basic {}", STANDARD.encode(pair)));
+    let takes_header =
+        methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic");
+    let Some(secret) = secret.filter(|_| takes_header) else {
+        named.extend(secret.map(|secret| ("client_secret", secret.expose().as_str())));
+        return Ok(provider.post(endpoint, &named, None)?.1);
+    };
+    let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+    let pair = format!("{}:{}", encode(&people.client_id), encode(secret.expose()));
+    let header = format!("Basic {}", STANDARD.encode(pair));
+    let (_, answer) = provider.post(endpoint, fields, Some(&header))?;
+    // Entra ID documents the field as required, also beside a header.
+    match string_field(&answer, "error").as_deref() {
+        Some("invalid_request") => Ok(provider.post(endpoint, &named, Some(&header))?.1),
+        _ => Ok(answer),
     }
-    form.push(("client_secret", secret.expose()));
-    None
 }
 
 /// Adds the claims that only UserInfo has, since many providers keep the ID token short. Also returns
@@ -137,10 +145,11 @@ impl SignIn {
             )));
         }
         let scopes = people.scopes.join(" ");
-        let mut form = vec![("scope", scopes.as_str())];
-        let header = client_authentication(people, secret, &of, &mut form);
-        let (_, answer) =
-            provider.post(&of.device_authorization_endpoint, &form, header.as_deref())?;
+        let (endpoint, form) = (
+            &of.device_authorization_endpoint,
+            [("scope", scopes.as_str())],
+        );
+        let answer = post_as_client(people, secret, provider, &of, endpoint, &form)?;
         let parts = (
             string_field(&answer, "device_code"),
             string_field(&answer, "user_code"),
@@ -283,10 +292,7 @@ impl SignIn {
     ) -> Result<Value, IdentityError> {
         let (people, _, provider) = self.user_provider()?;
         let of = provider.discovery_document()?;
-        let mut form = grant.to_vec();
-        let header = client_authentication(people, secret, &of, &mut form);
-        let (_, answer) = provider.post(&of.token_endpoint, &form, header.as_deref())?;
-        Ok(answer)
+        post_as_client(people, secret, provider, &of, &of.token_endpoint, grant)
     }
 
     fn admit_answer(

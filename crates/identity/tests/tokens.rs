@@ -523,7 +523,7 @@ fn a_failed_user_info_call_rejects_only_a_token_without_the_users_name() {
 }
 
 #[test]
-fn a_device_code_is_redeemed_with_the_client_id_and_if_need_be_without_the_secret() {
+fn a_device_code_is_redeemed_with_one_credential_and_if_need_be_without_the_secret() {
     let provider = Provider::start();
     let secret = Some(Secret::new("s3cret".to_owned()));
     let sign_in = SignIn::new(Some(people(&provider.issuer())), secret, Vec::new());
@@ -535,11 +535,26 @@ fn a_device_code_is_redeemed_with_the_client_id_and_if_need_be_without_the_secre
         Err(IdentityError::Pending { slow_down: true })
     ));
     let requests = provider.requests();
-    assert!(requests.iter().all(|it| it.contains("client_id=farm")));
+    // Okta refuses the field beside a header (ueberauth/oauth2, issue 175).
+    let has_field = [0, 1].map(|place| requests[place].contains("client_id=farm"));
+    assert_eq!(has_field, [false, true]);
     let has_secret = [0, 1].map(|place| requests[place].contains("Basic "));
     assert_eq!(has_secret, [true, false]);
     provider.script(&[bad_client, bad_client]);
     assert!(refusal(sign_in.finish_device("ticket", START)).contains("invalid_client"));
+}
+
+#[test]
+fn a_provider_that_misses_the_client_id_gets_it_beside_the_header() {
+    let provider = Provider::start();
+    let secret = Some(Secret::new("s3cret".to_owned()));
+    let sign_in = SignIn::new(Some(people(&provider.issuer())), secret, Vec::new());
+    let incomplete = (400, r#"{"error":"invalid_request"}"#);
+    provider.script(&[incomplete, (400, r#"{"error":"authorization_pending"}"#)]);
+    let answer = sign_in.finish_device("ticket", START);
+    assert!(matches!(answer, Err(IdentityError::Pending { .. })));
+    let repeated = &provider.requests()[1];
+    assert!(repeated.contains("client_id=farm") && repeated.contains("Basic "));
 }
 
 /// This provider ignores PKCE.
