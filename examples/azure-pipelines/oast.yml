@@ -6,15 +6,7 @@ parameters:
   - { name: ca, type: string, default: '' }
   - { name: file, type: string, default: oast.yaml }
 steps:
-  - name: oast
-    displayName: Bake and roll out
-    # Parameters arrive as variables, so that the shell never reads them as code.
-    env:
-      OAST_ADDR: ${{ parameters.address }}
-      CA: ${{ parameters.ca }}
-      FILE: ${{ parameters.file }}
-      SYSTEM_ACCESSTOKEN: $(System.AccessToken)
-    bash: |
+  - bash: |
       set -e
       # Jobs can share an agent, so each keeps its token in a folder of its own.
       XDG_CONFIG_HOME=$(mktemp -d)
@@ -28,3 +20,11 @@ steps:
       # The agent obeys `##vso[` anywhere in a line, and the run's log contains text from the build.
       set -o pipefail
       oast run watch "$run" --exit-status 2>&1 | sed -u 's/##vso\[/## vso[/gI'
+    name: oast
+    displayName: Bake and roll out
+    # Parameters arrive as variables, so that the shell never reads them as code.
+    env:
+      OAST_ADDR: ${{ parameters.address }}
+      CA: ${{ parameters.ca }}
+      FILE: ${{ parameters.file }}
+      SYSTEM_ACCESSTOKEN: $(System.AccessToken)
