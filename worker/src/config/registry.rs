@@ -19,6 +19,9 @@ pub struct RegistryConfig {
     pub mirror: Option<String>,
     /// Whether `host` itself is asked when `mirror` fails. Default false.
     pub fallback: bool,
+    /// Whether `mirror` gets a pipeline's login for `host` when it has no login from the worker.
+    /// Default false.
+    pub forward_logins: bool,
     /// Whether `host` speaks HTTP without TLS. Default false.
     pub plain_http: bool,
     /// File with `USER:PASSWORD`, for `mirror` if there is one, and otherwise for pipelines without

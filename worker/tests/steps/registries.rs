@@ -145,6 +145,11 @@ pub async fn logins_come_from_a_secret_or_the_worker_and_never_from_the_cache(
         plain(&private),
         lent("lent.test", "demo"),
         lent("kept.test", "other"),
+        mirror("mirrored.test", &private),
+        format!(
+            "{}\nforward_logins = true",
+            mirror("trusted.test", &private)
+        ),
         fallback,
     ];
     let bench = start(shared, "logins", &entries).await?;
@@ -170,6 +175,19 @@ pub async fn logins_come_from_a_secret_or_the_worker_and_never_from_the_cache(
     anonymous(&format!("{}/shop/open:1", public.host()))
         .await?
         .image()?;
+
+    // The mirror would accept the login, so its refusal shows that it got none.
+    let through_mirror = async |host: &str| {
+        let given = Given {
+            secrets: [("hub".to_owned(), LOGIN.to_owned())].into(),
+            ..Given::default()
+        };
+        let more = format!("registries: {{ {host}: {{ secret: hub }} }}");
+        bake(&bench, &format!("{host}/shop/web:1"), "", &more, given).await
+    };
+    through_mirror("trusted.test").await?.image()?;
+    let withheld = through_mirror("mirrored.test").await?;
+    contains(&withheld.failure()?, &["denied access", "`forward_logins`"])?;
 
     // The layer is cached now, but each run needs a login of its own.
     let place = "(line 8 of the pipeline file)";

@@ -166,7 +166,7 @@ impl RegistryAccess<'_> {
     }
 
     /// The pipeline's login for a registry, or else the worker's. A mirror belongs to the operator,
-    /// so the worker's login comes first there.
+    /// so the worker's login comes first there, and the pipeline's needs the operator's consent.
     async fn login(
         &self,
         target: &PullTarget<'_>,
@@ -176,6 +176,10 @@ impl RegistryAccess<'_> {
             && let Some(credentials) = self.worker_login(target).await?
         {
             return Ok((LoginSource::Worker, Some(credentials)));
+        }
+        let is_forwarded = target.config.is_some_and(|config| config.forward_logins);
+        if own.is_some() && target.route.is_mirror && !is_forwarded {
+            return Ok((LoginSource::Withheld, None));
         }
         let Some(login) = own else {
             return Ok((LoginSource::Anonymous, None));

@@ -25,6 +25,8 @@ pub(super) enum LoginSource<'a> {
     Anonymous,
     Secret(&'a SecretName),
     Worker,
+    /// The pipeline has one, but it is not for this mirror.
+    Withheld,
 }
 
 /// The servers to ask, in order.
@@ -85,6 +87,10 @@ pub(super) fn error_advice(
         (RegistryError::Denied { .. }, LoginSource::Worker) => format!(
             "check the name, ask the operator to let the worker's login pull it (on Azure, with \
              the AcrPull role), or {add_login}"
+        ),
+        (RegistryError::Denied { .. }, LoginSource::Withheld) => format!(
+            "a mirror does not get the pipeline's login for {host}: ask the operator to set \
+             `credentials_file`, `fallback` or `forward_logins` in [[bake.registries]]"
         ),
         (RegistryError::RateLimited { .. }, LoginSource::Anonymous) => format!(
             "retry later, {add_login} for a higher limit, or ask the operator for a mirror in [[bake.registries]]"
