@@ -29,8 +29,8 @@ use oast_daemon::random;
 
 /// Lifetime of a farm's root certificate.
 pub const ROOT_LIFE: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// Lifetime of a member's issuer.
-pub const ISSUER_LIFE: Duration = Duration::from_secs(2 * 365 * 86_400);
+/// Lifetime of a member's issuer. Nothing renews it, so it ends with its root.
+pub const ISSUER_LIFE: Duration = ROOT_LIFE;
 /// Lifetime of a member's or a worker's certificate.
 pub const LEAF_LIFE: Duration = Duration::from_secs(30 * 86_400);
 /// The root's own name.

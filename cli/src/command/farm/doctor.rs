@@ -5,6 +5,7 @@ mod backup;
 mod boot;
 mod connectivity;
 mod create;
+mod end_dates;
 mod host;
 mod keys;
 mod restore;

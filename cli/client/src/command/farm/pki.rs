@@ -69,7 +69,7 @@ pub enum IssueCommand {
         /// Lifetime of the first certificate; the member renews it automatically [default: 30d]
         #[arg(long = "ttl", alias = "life", value_name = "TIME")]
         life: Option<TimeSpan>,
-        /// Lifetime of the member's issuing certificate [default: 730d]
+        /// Lifetime of the member's issuing certificate [default: until the CA ends]
         #[arg(long = "issuer-ttl", alias = "issuer-life", value_name = "TIME")]
         issuer_life: Option<TimeSpan>,
         /// URL of the farm's container, for this and later members [default: that of the last

@@ -14,7 +14,7 @@ use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
 use oast_tls::{IDENTITY_FILE, PemBundle};
 use oast_worker::WorkerConfig;
 
-use super::{connectivity, new_finding, store};
+use super::{connectivity, end_dates, new_finding, store};
 use crate::host::programs::{check_program, check_programs};
 use crate::host::sudo_command::{AdvisedFarm, complete_fix};
 use crate::host::{check_archive, check_machine};
@@ -70,6 +70,10 @@ async fn check_member_host(config: &CoordinatorConfig) -> Vec<PreflightFinding> 
     );
     let tls = config.tls.as_ref().map(|tls| tls.dir.as_path());
     findings.extend(tls.map(check_certificate));
+    findings.extend(
+        tls.into_iter()
+            .flat_map(|dir| end_dates::of_member(dir, SystemClock.wall())),
+    );
     if has_folder {
         let (_, identity) = as_service(|| Ok(store::check_store_identity(config)));
         findings.extend(identity.ok().flatten());
